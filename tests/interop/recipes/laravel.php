@@ -1,32 +1,19 @@
 <?php
-// What `artisan schedule:run` does with a task that is due, at the time of day that the argument names.
+// An application's `artisan`: Laravel's own `schedule:work`, and a `schedule:run` that notes when it is started.
 
-use Illuminate\Cache\{RedisStore, Repository};
-use Illuminate\Console\Scheduling\{CacheEventMutex, CacheSchedulingMutex, EventMutex, Schedule, SchedulingMutex};
+use Illuminate\Console\Scheduling\ScheduleWorkCommand;
 use Illuminate\Container\Container;
-use Illuminate\Contracts\Cache\Factory;
-use Illuminate\Redis\RedisManager;
+use Illuminate\Support\Carbon;
+use Symfony\Component\Console\Application;
 
-foreach (['Container', 'Cache', 'Redis', 'Console'] as $part) {
-    require_once "Illuminate/$part/autoload.php";
-}
+require_once 'Illuminate/Container/autoload.php';
+require_once 'Illuminate/Console/autoload.php';
 
-$app = Container::getInstance();
-$cache = new class implements Factory {
-    public function store($name = null)
-    {
-        $servers = ['default' => ['host' => '127.0.0.1', 'port' => 6379]];
-        return new Repository(new RedisStore(new RedisManager(Container::getInstance(), 'phpredis', $servers), 'cache'));
-    }
-};
-$app->instance(EventMutex::class, new CacheEventMutex($cache));
-$app->instance(SchedulingMutex::class, new CacheSchedulingMutex($cache));
-$schedule = new Schedule('UTC');
-$report = fn () => system('./job');
+// Every three seconds Laravel's clock jumps into second 0 of the next minute, and stays: a busy machine cannot miss it.
+// Not to its very start, which the worker takes for a minute that it has served.
+Carbon::setTestNow(fn ($real) => $real->setTimestamp(intdiv(time(), 3) * 60)->setMilliseconds(500));
 
-$schedule->call($report)->name('report')->everyMinute()->onOneServer()->withoutOverlapping();
-
-[$task] = $schedule->events();
-if ($task->filtersPass($app) && $schedule->serverShouldRun($task, new DateTimeImmutable($argv[1]))) {
-    $task->run($app);
-}
+$artisan = new Application();
+$artisan->add(new ScheduleWorkCommand())->setLaravel(new Container());
+$artisan->register('schedule:run')->setCode(fn () => passthru('./note ticks'));
+$artisan->run();

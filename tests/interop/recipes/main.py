@@ -1,6 +1,6 @@
 """Each recipe of docs/recipes.md keeps two hosts apart for longer than its ttl.
 
-Shell, Python, SQL and YAML are read from the page. Go, Java and PHP stand in the files here, which the suite's
+Shell, Python and SQL are read from the page. Go, Java and PHP stand in the files here, which the suite's
 `manual::` compares with the page. The ttls are those of the page, so all tests run side by side, and mostly sleep.
 """
 
@@ -145,25 +145,10 @@ def quartz_schedules_on_one_host(world):
 
 
 @test
-def laravel_runs_a_task_once_a_minute_and_alone(world):
-    """Its locks of an hour and a day are not renewed: they outlast the upstream's data instead of their ttl."""
-
-    def start(who, minute):
-        world.servers["upstream"].flushall()
-        world.start(who, f"exec php '{HERE}/laravel.php' {minute}")
-
-    start("a", "12:00")
-    world.sees("a begins")
-    start("b-overlapping", "12:01")
-    world.finish("b-overlapping")
-    world.finish("a")
-    for who, minute in (("b-late", "12:00"), ("b", "12:02")):
-        start(who, minute)
-        world.finish(who)
-    world.expect("a begins", "a ends", "b begins", "b ends")
-
-
-laravel_runs_a_task_once_a_minute_and_alone.settings = block("laravel.yaml")
+def laravel_schedules_on_one_host(world):
+    for host in world.hosts:
+        (world.folder / host / "artisan").symlink_to(HERE / "laravel.php")
+    one_schedules(world, lambda who: world.start(who, block("laravel.sh")))
 
 
 @test
@@ -300,7 +285,7 @@ def attempt(function):
         world = World(Path(folder))
         try:
             with OPENING:
-                world.open(getattr(function, "settings", ""))
+                world.open()
             function(world)
         except Exception:
             output = (world.folder / "output").read_text(errors="replace")

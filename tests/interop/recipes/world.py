@@ -55,7 +55,7 @@ class World:
         (folder / "journal").touch()
         (folder / "output").touch()
 
-    def open(self, settings):
+    def open(self):
         for name in ("1", "2", "3", "upstream"):
             self.spawn(name, ["redis-server", "--port", "0", "--unixsocket", f"{name}.sock", "--save", "", "--loglevel", "warning"])
             self.servers[name] = client(self.folder / f"{name}.sock")
@@ -64,7 +64,7 @@ class World:
         (self.folder / "proxy.yaml").write_text(
             f"primaries: [{primaries}]\nupstream: unix:{self.folder}/upstream.sock\nnew_set: at_once\n"
             # A busy machine is slow now and then, which is no news about a recipe.
-            f"node_timeout_ms: 5000\nsilence_timeout_ms: 20000\nlog: {{level: warn}}\n{settings}"
+            "node_timeout_ms: 5000\nsilence_timeout_ms: 20000\nlog: {level: warn}\n"
         )
         for host in "ab":
             (self.folder / host).mkdir()
