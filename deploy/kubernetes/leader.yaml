@@ -24,12 +24,17 @@ spec:
             - redlock-proxy
             - run
             - --wait=365d
+            - --fence
             - --waiting-file=/run/leader/waiting
             - leader
             - --
             - /app/server
           env:
-            - {name: REDLOCK_PROXY_URL, value: "redis://redlock-proxy:6379"}
+            # The service and the secret of deployment.yaml. The password must need no escapes in a URL.
+            - name: PROXY_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: redlock-proxy, key: password}
+            - {name: REDLOCK_PROXY_URL, value: "redis://:$(PROXY_PASSWORD)@redlock-proxy:6379"}
           # Ready is who works, and who stands by. Were it only who works, a new pod would never be ready, and
           # Kubernetes would never end the old one that has the lock.
           readinessProbe:
