@@ -4,6 +4,10 @@
 //! machine sleeps (`CLOCK_BOOTTIME` on Linux): a proxy that was suspended must know how much of a lock's life has passed.
 //! In the simulation it is tokio's clock, which stands still until nothing else can happen.
 
+use std::cell::Cell;
+
+use tokio::time::Instant;
+
 use crate::lock::Moment;
 
 /// A monotonic clock.
@@ -12,24 +16,74 @@ pub enum Clock {
     /// The operating system's.
     System,
     /// The runtime's, counted from this instant.
-    Runtime(tokio::time::Instant),
+    Runtime(Instant),
 }
 
 impl Clock {
     /// The runtime's clock, starting now; tests pause and advance it.
     pub fn runtime() -> Self {
-        Self::Runtime(tokio::time::Instant::now())
+        Self::Runtime(Instant::now())
     }
 
     pub fn now(&self) -> Moment {
         match self {
-            Self::System => system_now(),
+            Self::System => BATCH.with(|batch| batch.read(&batch.moment, system_now)),
             Self::Runtime(start) => Moment::from_micros(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)),
         }
     }
 }
 
+/// Does `work` in one moment: the first reading of each clock stands for all. It is as if the work took no time and the thread
+/// stood still behind it, which it may at any time. So `work` must neither read nor write a socket.
+#[inline]
+pub fn read_once<R>(work: impl FnOnce() -> R) -> R {
+    /// Also behind a panic the clocks go on.
+    struct Unfreeze;
+    impl Drop for Unfreeze {
+        fn drop(&mut self) {
+            BATCH.with(|batch| {
+                batch.is_open.set(false);
+                batch.moment.set(None);
+                batch.instant.set(None);
+            });
+        }
+    }
+    let _outermost = if BATCH.with(|batch| batch.is_open.replace(true)) { None } else { Some(Unfreeze) };
+    work()
+}
+
+/// The clock of the runtime's timers, for deadlines.
+pub fn instant() -> Instant {
+    BATCH.with(|batch| batch.read(&batch.instant, Instant::now))
+}
+
+thread_local! {
+    static BATCH: BatchTime = const { BatchTime { is_open: Cell::new(false), moment: Cell::new(None), instant: Cell::new(None) } };
+}
+
+/// What the clocks have shown within [`read_once`].
+struct BatchTime {
+    is_open: Cell<bool>,
+    moment: Cell<Option<Moment>>,
+    instant: Cell<Option<Instant>>,
+}
+
+impl BatchTime {
+    fn read<T: Copy>(&self, shown: &Cell<Option<T>>, clock: impl FnOnce() -> T) -> T {
+        shown.get().unwrap_or_else(|| {
+            let now = clock();
+            shown.set(self.is_open.get().then_some(now));
+            now
+        })
+    }
+}
+
 fn system_now() -> Moment {
+    Moment::from_micros(system_nanos() / 1_000)
+}
+
+/// The system's clock as finely as it goes, read anew each time.
+pub fn system_nanos() -> u64 {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     const CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
@@ -38,8 +92,7 @@ fn system_now() -> Moment {
     let now = rustix::time::clock_gettime(CLOCK);
     // Both parts of a monotonic clock are non-negative.
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-    let micros = u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000;
-    Moment::from_micros(seconds.saturating_mul(1_000_000).saturating_add(micros))
+    seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -51,6 +104,19 @@ mod tests {
         let moments: Vec<Moment> = (0..1_000).map(|_| Clock::System.now()).collect();
         assert!(moments.is_sorted());
         assert!(moments[0] > Moment::from_micros(0));
+    }
+
+    #[test]
+    fn a_batch_has_one_time_and_no_longer_than_it_lasts() {
+        let later = || {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+            (Clock::System.now(), instant())
+        };
+        let [first, inner, last] = read_once(|| [later(), read_once(later), later()]);
+        assert_eq!([inner, last], [first; 2]);
+        assert!(std::panic::catch_unwind(|| read_once(|| panic!("{:?}", later()))).is_err());
+        let times = [first, later(), later(), read_once(later)];
+        assert!(times.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1), "{times:?}");
     }
 
     #[tokio::test(start_paused = true)]

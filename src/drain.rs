@@ -4,44 +4,51 @@
 //! brought to its end. [`Drain`] is the flag that every part looks at, or waits for. Who sets it, and how long the rest
 //! may take, is `server`'s matter.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Waker};
 
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// Whether the proxy is about to end. Clones are about the same proxy.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Drain {
-    /// For those who look often: cheaper to read than the channel.
     begun: Arc<AtomicBool>,
-    announcement: watch::Sender<()>,
-}
-
-impl Default for Drain {
-    fn default() -> Self {
-        Self { begun: Arc::default(), announcement: watch::Sender::new(()) }
-    }
+    announcement: Arc<Notify>,
 }
 
 impl Drain {
     /// Begins it; everybody who waits is woken.
     pub fn begin(&self) {
-        self.begun.store(true, Ordering::Release);
-        self.announcement.send_replace(());
+        self.begun.store(true, Ordering::SeqCst);
+        self.announcement.notify_waiters();
     }
 
     /// Whether it has begun.
     pub fn has_begun(&self) -> bool {
-        self.begun.load(Ordering::Acquire)
+        self.begun.load(Ordering::SeqCst)
     }
 
-    /// Waits until it has begun. The future may be kept and polled again and again.
+    /// Waits until it has begun. Every session polls this at every turn, so only the first poll takes a lock.
     pub fn begun(&self) -> impl Future<Output = ()> + Send + use<> {
         let drain = self.clone();
-        let mut announced = self.announcement.subscribe();
         async move {
-            // Subscribed before the look: what begins in between is announced. The sender lives as long as `drain`.
-            while !drain.has_begun() && announced.changed().await.is_ok() {}
+            // Made before the look: what begins in between is announced.
+            let mut announced = pin!(drain.announcement.notified());
+            let mut registered: Option<Waker> = None;
+            poll_fn(|context| {
+                if drain.has_begun() {
+                    return Poll::Ready(());
+                }
+                if registered.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+                    return Poll::Pending;
+                }
+                registered = Some(context.waker().clone());
+                announced.as_mut().poll(context)
+            })
+            .await;
         }
     }
 }

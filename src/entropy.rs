@@ -1,8 +1,10 @@
 //! Randomness, passed in like the clock.
 
+use std::cell::RefCell;
 use std::fmt;
 
-use crate::limits::TOKEN_RANDOM_BYTES;
+use crate::clock::system_nanos;
+use crate::limits::{ENTROPY_POOL_BYTES, ENTROPY_POOL_NANOS, TOKEN_RANDOM_BYTES};
 
 /// Where random bytes come from. Tokens stand and fall with it.
 pub trait Entropy: Send + Sync + fmt::Debug {
@@ -23,14 +25,77 @@ pub trait Entropy: Send + Sync + fmt::Debug {
     }
 }
 
-/// The operating system's CSPRNG.
+/// The operating system's CSPRNG, asked once for the tokens of a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        // It fails only where the system has no such source at all, and a proxy without unguessable tokens must not
-        // grant locks; `server` draws once at start, so this is known before the first client comes.
-        getrandom::fill(bytes).expect("the operating system gives random bytes");
+        thread_local! { static POOL: RefCell<EntropyPool> = const { RefCell::new(EntropyPool::EMPTY) }; }
+        POOL.with_borrow_mut(|pool| {
+            bytes.chunks_mut(ENTROPY_POOL_BYTES).for_each(|bytes| pool.take(bytes, system_nanos()));
+        });
+    }
+}
+
+/// Random bytes that were drawn ahead. Each is given once.
+///
+/// Copies of a running machine have the same pool, and nothing tells a process that it is a copy. So a pool is good for a
+/// millisecond, and within that the nanosecond at which bytes are taken goes into them.
+#[cfg_attr(test, derive(Clone))]
+struct EntropyPool {
+    bytes: [u8; ENTROPY_POOL_BYTES],
+    used: usize,
+    drawn_at: u64,
+}
+
+impl EntropyPool {
+    const EMPTY: Self = Self { bytes: [0; ENTROPY_POOL_BYTES], used: ENTROPY_POOL_BYTES, drawn_at: 0 };
+
+    #[inline]
+    fn take(&mut self, bytes: &mut [u8], nanos: u64) {
+        if self.used + bytes.len() > ENTROPY_POOL_BYTES || nanos.wrapping_sub(self.drawn_at) >= ENTROPY_POOL_NANOS {
+            // It fails only where the system has no such source at all, and a proxy without unguessable tokens must not
+            // grant locks; `server` draws once at start, so this is known before the first client comes.
+            getrandom::fill(&mut self.bytes).expect("the operating system gives random bytes");
+            (self.used, self.drawn_at) = (0, nanos);
+        }
+        bytes.copy_from_slice(&self.bytes[self.used..][..bytes.len()]);
+        self.used += bytes.len();
+        if let Some(last) = bytes.last_chunk_mut() {
+            *last = (u64::from_le_bytes(*last) ^ nanos).to_le_bytes();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    fn token(pool: &mut EntropyPool, nanos: u64) -> [u8; TOKEN_RANDOM_BYTES] {
+        let mut bytes = [0; TOKEN_RANDOM_BYTES];
+        pool.take(&mut bytes, nanos);
+        bytes
+    }
+
+    #[test]
+    fn no_bytes_come_twice_while_the_clock_stands_still() {
+        let mut pool = EntropyPool::EMPTY;
+        let bytes: Vec<u8> = (0..1_000).flat_map(|_| token(&mut pool, 0)).collect();
+        assert_eq!(bytes.windows(10).collect::<HashSet<_>>().len(), bytes.windows(10).len());
+    }
+
+    #[test]
+    fn copies_of_a_machine_give_different_tokens() {
+        let mut image = EntropyPool::EMPTY;
+        token(&mut image, 5_000);
+        let of_a_copy = |nanos| token(&mut image.clone(), nanos);
+        assert_ne!(of_a_copy(5_001), of_a_copy(5_002));
+        // Later, or by a clock that has begun anew, they have nothing in common.
+        for nanos in [5_000 + ENTROPY_POOL_NANOS, 4_999] {
+            assert_ne!(of_a_copy(nanos)[..10], of_a_copy(nanos)[..10]);
+        }
     }
 }

@@ -9,6 +9,10 @@ use std::time::Duration;
 
 /// Bytes of randomness in a token; it is written as twice as many lower-case hex digits.
 pub const TOKEN_RANDOM_BYTES: usize = 20;
+/// How many random bytes a thread draws from the system at once.
+pub const ENTROPY_POOL_BYTES: usize = 32 * TOKEN_RANDOM_BYTES;
+/// For how long it uses them.
+pub const ENTROPY_POOL_NANOS: u64 = 1_000_000;
 /// Hex digits at the end of every token this proxy makes.
 pub const TOKEN_HEX_DIGITS: usize = TOKEN_RANDOM_BYTES * 2;
 /// Longest owner name, in bytes.
@@ -97,9 +101,12 @@ pub const REFILL_WAIT: Duration = Duration::from_secs(6);
 pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
 /// Names that a refill scans, reads or writes in one command, during which the server does nothing else.
 pub const REFILL_AT_ONCE: usize = 100;
+/// How long one of its requests keeps the next one waiting at most.
+pub const REFILL_TURN: Duration = Duration::from_millis(1);
 /// The pause behind each such command while it only counts, and has time.
 pub const REFILL_COUNT_REST: Duration = Duration::from_millis(1);
-/// How often it is looked whether a primary is to be refilled, and how often a refill says how far it is.
+/// How often it is looked whether a primary is to be refilled, how often a refill says how far it is, and when it looks at a copy
+/// again.
 pub const REFILL_LOOK: Duration = Duration::from_millis(200);
 /// For how long other proxies leave a refill to one that says nothing any more, in milliseconds.
 pub const REFILL_CLAIM_MS: u64 = 10_000;
@@ -111,12 +118,14 @@ pub const REFILL_RETRY_LONGEST: Duration = Duration::from_secs(1);
 pub const REFILL_DISPUTES: usize = 10_000;
 /// Most holders of one shared lock that are copied; a lock with more is waited for.
 pub const REFILL_READERS: usize = 10_000;
+/// The longest reply that a refill reads: so many locks with so many holders each, in bytes.
+pub const REFILL_REPLY_BYTES: usize = REFILL_AT_ONCE * REFILL_READERS * 2 * TOKEN_BYTES;
 /// How much a refill remembers of the names that it has copied, in bytes.
 pub const REFILL_NAMES_BYTES: usize = 8 * 1024 * 1024;
 /// How often it looks again at a copy whose owner has another record by now.
 pub const REFILL_SWEEPS: usize = 6;
-/// What one pass is expected to take for a lock, until that is measured.
-pub const REFILL_PACE: Duration = Duration::from_micros(10);
+/// What it is expected to take for a lock, until that is measured.
+pub const REFILL_PACE: Duration = Duration::from_micros(20);
 
 /// Longest header line (`*N`, `$N`) and longest inline command, in bytes.
 pub const LINE_BYTES: usize = 64 * 1024;

@@ -191,8 +191,8 @@ fn reading_requests() {
         read(&mut buffer);
     }
     let counted = Heap::now().since(before);
-    // Its words; their bytes stay where they were read.
-    at_most("allocations per request read and routed", counted.ever / (LOCKS - 1), 1);
+    // The list of its words, and the name of the lock.
+    at_most("allocations per request read and routed", counted.ever / (LOCKS - 1), 2);
 }
 
 async fn lock_and_unlock() {
@@ -203,8 +203,8 @@ async fn lock_and_unlock() {
         stand.pair(&resource).await;
     }
     let counted = Heap::now().since(before);
-    // Each round; the token, and what counts who shares it.
-    at_most("allocations per lock and unlock", counted.ever / LOCKS, 4);
+    // Each round, and the token.
+    at_most("allocations per lock and unlock", counted.ever / LOCKS, 3);
     at_most("blocks that released locks leave behind", counted.blocks, 0);
 }
 

@@ -41,6 +41,7 @@ pub use self::runlock::{Rmunlock, Runlock};
 use crate::limits::{KEYS_AT_ONCE, SESSION_TTL_MS};
 use crate::lock::{Drift, Resource, Token, Ttl, Validity};
 use crate::protocol::Reply;
+pub use crate::protocol::parse_integer as integer;
 
 /// A lock command, valid in itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,21 +115,6 @@ impl LockCommand {
         }
     }
 
-    /// This command, copied out of the read buffer, which it would keep alive: for one that may wait for long.
-    #[must_use]
-    pub fn detached(self) -> Self {
-        match self {
-            Self::Rlock(Rlock { resource, ttl, options }) => {
-                Self::Rlock(Rlock { resource: resource.detached(), ttl, options: options.detached() })
-            }
-            Self::Rmlock(Rmlock { resources, ttl, options }) => {
-                let resources = resources.iter().map(Resource::detached).collect();
-                Self::Rmlock(Rmlock { resources, ttl, options: options.detached() })
-            }
-            other => other,
-        }
-    }
-
     /// Whether it may take a lock.
     pub fn takes(&self) -> bool {
         self.options().is_some() || matches!(self, Self::Adopted(command) if command.takes())
@@ -149,18 +135,6 @@ pub enum Resources {
     One(Resource),
     /// Several.
     Several(Arc<[Resource]>),
-}
-
-impl Resources {
-    /// Copied out of the read buffer: a withdrawal may go on for a minute, and must not keep the buffer alive.
-    #[must_use]
-    pub fn detached(self) -> Self {
-        match self {
-            Self::None => Self::None,
-            Self::One(resource) => Self::One(resource.detached()),
-            Self::Several(resources) => Self::Several(resources.iter().map(Resource::detached).collect()),
-        }
-    }
 }
 
 impl Deref for Resources {
@@ -266,12 +240,12 @@ impl<'a> ArgumentCursor<'a> {
 
     /// The next argument as the name of a lock.
     fn resource(&mut self, limits: &CommandLimits) -> Result<Resource, CommandError> {
-        Ok(Resource::new(self.required()?.clone(), limits.key_bytes)?)
+        Ok(Resource::new(self.required()?, limits.key_bytes)?)
     }
 
     /// The next argument as a token.
     fn token(&mut self) -> Result<Token, CommandError> {
-        Ok(Token::new(self.required()?.clone())?)
+        Ok(Token::new(self.required()?)?)
     }
 
     /// The next argument as a ttl in milliseconds.
@@ -310,19 +284,6 @@ impl<'a> ArgumentCursor<'a> {
     fn finish(mut self) -> Result<(), CommandError> {
         if self.rest.next().is_none() { Ok(()) } else { Err(CommandError::Arity(self.command)) }
     }
-}
-
-/// An integer in the one form that Redis takes: decimal digits, a minus sign in front if need be; no plus sign, no
-/// space, no leading zero, no negative zero. `None` for everything else, and for what 64 bits do not hold.
-pub fn integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    // The standard parser takes more forms than these, but it reads these right, up to both ends of the range.
-    if plain { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -39,10 +39,7 @@ impl Rlock {
     /// The lock is held: the token that signs it, and for how many milliseconds the holder may count on it; the fencing
     /// token, when it was asked for.
     pub fn granted(token: &Token, validity: Validity, fence: Option<u64>) -> Reply {
-        let mut granted = vec![Reply::Bulk(Bytes::copy_from_slice(token.as_bytes())), super::milliseconds(validity)];
-        // Below 2^53.
-        granted.extend(fence.map(|fence| Reply::Integer(i64::try_from(fence).unwrap_or(i64::MAX))));
-        Reply::Array(granted)
+        Reply::Grant { token: token.clone(), validity, fence }
     }
 
     /// Appends the push for a client that asked for NOTIFY, when a lock that was bound to its connection is held no longer: RESP3's
@@ -143,12 +140,6 @@ impl Options {
             Self { shared: true, permits: Some(_), .. } => Err(CommandError::SharedPermits),
             options => Ok(options),
         }
-    }
-
-    /// These options, copied out of the read buffer, which they would keep alive.
-    #[must_use]
-    pub fn detached(self) -> Self {
-        Self { owner: self.owner.map(|owner| owner.detached()), ..self }
     }
 
     /// Whether the client wants to wait for the lock.
@@ -374,14 +365,11 @@ mod tests {
         let ttl = Ttl::from_millis(30_000).expect("in range");
         let now = Moment::from_micros(5);
         let validity = Validity::at(now, now, ttl, Drift::from_parts_per_million(10_000)).expect("time is left");
-        assert_eq!(
-            Rlock::granted(&token, validity, None),
-            Reply::Array(vec![Reply::Bulk("ab".repeat(20).into()), Reply::Integer(29_698)])
-        );
-        let Reply::Array(fenced) = Rlock::granted(&token, validity, Some(1_700_000_000_000_000)) else {
-            panic!("an array");
-        };
-        assert_eq!(fenced.last(), Some(&Reply::Integer(1_700_000_000_000_000)));
+        for (fence, count, end) in [(None, 2, ""), (Some(1_700_000_000_000_000), 3, ":1700000000000000\r\n")] {
+            let mut out = BytesMut::new();
+            Rlock::granted(&token, validity, fence).encode(crate::protocol::Version::Resp2, &mut out);
+            assert_eq!(out, format!("*{count}\r\n$40\r\n{}\r\n:29698\r\n{end}", "ab".repeat(20)));
+        }
         assert_eq!(Rlock::refused(), Reply::NullArray);
     }
 

@@ -19,6 +19,7 @@ use super::leases::BoundLock;
 use super::retry::Settling;
 use super::round::{AcquireRound, Work};
 use super::{Backoff, ClientPresence, Coordinator, LockSlot, NoQuorum};
+use crate::clock;
 use crate::command::{Options, Resources};
 use crate::lock::{
     AcquireVerdict, Fence, FenceNumber, Moment, NodeId, NodeSet, Owner, Permits, RaiseVote, Resource, TakeOverVote,
@@ -143,18 +144,21 @@ impl Coordinator {
     /// Asks all primaries for all keys. `first`: nothing was waited for before it. `asks_ttl`: they are to say for how long what
     /// is in the way still lives.
     pub(super) fn start_attempt(self: &Arc<Self>, request: &AcquireRequest, first: bool, asks_ttl: bool) -> Attempt {
-        let (ttl, number) = (request.ttl, request.fence.then(|| self.fence_clock()));
-        let attempt = self.new_attempt(request, first, number, asks_ttl);
-        for KeyAttempt { resource, round, .. } in attempt.keys() {
-            for (id, _) in self.nodes(round.quorum) {
-                let (resource, token, ticket) = (resource.clone(), attempt.token.clone(), round.acquire_ticket(id));
-                // Nobody but the same owner could end the record between the two.
-                let raise =
-                    number.map(|number| self.raise(number, request.successor().is_some(), round.raise_ticket(id)));
-                self.submit(id, operation::Acquire { resource, token, ttl, raise, asks_ttl, ticket }, ttl);
+        clock::read_once(|| {
+            let (ttl, number) = (request.ttl, request.fence.then(|| self.fence_clock()));
+            let attempt = self.new_attempt(request, first, number, asks_ttl);
+            let timeout = ttl.node_timeout(self.rules.node_timeout);
+            for KeyAttempt { resource, round, .. } in attempt.keys() {
+                for (id, node) in self.nodes(round.quorum) {
+                    let (resource, token, ticket) = (resource.clone(), attempt.token.clone(), round.acquire_ticket(id));
+                    // Nobody but the same owner could end the record between the two.
+                    let raise =
+                        number.map(|number| self.raise(number, request.successor().is_some(), round.raise_ticket(id)));
+                    node.submit(operation::Acquire { resource, token, ttl, raise, asks_ttl, ticket }.into(), timeout);
+                }
             }
-        }
-        attempt
+            attempt
+        })
     }
 
     /// An attempt that takes nothing but what its owner has.
@@ -252,7 +256,11 @@ impl Coordinator {
         for (id, found) in found {
             let (resource, token, ticket) = (key.resource.clone(), token.clone(), key.round.take_over_ticket(id));
             let raise = number.map(|number| self.raise(number, true, key.round.raise_ticket(id)));
-            self.submit(id, operation::TakeOver { resource, found, token, ttl, shortens, raise, ticket }, ttl);
+            self.submit(
+                id,
+                operation::TakeOver { resource, found: found[..].into(), token, ttl, shortens, raise, ticket },
+                ttl,
+            );
         }
     }
 
@@ -264,7 +272,15 @@ impl Coordinator {
             let (resource, token, ticket) = (key.resource.clone(), token.clone(), Ticket::new(Arc::new(FollowUp), id));
             self.submit(
                 id,
-                operation::TakeOver { resource, found, token, ttl, shortens: false, raise: None, ticket },
+                operation::TakeOver {
+                    resource,
+                    found: found[..].into(),
+                    token,
+                    ttl,
+                    shortens: false,
+                    raise: None,
+                    ticket,
+                },
                 ttl,
             );
         }

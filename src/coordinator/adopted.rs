@@ -359,7 +359,7 @@ impl Coordinator {
         most: Ttl,
         client: &ClientPresence,
     ) -> Committed<AdoptedLock> {
-        let owner = bearer.value().and_then(|value| Owner::of_value(Bytes::copy_from_slice(value), true).ok());
+        let owner = bearer.value().and_then(|value| Owner::of_value(value, true).ok());
         let request = owner.and_then(|owner| self.request_for_value(resource.clone(), owner, asked_ms));
         let Some(request) = request else { return Committed::Changed(Seen::Nobody) };
         let attempt = self.start_signing(&request, bearer);
@@ -452,7 +452,15 @@ impl Coordinator {
             let ttl = round.window.ttl;
             for (id, found) in round.take_over_rest() {
                 let (resource, token, ticket) = (resource.clone(), token.clone(), round.take_over_ticket(id));
-                let rest = operation::TakeOver { resource, found, token, ttl, shortens: true, raise: None, ticket };
+                let rest = operation::TakeOver {
+                    resource,
+                    found: found[..].into(),
+                    token,
+                    ttl,
+                    shortens: true,
+                    raise: None,
+                    ticket,
+                };
                 coordinator.nodes[id.index()].submit(rest.into(), coordinator.rules.node_timeout);
             }
         });

@@ -4,6 +4,8 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 /// Shows operations whether their client is still there, and whether it may be kept waiting.
@@ -50,7 +52,8 @@ impl ClientPresence {
             if self.has_left() {
                 return true;
             }
-            tokio::task::yield_now().await;
+            // With a waker of its own: a bare yield ends at the next poll, which the session may make at once.
+            FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
         }
         self.has_left()
     }

@@ -257,7 +257,7 @@ impl Coordinator {
         }
         let number = self.restoring.latest.fetch_add(1, Ordering::AcqRel) + 1;
         // Copied out of the read buffer: a primary that is silent lets it wait.
-        let name = (resource.detached(), token.detached());
+        let name = (resource.clone(), token.clone());
         self.restoring.lock().insert(name.clone(), number);
         Some(Restore { coordinator: Arc::clone(self), name, number })
     }

@@ -46,7 +46,7 @@ pub use self::release::{Released, ReleasedSeveral};
 pub use self::retry::Backoff;
 pub use self::round::ValidityWindow;
 use self::wait_queues::WaitQueues;
-use crate::clock::Clock;
+use crate::clock::{self, Clock};
 use crate::config::{Limits, SessionConfig};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
@@ -58,6 +58,8 @@ use crate::primary::{Count, LockNode, Operation, Question, Ticket};
 pub struct Coordinator {
     nodes: Box<[Arc<dyn LockNode>]>,
     rules: Rules,
+    /// [`Rules::longest`], which every release needs.
+    longest: Duration,
     clock: Clock,
     entropy: Arc<dyn Entropy>,
     counters: Arc<Counters>,
@@ -92,6 +94,7 @@ impl Coordinator {
         Arc::new(Self {
             nodes: nodes.into(),
             rules,
+            longest: rules.longest(),
             clock,
             entropy,
             counters,
@@ -122,9 +125,11 @@ impl Coordinator {
     ) -> Arc<Question<C>> {
         let quorum = self.quorum();
         let question = Question::new(count(quorum), quorum);
-        for (id, node) in self.nodes(quorum) {
-            node.submit(operation(question.ticket(id)).into(), timeout);
-        }
+        clock::read_once(|| {
+            for (id, node) in self.nodes(quorum) {
+                node.submit(operation(question.ticket(id)).into(), timeout);
+            }
+        });
         question
     }
 
@@ -139,7 +144,7 @@ impl Coordinator {
 
     fn lease_rules(&self) -> LeaseRules {
         let SessionRules { max_lifetime, client_silence, .. } = self.rules.sessions;
-        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.rules.longest() }
+        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest }
     }
 
     /// The quorum by which a round that begins now is to count, to its end.

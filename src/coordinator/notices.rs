@@ -1,9 +1,8 @@
 //! Notices between proxies, about their wait queues and about locks that were broken: sent and received.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use super::Coordinator;
 use super::wait_queues::QueuePosition;
@@ -36,14 +35,14 @@ impl Coordinator {
     }
 
     /// What goes behind each withdrawal of a lock that another proxy waits for.
-    pub(super) fn notice_of_release(&self, resource: &Resource) -> Option<Bytes> {
+    pub(super) fn notice_of_release(&self, resource: &Resource, now: Moment) -> Option<Arc<[u8]>> {
         let resource = resource.client_name();
-        if !self.queues.others_wait_for(&resource, self.clock.now()) {
+        if !self.queues.others_wait_for(&resource, now) {
             return None;
         }
         self.counters.notices_sent.add(self.nodes.len() as u64);
         let (sender, resource) = (self.rules.sender, resource.into_owned());
-        Some(Notice { kind: NoticeKind::Released, sender, resource }.encode())
+        Some(Notice { kind: NoticeKind::Released, sender, resource }.encode()[..].into())
     }
 
     /// The proxy is about to end: nobody waits in the queue from here on.
@@ -283,12 +282,11 @@ impl Others {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
 
     fn resource(name: &[u8]) -> Resource {
-        Resource::new(Bytes::copy_from_slice(name), 100).expect("a short name")
+        Resource::new(name, 100).expect("a short name")
     }
 
     fn at(ms: u64) -> Moment {
@@ -422,7 +420,7 @@ mod kept_out_tests {
     fn no_more_locks_are_remembered_than_there_is_room_for() {
         let mut kept_out = Others::new();
         for number in 0..OTHERS_REMEMBERED + 10 {
-            let name = Resource::new(number.to_string().into(), 10).expect("a short name");
+            let name = Resource::new(number.to_string(), 10).expect("a short name");
             kept_out.note_kept_out(name, from(1), 0, 1, at(0));
         }
         assert_eq!(kept_out.len(), OTHERS_REMEMBERED);

@@ -49,7 +49,7 @@ impl Count for PermitsLook {
     fn count(&mut self, node: NodeId, vote: PermitsVote, quorum: Quorum) -> bool {
         if let PermitsVote::Holders(holders) = vote {
             self.answered.insert(node);
-            self.seen.answer(&holders);
+            self.seen.answer(holders);
         }
         self.answered.len() >= quorum.needed() && (self.until == LookUntil::Quorum || self.seen.is_settled(quorum))
     }

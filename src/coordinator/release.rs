@@ -5,9 +5,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::{ClientPresence, Coordinator, NoQuorum};
+use crate::clock;
 use crate::lock::{
-    Bearer, InspectTally, InspectVote, LockState, Moment, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict,
-    ReleaseVote, Resource, Token,
+    Bearer, InspectTally, InspectVote, LockState, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, ReleaseVote,
+    Resource, Token,
 };
 use crate::primary::{Count, NoVoteReasons, Question, operation};
 
@@ -85,8 +86,8 @@ impl Coordinator {
 
     /// Deletes `token`'s records where no lease has to be ended, or that has been done.
     pub(super) async fn release_records(&self, resource: Resource, token: Token) -> Released {
-        let started = self.clock.now();
-        let round = self.submit_release(&resource, &token, None, NodeSet::EMPTY);
+        let (started, round) =
+            clock::read_once(|| (self.clock.now(), self.submit_release(&resource, &token, None, NodeSet::EMPTY)));
         let verdict = round.verdict().await;
         self.log_release(&resource, &token, &round, started, verdict);
         match verdict {
@@ -108,8 +109,10 @@ impl Coordinator {
         let quorum = self.quorum();
         let awaited = quorum.nodes().filter(|node| !deleted.contains(*node)).collect();
         let round = Question::awaiting(awaited, ReleaseTally::going_on(quorum, deleted), quorum);
-        let until = self.withdrawal_deadline();
-        let notice = self.notice_of_release(resource);
+        let now = self.clock.now();
+        // By then every record that was asked for until now has expired.
+        let until = now.after(self.longest);
+        let notice = self.notice_of_release(resource, now);
         for (id, node) in self.nodes(quorum) {
             let found = seen.and_then(|bearer| Token::of_record(bearer.record_on(id)).ok());
             let (resource, token, notice) = (resource.clone(), found.unwrap_or_else(|| token.clone()), notice.clone());
@@ -139,8 +142,10 @@ impl Coordinator {
         was_won: bool,
     ) {
         self.restoring.forget(resource, token);
-        let until = self.withdrawal_deadline();
-        let notice = if was_won { self.notice_of_release(resource) } else { None };
+        let now = self.clock.now();
+        // By then every record that was asked for until now has expired.
+        let until = now.after(self.longest);
+        let notice = if was_won { self.notice_of_release(resource, now) } else { None };
         for id in targets {
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
             let release = operation::Release { resource, token, until, notice, ticket: None };
@@ -149,11 +154,6 @@ impl Coordinator {
         if was_won {
             self.queues.released(&resource.client_name());
         }
-    }
-
-    /// When every record that was asked for until now has expired: `max_ttl_ms` and its drift.
-    pub(super) fn withdrawal_deadline(&self) -> Moment {
-        self.clock.now().after(self.rules.longest())
     }
 }
 

@@ -35,7 +35,7 @@ impl ValidityWindow {
 
     /// Whether votes come too late at `now`, whatever is left of the ttl.
     pub(super) fn is_overdue(&self, now: Moment) -> bool {
-        now.since(self.started) > ROUND_LONGEST
+        now > self.started.after(ROUND_LONGEST)
     }
 }
 
@@ -53,6 +53,8 @@ pub(super) struct AcquireRound {
     pub(super) window: ValidityWindow,
     pub(super) quorum: Quorum,
     clock: Clock,
+    /// Whether the state has a forecast.
+    foresees: bool,
     state: Watched<AcquireState>,
 }
 
@@ -63,7 +65,7 @@ struct AcquireState {
     /// Own records to be taken over which the driving task has not fetched yet.
     to_take_over: Vec<(NodeId, Bytes)>,
     /// The number that the grant is to have, where one is wanted.
-    fence: Option<Fence>,
+    fence: Option<Box<Fence>>,
     /// A number to be raised which the driving task has not fetched yet.
     to_raise: Option<(FenceNumber, NodeSet)>,
     /// The number of a grant.
@@ -98,11 +100,12 @@ impl AcquireRound {
             window,
             quorum,
             clock,
+            foresees,
             state: Watched::new(AcquireState {
                 core: AcquireTally::new(quorum, owner),
                 needed: quorum.needed(),
                 to_take_over: Vec::new(),
-                fence,
+                fence: fence.map(Box::new),
                 to_raise: None,
                 fenced: None,
                 verdict: None,
@@ -387,7 +390,7 @@ impl Ballot<AcquireVote> for AcquireRound {
     }
 
     fn cast(&self, node: NodeId, vote: AcquireVote, reason: Option<NoVoteReason>) {
-        if vote == AcquireVote::Granted {
+        if self.foresees && vote == AcquireVote::Granted {
             // If it is not won, it is given back at once.
             self.note_left(node, Some(Duration::ZERO));
         }

@@ -181,18 +181,23 @@ impl AcquireTally {
             return AcquireStep::Done(verdict);
         }
         let needed = self.quorum.needed();
-        let granted = self.count(|class| *class == VoteClass::Granted);
-        let own = self.count(|class| matches!(class, VoteClass::Own(_)));
-        let pending = self.count(|class| *class == VoteClass::Pending);
-        let unanswered =
-            self.count(|class| matches!(class, VoteClass::Silent | VoteClass::Unsent)) + self.quorum.absent();
+        let (mut granted, mut own, mut held, mut pending, mut unanswered) = (0, 0, 0, 0, self.quorum.absent());
+        for class in self.classes() {
+            match class {
+                VoteClass::Granted => granted += 1,
+                VoteClass::Own(_) => own += 1,
+                VoteClass::Held(_) => held += 1,
+                VoteClass::Silent | VoteClass::Unsent => unanswered += 1,
+                VoteClass::Pending => pending += 1,
+            }
+        }
 
         let verdict = if granted >= needed {
             match Validity::at(now, started, ttl, drift) {
                 Some(_) => AcquireVerdict::Granted,
                 None => AcquireVerdict::TooLate,
             }
-        } else if self.one_other_holds(needed) {
+        } else if held >= needed && self.one_other_holds(needed) {
             AcquireVerdict::Held
         } else if unanswered >= self.quorum.blocking() {
             AcquireVerdict::NoQuorum

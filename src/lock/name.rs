@@ -1,8 +1,10 @@
 //! What is locked, by whom, and what signs it.
+//!
+//! Each is copied once, when it is read, and shared from there on. A slice would keep a whole read buffer alive for as long as
+//! somebody waits or a release is pending.
 
 use std::fmt;
-
-use bytes::{Bytes, BytesMut};
+use std::sync::Arc;
 
 use super::shared::without_ending;
 use crate::limits::{
@@ -35,44 +37,33 @@ pub enum NameError {
 
 /// What is locked: the key as the client named it, without the configured prefix. Binary safe, may be empty.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Resource(Bytes);
+pub struct Resource(Arc<[u8]>);
 
 impl Resource {
     /// A name of at most `longest` bytes that is not one of the proxy's own.
-    pub fn new(name: Bytes, longest: usize) -> Result<Self, NameError> {
+    pub fn new(name: impl AsRef<[u8]>, longest: usize) -> Result<Self, NameError> {
+        let name = name.as_ref();
         if name.len() > longest {
             Err(NameError::ResourceTooLong(longest))
         } else if name.starts_with(RESERVED_PREFIX) {
             Err(NameError::ResourceReserved)
         } else {
-            Ok(Self(name))
+            Ok(Self(name.into()))
         }
     }
 
     /// A name of the proxy's own, which no client can say.
-    pub(super) fn internal(name: Bytes) -> Self {
-        Self(name)
+    pub(super) fn internal(name: &[u8]) -> Self {
+        Self(name.into())
     }
 
     /// The choice of the next members, as if it were a lock: what is asked about it keeps its order.
     pub fn of_change() -> Self {
-        Self(Bytes::from_static(CHANGE_KEY))
+        Self(CHANGE_KEY.into())
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
-    }
-
-    /// A part of the name, which it shares.
-    pub(super) fn share(&self, part: &[u8]) -> Bytes {
-        self.0.slice_ref(part)
-    }
-
-    /// This name, copied out of the read buffer, for what outlives the request: a slice would keep the whole
-    /// buffer.
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        Self(Bytes::copy_from_slice(&self.0))
     }
 }
 
@@ -89,7 +80,7 @@ impl fmt::Debug for Resource {
 /// taken for the other: `OWNER x` does not take over what the value `x` holds.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Owner {
-    name: Bytes,
+    name: Arc<[u8]>,
     kind: OwnerKind,
 }
 
@@ -104,28 +95,24 @@ enum OwnerKind {
 }
 
 impl Owner {
-    pub fn new(name: Bytes) -> Result<Self, NameError> {
+    pub fn new(name: impl AsRef<[u8]>) -> Result<Self, NameError> {
+        let name = name.as_ref();
         if name.is_empty() || name.len() > OWNER_BYTES {
             Err(NameError::Owner)
         } else {
-            Ok(Self { name, kind: OwnerKind::Name })
+            Ok(Self { name: name.into(), kind: OwnerKind::Name })
         }
     }
 
     /// The value of a lock that was taken by other commands than RLOCK; `again`: it gets what it holds already.
-    pub fn of_value(value: Bytes, again: bool) -> Result<Self, NameError> {
+    pub fn of_value(value: impl AsRef<[u8]>, again: bool) -> Result<Self, NameError> {
+        let value = value.as_ref();
         let kind = if again { OwnerKind::ValueAgain } else { OwnerKind::Value };
-        if value.len() > ADOPTED_VALUE_BYTES { Err(NameError::Value) } else { Ok(Self { name: value, kind }) }
+        if value.len() > ADOPTED_VALUE_BYTES { Err(NameError::Value) } else { Ok(Self { name: value.into(), kind }) }
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.name
-    }
-
-    /// This name, copied out of the read buffer (see [`Resource::detached`]).
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        Self { name: Bytes::copy_from_slice(&self.name), kind: self.kind }
     }
 
     /// Whether it gets what it holds already.
@@ -177,35 +164,37 @@ impl fmt::Debug for Owner {
 
 /// The token of a lock: a client that knows it may extend and release. Its `Debug` shows none of it.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Token(Bytes);
+pub struct Token(Arc<[u8]>);
 
 impl Token {
     /// A token that a client handed in: 1 to 256 bytes, whatever they are.
-    pub fn new(token: Bytes) -> Result<Self, NameError> {
-        if token.is_empty() || token.len() > TOKEN_BYTES { Err(NameError::Token) } else { Ok(Self(token)) }
+    pub fn new(token: impl AsRef<[u8]>) -> Result<Self, NameError> {
+        let token = token.as_ref();
+        if token.is_empty() || token.len() > TOKEN_BYTES { Err(NameError::Token) } else { Ok(Self(token.into())) }
     }
 
     /// What a primary has shown. With the value of an adopted lock in it, that may be longer than what clients hand in.
-    pub fn of_record(record: Bytes) -> Result<Self, NameError> {
-        if record.is_empty() || record.len() > HOLDER_BYTES { Err(NameError::Token) } else { Ok(Self(record)) }
+    pub fn of_record(record: impl AsRef<[u8]>) -> Result<Self, NameError> {
+        let record = record.as_ref();
+        if record.is_empty() || record.len() > HOLDER_BYTES { Err(NameError::Token) } else { Ok(Self(record.into())) }
     }
 
     /// The token of a new attempt: 40 hex digits of `random`, behind `name:` when there is an owner.
     pub fn sign(owner: Option<&Owner>, random: [u8; TOKEN_RANDOM_BYTES]) -> Self {
         let is_value = owner.is_some_and(Owner::is_value);
-        let digits: &[u8; 16] = if is_value { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
-        let mut token = BytesMut::with_capacity(owner.map_or(0, |o| o.name.len() + 1) + TOKEN_HEX_DIGITS);
-        if let Some(owner) = owner {
-            token.extend_from_slice(owner.as_bytes());
-            token.extend_from_slice(b":");
+        let ten = if is_value { b'A' } else { b'a' };
+        let mut digits = [0; TOKEN_HEX_DIGITS];
+        for (pair, byte) in digits.chunks_exact_mut(2).zip(random) {
+            pair.copy_from_slice(&[byte >> 4, byte & 15]);
         }
-        for byte in random {
-            let first = usize::from(byte >> 4);
+        for digit in &mut digits {
+            *digit += if *digit < 10 { b'0' } else { ten - 10 };
+        }
+        if is_value {
             // The first one says by being a letter whose they are.
-            let first = if is_value && token.ends_with(b":") { 10 + first % 6 } else { first };
-            token.extend_from_slice(&[digits[first], digits[usize::from(byte & 15)]]);
+            digits[0] = ten + (random[0] >> 4) % 6;
         }
-        Self(token.freeze())
+        Self(owner.map_or_else(|| digits.into(), |owner| [owner.as_bytes(), b":", &digits].concat().into()))
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -219,7 +208,7 @@ impl Token {
 
     /// The first so many bytes of the token.
     pub(super) fn cut(&self, length: usize) -> Self {
-        Self(self.0.slice(..length))
+        Self(self.0[..length].into())
     }
 
     /// The owner's name in a record's value that looks like a token signed for an owner.
@@ -230,12 +219,6 @@ impl Token {
     /// The value in a record that was signed by one (see [`Owner::of_value`]).
     pub fn value_in(record: &[u8]) -> Option<&[u8]> {
         split_signed(record, is_value_digits)
-    }
-
-    /// This token, copied out of the read buffer (see [`Resource::detached`]).
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        Self(Bytes::copy_from_slice(&self.0))
     }
 }
 
@@ -253,11 +236,8 @@ impl Packed {
         Self { bytes: [resource.as_bytes(), token.as_bytes()].concat().into(), resource_bytes }
     }
 
-    /// The name and the token, sharing one copy.
     pub fn unpack(&self) -> (Resource, Token) {
-        let mut resource = Bytes::copy_from_slice(&self.bytes);
-        let token = resource.split_off(self.resource_bytes());
-        (Resource(resource), Token(token))
+        (Resource(self.resource().into()), Token(self.token().into()))
     }
 
     /// The name's bytes.
@@ -290,6 +270,7 @@ impl fmt::Debug for Token {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     fn owner(name: &'static str) -> Owner {
         Owner::new(Bytes::from_static(name.as_bytes())).expect("a valid owner")

@@ -85,9 +85,9 @@ impl PermitsSeen {
     }
 
     /// Adds what one more primary said of them.
-    pub fn answer(&mut self, holders: &[Option<Bytes>]) {
-        for part in &mut self.0 {
-            part.answers.push(holders.to_vec());
+    pub fn answer(&mut self, holders: Vec<Option<Bytes>>) {
+        if let Some(part) = self.0.last_mut() {
+            part.answers.push(holders);
         }
     }
 
@@ -103,13 +103,14 @@ impl PermitsSeen {
         if let Some(own) = owner.and_then(|owner| self.own(owner)).filter(|own| !tried.contains(own)) {
             return PermitChoice::Try(own);
         }
-        let free = |number: &u16| self.holders(*number).filter(Option::is_none).count();
-        let most = untried().map(|number| free(&number)).max().unwrap_or(0);
+        let free = |number| (number, self.holders(number).filter(Option::is_none).count());
+        let mut candidates: Vec<(u16, usize)> = untried().map(free).collect();
+        let most = candidates.iter().map(|(_, free)| *free).max().unwrap_or(0);
         if most > 0 {
-            let candidates: Vec<u16> = untried().filter(|number| free(number) == most).collect();
+            candidates.retain(|(_, free)| *free == most);
             // There is one at least.
             let place = usize::try_from(random % candidates.len() as u64).unwrap_or(0);
-            return candidates.get(place).map_or(PermitChoice::Held, |number| PermitChoice::Try(*number));
+            return candidates.get(place).map_or(PermitChoice::Held, |(number, _)| PermitChoice::Try(*number));
         }
         let is_split = |number: u16| {
             let mut holders = self.holders(number);
@@ -167,22 +168,22 @@ impl Resource {
     /// The lock that is this one's permit of that number.
     #[must_use]
     pub fn permit(&self, number: u16) -> Self {
-        Self::internal([PERMIT_PREFIX, number.to_string().as_bytes(), b":", self.as_bytes()].concat().into())
+        Self::internal(&[PERMIT_PREFIX, itoa::Buffer::new().format(number).as_bytes(), b":", self.as_bytes()].concat())
     }
 
     /// What one try at a time of this owner for a permit of the lock holds meanwhile.
     #[must_use]
     pub fn turn_of(&self, owner: &Owner) -> Self {
-        Self::internal([TURN_PREFIX, owner.as_bytes(), b":", self.as_bytes()].concat().into())
+        Self::internal(&[TURN_PREFIX, owner.as_bytes(), b":", self.as_bytes()].concat())
     }
 
     /// The lock, or the permit of one, whose record has this key on a primary. Locks have names of at most `longest` bytes.
-    pub fn of_record(key: Bytes, longest: usize) -> Result<Self, NameError> {
-        let record = Self::internal(key);
+    pub fn of_record(key: impl AsRef<[u8]>, longest: usize) -> Result<Self, NameError> {
+        let record = Self::internal(key.as_ref());
         match record.as_permit() {
             Some((_, name)) if name.len() > longest => Err(NameError::ResourceTooLong(longest)),
             Some(_) => Ok(record),
-            None => Self::new(record.share(record.as_bytes()), longest),
+            None => Self::new(key, longest),
         }
     }
 
@@ -194,7 +195,7 @@ impl Resource {
     /// The name by which clients know it: a permit's is that of its lock.
     pub fn client_name(&self) -> Cow<'_, Self> {
         match self.as_permit() {
-            Some((_, name)) => Cow::Owned(Self::internal(self.share(name))),
+            Some((_, name)) => Cow::Owned(Self::internal(name)),
             None => Cow::Borrowed(self),
         }
     }
@@ -226,13 +227,14 @@ pub fn record_of(resource: Resource, token: Token) -> (Resource, Token) {
 /// The length of the record's token and the number behind it, if this is the token of a permit: 40 hex digits, whatever owner
 /// before them, a dot and the number.
 fn split_token(token: &[u8]) -> Option<(usize, u16)> {
-    let dot = token.iter().rposition(|&byte| byte == b'.')?;
+    let longest = PERMITS.ilog10() as usize + 2;
+    let dot = token.len() - token.iter().rev().take(longest).position(|&byte| byte == b'.')? - 1;
     let (record, number) = (&token[..dot], &token[dot + 1..]);
     let digits = record.len().checked_sub(TOKEN_HEX_DIGITS)?;
     let is_signed = record[digits..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
         && (digits == 0 || record[digits - 1] == b':');
     // In the one form in which it is written.
-    let written = |value: &u16| *value < PERMITS && value.to_string().as_bytes() == number;
+    let written = |value: &u16| *value < PERMITS && matches!(number, [b'0'] | [b'1'..=b'9', ..]);
     let number = std::str::from_utf8(number).ok()?.parse().ok().filter(written)?;
     is_signed.then_some((dot, number))
 }

@@ -25,7 +25,7 @@ fn name(text: &'static str) -> Resource {
 }
 
 fn token(text: &str) -> Token {
-    Token::new(Bytes::copy_from_slice(text.as_bytes())).expect("a token")
+    Token::new(text.as_bytes()).expect("a token")
 }
 
 #[test]

@@ -13,7 +13,6 @@
 //! | 3 | all answered or timed out | no quorum |
 
 use super::tally::{NodeId, NodeSet, Quorum};
-use crate::limits::PRIMARIES;
 
 /// What one primary answered to a compare-and-delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -41,14 +40,22 @@ pub enum ReleaseVerdict {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReleaseTally {
     quorum: Quorum,
-    votes: [Option<ReleaseVote>; PRIMARIES],
+    deleted: NodeSet,
+    lacking: NodeSet,
+    pending: NodeSet,
     verdict: Option<ReleaseVerdict>,
 }
 
 impl ReleaseTally {
     /// A release that is about to ask all primaries.
     pub fn new(quorum: Quorum) -> Self {
-        Self { quorum, votes: [None; PRIMARIES], verdict: None }
+        Self {
+            quorum,
+            deleted: NodeSet::EMPTY,
+            lacking: NodeSet::EMPTY,
+            pending: quorum.nodes().collect(),
+            verdict: None,
+        }
     }
 
     /// One that goes on with what a former one began: these primaries have deleted a record of the lock already.
@@ -60,12 +67,20 @@ impl ReleaseTally {
 
     /// The primaries that have deleted a record.
     pub fn deleted(&self) -> NodeSet {
-        self.voters(|vote| vote == ReleaseVote::Deleted)
+        self.deleted
     }
 
     /// A primary's answer. The first one of each primary counts.
     pub fn handle_vote(&mut self, node: NodeId, vote: ReleaseVote) {
-        self.votes[node.index()].get_or_insert(vote);
+        if !self.pending.contains(node) {
+            return;
+        }
+        self.pending.remove(node);
+        match vote {
+            ReleaseVote::Deleted => self.deleted.insert(node),
+            ReleaseVote::Lacking => self.lacking.insert(node),
+            ReleaseVote::Unknown => {}
+        }
     }
 
     /// The verdict, when there is one. Once given it stays.
@@ -78,38 +93,30 @@ impl ReleaseTally {
 
     /// The primaries that gave an answer which counts, for error texts.
     pub fn answered(&self) -> NodeSet {
-        self.voters(|vote| vote != ReleaseVote::Unknown)
+        self.deleted.union(self.lacking)
     }
 
     /// What this primary has said so far, in a word for logs.
     pub fn vote_name(&self, node: NodeId) -> &'static str {
-        match self.votes[node.index()] {
-            Some(ReleaseVote::Deleted) => "deleted",
-            Some(ReleaseVote::Lacking) => "absent",
-            Some(ReleaseVote::Unknown) => "silent",
-            None => "pending",
-        }
+        let classes = [(self.deleted, "deleted"), (self.lacking, "absent"), (self.pending, "pending")];
+        classes.into_iter().find(|(class, _)| class.contains(node)).map_or("silent", |(_, name)| name)
     }
 
     /// Whether every primary has been heard of.
     pub fn is_complete(&self) -> bool {
-        self.voters(|_| true).len() + self.quorum.absent() == self.quorum.total()
+        self.pending.is_empty()
     }
 
     fn decide(&self) -> Option<ReleaseVerdict> {
         if self.deleted().len() >= self.quorum.needed() {
             Some(ReleaseVerdict::Released)
-        } else if self.voters(|vote| vote == ReleaseVote::Lacking).len() >= self.quorum.blocking() {
+        } else if self.lacking.len() >= self.quorum.blocking() {
             Some(ReleaseVerdict::NotHeld)
         } else if self.is_complete() {
             Some(ReleaseVerdict::NoQuorum)
         } else {
             None
         }
-    }
-
-    fn voters(&self, counts: impl Fn(ReleaseVote) -> bool) -> NodeSet {
-        self.quorum.nodes().filter(|node| self.votes[node.index()].is_some_and(&counts)).collect()
     }
 }
 

@@ -28,7 +28,10 @@ impl Token {
     /// Whether it is the token of a shared lock, and its record a member of a set.
     pub fn is_shared(&self) -> bool {
         let Some(signed) = self.as_bytes().strip_suffix(ENDING) else { return false };
-        signed.len() >= TOKEN_HEX_DIGITS && signed.iter().rev().take(TOKEN_HEX_DIGITS).all(u8::is_ascii_hexdigit)
+        // Without a branch for each digit, which would be guessed wrong half of the time.
+        let are_hex =
+            |digits: &[u8; TOKEN_HEX_DIGITS]| digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
+        signed.last_chunk().is_some_and(are_hex)
     }
 }
 

@@ -300,7 +300,7 @@ impl Primaries {
             for (node, promise) in &asked {
                 let ticket = question.ticket(*node);
                 let (resource, found) = (Resource::of_change(), found[node.index()].clone());
-                let negotiate = Negotiate { resource, found, kept: promise.encode(), ticket };
+                let negotiate = Negotiate { resource, found: found[..].into(), kept: promise.encode(), ticket };
                 self.all[node.index()].submit(negotiate.into(), self.node_timeout);
             }
             let answers = question.answer(|votes| votes.0.clone()).await;

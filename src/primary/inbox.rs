@@ -13,7 +13,7 @@ use super::operation::{Cancelled, PendingRelease};
 use super::pipeline::{Queued, earlier};
 use super::status::Status;
 use super::{NoVoteReason, Operation};
-use crate::clock::Clock;
+use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::limits::{LEFT_AT_ONCE, PENDING_AT_ONCE};
 
@@ -86,7 +86,7 @@ impl Inbox {
             match reason {
                 None => {
                     let first = state.queue.is_empty();
-                    let deadline = operation.exchange().is_awaited().then(|| Instant::now() + timeout);
+                    let deadline = operation.exchange().is_awaited().then(|| clock::instant() + timeout);
                     state.queue.push_back(Queued { operation, deadline, timeout });
                     drop(state);
                     if first {
@@ -380,16 +380,15 @@ impl Backlog {
 
     /// The next one to be sent.
     pub(super) fn next(&mut self) -> Option<Queued> {
-        if let Some(queued) = self.first.next() {
-            return Some(queued);
+        if self.has_first() {
+            return self.first.next();
         }
-        let queued = self.others.next();
-        if self.others.length == 0 {
+        if self.others.length <= 1 {
             self.keys = None;
-        } else if let (Some(keys), Some(queued)) = (&mut self.keys, &queued) {
-            keys.remove(queued);
+        } else if let Some(keys) = &mut self.keys {
+            keys.remove(self.others.parts.front()?.queue.front()?);
         }
-        queued
+        self.others.next()
     }
 
     /// When somebody may have waited long enough.
@@ -503,15 +502,15 @@ impl BacklogQueue {
 
     fn next(&mut self) -> Option<Queued> {
         let part = self.parts.front_mut()?;
-        let first = part.queue.pop_front()?;
         self.length -= 1;
-        if part.queue.is_empty() {
-            self.spare = self.parts.pop_front()?.queue;
+        if part.queue.len() > 1 {
+            return part.queue.pop_front();
         }
+        self.spare = self.parts.pop_front()?.queue;
         if self.parts.is_empty() {
             self.earliest = None;
         }
-        Some(first)
+        self.spare.pop_front()
     }
 
     /// Takes those out whose deadline is such a one; parts that have none are not looked through.

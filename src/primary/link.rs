@@ -29,7 +29,7 @@ use super::admission::{
 use super::control::Dialect;
 use super::inbox::{Backlog, Inbox};
 use super::members::MarkerTask;
-use super::operation::{Cancelled, Encoder, ScriptCall, encode_command};
+use super::operation::{Cancelled, Encoder, ScriptCall};
 use super::pipeline::{Event, Pipeline, Queued};
 use super::reason::{classify, own_words, unexpected};
 use super::shared_members::SharedMembers;
@@ -37,12 +37,14 @@ use super::status::PrimaryState;
 use super::window::{Answered, Window};
 use super::wire::Wire;
 use super::{Links, NoVoteReason, Operation, shared_members};
+use crate::clock;
 use crate::config::{Endpoint, Tcp};
 use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{BATCH_BYTES, LEFT_AT_ONCE, RECONNECT_FIRST, RECONNECT_LONGEST};
 use crate::lock::NodeId;
 use crate::protocol::Answer;
+use crate::protocol::encode_request;
 use crate::telemetry::text;
 use crate::tls::plain_hint;
 
@@ -317,11 +319,8 @@ impl<'a> LinkConnection<'a> {
             let going = tokio::select! {
                 ready = self.wire.ready(interest) => ready.map_err(|_| NoVoteReason::ConnectionLost).and_then(|()| self.read().map(drop)),
                 () = self.inbox.filled() => {
-                    // While the server is at work, nothing is lost by letting everybody who is ready go first: what they
-                    // have for it goes with the same write.
-                    if !self.pipeline.is_empty() {
-                        yield_now().await;
-                    }
+                    // Everybody who is ready goes first: what they have for the server goes with the same write.
+                    yield_now().await;
                     Ok(())
                 }
                 () = &mut timer => self.look_at_the_clock().await,
@@ -372,7 +371,7 @@ impl<'a> LinkConnection<'a> {
         }
         if probes {
             self.next_probe = now + self.settings.probe_interval;
-            encode_command(self.role_question.words(), &mut self.wire.output);
+            encode_request(self.role_question.words(), &mut self.wire.output);
             self.pipeline.push_probe(now);
         }
         let (window, unanswered) = (&mut self.window, self.pipeline.len());
@@ -474,7 +473,7 @@ impl<'a> LinkConnection<'a> {
                 self.pipeline.push_members();
             }
         } else if probes {
-            encode_command(&[b"TIME"], &mut self.wire.output);
+            encode_request(&[b"TIME"], &mut self.wire.output);
             self.pipeline.push_clock(asked);
         }
         self.pipeline.end_batch(now);
@@ -538,6 +537,12 @@ impl LinkConnection<'_> {
             return Ok(false);
         }
         self.heard = Instant::now();
+        clock::read_once(|| self.take_answers())?;
+        self.count();
+        Ok(true)
+    }
+
+    fn take_answers(&mut self) -> Result<(), NoVoteReason> {
         while let Some(answer) = self.wire.answer()? {
             match self.pipeline.answered(answer) {
                 Ok(false) => {}
@@ -545,8 +550,7 @@ impl LinkConnection<'_> {
                 Err(_) => return Err(NoVoteReason::Other("an answer to nothing that was asked".into())),
             }
         }
-        self.count();
-        Ok(true)
+        Ok(())
     }
 
     /// All answers of a batch have come: decides whether they count, and casts the votes.

@@ -54,6 +54,9 @@ enum Written {
     Members,
 }
 
+// An operation is moved a dozen times on its way. Up to this size a move is no call of `memcpy`.
+const _: () = assert!(size_of::<Written>() <= 128);
+
 /// What was written together.
 #[derive(Debug, Default)]
 struct Batch {
@@ -151,12 +154,14 @@ impl Pipeline {
         self.operations
     }
 
+    #[inline]
     pub(super) fn push(&mut self, queued: Queued) {
         self.earliest = earlier(self.earliest, queued.deadline);
         self.open.earliest = earlier(self.open.earliest, queued.deadline);
         self.operations += 1;
         let replies = queued.operation.exchange().reply_count(self.dialect);
-        self.put(Written::Operation(queued), replies);
+        self.open.replies += replies;
+        self.open.written.push_back(Written::Operation(queued));
     }
 
     /// The question for the role.
@@ -285,15 +290,21 @@ impl Pipeline {
     ) -> Event {
         let count = queued.operation.exchange().reply_count(self.dialect).min(self.answers.len());
         let late = queued.is_due(now).then_some(queued.timeout);
+        let rest = self.answers.len() - count;
         let replies = Replies {
-            answers: self.answers.drain(..count),
+            answers: &mut self.answers,
+            count,
             dialect: self.dialect,
             discounted: wrong,
             late,
             generation,
             votes: &self.votes,
         };
-        match queued.operation.exchange_mut().complete(replies) {
+        let completion = queued.operation.exchange_mut().complete(replies);
+        while self.answers.len() > rest {
+            self.answers.pop_front();
+        }
+        match completion {
             Completion::Done => Event::Answered { release: matches!(queued.operation, Operation::Release(_)) },
             Completion::LateGrant => Event::LateGrant,
             Completion::SendSource => Event::SendSource(queued),
@@ -350,7 +361,10 @@ impl Pipeline {
 
 /// The earlier of two deadlines that may not exist.
 pub(super) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
-    one.into_iter().chain(other).min()
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use super::admission::unix_micros;
 use super::clock_watch::ClockReading;
 use super::marker::Epoch;
 use super::members::{MarkerTask, Marks, MemberRules, Membership, Name, Observation};
-use super::operation::{Script, encode_command};
+use super::operation::Script;
 use super::pipeline::TailAnswers;
 use super::reason::{classify, is_wrong_type, unexpected};
 use crate::config::{Config, Endpoint, NewSet};
@@ -20,6 +20,7 @@ use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::lock::{Moment, NodeId, Quorum, Ttl};
 use crate::protocol::Answer;
+use crate::protocol::encode_request;
 
 /// The marker's name, behind the configured prefix. No lock may have it.
 pub(super) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
@@ -99,8 +100,8 @@ impl SharedMembers {
         let tail = |key: &[u8]| {
             let mut tail = BytesMut::new();
             // What has no key is the point after which the question runs, also where keys are answered side by side.
-            encode_command(&[b"TIME"], &mut tail);
-            encode_command(&[b"GET", key], &mut tail);
+            encode_request(&[b"TIME"], &mut tail);
+            encode_request(&[b"GET", key], &mut tail);
             tail.freeze()
         };
         Self {
@@ -162,7 +163,7 @@ impl SharedMembers {
         let script = MARK.source().as_bytes();
         let command: [&[u8]; 9] =
             [b"EVAL", script, b"2", &self.key, &self.members_key, &marker, &members, &new_marker, &new_members];
-        encode_command(&command, out);
+        encode_request(&command, out);
     }
 
     /// What is to be done at this primary now.

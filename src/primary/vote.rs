@@ -214,7 +214,9 @@ impl<V: Vote> Ticket<V> {
 
 impl<V: Vote> Drop for Ticket<V> {
     fn drop(&mut self) {
-        self.cast(V::SILENT, Some(NoVoteReason::ConnectionLost));
+        if !self.is_cast {
+            self.cast(V::SILENT, Some(NoVoteReason::ConnectionLost));
+        }
     }
 }
 

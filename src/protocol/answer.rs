@@ -2,18 +2,16 @@
 //!
 //! Nearly all of it is `+OK`, `$-1`, `:1` or a token of some forty bytes. Those are read where they lie, without taking
 //! memory: `+OK` is a constant, a bulk string is a slice of the read buffer. A reply that has not come whole is left to a
-//! [`ReplyScanner`], which looks at each byte once; when it has found the end, arrays go to `redis-protocol`, which by
-//! then sees a complete frame of bounded size and depth.
+//! [`ReplyScanner`], which looks at each byte once; when it has found the end, an array is known to be of bounded
+//! size and depth, and is taken apart.
 //!
 //! A reply above the maximum is skipped as it comes in and answered as [`Answer::Oversized`]: a foreign value under a
 //! lock's key may have any size, and the link, with every operation on it, must outlive it.
 
 use bytes::{Buf, Bytes, BytesMut};
-use redis_protocol::resp2::decode::decode_bytes;
-use redis_protocol::resp2::types::BytesFrame;
 
 use super::boundary::{ReplyError, ReplyScanner};
-use super::integer::parse_integer;
+use super::integer::{parse_integer, short_header};
 
 /// One reply of a primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,23 +43,46 @@ pub struct AnswerReader {
     /// Whether the front of that reply was too much and has been dropped.
     skipping: bool,
     longest: usize,
+    /// Whether the limit on nesting is of no concern to an array of scalars.
+    takes_arrays: bool,
 }
 
 impl AnswerReader {
     /// A reader at the beginning of a stream, for replies of at most `longest` bytes, their headers among them,
     /// and at most `deepest` levels.
     pub fn new(longest: usize, deepest: usize) -> Self {
-        Self { scanner: ReplyScanner::new(deepest), scanned: 0, skipping: false, longest }
+        Self { scanner: ReplyScanner::new(deepest), scanned: 0, skipping: false, longest, takes_arrays: deepest > 1 }
     }
 
     /// The next whole answer, taken off the front of `buffer`; `None` when more bytes are needed.
     ///
     /// An error means that the link has lost its place, or that its peer is no primary: drop it.
+    #[inline]
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, ReplyError> {
+        // What a lock and a release are answered.
+        let (answer, end) = match buffer[..] {
+            [b'$', b'-', b'1', b'\r', b'\n', ..] => (Answer::Null, 5),
+            [b':', b'1', b'\r', b'\n', ..] => (Answer::Integer(1), 4),
+            _ => return self.decode_any(buffer),
+        };
+        if end > self.longest || !self.scanner.is_between_replies() {
+            return self.decode_any(buffer);
+        }
+        buffer.advance(end);
+        Ok(Some(answer))
+    }
+
+    fn decode_any(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, ReplyError> {
         if self.scanner.is_between_replies()
             && let Some(scalar) = Scalar::at_front(buffer).filter(|scalar| scalar.end <= self.longest)
         {
             return Ok(Some(scalar.take(buffer)));
+        }
+        if self.scanner.is_between_replies()
+            && self.takes_arrays
+            && flat_array_end(buffer).is_some_and(|end| end <= self.longest)
+        {
+            return whole(buffer).map(Some).ok_or(ReplyError::NotResp2);
         }
         let scan = self.scanner.scan(buffer.get(self.scanned..).unwrap_or_default())?;
         self.scanned += scan.consumed;
@@ -75,33 +96,26 @@ impl AnswerReader {
         if scan.ended.is_none() {
             return Ok(None);
         }
-        let length = std::mem::take(&mut self.scanned);
-        whole(buffer, length).map(Some)
+        let rest = buffer.len() - std::mem::take(&mut self.scanned);
+        whole(buffer).filter(|_| buffer.len() == rest).map(Some).ok_or(ReplyError::NotResp2)
     }
 }
 
-/// The answer that the first `length` bytes of `buffer` are.
-fn whole(buffer: &mut BytesMut, length: usize) -> Result<Answer, ReplyError> {
-    if let Some(scalar) = Scalar::at_front(buffer) {
-        return Ok(scalar.take(buffer));
-    }
-    let frame = buffer.split_to(length).freeze();
-    match decode_bytes(&frame) {
-        Ok(Some((frame, decoded))) if decoded == length => Ok(answer(frame)),
-        _ => Err(ReplyError::NotResp2),
-    }
+/// Where an array of scalars ends that has come whole, as the clock behind every batch has.
+fn flat_array_end(bytes: &[u8]) -> Option<usize> {
+    let (count, header) = short_header(b'*', bytes).filter(|(_, header)| bytes.get(*header) == Some(&b'\n'))?;
+    (0..count).try_fold(header + 1, |end, _| Some(end + Scalar::at_front(bytes.get(end..)?)?.end))
 }
 
-/// Recursion ends where the scanner's limit on nesting does.
-fn answer(frame: BytesFrame) -> Answer {
-    match frame {
-        BytesFrame::SimpleString(text) => Answer::Status(text),
-        BytesFrame::Error(text) => Answer::Error(text.into_inner()),
-        BytesFrame::Integer(value) => Answer::Integer(value),
-        BytesFrame::BulkString(data) => Answer::Bulk(data),
-        BytesFrame::Null => Answer::Null,
-        BytesFrame::Array(elements) => Answer::Array(elements.into_iter().map(answer).collect()),
+/// Takes an answer off whose end has been found. Recursion ends where the limit on nesting does.
+fn whole(buffer: &mut BytesMut) -> Option<Answer> {
+    let Some((count, header)) = short_header(b'*', buffer) else { return Some(Scalar::at_front(buffer)?.take(buffer)) };
+    buffer.advance(buffer.len().min(header + 1));
+    let mut elements = Vec::with_capacity(usize::try_from(count).ok()?.min(buffer.len()));
+    for _ in 0..count {
+        elements.push(whole(buffer)?);
     }
+    Some(Answer::Array(elements))
 }
 
 /// A whole reply that is no array, where it lies.

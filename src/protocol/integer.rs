@@ -4,12 +4,10 @@
 //! generous, and a length which we read and the next hop refuses would let the two disagree about where a request
 //! ends. Lengths, counts and the integers in arguments all go through here.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 
 /// Digits of the longest 64-bit integer.
 const LONGEST_DIGITS: usize = 19;
-/// Digits of the longest 64-bit integer, and its sign.
-const LONGEST: usize = LONGEST_DIGITS + 1;
 /// Digits of nearly every number in a header.
 pub(super) const SHORT_DIGITS: usize = 9;
 
@@ -47,31 +45,42 @@ pub(super) fn short_header(kind: u8, bytes: &[u8]) -> Option<(i64, usize)> {
     None
 }
 
-/// Appends `value` in decimal.
-pub(super) fn write_integer(value: i64, out: &mut BytesMut) {
-    let mut text = [0_u8; LONGEST];
-    let mut start = LONGEST;
-    let mut rest = value.unsigned_abs();
-    loop {
-        start -= 1;
-        // A remainder of ten fits a byte, and a 64-bit magnitude has at most nineteen digits.
-        text[start] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
+/// Appends a line of one type byte and one integer: `:1`, `:-2`.
+pub(super) fn write_line(kind: u8, value: i64, out: &mut BytesMut) {
+    match u64::try_from(value) {
+        Ok(value) => write_header(kind, value, out),
+        Err(_) => write_long_line(kind, value, out),
     }
-    if value < 0 {
-        out.put_u8(b'-');
-    }
-    out.put_slice(&text[start..]);
 }
 
-/// Appends a line of one type byte and one integer: `:1`, `*2`, `$40`.
-pub(super) fn write_line(kind: u8, value: i64, out: &mut BytesMut) {
-    out.put_u8(kind);
-    write_integer(value, out);
-    out.put_slice(b"\r\n");
+/// Appends a line of one type byte and one count: `*2`, `$40`. A copy of a fixed length needs no call, and most are short.
+#[expect(clippy::inline_always, reason = "the call costs more than the work, 25 times for a lock")]
+#[inline(always)]
+pub fn write_header(kind: u8, count: u64, out: &mut BytesMut) {
+    match u8::try_from(count) {
+        Ok(count @ 0..10) => out.extend_from_slice(&[kind, b'0' + count, b'\r', b'\n']),
+        Ok(count @ 10..100) => out.extend_from_slice(&[kind, b'0' + count / 10, b'0' + count % 10, b'\r', b'\n']),
+        _ => write_long_line(kind, count, out),
+    }
+}
+
+#[inline(never)]
+fn write_long_line(kind: u8, value: impl itoa::Integer, out: &mut BytesMut) {
+    out.extend_from_slice(&[kind]);
+    out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends one bulk string made of these parts.
+#[inline]
+pub fn write_bulk<const N: usize>(parts: [&[u8]; N], out: &mut BytesMut) {
+    write_header(b'$', parts.iter().map(|part| part.len() as u64).sum(), out);
+    for part in parts {
+        if !part.is_empty() {
+            out.extend_from_slice(part);
+        }
+    }
+    out.extend_from_slice(b"\r\n");
 }
 
 /// A length as the wire counts it. Memory ends long before `i64` does.
@@ -87,8 +96,18 @@ mod tests {
 
     fn written(value: i64) -> String {
         let mut out = BytesMut::new();
-        write_integer(value, &mut out);
+        write_line(b':', value, &mut out);
+        let out = out.split_to(out.len() - 2).split_off(1);
         String::from_utf8(out.to_vec()).expect("digits are ASCII")
+    }
+
+    #[test]
+    fn counts_are_written_in_decimal() {
+        for count in (0..300).chain([86_400_000, u64::MAX]) {
+            let mut out = BytesMut::new();
+            write_header(b'$', count, &mut out);
+            assert_eq!(out, format!("${count}\r\n"));
+        }
     }
 
     #[test]

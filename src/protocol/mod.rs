@@ -10,8 +10,7 @@
 //! - [`ReplyScanner`] finds where a reply ends without decoding it; [`AnswerReader`] decodes the small ones that
 //!   primaries send to the proxy.
 //!
-//! The `redis-protocol` crate is named in this module only, and is given only complete frames of bounded size and
-//! depth or frames of our own making.
+//! The `redis-protocol` crate is named in this module only, and is given only frames of our own making.
 
 mod answer;
 mod boundary;
@@ -23,6 +22,6 @@ mod request;
 pub use self::answer::{Answer, AnswerReader};
 pub use self::boundary::{ReplyError, ReplyScanner, Scan};
 pub use self::delimiter::{Advance, Beginning, Extent, Head, NextWord, RequestDelimiter, Word, Words};
-pub use self::integer::parse_integer;
+pub use self::integer::{parse_integer, write_bulk, write_header};
 pub use self::reply::{Reply, Version, encode_push};
 pub use self::request::{ProtocolError, Request, RequestDecoder, RequestLimits, encode_request};

@@ -19,7 +19,8 @@ use redis_protocol::resp2::types::BorrowedFrame as Resp2;
 use redis_protocol::resp3::encode::complete as resp3;
 use redis_protocol::resp3::types::{BorrowedFrame as Resp3, VerbatimStringFormat};
 
-use super::integer::{wire_length, write_line};
+use super::integer::{wire_length, write_bulk, write_header, write_line};
+use crate::lock::{Token, Validity};
 
 /// Which protocol a connection speaks; `HELLO` changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -54,6 +55,8 @@ pub enum Reply {
     Null,
     /// `_` in RESP3, `*-1` in RESP2.
     NullArray,
+    /// An array of a bulk and one or two integers. It is the most frequent reply, and so takes no memory.
+    Grant { token: Token, validity: Validity, fence: Option<u64> },
     /// One whole reply of the upstream, as it came, among ours in the reply to EXEC.
     Relayed(Bytes),
 }
@@ -75,6 +78,14 @@ impl Reply {
                 for (key, value) in pairs {
                     key.encode(version, out);
                     value.encode(version, out);
+                }
+            }
+            Self::Grant { token, validity, fence } => {
+                write_header(b'*', 2 + u64::from(fence.is_some()), out);
+                write_bulk([token.as_bytes()], out);
+                write_header(b':', validity.as_millis(), out);
+                if let Some(fence) = fence {
+                    write_header(b':', *fence, out);
                 }
             }
             Self::Relayed(bytes) => out.extend_from_slice(bytes),

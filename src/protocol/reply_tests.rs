@@ -95,7 +95,7 @@ fn as_resp2(reply: &Reply) -> Frame2 {
             Frame2::Array(pairs.iter().flat_map(|(key, value)| [as_resp2(key), as_resp2(value)]).collect())
         }
         Reply::Null | Reply::NullArray => Frame2::Null,
-        Reply::Relayed(_) => unreachable!("it is not of our making"),
+        Reply::Relayed(_) | Reply::Grant { .. } => unreachable!("none is generated"),
     }
 }
 

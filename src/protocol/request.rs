@@ -6,7 +6,7 @@
 //! measured differently would shift every request after it.
 //!
 //! A request stays in the read buffer until its last byte is there. It is then split off once, and its arguments are
-//! slices of it. In between, the decoder keeps its place, so that no byte is searched twice. Lengths are checked against
+//! slices of it. In between, the decoder keeps its place, so that slow input costs no more than fast. Lengths are checked against
 //! [`RequestLimits`] as their headers are read; memory is set aside only for what has come, and a small step ahead.
 //!
 //! `redis-protocol` does not serve here: it parses a growing frame again from its start, knows neither limits nor
@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::integer::{parse_integer, wire_length, write_line};
+use super::integer::{parse_integer, short_header, write_bulk, write_header};
 use crate::limits::{LINE_BYTES, PROTOCOL_BULK_BYTES, PROTOCOL_ELEMENTS, READ_AHEAD_BYTES, RETAINED_BUFFER_BYTES};
 
 /// Places of arguments that are kept from one request to the next; a longer list is given back.
@@ -187,6 +187,10 @@ impl RequestDecoder {
         match self.state {
             // A request begins → Inline or Count.
             DecoderState::Start => {
+                if let Some(end) = self.measure_whole(buffer, limits) {
+                    return Ok(self.take(buffer, end));
+                }
+                self.arguments.clear();
                 self.state = match buffer.first() {
                     None => return Ok(DecoderStep::Starved),
                     Some(b'*') => DecoderState::Count,
@@ -272,8 +276,31 @@ impl RequestDecoder {
             self.go_on(DecoderState::Length { left: left - 1 }, next);
             return DecoderStep::Onward;
         }
-        // Every range ends before `next`, which is where the buffer is split.
-        let whole = buffer.split_to(next).freeze();
+        self.take(buffer, next)
+    }
+
+    /// Finds the arguments and the end of a request that has come in one piece and is written as libraries write it. All else,
+    /// and every error, is left to the states.
+    fn measure_whole(&mut self, buffer: &[u8], limits: &RequestLimits) -> Option<usize> {
+        let header = |kind, at: usize, most| {
+            let (number, length) = short_header(kind, buffer.get(at..)?).filter(|(number, _)| *number <= most)?;
+            Some((usize::try_from(number).ok()?, at + length + 1))
+        };
+        let (count, mut end) = header(b'*', 0, PROTOCOL_ELEMENTS)?;
+        limits.check_elements(count).ok()?;
+        let mut bytes = 0;
+        for _ in 0..count {
+            let (length, start) = header(b'$', end, PROTOCOL_BULK_BYTES)?;
+            limits.check_bulk(length, bytes).ok()?;
+            self.arguments.push(start..start + length);
+            (bytes, end) = (bytes + length, start + length + 2);
+        }
+        (count > 0 && end <= buffer.len()).then_some(end)
+    }
+
+    /// Splits the request off, whose arguments all lie before `end`.
+    fn take(&mut self, buffer: &mut BytesMut, end: usize) -> DecoderStep {
+        let whole = buffer.split_to(end).freeze();
         let arguments = self.arguments.iter().map(|range| whole.slice(range.clone())).collect();
         self.restart();
         DecoderStep::Whole(arguments)
@@ -342,11 +369,9 @@ impl RequestDecoder {
 
 /// Appends a request to `out` as an array of bulk strings.
 pub fn encode_request(arguments: &[&[u8]], out: &mut BytesMut) {
-    write_line(b'*', wire_length(arguments.len()), out);
+    write_header(b'*', arguments.len() as u64, out);
     for argument in arguments {
-        write_line(b'$', wire_length(argument.len()), out);
-        out.extend_from_slice(argument);
-        out.extend_from_slice(b"\r\n");
+        write_bulk([argument], out);
     }
 }
 

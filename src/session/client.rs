@@ -79,7 +79,7 @@ impl ClientStream {
 
     /// Takes the request at the front of the input, if it has come whole.
     pub(super) fn next_request(&mut self, limits: &RequestLimits) -> Result<Option<Request>, ProtocolError> {
-        self.decoder.decode(&mut self.input, limits)
+        if self.input.is_empty() { Ok(None) } else { self.decoder.decode(&mut self.input, limits) }
     }
 
     /// Writes as much as the system takes; nothing when it takes nothing now.

@@ -63,9 +63,8 @@ impl Service {
 
     /// Notes how long a grant took, from its request's reading to its reply's writing, if nothing but the proxy and its
     /// primaries can have held it up.
-    pub(super) fn note_latency(&self, grant: &Grant, read_at: Option<Moment>) {
+    pub(super) fn note_latency(&self, grant: &Grant, read_at: Option<Moment>, now: Moment) {
         if let Some(read_at) = read_at.filter(|_| grant.is_first_attempt()) {
-            let now = self.clock.now();
             self.latency.record(u64::try_from(now.since(read_at).as_micros()).unwrap_or(u64::MAX), now);
         }
     }

@@ -1,6 +1,7 @@
 //! One lock command of a session: its run over the primaries, and what becomes of its verdict.
 
 use std::borrow::Cow;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::future::{poll_fn, ready};
 use std::pin::Pin;
@@ -223,8 +224,7 @@ fn acquire_unbound(
     coordinator: Arc<Coordinator>,
     presence: Arc<ClientPresence>,
 ) -> impl Future<Output = Settled<LockReply>> + Send {
-    // Copied out of the read buffer: a withdrawal may go on for a minute, and must not keep the buffer alive.
-    let request = AcquireRequest::new(Resources::One(resource.detached()), ttl, options);
+    let request = AcquireRequest::new(Resources::One(resource), ttl, options);
     let granted = move |grant| LockReply::Granted { grant, read_at };
     coordinator.acquire(request, presence).map(move |ended| acquired(ended, granted))
 }
@@ -241,7 +241,7 @@ async fn acquire(
     let Some(slots) = LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) else {
         return Settled::Reply(full());
     };
-    let ended = coordinator.acquire(AcquireRequest::new(resources.detached(), ttl, options), presence).await;
+    let ended = coordinator.acquire(AcquireRequest::new(resources, ttl, options), presence).await;
     acquired(ended, |grant| LockReply::Granted { grant: slots.bind(grant), read_at })
 }
 
@@ -249,7 +249,7 @@ fn release(
     Runlock { resource, token }: Runlock,
     coordinator: Arc<Coordinator>,
 ) -> impl Future<Output = Settled<LockReply>> + Send {
-    let (resource, token) = record_of(resource.detached(), token.detached());
+    let (resource, token) = record_of(resource, token);
     coordinator.release(resource, token).map(|ended| {
         Settled::Reply(match ended {
             Released::Released => Runlock::released(true),
@@ -287,8 +287,7 @@ async fn run(
             acquire((Resources::Several(resources), ttl, options), None, coordinator, presence, lock_session).await
         }
         LockCommand::Rmunlock(Rmunlock { resources, token }) => {
-            let resources = resources.iter().map(Resource::detached).collect();
-            Settled::Reply(match coordinator.release_several(resources, token.detached()).await {
+            Settled::Reply(match coordinator.release_several(resources, token).await {
                 ReleasedSeveral::Released(count) => Rmunlock::released(count),
                 ReleasedSeveral::NoQuorum(reason) => not_settled(reason),
             })
@@ -373,23 +372,31 @@ fn not_settled(reason: NoQuorum) -> Reply {
 
 // The lock commands of one client that are under way.
 //
-// Those that do not wait run side by side, all of one type, in shared memory. One that waits is usually alone and may
+// Those that do not wait run side by side, all of one type. One that waits is usually alone and may
 // sleep for an hour: it is boxed, and no larger than it needs to be.
 
 /// `F` is the run of a command that does not wait.
 pub(super) struct InFlight<F> {
-    quick: FuturesUnordered<F>,
+    /// The oldest. Most clients have one at a time, which runs in the same memory each time and wakes the task directly.
+    first: Option<Pin<Box<Option<F>>>>,
+    /// The others of a pipeline.
+    more: Option<FuturesUnordered<F>>,
     waiting: Option<WaitingCommand>,
 }
 
 impl<F: Future<Output = CompletedCommand>> InFlight<F> {
     pub(super) fn new() -> Self {
-        Self { quick: FuturesUnordered::new(), waiting: None }
+        Self { first: None, more: None, waiting: None }
     }
 
     /// A command that does not wait. Those that were pushed are polled first in, first out.
     pub(super) fn push(&mut self, run: F) {
-        self.quick.push(run);
+        let first = self.first.get_or_insert_with(|| Box::pin(None));
+        if first.is_none() && self.more.as_ref().is_none_or(FuturesUnordered::is_empty) {
+            first.set(Some(run));
+        } else {
+            self.more.get_or_insert_default().push(run);
+        }
     }
 
     /// A command that waits. No other begins before it has ended.
@@ -400,18 +407,30 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
 
     /// A command that has ended by now.
     pub(super) fn ended(&mut self) -> Option<CompletedCommand> {
-        self.next().now_or_never()
+        if self.is_empty() { None } else { self.next().now_or_never() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.first.as_ref().is_none_or(|first| first.is_none())
+            && self.more.as_ref().is_none_or(FuturesUnordered::is_empty)
+            && self.waiting.is_none()
     }
 
     /// The next command that ends; for ever when there is none. Safe to cancel.
-    pub(super) async fn next(&mut self) -> CompletedCommand {
-        poll_fn(|context| self.poll(context)).await
+    pub(super) fn next(&mut self) -> impl Future<Output = CompletedCommand> {
+        poll_fn(|context| if self.is_empty() { Poll::Pending } else { self.poll(context) })
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<CompletedCommand> {
-        // Asking an empty one has a price, and most clients have no lock command under way.
-        if !self.quick.is_empty()
-            && let Poll::Ready(Some(completed)) = self.quick.poll_next_unpin(context)
+        if let Some(first) = &mut self.first
+            && let Some(run) = first.as_mut().as_pin_mut()
+            && let Poll::Ready(completed) = run.poll(context)
+        {
+            first.set(None);
+            return Poll::Ready(completed);
+        }
+        if let Some(more) = &mut self.more
+            && let Poll::Ready(Some(completed)) = more.poll_next_unpin(context)
         {
             return Poll::Ready(completed);
         }
@@ -436,6 +455,8 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
 /// The keys that are busy, and the commands that wait for them.
 #[derive(Debug)]
 pub(super) struct KeyQueues<C> {
+    /// The key of a command that is under way alone, as most are: it enters `busy` when a second one comes.
+    alone: Option<Resource>,
     /// For each key that is taken, the commands that wait for it, by their numbers.
     busy: HashMap<Resource, VecDeque<u64>>,
     /// The commands that wait for keys, and for how many.
@@ -450,7 +471,14 @@ pub(super) struct KeyQueues<C> {
 
 impl<C> Default for KeyQueues<C> {
     fn default() -> Self {
-        Self { busy: HashMap::new(), waiting: HashMap::new(), next: 0, is_blocked: false, held_up: VecDeque::new() }
+        Self {
+            alone: None,
+            busy: HashMap::new(),
+            waiting: HashMap::new(),
+            next: 0,
+            is_blocked: false,
+            held_up: VecDeque::new(),
+        }
     }
 }
 
@@ -468,9 +496,12 @@ impl<C> KeyQueues<C> {
     /// The command on `resources` has ended; `start` gets each that may start now, in order.
     pub(super) fn leave(&mut self, resources: &Resources, blocked: bool, mut start: impl FnMut(C)) {
         for resource in resources.iter() {
-            let Some(waiting) = self.busy.get_mut(resource) else { continue };
-            let Some(next) = waiting.pop_front() else {
-                self.busy.remove(resource);
+            if self.alone.take().is_some() {
+                break;
+            }
+            let Entry::Occupied(mut waiting) = self.busy.entry(resource.clone()) else { continue };
+            let Some(next) = waiting.get_mut().pop_front() else {
+                waiting.remove();
                 continue;
             };
             if let Some((_, missing)) = self.waiting.get_mut(&next) {
@@ -496,15 +527,22 @@ impl<C> KeyQueues<C> {
     }
 
     fn enter_queues(&mut self, resources: &Resources, command: C) -> Option<C> {
+        if let Some(resource) = self.alone.take() {
+            self.busy.insert(resource, VecDeque::new());
+        } else if let [resource] = &resources[..]
+            && self.busy.is_empty()
+        {
+            self.alone = Some(resource.clone());
+            return Some(command);
+        }
         let mut missing = 0;
         for resource in resources.iter() {
-            if let Some(waiting) = self.busy.get_mut(resource) {
+            let wait = |waiting: &mut VecDeque<u64>| {
                 waiting.push_back(self.next);
                 missing += 1;
-            } else {
-                // An empty queue allocates nothing.
-                self.busy.insert(resource.clone(), VecDeque::new());
-            }
+            };
+            // An empty queue allocates nothing.
+            self.busy.entry(resource.clone()).and_modify(wait).or_default();
         }
         if missing == 0 {
             return Some(command);
@@ -556,7 +594,10 @@ mod tests {
         }
 
         fn is_empty(&self) -> bool {
-            self.queues.busy.is_empty() && self.queues.waiting.is_empty() && self.queues.held_up.is_empty()
+            self.queues.alone.is_none()
+                && self.queues.busy.is_empty()
+                && self.queues.waiting.is_empty()
+                && self.queues.held_up.is_empty()
         }
     }
 

@@ -26,7 +26,7 @@ mod session_locks;
 mod upstream;
 
 use std::collections::VecDeque;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use tokio::io::Interest;
 use tokio::time::Instant;
-use tracing::Instrument;
+use tracing::level_filters::LevelFilter;
 
 pub(crate) use self::accept::accept_loop;
 use self::client::{ClientStage, ClientStream, ClientTimer, earlier};
@@ -48,7 +48,7 @@ use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
 use crate::coordinator::ClientPresence;
 use crate::counters::ErrorKind as ErrorCounter;
-use crate::limits::{OUTPUT_CHUNK_BYTES, READ_AHEAD_BYTES, REQUESTS_PER_TURN};
+use crate::limits::{OUTPUT_CHUNK_BYTES, REQUESTS_PER_TURN};
 use crate::local::{Connection, LocalAnswer};
 use crate::lock::Moment;
 use crate::net::{Peer, Socket};
@@ -70,13 +70,15 @@ async fn serve(service: Arc<Service>, socket: Socket, peer: Peer) {
     // Moved as a pointer: a future keeps a place for each of the hands that a value goes through.
     let session = Box::new(Session::new(service, socket, &peer));
     let span = tracing::info_span!("client", id = session.connection.client().id(), %peer);
-    async move {
-        tracing::debug!("connected");
-        session.run().await;
-        tracing::debug!("closed");
-    }
-    .instrument(span)
+    span.in_scope(|| tracing::debug!("connected"));
+    let mut run = pin!(session.run());
+    poll_fn(|context| {
+        // Entering it takes two locks at every turn. Lines above `debug` name the client themselves.
+        let _entered = (LevelFilter::current() >= LevelFilter::DEBUG).then(|| span.enter());
+        run.as_mut().poll(context)
+    })
     .await;
+    span.in_scope(|| tracing::debug!("closed"));
 }
 
 struct Session {
@@ -143,20 +145,20 @@ impl Session {
         let mut drain_begun = pin!(self.service.drain.begun());
         let mut draining = false;
         loop {
+            // All that have ended are answered with one write.
+            while let Some(completed) = commands.ended() {
+                self.finish(completed);
+            }
             self.read();
             self.decide();
-            // Start locks. One that ends at once may let the next on its key begin.
-            loop {
-                while let Some(queued) = self.next_startable() {
-                    let lock_session = self.locks.lock_session();
-                    if queued.command.waits() {
-                        commands.push_waiting(queued.wait_in_queue(&self.service, &self.presence, lock_session));
-                    } else {
-                        commands.push(queued.execute(&self.service, &self.presence, lock_session));
-                    }
+            // Start locks: they ask the primaries when they are first waited for.
+            while let Some(queued) = self.next_startable() {
+                let lock_session = self.locks.lock_session();
+                if queued.command.waits() {
+                    commands.push_waiting(queued.wait_in_queue(&self.service, &self.presence, lock_session));
+                } else {
+                    commands.push(queued.execute(&self.service, &self.presence, lock_session));
                 }
-                let Some(completed) = commands.ended() else { break };
-                self.finish(completed);
             }
             self.relay();
             self.report_losses();
@@ -195,13 +197,10 @@ impl Session {
 impl Session {
     /// Takes what has come from the socket, if there is use for it.
     fn read(&mut self) {
-        if !self.wants_bytes() || !self.client.socket.is_readable() {
+        if !self.client.socket.is_readable() || !self.wants_bytes() {
             return;
         }
-        match &self.relay {
-            None => self.client.input.reserve(READ_AHEAD_BYTES.min(self.service.limits.buffer_bytes)),
-            Some(_) => self.client.make_room(OUTPUT_CHUNK_BYTES.min(self.service.limits.buffer_bytes)),
-        }
+        self.client.make_room(OUTPUT_CHUNK_BYTES.min(self.service.limits.buffer_bytes));
         match self.client.read() {
             Ok(None) => {}
             Ok(Some(0)) => {
@@ -395,7 +394,6 @@ impl Session {
         }
         let reply = self.replies.reserve(self.connection.version());
         let waits = command.waits();
-        let command = if waits { command.detached() } else { command };
         self.waiting += usize::from(waits);
         let resources = command.resources();
         let queued = QueuedCommand { reply, command, read_at: Some(now) };
@@ -424,17 +422,20 @@ impl Session {
             self.waiting -= usize::from(queued.command.waits());
             self.leave_key_queues(&queued.command.resources(), queued.command.waits());
         }
+        // The ring begins anew, in memory that the cache still has.
+        self.startable.clear();
         None
     }
 
     fn finish(&mut self, completed: CompletedCommand) {
         self.in_flight -= 1;
         self.waiting -= usize::from(completed.waited);
+        let now = self.service.clock.now();
         if let Some((histogram, read_at)) = completed.timer {
-            histogram(&self.service.counters.durations).record(self.service.clock.now().since(read_at));
+            histogram(&self.service.counters.durations).record(now.since(read_at));
         }
         self.touch();
-        self.held.note(completed.deed, &completed.settled, self.service.clock.now());
+        self.held.note(completed.deed, &completed.settled, now);
         if let Some(relay) = &mut self.relay {
             relay.recheck_gate();
             if let Settled::Timed(reply) = &completed.settled
@@ -574,7 +575,8 @@ impl Session {
     /// Writes what may leave, until nothing is left or the socket takes no more.
     fn write(&mut self) {
         while self.client.stage != ClientStage::Broken && self.replies.is_ready() {
-            let length = self.replies.fill(self.service.clock.now()).len();
+            let now = self.service.clock.now();
+            let length = self.replies.fill(now).len();
             let is_last = self.replies.has_filled_all(length)
                 && !self.relay.as_ref().is_some_and(|relay| relay.has_deliverable())
                 && (self.ends_with_reply() || self.has_said_all());
@@ -586,15 +588,18 @@ impl Session {
             };
             let Self { replies, service, unconfirmed, locks, presence, .. } = self;
             replies.wrote(count, |delivered| {
-                if let LockReply::Granted { grant, read_at } = &delivered {
-                    service.note_latency(grant, *read_at);
-                }
-                for grant in delivered.into_grants() {
+                let mut hand_over = |grant| {
                     if presence.has_left() {
                         unconfirmed.push(grant);
                     } else {
                         locks.hand_over(grant);
                     }
+                };
+                if let LockReply::Granted { grant, read_at } = delivered {
+                    service.note_latency(&grant, read_at, now);
+                    hand_over(grant);
+                } else {
+                    delivered.into_grants().for_each(hand_over);
                 }
             });
             if count < length {
@@ -608,7 +613,12 @@ impl Session {
         let unread = self.replies.unwritten_bytes();
         if unread > self.service.limits.output_buffer_bytes {
             self.service.counters.clients_closed_output_limit.increment();
-            tracing::warn!(unread, "closing a client that does not read its replies: limits.output_buffer_bytes");
+            let client = self.connection.client().named();
+            tracing::warn!(
+                client,
+                unread,
+                "closing a client that does not read its replies: limits.output_buffer_bytes"
+            );
             self.give_up();
         }
     }
@@ -752,8 +762,8 @@ impl Session {
     /// Gives back what memory is not needed while the session waits, and sets the timer.
     fn rest(&mut self) {
         let mut due = self.idle.due;
+        self.client.rest();
         if let Some(relay) = &mut self.relay {
-            self.client.rest();
             relay.rest();
             due = earlier(due, relay.due());
         }

@@ -34,7 +34,7 @@ pub(super) async fn apply_primaries(command: &ApplyPrimaries, service: &Service)
 
 /// Ends somebody else's lock, which has to be in the log.
 pub(super) async fn break_lock(command: Rbreak, coordinator: Arc<Coordinator>, presence: &ClientPresence) -> Reply {
-    let resource = command.resource.detached();
+    let resource = command.resource.clone();
     let broken = coordinator.break_lock(resource, |token| command.is_holder(token), presence).await;
     let (outcome, reply) = match broken {
         Released::Released => ("broken", Rbreak::broken(true)),

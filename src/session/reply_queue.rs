@@ -214,9 +214,14 @@ impl<T: Timed> ReplyQueue<T> {
     /// whole are handed to `delivered`.
     pub(super) fn wrote(&mut self, count: usize, mut delivered: impl FnMut(T)) {
         let count = count.min(self.output.len());
-        let whole = self.exposed.iter().take_while(|exposed| exposed.end <= count).count();
-        self.exposed.drain(..whole).for_each(|exposed| delivered(exposed.reply));
-        self.take_back(count);
+        while self.exposed.front().is_some_and(|exposed| exposed.end <= count)
+            && let Some(whole) = self.exposed.pop_front()
+        {
+            delivered(whole.reply);
+        }
+        if !self.exposed.is_empty() {
+            self.take_back(count);
+        }
         self.output.advance(count);
         if let Some(begun) = self.exposed.front_mut() {
             // The one that is left was cut in two: its number stays what it was.
@@ -226,6 +231,11 @@ impl<T: Timed> ReplyQueue<T> {
         }
         if self.output.is_empty() && self.output.capacity() > RETAINED_BUFFER_BYTES {
             self.output = BytesMut::new();
+        }
+        if self.output.is_empty() && self.queue.is_empty() {
+            // The rings begin anew: a client with one command at a time uses one place of each, not all in turn.
+            self.queue.clear();
+            self.exposed.clear();
         }
     }
 

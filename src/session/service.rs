@@ -225,7 +225,7 @@ impl Service {
     }
 
     /// Counts and logs lock code that is refused. Its program may say nothing: to many an error is a lock that somebody else holds.
-    pub(super) fn note_refused(&self, command: &str, key: &[u8], error: &CommandError) {
+    pub(super) fn note_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
         let Some(remedy) = error.remedy() else { return };
         self.counters.adopted_refused.increment();
         let way = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
@@ -234,7 +234,12 @@ impl Service {
         if ways.len() < ADOPTED_WAYS_LOGGED && ways.insert(way.to_owned()) {
             drop(refused);
             let (key, error) = (shown(key), error.to_string());
-            tracing::warn!(key, error, "lock code is refused: {remedy}; this is logged once for each way");
+            tracing::warn!(
+                key,
+                error,
+                client = client.map(Client::named),
+                "lock code is refused: {remedy}; this is logged once for each way"
+            );
         }
     }
 }

@@ -148,7 +148,7 @@ impl Script {
             }
             Operation::TakeOver(TakeOver { resource, found, token, ticket, .. }) => {
                 answer(ticket, || match self.state().records[index].get_mut(&resource) {
-                    Some(value) if *value == found => {
+                    Some(value) if value[..] == *found => {
                         *value = bytes(&token);
                         TakeOverVote::TakenOver
                     }

@@ -10,7 +10,7 @@ use crate::cli::args::{SettingsArgs, VIA_HELP, duration, key_and_value, named_pr
 use crate::limits::{PERMITS, RUN_GRACE_DEFAULT, RUN_SHORTEST_TTL, RUN_TTL_DEFAULT};
 
 const AFTER_HELP: &str = "\
-The command sees REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. CommandSignals are passed on to it.
+The command sees REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. Signals are passed on to it.
 
 Exit status: the command's own, and 128 + N when signal N ended it; 75 when somebody else has the lock, 69 when no proxy \
 answers or no quorum of primaries does, 70 when the lock was lost and the command was ended for that, 124 when --timeout was over, 64 when the \

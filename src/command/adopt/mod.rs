@@ -79,7 +79,7 @@ impl Adopt {
                 (name, vec![Instruction::Command(words)])
             }
         };
-        let resource = Resource::new(Bytes::copy_from_slice(key), longest_key)?;
+        let resource = Resource::new(key, longest_key)?;
         Ok(LockCode { name, resource, instructions, watch: None })
     }
 

@@ -78,7 +78,7 @@ impl Notice {
             return None;
         }
         let sender = u64::from_str_radix(digits, 16).ok()?;
-        let resource = Resource::new(Bytes::copy_from_slice(words.next()?), longest).ok()?;
+        let resource = Resource::new(words.next()?, longest).ok()?;
         Some(Self { kind, sender, resource })
     }
 }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     fn resource(name: &[u8]) -> Resource {
-        Resource::new(Bytes::copy_from_slice(name), 100).expect("a short name")
+        Resource::new(name, 100).expect("a short name")
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! What all operations have in common: a request, its replies, a vote.
 
-use std::collections::vec_deque::Drain;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::{CHANNEL, PendingRelease, shared};
 use crate::lock::{FENCE_PREFIX, PERMIT_PREFIX, Resource, Token};
@@ -12,7 +12,7 @@ use crate::primary::control::Dialect;
 use crate::primary::reason::{classify, is_no_script, is_wrong_type, unexpected};
 use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Ticket, Vote};
-use crate::protocol::Answer;
+use crate::protocol::{Answer, write_bulk, write_header};
 
 /// One operation on the wire, from its request to its vote.
 pub(in crate::primary) trait Exchange {
@@ -88,7 +88,9 @@ pub(in crate::primary) enum Completion {
 /// The replies to one operation.
 #[derive(Debug)]
 pub(in crate::primary) struct Replies<'a> {
-    pub(in crate::primary) answers: Drain<'a, Answer>,
+    /// Those of the batch, of which the first `count` are its own.
+    pub(in crate::primary) answers: &'a mut VecDeque<Answer>,
+    pub(in crate::primary) count: usize,
     pub(in crate::primary) dialect: Dialect,
     /// Why none of the batch's replies count, where that is so: what they say was done, but is no vote.
     pub(in crate::primary) discounted: Option<&'a NoVoteReason>,
@@ -103,29 +105,36 @@ pub(in crate::primary) struct Replies<'a> {
 impl Replies<'_> {
     /// The next reply. Where there are fewer than the operation counts on, an error that is no vote.
     pub(super) fn next(&mut self) -> Answer {
-        self.answers.next().unwrap_or(Answer::Error(Bytes::from_static(b"ERR no reply")))
+        if self.count > 0
+            && let Some(answer) = self.answers.pop_front()
+        {
+            self.count -= 1;
+            return answer;
+        }
+        Answer::Error(Bytes::from_static(b"ERR no reply"))
     }
 
     /// Casts the vote, or the reason why there is none. True when it was still to be cast.
     pub(super) fn cast<V: Vote>(&self, ticket: &mut Ticket<V>, vote: Result<V, NoVoteReason>) -> bool {
-        let late =
-            self.late.filter(|_| vote.as_ref().is_ok_and(|vote| !vote.counts_late())).map(NoVoteReason::TimedOut);
-        // What counts by other members is as good as late.
-        let is_outdated = ticket.generation().is_some_and(|generation| generation != self.generation);
-        let late = is_outdated.then_some(NoVoteReason::MembersChanged).or(late);
-        let reason = vote.as_ref().err().or(self.discounted).or(late.as_ref()).cloned();
-        let is_cast = match (vote, self.discounted) {
-            (Ok(_), None) if late.is_some() => ticket.cast(V::SILENT, late),
-            (Ok(vote), None) => ticket.cast(vote, None),
+        let (vote, reason) = match (vote, self.discounted, self.late) {
+            (Err(reason), ..) => (V::SILENT, reason),
             // Where nothing is left, the quarantine may have ended before this was answered: what is missing says nothing.
-            (Ok(vote), Some(reason @ NoVoteReason::Quarantined(_, left))) if !left.is_zero() => {
-                ticket.cast(vote.quarantined(), Some(reason.clone()))
+            (Ok(vote), Some(reason @ NoVoteReason::Quarantined(_, left)), _) if !left.is_zero() => {
+                (vote.quarantined(), reason.clone())
             }
-            (Ok(_), Some(reason)) => ticket.cast(V::SILENT, Some(reason.clone())),
-            (Err(reason), _) => ticket.cast(V::SILENT, Some(reason)),
+            (Ok(_), Some(reason), _) => (V::SILENT, reason.clone()),
+            _ if ticket.generation().is_some_and(|generation| generation != self.generation) => {
+                (V::SILENT, NoVoteReason::MembersChanged)
+            }
+            (Ok(vote), None, Some(waited)) if !vote.counts_late() => (V::SILENT, NoVoteReason::TimedOut(waited)),
+            (Ok(vote), None, _) => return self.counted(ticket.cast(vote, None), None),
         };
+        self.counted(ticket.cast(vote, Some(reason.clone())), Some(&reason))
+    }
+
+    fn counted(&self, is_cast: bool, reason: Option<&NoVoteReason>) -> bool {
         if is_cast {
-            self.votes.add(reason.as_ref());
+            self.votes.add(reason);
         }
         is_cast
     }
@@ -178,37 +187,37 @@ pub(in crate::primary) struct Encoder<'a> {
 impl Encoder<'_> {
     /// Bytes that are RESP already.
     pub(super) fn literal(&mut self, bytes: &[u8]) {
-        self.output.put_slice(bytes);
+        self.output.extend_from_slice(bytes);
     }
 
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
-        put_bulk(self.output, &[bytes]);
+        write_bulk([bytes], self.output);
     }
 
     pub(super) fn integer(&mut self, number: u64) {
-        let mut digits = [0; 20];
-        put_bulk(self.output, &[decimal(number, &mut digits)]);
+        self.bulk(itoa::Buffer::new().format(number).as_bytes());
     }
 
     pub(super) fn key(&mut self, resource: &Resource) {
-        put_bulk(self.output, &[self.prefix, resource.as_bytes()]);
+        write_bulk([self.prefix, resource.as_bytes()], self.output);
     }
 
     /// The key of the resource's fencing counter.
     pub(super) fn fence_key(&mut self, resource: &Resource) {
-        put_bulk(self.output, &[self.prefix, FENCE_PREFIX, resource.as_bytes()]);
+        write_bulk([self.prefix, FENCE_PREFIX, resource.as_bytes()], self.output);
     }
 
     /// The beginning of a call with one key and so many arguments, which are to follow.
     pub(super) fn script(&mut self, script: &Script, arguments: u64) {
         // The command, the script, the number of keys and the key come before them.
-        put_header(self.output, b'*', 4 + arguments);
-        let (command, script): (&[u8], &[u8]) = match self.call {
-            ScriptCall::Digest => (b"$7\r\nEVALSHA\r\n", script.digest().as_bytes()),
-            ScriptCall::Source => (b"$4\r\nEVAL\r\n", script.source().as_bytes()),
-        };
-        self.literal(command);
-        self.bulk(script);
+        write_header(b'*', 4 + arguments, self.output);
+        match self.call {
+            ScriptCall::Digest => self.literal(script.evalsha.as_bytes()),
+            ScriptCall::Source => {
+                self.literal(b"$4\r\nEVAL\r\n");
+                self.bulk(script.source().as_bytes());
+            }
+        }
         self.literal(b"$1\r\n1\r\n");
     }
 
@@ -220,16 +229,16 @@ impl Encoder<'_> {
     /// `GET` of the records of these permits of the lock: all in one command, or each in its own.
     pub(super) fn get_permits(&mut self, resource: &Resource, numbers: Range<u16>, at_once: bool) {
         if at_once {
-            put_header(self.output, b'*', 1 + numbers.len() as u64);
+            write_header(b'*', 1 + numbers.len() as u64, self.output);
             self.literal(b"$4\r\nMGET\r\n");
         }
         for number in numbers {
             if !at_once {
                 self.literal(b"*2\r\n$3\r\nGET\r\n");
             }
-            let mut digits = [0; 20];
-            let number = decimal(number.into(), &mut digits);
-            put_bulk(self.output, &[self.prefix, PERMIT_PREFIX, number, b":", resource.as_bytes()]);
+            let mut digits = itoa::Buffer::new();
+            let number = digits.format(number).as_bytes();
+            write_bulk([self.prefix, PERMIT_PREFIX, number, b":", resource.as_bytes()], self.output);
         }
     }
 
@@ -240,46 +249,8 @@ impl Encoder<'_> {
 
     pub(super) fn publish(&mut self, notice: &[u8]) {
         self.literal(b"*3\r\n$7\r\nPUBLISH\r\n");
-        put_bulk(self.output, &[self.prefix, CHANNEL]);
+        write_bulk([self.prefix, CHANNEL], self.output);
         self.bulk(notice);
-    }
-}
-
-/// Writes one command of plain arguments.
-pub(in crate::primary) fn encode_command(arguments: &[&[u8]], out: &mut BytesMut) {
-    put_header(out, b'*', arguments.len() as u64);
-    for argument in arguments {
-        put_bulk(out, &[argument]);
-    }
-}
-
-/// One bulk string made of these parts.
-fn put_bulk(out: &mut BytesMut, parts: &[&[u8]]) {
-    put_header(out, b'$', parts.iter().map(|part| part.len() as u64).sum());
-    for part in parts {
-        out.put_slice(part);
-    }
-    out.put_slice(b"\r\n");
-}
-
-fn put_header(out: &mut BytesMut, kind: u8, number: u64) {
-    let mut digits = [0; 20];
-    out.put_u8(kind);
-    out.put_slice(decimal(number, &mut digits));
-    out.put_slice(b"\r\n");
-}
-
-/// The decimal digits of `number`, written to the end of `buffer`: 20 hold every 64-bit number.
-pub(super) fn decimal(mut number: u64, buffer: &mut [u8; 20]) -> &[u8] {
-    let mut start = buffer.len();
-    loop {
-        start -= 1;
-        // A remainder of ten fits.
-        buffer[start] = b'0' + u8::try_from(number % 10).unwrap_or(0);
-        number /= 10;
-        if number == 0 {
-            return &buffer[start..];
-        }
     }
 }
 
@@ -296,21 +267,23 @@ const NO_FLAGS: &str = "--!df flags=\n";
 #[derive(Debug)]
 pub(in crate::primary) struct Script {
     source: String,
-    digest: String,
+    /// The first two words of a call by its digest, as RESP.
+    evalsha: String,
 }
 
 impl Script {
     pub(in crate::primary) fn new(body: &str) -> Self {
         let source = [NO_FLAGS, body].concat();
         let digest = redis::Script::new(&source).get_hash().to_owned();
-        Self { source, digest }
+        Self { source, evalsha: format!("$7\r\nEVALSHA\r\n$40\r\n{digest}\r\n") }
     }
 
     pub(in crate::primary) fn source(&self) -> &str {
         &self.source
     }
 
+    #[cfg(test)]
     pub(in crate::primary) fn digest(&self) -> &str {
-        &self.digest
+        self.evalsha.lines().last().unwrap_or_default()
     }
 }

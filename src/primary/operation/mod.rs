@@ -19,9 +19,7 @@ mod take_over;
 pub use self::acquire::Acquire;
 pub(super) use self::announce::CHANNEL;
 pub use self::announce::{Announce, Notice, NoticeKind};
-pub(super) use self::exchange::{
-    Cancelled, Completion, Encoder, Exchange, Replies, Script, ScriptCall, encode_command,
-};
+pub(super) use self::exchange::{Cancelled, Completion, Encoder, Exchange, Replies, Script, ScriptCall};
 pub use self::extend::Extend;
 pub use self::inspect::Inspect;
 pub use self::inspect_permits::InspectPermits;

@@ -1,7 +1,7 @@
 //! *Negotiate*: what a member keeps of the choice of the next members, replaced if it still is what was found. Answers what
 //! was found, so that who was too late knows what there is now.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
@@ -33,7 +33,7 @@ pub enum KeptVote {
 #[derive(Debug)]
 pub struct Negotiate {
     pub resource: Resource,
-    pub found: Bytes,
+    pub found: Arc<[u8]>,
     pub kept: Bytes,
     pub ticket: Ticket<KeptVote>,
 }

@@ -3,9 +3,7 @@
 //! It must reach the primary sooner or later, with or without a client that waits for it: given up at any moment, it becomes a
 //! [`PendingRelease`], which is repeated until it is answered or the record must have expired.
 
-use std::sync::LazyLock;
-
-use bytes::Bytes;
+use std::sync::{Arc, LazyLock};
 
 use super::exchange::{changed_of, is_script_missing};
 use super::{Cancelled, Completion, Encoder, Exchange, Operation, Replies, Script, shared};
@@ -26,7 +24,7 @@ pub struct Release {
     /// When every record that was set in time has expired.
     pub until: Moment,
     /// What is published directly behind it.
-    pub notice: Option<Bytes>,
+    pub notice: Option<Arc<[u8]>>,
     /// `None` when nobody waits for the vote.
     pub ticket: Option<Ticket<ReleaseVote>>,
 }
@@ -89,8 +87,7 @@ impl Exchange for Release {
     }
 
     fn pending_release(&self) -> Option<PendingRelease> {
-        // Copied out of the read buffer, since it may be pending for long.
-        let (resource, token) = (self.resource.detached(), self.token.detached());
+        let (resource, token) = (self.resource.clone(), self.token.clone());
         Some(PendingRelease { resource, token, until: self.until, notice: self.notice.clone() })
     }
 }
@@ -102,7 +99,7 @@ pub(in crate::primary) struct PendingRelease {
     token: Token,
     /// When every record that it could find has expired.
     pub(in crate::primary) until: Moment,
-    notice: Option<Bytes>,
+    notice: Option<Arc<[u8]>>,
 }
 
 impl PendingRelease {

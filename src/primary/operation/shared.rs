@@ -42,7 +42,10 @@ pub(super) static TAKE: LazyLock<Script> = LazyLock::new(|| {
         "local found = redis.pcall('get', KEYS[1]) \
          if type(found) == 'string' then return found end ",
         now!(),
-        "redis.call('zremrangebyscore', KEYS[1], '-inf', '(' .. now) \
+        "if not found then \
+         redis.call('zadd', KEYS[1], now + ARGV[2], ARGV[1]) \
+         return redis.call('pexpire', KEYS[1], ARGV[2]) end \
+         redis.call('zremrangebyscore', KEYS[1], '-inf', '(' .. now) \
          redis.call('zadd', KEYS[1], 'nx', now + ARGV[2], ARGV[1]) ",
         set_end!(),
         "return 1"
@@ -69,13 +72,19 @@ pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
 });
 
 /// KEYS: the record. ARGV: the token. Answers 1 or 0.
+///
+/// The key ends with its last holder: so one that is alone there has not ended, and only the last one's release moves that end.
 pub(super) static RELEASE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(concat!(
+        "local latest = redis.call('zrange', KEYS[1], '-2', '-1') \
+         if #latest == 1 then return redis.call('zrem', KEYS[1], ARGV[1]) end ",
         now!(),
         "local ends = redis.call('zscore', KEYS[1], ARGV[1]) \
          if not ends then return 0 end \
-         redis.call('zrem', KEYS[1], ARGV[1]) ",
+         redis.call('zrem', KEYS[1], ARGV[1]) \
+         if latest[2] == ARGV[1] then ",
         set_end!(),
+        "end ",
         "if ends - now < 0 then return 0 end \
          return 1"
     ))

@@ -3,9 +3,7 @@
 //! Given up after it was sent, it may still replace the record. That is never withdrawn: another grant of the same owner may
 //! rest on it by then, and it ends with its ttl.
 
-use std::sync::LazyLock;
-
-use bytes::Bytes;
+use std::sync::{Arc, LazyLock};
 
 use super::exchange::{changed, is_script_missing};
 use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, Replies, Script};
@@ -34,7 +32,7 @@ pub(super) static TAKE_OVER: LazyLock<Script> = LazyLock::new(|| {
 #[derive(Debug)]
 pub struct TakeOver {
     pub resource: Resource,
-    pub found: Bytes,
+    pub found: Arc<[u8]>,
     pub token: Token,
     pub ttl: Ttl,
     /// It lives for the ttl, also where it had longer to live.

@@ -147,7 +147,7 @@ impl UpstreamRelay {
     /// Refuses a request of which not all keys can be seen.
     fn refuse_unseen(&mut self, session: &SessionView<'_>, head: &Head, state: ConnectionState) -> RelayStep {
         let error = CommandError::AdoptedKeysUnseen(session.service.limits.request_bytes);
-        session.service.note_refused(&shown(head.word(0)), b"", &error);
+        session.service.note_refused(Some(session.connection.client()), &shown(head.word(0)), b"", &error);
         self.gate = RequestGate::Skipping;
         self.mode.poison();
         if state == ConnectionState::Muted { RelayStep::Onward } else { RelayStep::Do(RelayEvent::refuse(error)) }
@@ -178,7 +178,12 @@ impl UpstreamRelay {
             _ => read().map(alone),
         };
         let event = taken.unwrap_or_else(|error| {
-            service.note_refused(&name, watched.as_ref().map_or(adopt.key_in(words), |key| key.as_bytes()), &error);
+            service.note_refused(
+                Some(session.connection.client()),
+                &name,
+                watched.as_ref().map_or(adopt.key_in(words), |key| key.as_bytes()),
+                &error,
+            );
             self.mode.poison();
             RelayEvent::refuse(error)
         });

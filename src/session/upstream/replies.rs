@@ -203,7 +203,8 @@ impl UpstreamRelay {
             self.replies.stream_unfinished();
         } else if self.mode.expects_answer() && unfinished.first() != Some(&b'>') {
             if self.replies.capture_unfinished() > MERGED_REPLY_BYTES {
-                tracing::warn!("the upstream's answer about its commands is too long");
+                let client = session.connection.client().named();
+                tracing::warn!(client, "the upstream's answer about its commands is too long");
                 return Some(self.lose());
             }
         } else if session.replies.is_empty() {

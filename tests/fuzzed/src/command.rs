@@ -126,7 +126,6 @@ fn check_lock(command: &LockCommand, words: &[Bytes], version: Version) {
         }
     }
     assert_eq!(command.takes(), matches!(command, LockCommand::Rlock(_) | LockCommand::Rmlock(_)));
-    assert_eq!(&command.clone().detached(), command);
 
     // Written down and parsed again it is the same, in either case of its name.
     let written = written(command);

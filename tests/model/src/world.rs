@@ -104,7 +104,7 @@ impl World {
     /// Who makes an attempt, where that is shown.
     pub(crate) fn owner(&self, attempt: usize) -> Option<Owner> {
         let name = (self.bounds.owner && attempt < 2).then_some(b"owner".as_slice())?;
-        Owner::new(name.into()).ok()
+        Owner::new(name).ok()
     }
 
     /// Whether two attempts are of one owner.

@@ -345,7 +345,8 @@ impl State {
             }
             Operation::TakeOver(TakeOver { found, token, ttl, shortens, raise, ticket, .. }) => {
                 let (raise, behind) = behind(&token, raise).unzip();
-                let work = Work::TakeOver { key, found, token, ttl_ms: ttl.as_millis(), shortens };
+                let work =
+                    Work::TakeOver { key, found: found.to_vec().into(), token, ttl_ms: ttl.as_millis(), shortens };
                 (work, raise, Some(Ballot::TakeOver(ticket, behind)))
             }
             Operation::Raise(Raise { token, raise, .. }) => {
@@ -362,6 +363,7 @@ impl State {
                 (Work::Extend { key, token, ttl_ms: ttl.as_millis() }, None, Some(Ballot::Extend(ticket)))
             }
             Operation::Release(Release { token, until, notice, ticket, .. }) => {
+                let notice = notice.map(|notice| notice.to_vec().into());
                 (Work::Release { key, token, until, notice }, None, ticket.map(Ballot::Release))
             }
             // Nobody listens.

@@ -73,7 +73,8 @@ impl State {
                 self.checker.take_over_asked(node, &token);
                 let key = key_of(&resource);
                 let (raise, behind) = self.take_apart(key, &token, raise);
-                let work = Work::TakeOver { key, found, token, ttl_ms: ttl.as_millis(), shortens };
+                let work =
+                    Work::TakeOver { key, found: found.to_vec().into(), token, ttl_ms: ttl.as_millis(), shortens };
                 (work, raise, Some(Ballot::TakeOver(ticket, behind)))
             }
             Operation::Raise(Raise { resource, token, raise }) => {
@@ -89,6 +90,7 @@ impl State {
                 (work, None, Some(Ballot::Extend(ticket)))
             }
             Operation::Release(Release { resource, token, until, notice, ticket }) => {
+                let notice = notice.map(|notice| notice.to_vec().into());
                 let work = Work::Release { key: key_of(&resource), token, until, notice };
                 (work, None, ticket.map(Ballot::Release))
             }
@@ -125,7 +127,7 @@ pub(super) fn resource_of(key: usize) -> Resource {
     if let Some(permit) = key.checked_sub(permits::LOCK + 1) {
         return resource_of(permits::LOCK).permit(permit.try_into().expect("few"));
     }
-    Resource::new(format!("lock-{key}").into_bytes().into(), 64).expect("a short name")
+    Resource::new(format!("lock-{key}").into_bytes(), 64).expect("a short name")
 }
 
 pub(super) fn key_of(resource: &Resource) -> usize {

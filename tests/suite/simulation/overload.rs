@@ -191,7 +191,7 @@ impl Stage {
 async fn visit(coordinator: &Arc<Coordinator>, Load { kind, ttl_ms, .. }: Load, number: usize) -> bool {
     let (coordinator, client, ttl) = (Arc::clone(coordinator), Arc::<ClientPresence>::default(), ttl(ttl_ms));
     let plain = AcquireRequest::plain(name("own", if kind == Kind::Shared { 0 } else { number }), ttl);
-    let owner = Owner::new(format!("client-{number}").into()).expect("a short name");
+    let owner = Owner::new(format!("client-{number}")).expect("a short name");
     let request = match kind {
         Kind::Owner => AcquireRequest { owner: Some(owner), ..plain },
         Kind::Fence => AcquireRequest { fence: true, ..plain },
@@ -236,7 +236,7 @@ fn ttl(ms: u64) -> Ttl {
 }
 
 fn name(what: &str, number: usize) -> Resource {
-    Resource::new(format!("{what}-{number}").into(), 64).expect("a short name")
+    Resource::new(format!("{what}-{number}"), 64).expect("a short name")
 }
 
 /// What is granted in a second at best, and in each under so many times the load that the primaries can take.

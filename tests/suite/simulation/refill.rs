@@ -463,7 +463,7 @@ fn a_retry_given_up_behind_its_take_over_frees_nothing() {
     // The copy is of the retry's record, or of the one that the retry replaces before the sweep.
     for step in [Step::Read, Step::Write] {
         play(async |stage| {
-            let owned = || AcquireRequest { owner: Owner::new("me".into()).ok(), ..plain() };
+            let owned = || AcquireRequest { owner: Owner::new("me").ok(), ..plain() };
             stage.take_without(B, owned()).await.unwrap();
             stage.forget(P).await;
             stage.stopped_at(step).await;
@@ -484,7 +484,7 @@ fn a_take_over_leaves_no_former_record_to_wait_for() {
     for primary in [P, A, B] {
         play(async |stage| {
             for _ in 0..2 {
-                let owned = AcquireRequest { owner: Owner::new("me".into()).ok(), ..plain() };
+                let owned = AcquireRequest { owner: Owner::new("me").ok(), ..plain() };
                 stage.ask(0, owned).await.unwrap().unwrap().hand_over();
                 sleep(100).await;
             }
@@ -497,7 +497,7 @@ fn a_take_over_leaves_no_former_record_to_wait_for() {
 #[test]
 fn a_take_over_that_never_left_spares_no_record() {
     play(async |stage| {
-        let owned = || AcquireRequest { owner: Owner::new("me".into()).ok(), ..plain() };
+        let owned = || AcquireRequest { owner: Owner::new("me").ok(), ..plain() };
         stage.take_without(B, owned()).await.unwrap();
         let retry = stage.ask(0, owned());
         tokio::task::yield_now().await;

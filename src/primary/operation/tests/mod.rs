@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::exchange::decimal;
 use super::release::DELETE;
 use super::*;
 use crate::limits::HOLDER_BYTES;
@@ -30,7 +29,8 @@ const PLAIN: Dialect = Dialect { acquire: AcquireForm::SetNxThenGet, delete: Del
 fn answered(operation: &mut Operation, dialect: Dialect, answers: impl IntoIterator<Item = Answer>) -> Completion {
     let mut answers: VecDeque<Answer> = answers.into_iter().collect();
     operation.exchange_mut().complete(Replies {
-        answers: answers.drain(..),
+        count: answers.len(),
+        answers: &mut answers,
         dialect,
         discounted: None,
         late: None,
@@ -109,8 +109,16 @@ fn extend(ticket: Ticket<ExtendVote>) -> Operation {
 
 fn take_over(ticket: Ticket<TakeOverVote>) -> Operation {
     let found = Bytes::from_static(b"T0");
-    TakeOver { resource: resource(), found, token: token("T1"), ttl: ttl(), shortens: false, raise: None, ticket }
-        .into()
+    TakeOver {
+        resource: resource(),
+        found: found[..].into(),
+        token: token("T1"),
+        ttl: ttl(),
+        shortens: false,
+        raise: None,
+        ticket,
+    }
+    .into()
 }
 
 fn release(ticket: Option<Ticket<ReleaseVote>>) -> Operation {
@@ -398,7 +406,13 @@ fn notice_is_published_behind_its_release() {
         "*3\r\n$7\r\nPUBLISH\r\n$24\r\np:redlock-proxy:released\r\n$31\r\n1 released 00000000000000ab job\r\n";
     let until = Moment::from_micros(9);
     let released = |ticket| {
-        Operation::from(Release { resource: resource(), token: token("T1"), until, notice: Some(notice()), ticket })
+        Operation::from(Release {
+            resource: resource(),
+            token: token("T1"),
+            until,
+            notice: Some(notice()[..].into()),
+            ticket,
+        })
     };
     let silent = sent(&release(None), VALKEY, ScriptCall::Digest);
     assert_eq!(sent(&released(None), VALKEY, ScriptCall::Digest), format!("{silent}{publish}"));
@@ -411,12 +425,4 @@ fn notice_is_published_behind_its_release() {
     let mut announcement = Operation::from(Announce { resource: resource(), notice: notice() });
     assert_eq!(sent(&announcement, MODERN, ScriptCall::Digest), publish);
     assert!(matches!(answered(&mut announcement, MODERN, [error("NOPERM")]), Completion::Done));
-}
-
-#[test]
-fn numbers_are_written_in_decimal() {
-    let mut buffer = [0; 20];
-    for number in [0, 9, 10, 86_400_000, u64::MAX] {
-        assert_eq!(decimal(number, &mut buffer), number.to_string().as_bytes());
-    }
 }
