@@ -141,6 +141,11 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
+    /// From here on answers have at most `longest` bytes. All before must have been read.
+    pub fn limit_answers(&mut self, longest: usize) {
+        self.reader = AnswerReader::new(longest, self.deepest);
+    }
+
     /// Shows the endpoint's password, if it has one. Returns the server's error where it is refused.
     pub async fn log_in(&mut self, endpoint: &Endpoint) -> io::Result<Option<Bytes>> {
         self.set_up(auth_command(endpoint).as_slice()).await

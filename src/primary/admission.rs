@@ -119,7 +119,7 @@ pub(super) async fn admit(
 /// how it says what it is.
 async fn identify(settings: &Settings) -> Result<(Wire, i64, String, RoleQuestion), NoVoteReason> {
     let mut wire = Wire::connect(settings).await?;
-    greet(&mut wire, settings).await?;
+    greet(&mut wire).await?;
     let Answer::Integer(client_id) = wire.demand(&[b"CLIENT", b"ID"]).await? else {
         return Err(NoVoteReason::Other("CLIENT ID was not answered by a number".into()));
     };
@@ -128,17 +128,7 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, String, RoleQuestio
     Ok((wire, client_id, run, role_question))
 }
 
-async fn greet(wire: &mut Wire, settings: &Settings) -> Result<(), NoVoteReason> {
-    let endpoint = &settings.endpoint;
-    if let Some(error) = wire.log_in(endpoint).await? {
-        return Err(match classify(&error) {
-            NoVoteReason::Other(_) => NoVoteReason::AuthenticationFailed,
-            reason => reason,
-        });
-    }
-    if endpoint.database != 0 {
-        wire.demand(&[b"SELECT", endpoint.database.to_string().as_bytes()]).await?;
-    }
+async fn greet(wire: &mut Wire) -> Result<(), NoVoteReason> {
     // For who looks at CLIENT LIST there, as a refill does: a server that knows no names still votes. But a server that is full
     // says so in place of the first answer, and closes.
     match wire.ask(&[b"CLIENT", b"SETNAME", super::refill_wire::CLIENT_NAME.as_bytes()]).await? {
@@ -193,7 +183,7 @@ pub(super) fn unix_micros(answer: &Answer) -> Option<u64> {
     number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)?)
 }
 
-async fn info(wire: &mut Wire) -> Result<InfoDict, NoVoteReason> {
+pub(super) async fn info(wire: &mut Wire) -> Result<InfoDict, NoVoteReason> {
     match wire.demand(&[b"INFO"]).await? {
         Answer::Bulk(text) => Ok(InfoDict::new(&String::from_utf8_lossy(&text))),
         _ => Err(NoVoteReason::Other("INFO was not answered by a text".into())),

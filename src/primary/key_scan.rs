@@ -52,13 +52,9 @@ impl KeyScan {
     }
 
     /// A new connection to the primary at this place.
-    pub(super) async fn open(&self, place: usize) -> Result<MultiplexedConnection, NoVoteReason> {
+    async fn open(&self, place: usize) -> Result<MultiplexedConnection, NoVoteReason> {
         let endpoint = self.endpoints.get(place).ok_or(NoVoteReason::NotConnected)?;
         self.connect(endpoint).await.map_err(|error| reason(&error))
-    }
-
-    pub(super) fn address(&self, place: usize) -> String {
-        self.endpoints.get(place).map(|endpoint| endpoint.address.to_string()).unwrap_or_default()
     }
 
     async fn connect(&self, endpoint: &Endpoint) -> Result<MultiplexedConnection, RedisError> {

@@ -161,9 +161,11 @@ impl Primaries {
         let lanes: Vec<_> = (0..config.most_links()).map(|_| FuturesUnordered::new()).collect();
         let mut tried = Vec::new();
         let mut primaries = Vec::new();
-        for (node, endpoint) in config.quorum.nodes().zip(&config.primaries) {
-            let links = Arc::new(Links::new(config.links_per_primary));
-            let settings = Settings {
+        let servers: Arc<[Settings]> = config
+            .quorum
+            .nodes()
+            .zip(&config.primaries)
+            .map(|(node, endpoint)| Settings {
                 node,
                 endpoint: endpoint.clone(),
                 addresses: Arc::clone(&addresses),
@@ -175,9 +177,12 @@ impl Primaries {
                 reply_nesting: config.limits.reply_nesting,
                 counters: Arc::clone(counters),
                 server_runs: Arc::clone(&server_runs),
-                links: Arc::clone(&links),
+                links: Arc::new(Links::new(config.links_per_primary)),
                 members: members.clone(),
-            };
+            })
+            .collect();
+        for settings in servers.iter() {
+            let (node, links) = (settings.node, Arc::clone(&settings.links));
             let (mut inboxes, mut of_primary) = (Vec::new(), Vec::new());
             for (place, lane) in lanes.iter().enumerate() {
                 let capacity = config.limits.operations_per_primary.div_ceil(config.links_per_primary.max(1));
@@ -198,7 +203,7 @@ impl Primaries {
             }
             tried.push(of_primary);
             let (address, members) = (Arc::clone(&addresses[node.index()]), members.clone());
-            let refiller = members.clone().map(|members| refiller(config, node, members, clock, counters));
+            let refiller = members.clone().map(|members| refiller(config, node, members, clock, &servers));
             primaries.push(Arc::new(Primary { address, node, inboxes, links, members, refiller }));
         }
         let in_task = |mut lane: FuturesUnordered<_>| async move { while lane.next().await.is_some() {} };
@@ -354,7 +359,7 @@ impl LockNode for Primary {
 
     /// Of all links together: one that has none makes an operation wait for no longer than the others have room.
     fn room(&self) -> Option<usize> {
-        if self.state() != PrimaryState::Up {
+        if self.inboxes().iter().any(|inbox| inbox.status.state() != PrimaryState::Up) {
             return None;
         }
         let sum = || self.inboxes().iter().filter_map(|inbox| inbox.room()).reduce(isize::saturating_add);

@@ -5,8 +5,9 @@
 //! those. What was granted or extended later rests on a quorum without it.
 //!
 //! 1. *Wait*, and count the locks meanwhile.
-//! 2. *Copy*: for every name on a source, ask all sources, and write what they [agree](agreed) on. Where they disagree, ask again.
-//! 3. *Sweep*: delete what the primary has and [no source](leftovers): a release may have passed its copy.
+//! 2. *Sweep*: delete what the primary has and [no source](leftovers).
+//! 3. *Copy*: for every name on a source, ask all sources, and write what they [agree](agreed) on. Where they disagree, ask again.
+//!    Sweep each copy a moment later: a release may have passed it.
 //! 4. *Mark* it as sound.
 //!
 //! Every write compares the primary's marker first. So any number of proxies may do this at once, stop anywhere and go on an hour
@@ -15,12 +16,12 @@
 //! No I/O is done here: a [`RefillSet`] carries the requests, to servers (`refill_wire`) or to the simulation.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all, try_join_all, try_join3};
+use futures_util::future::{try_join, try_join_all, try_join4};
 use tokio::time::sleep;
 
 use super::members::Promise;
@@ -54,9 +55,9 @@ pub trait RefillSet {
     /// What lies under each of these names.
     fn read(&self, node: NodeId, names: &[Bytes]) -> impl Future<Output = Refilled<Vec<Stored>>> + Send;
 
-    /// A hash of the strings under these names, where all are strings and that is cheaper than reading them.
-    fn digest(&self, _node: NodeId, _names: &[Bytes]) -> impl Future<Output = Option<Bytes>> + Send {
-        async { None }
+    /// The string under each of these names, where that is much cheaper than reading them; else an empty list.
+    fn strings(&self, _node: NodeId, _names: &[Bytes]) -> impl Future<Output = Refilled<Vec<Option<Bytes>>>> + Send {
+        async { Ok(Vec::new()) }
     }
 
     fn write(
@@ -174,9 +175,22 @@ struct Filling<'a, S> {
     progress: RefillProgress,
     /// When copying begins or began.
     begins: Moment,
-    /// Names that were read so far, in any pass: the measure of the pace.
-    visited: u64,
     next_claim: Moment,
+    /// What was written and has not been looked at again, and when that is due.
+    unswept: VecDeque<(Moment, Vec<(Bytes, Edit)>)>,
+    /// Names under which a source has another record of the same owner.
+    outdated: Vec<Bytes>,
+}
+
+/// The names that some sources have shown and others have yet to: most are on all of them, and are copied once.
+///
+/// Those for which there is no room are copied once for each. Names leave one by one, and the table has its size from the start:
+/// to grow or drop it whole would hold up every lock.
+struct ScannedNames {
+    /// How many sources have yet to show it.
+    awaited: HashMap<Bytes, usize>,
+    sources: usize,
+    room_bytes: usize,
 }
 
 impl<S: RefillSet> Refiller<S> {
@@ -225,14 +239,16 @@ impl<S: RefillSet> Refiller<S> {
         order.sources.truncate(needed);
         let now = self.clock.now();
         let (begins, progress) = (order.since.after(REFILL_WAIT).max(now), RefillProgress::default());
-        let mut filling = Filling { refiller: self, node, order, progress, begins, visited: 0, next_claim: now };
+        let (unswept, outdated) = (VecDeque::new(), Vec::new());
+        let mut filling = Filling { refiller: self, node, order, progress, begins, next_claim: now, unswept, outdated };
 
         // Before the claim, which would keep a proxy waiting that may do it.
         self.set.check_users(node, &others).await?;
         filling.wait().await?;
         filling.look_for_inner_sets().await?;
+        filling.sweep_own().await?;
         filling.copy_all().await?;
-        filling.sweep_all().await?;
+        filling.sweep_rest().await?;
         self.set.check_users(node, &others).await?;
         filling.check_order()?;
         self.set.mark(node, &filling.order.marker).await
@@ -282,50 +298,51 @@ impl<S: RefillSet> Filling<'_, S> {
         }
     }
 
-    /// One round trip for each page of names: while it is scanned, the page before is read, and the one before that written.
+    /// Deletes what the primary has and no source: records of an old snapshot, and copies of a refill that was given up.
+    async fn sweep_own(&mut self) -> Refilled<()> {
+        let (mut cursor, mut names) = (Some(0), Vec::new());
+        while cursor.is_some() || !names.is_empty() {
+            let next = take_whole_parts(&mut names, cursor.is_none());
+            let (this, set) = (&*self, &self.refiller.set);
+            let sweep = |names| async move { this.sweep_changed(names, set.strings(this.node, names).await?).await };
+            let ((behind, page), outdated) =
+                try_join(self.scan(self.node, cursor), try_join_all(parts(&next).map(sweep))).await?;
+            self.note_outdated(outdated.concat());
+            cursor = behind;
+            names.extend(page);
+            self.report().await?;
+        }
+        // The pace is that of copying.
+        self.begins = self.refiller.clock.now();
+        Ok(())
+    }
+
+    /// One round trip for each page of names: while it is scanned, the page before is read, the one before that written, and an
+    /// older one swept.
     async fn copy_all(&mut self) -> Refilled<()> {
-        // Most names are on every source. Those for which there is no room here are copied once for each. Names leave one by
-        // one, and the table has its size from the start: to grow or drop it whole would hold up every lock.
-        let expected = usize::try_from(self.progress.locks).unwrap_or(0).min(REFILL_NAMES_BYTES / size_of::<Bytes>());
-        let (mut known, mut room) = (HashMap::with_capacity(expected), REFILL_NAMES_BYTES);
-        let (mut names, mut edits, mut disputed) = (Vec::new(), Vec::new(), BTreeSet::new());
         let mut scans: Vec<_> = self.sources().into_iter().map(|source| (source, Some(0), 0)).collect();
-        let others = scans.len().saturating_sub(1);
+        let mut scanned = ScannedNames::new(self.progress.locks, scans.len());
+        let (mut names, mut edits, mut disputed) = (Vec::new(), Vec::new(), BTreeSet::new());
         while scans.iter().any(|(_, cursor, _)| cursor.is_some()) || !names.is_empty() || !edits.is_empty() {
+            let next = take_whole_parts(&mut names, scans.iter().all(|(_, cursor, _)| cursor.is_none()));
+            let due = self.take_due_copies();
             let pages = try_join_all(scans.iter().map(|(source, cursor, _)| self.scan(*source, *cursor)));
-            let (pages, (agreed, unsettled), ()) = try_join3(pages, self.compare(&names), self.write(&edits)).await?;
-            (names, edits) = (Vec::new(), agreed);
+            let (pages, (agreed, unsettled), (), outdated) =
+                try_join4(pages, self.compare(&next), self.write(&edits), self.sweep_copies(&due)).await?;
+            self.note_copies(std::mem::replace(&mut edits, agreed));
+            self.note_outdated(outdated);
             disputed.extend(unsettled);
             if disputed.len() > REFILL_DISPUTES {
                 return Err(Hindrance::Disputes);
             }
-            for ((_, cursor, locks), (next, mut page)) in scans.iter_mut().zip(pages) {
+            for ((_, cursor, locks), (next, page)) in scans.iter_mut().zip(pages) {
                 self.progress.copied = self.progress.copied.max(*locks);
                 (*cursor, *locks) = (next, *locks + locks_among(&page));
-                page.retain(|name| {
-                    let size = name.len() + size_of::<Bytes>();
-                    match known.entry(name.clone()) {
-                        Entry::Vacant(new) => {
-                            if others > 0 && room >= size {
-                                room -= size;
-                                new.insert(others);
-                            }
-                            return true;
-                        }
-                        Entry::Occupied(last) if *last.get() == 1 => {
-                            room += size;
-                            last.remove();
-                        }
-                        Entry::Occupied(mut awaited) => *awaited.get_mut() -= 1,
-                    }
-                    false
-                });
-                names.extend(page);
+                names.extend(page.into_iter().filter(|name| scanned.is_new(name)));
             }
-            self.visited = self.progress.copied;
             self.report().await?;
         }
-        drop(known);
+        drop(scanned);
         self.progress.locks = self.progress.copied;
         self.settle(disputed.into_iter().collect()).await
     }
@@ -347,9 +364,10 @@ impl<S: RefillSet> Filling<'_, S> {
     }
 
     /// Writes what the sources agree on, and returns the other names.
-    async fn copy(&self, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
+    async fn copy(&mut self, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
         let (edits, disputed) = self.compare(names).await?;
         self.write(&edits).await?;
+        self.note_copies(edits);
         Ok(disputed)
     }
 
@@ -368,22 +386,37 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok((edits, disputed))
     }
 
-    async fn sweep_all(&mut self) -> Refilled<()> {
-        // A release that ran on the primary before its copy came has to reach the sources first.
-        sleep(REFILL_LOOK).await;
-        let (mut cursor, mut names, mut doubtful, mut outdated) = (Some(0), Vec::new(), Vec::new(), Vec::new());
-        while cursor.is_some() || !names.is_empty() || !doubtful.is_empty() {
-            let (next, differing, more) =
-                try_join3(self.scan(self.node, cursor), self.differing(&names), self.sweep(&doubtful)).await?;
-            doubtful = differing;
-            outdated.extend(more);
-            outdated.truncate(REFILL_DISPUTES);
-            self.visited += locks_among(&names);
-            (cursor, names) = next;
+    /// These have just been written. A release that ran on the primary before its copy came has to reach the sources before they
+    /// are asked again.
+    fn note_copies(&mut self, edits: Vec<(Bytes, Edit)>) {
+        self.unswept.push_back((self.refiller.clock.now().after(REFILL_LOOK), edits));
+    }
+
+    fn take_due_copies(&mut self) -> Vec<(Bytes, Edit)> {
+        let now = self.refiller.clock.now();
+        let due = self.unswept.partition_point(|(due, _)| *due <= now);
+        self.unswept.drain(..due).flat_map(|(_, edits)| edits).collect()
+    }
+
+    fn note_outdated(&mut self, names: Vec<Bytes>) {
+        self.outdated.extend(names);
+        self.outdated.truncate(REFILL_DISPUTES);
+    }
+
+    /// Sweeps the last copies as they become due, and what is outdated.
+    async fn sweep_rest(&mut self) -> Refilled<()> {
+        while let Some((due, edits)) = self.unswept.pop_front() {
+            // Even the shortest sleep takes a tick of the timer.
+            if due > self.refiller.clock.now() {
+                sleep(due.since(self.refiller.clock.now())).await;
+            }
+            let outdated = self.sweep_copies(&edits).await?;
+            self.note_outdated(outdated);
             self.report().await?;
         }
         // An owner's former record is safe, but no release deletes it. Each is looked at once more before it is replaced, since
         // most are of owners that have just taken their lock again.
+        let mut outdated = std::mem::take(&mut self.outdated);
         for sweep in 0..REFILL_SWEEPS {
             if sweep % 2 == 1 {
                 self.copy(&outdated).await?;
@@ -396,14 +429,24 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(())
     }
 
-    /// These names, less those parts in which the primary equals a source: nearly all, and reading is most of a refill's work.
-    async fn differing(&self, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
-        let (set, parts) = (&self.refiller.set, names.chunks(REFILL_AT_ONCE));
+    /// [Sweeps](Self::sweep) the names under which this was written.
+    async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
+        let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
+        records.dedup_by_key(|(name, _)| name);
+        let sweeps = parts(&records).map(|part| async move {
+            let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
+            self.sweep_changed(&names, part.iter().map(|(_, edit)| edit.string().cloned()).collect()).await
+        });
+        Ok(try_join_all(sweeps).await?.concat())
+    }
+
+    /// [Sweeps](Self::sweep) these names, less those under which a source has the primary's `own` string: nearly all.
+    async fn sweep_changed(&self, names: &[Bytes], own: Vec<Option<Bytes>>) -> Refilled<Vec<Bytes>> {
         let (source, _) = self.order.sources.first().ok_or(Hindrance::Changed)?;
-        let digests =
-            join_all(parts.clone().map(|part| join(set.digest(self.node, part), set.digest(*source, part)))).await;
-        let differing = parts.zip(digests).filter(|(_, (own, other))| own.is_none() || own != other);
-        Ok(differing.flat_map(|(part, _)| part).cloned().collect())
+        let found = self.refiller.set.strings(*source, names).await?;
+        let mut same = own.iter().zip(&found).map(|(own, found)| own.is_some() && own == found);
+        let changed: Vec<Bytes> = names.iter().filter(|_| same.next() != Some(true)).cloned().collect();
+        self.sweep(&changed).await
     }
 
     /// Deletes what no source has. Returns the names under which a source has another record of the same owner.
@@ -440,14 +483,14 @@ impl<S: RefillSet> Filling<'_, S> {
     }
 
     async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        let read = try_join_all(names.chunks(REFILL_AT_ONCE).map(|names| self.refiller.set.read(node, names))).await?;
+        let read = try_join_all(parts(names).map(|names| self.refiller.set.read(node, names))).await?;
         self.check_order()?;
         Ok(read.into_iter().flatten().collect())
     }
 
     async fn write(&self, edits: &[(Bytes, Edit)]) -> Refilled<()> {
         let write = |edits| self.refiller.set.write(self.node, &self.order.marker, edits);
-        try_join_all(edits.chunks(REFILL_AT_ONCE).map(write)).await.map(drop)
+        try_join_all(parts(edits).map(write)).await.map(drop)
     }
 
     /// Whether all memories are those with which this try began. No epoch comes twice, so they were in between as well.
@@ -472,9 +515,8 @@ impl<S: RefillSet> Filling<'_, S> {
         self.next_claim = now.after(REFILL_LOOK);
         self.progress.locks = self.progress.locks.max(self.progress.copied);
         let times = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let pace = now.since(self.begins).checked_div(times(self.visited)).unwrap_or(REFILL_PACE);
-        // Each lock is visited twice: to copy it, and to sweep.
-        let work = pace.saturating_mul(times((2 * self.progress.locks).saturating_sub(self.visited)));
+        let pace = now.since(self.begins).checked_div(times(self.progress.copied)).unwrap_or(REFILL_PACE);
+        let work = pace.saturating_mul(times(self.progress.locks - self.progress.copied));
         let by_time = self.order.since.after(self.order.quarantine).since(now);
         let by_refill = work.saturating_add(self.begins.since(now) + REFILL_LOOK);
         self.progress.left = if self.progress.disputed > 0 { by_time } else { by_refill.min(by_time) };
@@ -483,6 +525,40 @@ impl<S: RefillSet> Filling<'_, S> {
         }
         set.show(self.node, Some(RefillStatus::Running(self.progress)));
         Ok(())
+    }
+}
+
+impl ScannedNames {
+    fn new(locks: u64, sources: usize) -> Self {
+        let expected = usize::try_from(locks).unwrap_or(0).min(REFILL_NAMES_BYTES / size_of::<Bytes>());
+        Self { awaited: HashMap::with_capacity(expected), sources, room_bytes: REFILL_NAMES_BYTES }
+    }
+
+    /// A source has shown this name. Whether it is to be copied.
+    fn is_new(&mut self, name: &Bytes) -> bool {
+        let size = name.len() + size_of::<Bytes>();
+        match self.awaited.entry(name.clone()) {
+            Entry::Vacant(new) => {
+                if self.sources > 1 && self.room_bytes >= size {
+                    self.room_bytes -= size;
+                    new.insert(self.sources - 1);
+                }
+                return true;
+            }
+            Entry::Occupied(last) if *last.get() == 1 => {
+                self.room_bytes += size;
+                last.remove();
+            }
+            Entry::Occupied(mut awaited) => *awaited.get_mut() -= 1,
+        }
+        false
+    }
+}
+
+impl Edit {
+    /// The record that it puts, where that is a string.
+    fn string(&self) -> Option<&Bytes> {
+        if let Self::Put(value, _) = self { Some(value) } else { None }
     }
 }
 
@@ -572,6 +648,17 @@ fn may_be_lock(stored: &Stored, quarantine: Duration) -> bool {
         Stored::Set(members, left_ms) => ends(left_ms) || are_readers(members),
         Stored::Other(left_ms) => ends(left_ms),
     }
+}
+
+fn parts<T>(all: &[T]) -> std::slice::Chunks<'_, T> {
+    all.chunks(REFILL_AT_ONCE)
+}
+
+/// Takes as many names as fill whole requests; all when no more are to come. A page of a scan has any length, and a request for its
+/// last few names would cost nearly as much as a full one.
+fn take_whole_parts(names: &mut Vec<Bytes>, is_last: bool) -> Vec<Bytes> {
+    let rest = if is_last { 0 } else { names.len() % REFILL_AT_ONCE };
+    names.drain(..names.len() - rest).collect()
 }
 
 fn are_readers(members: &[(Bytes, u64)]) -> bool {

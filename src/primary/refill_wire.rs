@@ -3,27 +3,31 @@
 //! Not over the links, where locks would wait behind its long replies. Every request ends as a link's batch does, with the clock
 //! and the marker, and is judged by the same rules. The scripts need no rights beyond those of locks, and `SCAN`.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use redis::aio::MultiplexedConnection;
-use redis::{Cmd, FromRedisValue, InfoDict, Value};
+use bytes::{Bytes, BytesMut};
+use tokio::time::timeout;
 
-use super::admission::run_of;
-use super::control::reason;
+use super::admission::{info, run_of};
 use super::key_scan::escaped;
+use super::link::Settings;
 use super::operation::Script;
-use super::reason::unexpected;
+use super::pipeline::TailAnswers;
+use super::reason::{classify, unexpected};
 use super::refill::{CLAIM_KEY, Edit, Hindrance, RefillProgress, RefillSet, RefillStatus, Refilled, Refiller, Stored};
-use super::shared_members::SharedMembers;
-use super::{ClockReading, KeyScan, Marker, MarkerState, NoVoteReason, Observation, RefillOrder};
+use super::shared_members::{SharedMembers, look};
+use super::wire::Wire;
+use super::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use crate::clock::Clock;
 use crate::config::{Config, Refill};
-use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{HOLDER_BYTES, REFILL_AT_ONCE, REFILL_CLAIM_MS, REFILL_READERS};
+use crate::limits::{HOLDER_BYTES, REFILL_AT_ONCE, REFILL_CLAIM_MS, REFILL_READERS, REFILL_REPLY_BYTES, REFILL_TURN};
 use crate::lock::{NodeId, Resource};
+use crate::net::naming_command;
+use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 
 /// What a link calls itself in `CLIENT LIST`: its proxy keeps the rules on which a refill rests.
 pub(super) const CLIENT_NAME: &str = "redlock-proxy/2";
@@ -52,15 +56,6 @@ static READ: LazyLock<Script> = LazyLock::new(|| {
            answer[2 * i - 1], answer[2 * i] = left, found
          end
          return answer",
-    )
-});
-
-/// KEYS: the names. Answers a hash of their strings; null where one is none, or the user may not run `MGET`.
-static DIGEST: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "local found = redis.pcall('mget', (table.unpack or unpack)(KEYS))
-         for i = 1, #KEYS do if not found[i] then return false end end
-         return redis.sha1hex(table.concat(found, ' '))",
     )
 });
 
@@ -125,15 +120,18 @@ pub(super) struct RefillWire {
     node: NodeId,
     mode: Refill,
     is_upstream_a_primary: bool,
-    servers: KeyScan,
+    servers: Arc<[Settings]>,
     key_prefix: Bytes,
     members: Arc<SharedMembers>,
     clock: Clock,
-    counters: Arc<Counters>,
     /// By which this proxy knows its own claim.
     claimant: u64,
-    /// To each primary, with the process at the other end.
-    connections: Mutex<Vec<Option<(MultiplexedConnection, String)>>>,
+    /// The idle ones: to which primary, and the process at the other end. One whose request fails or is given up is closed.
+    connections: Mutex<Vec<(NodeId, Wire, String)>>,
+    /// Held by the request whose turn it is.
+    turn: tokio::sync::Mutex<()>,
+    /// `MGET` was refused in this refill, or has met long values.
+    needs_scripts: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
     /// The hindrance that the log has named last in this quarantine.
     logged: Mutex<Option<Hindrance>>,
@@ -145,19 +143,20 @@ pub(super) fn refiller(
     node: NodeId,
     members: Arc<SharedMembers>,
     clock: Clock,
-    counters: &Arc<Counters>,
+    servers: &Arc<[Settings]>,
 ) -> Refiller<RefillWire> {
     let set = RefillWire {
         node,
         mode: config.refill,
         is_upstream_a_primary: config.upstream.as_ref().is_some_and(|upstream| upstream.is_among(&config.primaries)),
-        servers: KeyScan::new(config),
+        servers: Arc::clone(servers),
         key_prefix: config.key_prefix.clone(),
         members,
         clock,
-        counters: Arc::clone(counters),
         claimant: SystemEntropy.jitter(),
-        connections: Mutex::new(vec![None; config.primaries.len()]),
+        connections: Mutex::default(),
+        turn: tokio::sync::Mutex::default(),
+        needs_scripts: AtomicBool::new(false),
         status: Mutex::default(),
         logged: Mutex::default(),
     };
@@ -169,70 +168,153 @@ impl RefillWire {
         locked(&self.status).clone()
     }
 
-    /// One command with the clock and the marker behind it.
-    async fn ask<T: FromRedisValue>(&self, node: NodeId, command: Cmd) -> Refilled<T> {
-        match self.exchange(node, command).await {
-            Ok((answer, counts)) if node == self.node || counts => Ok(answer),
+    /// The answers to `count` commands, of at most `longest` bytes each, with the clock and the marker behind them.
+    async fn ask_all(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
+        let exchange = async {
+            let (mut wire, run) = self.connection(node).await?;
+            wire.limit_answers(longest);
+            wire.output.extend_from_slice(commands);
+            wire.output.extend_from_slice(self.members.encoded_tail());
+            let (asked, limit) = (self.clock.now(), self.servers[node.index()].silence_timeout);
+            let mut answers =
+                timeout(limit, wire.answers(count + 2)).await.map_err(|_| NoVoteReason::TimedOut(limit))??;
+            let [clock, marker] = &answers.split_off(count)[..] else { return Err(unexpected()) };
+            let look = look(&TailAnswers { clock, asked, marker, members: None }, self.clock.now())?;
+            let counts = self.members.change(|known| known.tail(node, &run, &look)).is_ok();
+            locked(&self.connections).push((node, wire, run));
+            Ok((counts || node == self.node).then_some(answers))
+        };
+        match self.in_turn(exchange).await {
+            Ok(Some(answers)) => Ok(answers),
             failed => {
-                locked(&self.connections)[node.index()] = None;
+                locked(&self.connections).retain(|(other, ..)| *other != node);
                 Err(failed.err().map_or(Hindrance::Changed, |reason| self.failed(node, reason)))
             }
         }
     }
 
-    async fn exchange<T: FromRedisValue>(&self, node: NodeId, command: Cmd) -> Result<(T, bool), NoVoteReason> {
-        let (mut connection, run) = self.connection(node).await?;
-        let mut batch = redis::pipe();
-        batch.add_command(command).cmd("TIME").cmd("GET").arg(self.members.key()).ignore_errors();
-        let asked = self.clock.now();
-        let (answer, (seconds, micros), marker): (Value, (u64, u64), Option<Vec<u8>>) =
-            batch.query_async(&mut connection).await.map_err(|error| reason(&error))?;
-        let micros = seconds.saturating_mul(1_000_000).saturating_add(micros);
-        let clock = ClockReading { micros, asked, answered: self.clock.now() };
-        let look = Observation { marker: marker.map(Bytes::from), record: None, clock };
-        let counts = self.members.change(|known| known.tail(node, &run, &look)).is_ok();
-        // The text of a failed conversion would quote the answer, and with it tokens.
-        let answer = T::from_redis_value(answer.extract_error().map_err(|error| reason(&error))?);
-        Ok((answer.map_err(|_| unexpected())?, counts))
+    /// Runs a request when the one before has ended, or has had its time. Near servers so work for the refill one at a time, and
+    /// leave the other cores of a small machine to the locks; far ones are waited for together.
+    async fn in_turn<T>(&self, request: impl Future<Output = T>) -> T {
+        let (turn, mut request) = (self.turn.lock().await, pin!(request));
+        if let Ok(ended) = timeout(REFILL_TURN, &mut request).await {
+            return ended;
+        }
+        drop(turn);
+        request.await
     }
 
-    async fn connection(&self, node: NodeId) -> Result<(MultiplexedConnection, String), NoVoteReason> {
-        if let Some(open) = locked(&self.connections)[node.index()].clone() {
-            return Ok(open);
+    /// The answer to one command, which is no error.
+    async fn ask(&self, node: NodeId, name: &str, command: &[u8]) -> Refilled<Answer> {
+        match self.ask_all(node, command, 1, REFILL_REPLY_BYTES).await?.pop() {
+            Some(Answer::Error(error)) => Err(self.failed(node, classify(&naming_command(&error, &[name])))),
+            None | Some(Answer::Oversized) => Err(self.failed(node, unexpected())),
+            Some(answer) => Ok(answer),
         }
-        let mut connection = self.servers.open(node.index()).await?;
-        let info: InfoDict = redis::cmd("INFO").query_async(&mut connection).await.map_err(|error| reason(&error))?;
-        let open = (connection, run_of(&info)?);
-        Ok(locked(&self.connections)[node.index()].get_or_insert(open).clone())
+    }
+
+    async fn connection(&self, node: NodeId) -> Result<(Wire, String), NoVoteReason> {
+        if let Some((_, wire, run)) = locked(&self.connections).extract_if(.., |(other, ..)| *other == node).next() {
+            return Ok((wire, run));
+        }
+        let settings = &self.servers[node.index()];
+        let open = async {
+            let mut wire = Wire::connect(settings).await?;
+            let run = run_of(&info(&mut wire).await?)?;
+            Ok((wire, run))
+        };
+        timeout(settings.connect_timeout, open).await.map_err(|_| NoVoteReason::TimedOut(settings.connect_timeout))?
     }
 
     fn failed(&self, node: NodeId, reason: NoVoteReason) -> Hindrance {
-        Hindrance::Failed(self.servers.address(node.index()), reason)
+        Hindrance::Failed(self.address(node), reason)
     }
 
-    fn key(&self, name: &[u8]) -> Vec<u8> {
-        [&self.key_prefix[..], name].concat()
+    fn address(&self, node: NodeId) -> String {
+        self.servers[node.index()].endpoint.address.to_string()
     }
 
-    /// The call of a script that reads these names, up to its first argument.
-    fn reading(&self, script: &Script, names: &[Bytes]) -> Cmd {
-        let mut call = redis::cmd("EVAL");
-        call.arg(script.source()).arg(names.len());
-        for name in names {
-            call.arg(self.key(name));
+    /// Appends a command: these words, the keys of these names, and the promise of so many arguments `more`.
+    fn encode(
+        &self,
+        words: &[&[u8]],
+        names: impl ExactSizeIterator<Item: AsRef<[u8]>>,
+        more: usize,
+        out: &mut BytesMut,
+    ) {
+        write_header(b'*', (words.len() + names.len() + more) as u64, out);
+        for word in words {
+            write_bulk([word], out);
         }
+        for name in names {
+            write_bulk([&self.key_prefix, name.as_ref()], out);
+        }
+    }
+
+    /// The call of a script that compares the marker first, but for its last so many arguments.
+    fn guarded(
+        &self,
+        script: &Script,
+        marker: &Marker,
+        names: impl ExactSizeIterator<Item: AsRef<[u8]>>,
+        more: usize,
+    ) -> BytesMut {
+        let (mut call, keys) = (BytesMut::new(), (1 + names.len()).to_string());
+        self.encode(
+            &[b"EVAL", script.source().as_bytes(), keys.as_bytes(), self.members.key()],
+            names,
+            1 + more,
+            &mut call,
+        );
+        write_bulk([marker.to_string().as_bytes()], &mut call);
         call
     }
 
-    /// The call of a script that compares the marker first, up to its second argument.
-    fn guarded<'a>(&self, script: &Script, marker: &Marker, names: impl ExactSizeIterator<Item = &'a [u8]>) -> Cmd {
-        let mut call = redis::cmd("EVAL");
-        call.arg(script.source()).arg(1 + names.len()).arg(self.members.key());
-        for name in names {
-            call.arg(self.key(name));
+    async fn ask_guarded(&self, node: NodeId, call: &[u8]) -> Refilled<Answer> {
+        Some(self.ask(node, "EVAL", call).await?).filter(|answer| *answer != Answer::Null).ok_or(Hindrance::Changed)
+    }
+
+    /// The answers to commands of which the first is an `MGET`; none where only scripts will do.
+    async fn ask_plainly(&self, node: NodeId, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
+        if self.needs_scripts.load(Ordering::Relaxed) {
+            return Ok(Vec::new());
         }
-        call.arg(marker.to_string());
-        call
+        let answers = self.ask_all(node, commands, count, 2 * REFILL_AT_ONCE * HOLDER_BYTES).await?;
+        self.needs_scripts.fetch_or(!matches!(answers[..], [Answer::Array(_), ..]), Ordering::Relaxed);
+        Ok(answers)
+    }
+
+    /// What plain commands show of each name, for a fraction of a script's work: the values before and behind the times left.
+    async fn read_plainly(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
+        let mut commands = BytesMut::new();
+        self.encode(&[b"MGET"], names.iter(), 0, &mut commands);
+        for name in names {
+            self.encode(&[b"PTTL"], [name].into_iter(), 0, &mut commands);
+        }
+        self.encode(&[b"MGET"], names.iter(), 0, &mut commands);
+        let answers = self.ask_plainly(node, &commands, names.len() + 2).await?;
+        let [Answer::Array(before), left @ .., Answer::Array(behind)] = &answers[..] else {
+            return Ok(vec![None; names.len()]);
+        };
+        Ok(left.iter().enumerate().map(|(place, left)| steady(before.get(place)?, left, behind.get(place)?)).collect())
+    }
+
+    async fn read_by_script(&self, node: NodeId, names: &[&Bytes]) -> Refilled<Vec<Answer>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut call = BytesMut::new();
+        self.encode(
+            &[b"EVAL", READ.source().as_bytes(), names.len().to_string().as_bytes()],
+            names.iter(),
+            3,
+            &mut call,
+        );
+        write_bulk([&self.key_prefix, Resource::of_change().as_bytes()], &mut call);
+        for limit in [HOLDER_BYTES, REFILL_READERS] {
+            write_bulk([limit.to_string().as_bytes()], &mut call);
+        }
+        Ok(elements(self.ask(node, "EVAL", &call).await?))
     }
 }
 
@@ -249,9 +331,9 @@ impl RefillSet for RefillWire {
             Refill::Auto => {}
         }
         for member in [&[node], sources].concat() {
-            let list: Vec<u8> = match self.ask(member, redis::cmd("CLIENT").arg("LIST").clone()).await {
+            let list = match self.ask(member, "CLIENT", b"*2\r\n$6\r\nCLIENT\r\n$4\r\nLIST\r\n").await {
                 Err(Hindrance::Failed(_, NoVoteReason::Other(_))) => return Err(Hindrance::UnknownClients),
-                list => list?,
+                list => bulk(list?).unwrap_or_default(),
             };
             let shows = |name: &str| {
                 list.split(u8::is_ascii_whitespace).any(|field| field.strip_prefix(b"name=") == Some(name.as_bytes()))
@@ -268,49 +350,65 @@ impl RefillSet for RefillWire {
     }
 
     async fn scan(&self, node: NodeId, cursor: u64) -> Refilled<(u64, Vec<Bytes>)> {
-        let mut scan = redis::cmd("SCAN");
-        scan.arg(cursor)
-            .arg("MATCH")
-            .arg([&escaped(&self.key_prefix)[..], b"*"].concat())
-            .arg("COUNT")
-            .arg(REFILL_AT_ONCE);
-        let (next, keys): (u64, Vec<Vec<u8>>) = self.ask(node, scan).await?;
-        Ok((next, keys.iter().filter_map(|key| key.get(self.key_prefix.len()..).map(Bytes::copy_from_slice)).collect()))
+        let (mut scan, pattern) = (BytesMut::new(), [&escaped(&self.key_prefix)[..], b"*"].concat());
+        let (cursor, count) = (cursor.to_string(), REFILL_AT_ONCE.to_string());
+        encode_request(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()], &mut scan);
+        let page = |answer| {
+            let Ok([Answer::Bulk(next), Answer::Array(keys)]) = <[Answer; 2]>::try_from(elements(answer)) else {
+                return None;
+            };
+            // Copied, since a name may be remembered for long.
+            let name = |key| bulk(key)?.get(self.key_prefix.len()..).map(Bytes::copy_from_slice);
+            Some((str::from_utf8(&next).ok()?.parse().ok()?, keys.into_iter().map(name).collect::<Option<_>>()?))
+        };
+        page(self.ask(node, "SCAN", &scan).await?).ok_or_else(|| self.failed(node, unexpected()))
     }
 
     async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        let mut call = self.reading(&READ, names);
-        call.arg(self.key(Resource::of_change().as_bytes())).arg(HOLDER_BYTES).arg(REFILL_READERS);
-        let mut answer = self.ask::<Vec<Value>>(node, call).await?.into_iter();
-        let found: Option<Vec<Stored>> = names.iter().map(|_| stored(&answer.next()?, answer.next()?)).collect();
-        found.ok_or_else(|| self.failed(node, unexpected()))
+        let found = self.read_plainly(node, names).await?;
+        let others: Vec<&Bytes> =
+            names.iter().zip(&found).filter_map(|(name, found)| found.is_none().then_some(name)).collect();
+        let mut others = self.read_by_script(node, &others).await?.into_iter();
+        let found = found.into_iter().map(|found| found.or_else(|| stored(&others.next()?, others.next()?)));
+        found.collect::<Option<_>>().ok_or_else(|| self.failed(node, unexpected()))
     }
 
-    async fn digest(&self, node: NodeId, names: &[Bytes]) -> Option<Bytes> {
-        self.ask::<Option<Vec<u8>>>(node, self.reading(&DIGEST, names)).await.ok()?.map(Bytes::from)
+    async fn strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Bytes>>> {
+        let mut command = BytesMut::new();
+        self.encode(&[b"MGET"], names.iter(), 0, &mut command);
+        Ok(self.ask_plainly(node, &command, 1).await?.into_iter().flat_map(elements).map(bulk).collect())
     }
 
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        let mut call = self.guarded(&WRITE, marker, edits.iter().map(|(name, _)| &name[..]));
+        let mut call = self.guarded(&WRITE, marker, edits.iter().map(|(name, _)| name), 3 * edits.len());
         for (_, edit) in edits {
-            match edit {
-                Edit::Put(value, life_ms) => call.arg("put").arg(&value[..]).arg(life_ms),
-                Edit::PutReader(token, life_ms) => call.arg("join").arg(&token[..]).arg(life_ms),
-                Edit::Raise(number, life_ms) => call.arg("raise").arg(number).arg(life_ms),
-                Edit::Promise(value) => call.arg("keep").arg(&value[..]).arg(0),
-                Edit::Delete(value) => call.arg("delete").arg(&value[..]).arg(0),
-                Edit::DeleteReader(token) => call.arg("leave").arg(&token[..]).arg(0),
+            let mut digits = itoa::Buffer::new();
+            let (kind, value, life_ms): (_, &[u8], _) = match edit {
+                Edit::Put(value, life_ms) => ("put", value, *life_ms),
+                Edit::PutReader(token, life_ms) => ("join", token, *life_ms),
+                Edit::Raise(number, life_ms) => ("raise", digits.format(*number).as_bytes(), *life_ms),
+                Edit::Promise(value) => ("keep", value, 0),
+                Edit::Delete(value) => ("delete", value, 0),
+                Edit::DeleteReader(token) => ("leave", token, 0),
             };
+            for word in [kind.as_bytes(), value, itoa::Buffer::new().format(life_ms).as_bytes()] {
+                write_bulk([word], &mut call);
+            }
         }
-        self.ask::<Option<i64>>(node, call).await?.map(drop).ok_or(Hindrance::Changed)
+        self.ask_guarded(node, &call).await.map(drop)
     }
 
     async fn claim(&self, node: NodeId, marker: &Marker, progress: RefillProgress) -> Refilled<Option<RefillProgress>> {
         let RefillProgress { copied, locks, disputed, left } = progress;
-        let mut call = self.guarded(&CLAIM, marker, [CLAIM_KEY].into_iter());
-        call.arg(format!("{:032x}", marker.epoch.0)).arg(self.claimant);
-        call.arg(format!("{copied} {locks} {disputed} {}", left.as_millis())).arg(REFILL_CLAIM_MS);
-        let other = self.ask::<Option<String>>(node, call).await?.ok_or(Hindrance::Changed)?;
+        let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
+        let words =
+            [format!("{:032x}", marker.epoch.0), self.claimant.to_string(), progress, REFILL_CLAIM_MS.to_string()];
+        let mut call = self.guarded(&CLAIM, marker, [CLAIM_KEY].iter(), words.len());
+        for word in words {
+            write_bulk([word.as_bytes()], &mut call);
+        }
+        let other = bulk(self.ask_guarded(node, &call).await?).ok_or_else(|| self.failed(node, unexpected()))?;
+        let other = String::from_utf8_lossy(&other);
         let mut numbers = other.split(' ').skip(2).map_while(|word| word.parse().ok());
         let [copied, locks, disputed, left_ms] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
         Ok((!other.is_empty()).then_some(RefillProgress {
@@ -322,11 +420,11 @@ impl RefillSet for RefillWire {
     }
 
     async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
-        let mut call = self.guarded(&FINISH, marker, [CLAIM_KEY].into_iter());
-        call.arg(Marker { state: MarkerState::Sound, ..marker.clone() }.to_string());
-        self.ask::<Option<i64>>(node, call).await?.ok_or(Hindrance::Changed)?;
-        self.counters.refills.increment();
-        tracing::info!(primary = %self.servers.address(node.index()), "refilled from the others");
+        let mut call = self.guarded(&FINISH, marker, [CLAIM_KEY].iter(), 1);
+        write_bulk([Marker { state: MarkerState::Sound, ..marker.clone() }.to_string().as_bytes()], &mut call);
+        self.ask_guarded(node, &call).await?;
+        self.servers[node.index()].counters.refills.increment();
+        tracing::info!(primary = %self.address(node), "refilled from the others");
         Ok(())
     }
 
@@ -334,33 +432,54 @@ impl RefillSet for RefillWire {
         locked(&self.status).clone_from(&status);
         match &status {
             None => {
-                locked(&self.connections).fill(None);
+                locked(&self.connections).clear();
+                self.needs_scripts.store(false, Ordering::Relaxed);
                 *locked(&self.logged) = None;
             }
             // Once for as long as the reason stays the same.
             Some(RefillStatus::Hindered(reason))
                 if locked(&self.logged).replace(reason.clone()).as_ref() != Some(reason) =>
             {
-                tracing::info!(primary = %self.servers.address(node.index()), %reason, "not refilled");
+                tracing::info!(primary = %self.address(node), %reason, "not refilled");
             }
             Some(_) => {}
         }
     }
 }
 
+/// What lies under a name, where `MGET`, `PTTL` and `MGET` again say it as surely as [`READ`]. Others may write between the three,
+/// and the time left of one record must not go with the value of another.
+fn steady(before: &Answer, left: &Answer, behind: &Answer) -> Option<Stored> {
+    match (before, left) {
+        (_, Answer::Integer(-2)) => Some(Stored::Nothing),
+        (Answer::Bulk(value), Answer::Integer(left)) if before == behind && value.len() <= HOLDER_BYTES => {
+            Some(Stored::Text(value.clone(), u64::try_from(*left).ok()?))
+        }
+        _ => None,
+    }
+}
+
+fn bulk(answer: Answer) -> Option<Bytes> {
+    if let Answer::Bulk(value) = answer { Some(value) } else { None }
+}
+
+fn elements(answer: Answer) -> Vec<Answer> {
+    if let Answer::Array(elements) = answer { elements } else { Vec::new() }
+}
+
 /// One name's part of the answer to [`READ`].
-fn stored(left: &Value, found: Value) -> Option<Stored> {
+fn stored(left: &Answer, found: Answer) -> Option<Stored> {
     let millis =
-        |left: &Value| if let Value::Int(left) = left { Some(u64::try_from(*left).unwrap_or(0)) } else { None };
-    let member = |pair: &[Value]| match pair {
-        [Value::BulkString(token), left] => Some((Bytes::copy_from_slice(token), millis(left)?)),
+        |left: &Answer| if let Answer::Integer(left) = left { Some(u64::try_from(*left).unwrap_or(0)) } else { None };
+    let member = |pair: &[Answer]| match pair {
+        [Answer::Bulk(token), left] => Some((token.clone(), millis(left)?)),
         _ => None,
     };
     match found {
-        Value::Int(0) => Some(Stored::Nothing),
-        Value::Int(_) => Some(Stored::Other(millis(left)?)),
-        Value::BulkString(value) => Some(Stored::Text(value.into(), millis(left)?)),
-        Value::Array(members) => {
+        Answer::Integer(0) => Some(Stored::Nothing),
+        Answer::Integer(_) => Some(Stored::Other(millis(left)?)),
+        Answer::Bulk(value) => Some(Stored::Text(value, millis(left)?)),
+        Answer::Array(members) => {
             Some(Stored::Set(members.chunks(2).map(member).collect::<Option<_>>()?, millis(left)?))
         }
         _ => None,
@@ -369,4 +488,28 @@ fn stored(left: &Value, found: Value) -> Option<Stored> {
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_string_that_stays_is_read_without_the_script() {
+        let [one, other, long] =
+            ["a".to_owned(), "b".to_owned(), "c".repeat(HOLDER_BYTES + 1)].map(|text| Answer::Bulk(text.into()));
+        let none = Answer::Null;
+        assert!(steady(&one, &Answer::Integer(5), &one) == Some(Stored::Text("a".into(), 5)));
+        assert!(steady(&one, &Answer::Integer(-2), &other) == Some(Stored::Nothing));
+        for (before, left, behind) in [
+            (&one, 5, &other),
+            (&one, 5, &none),
+            (&none, 5, &one),
+            (&none, 5, &none),
+            (&one, -1, &one),
+            (&long, 5, &long),
+        ] {
+            assert!(steady(before, &Answer::Integer(left), behind).is_none(), "{before:?} {left} {behind:?}");
+        }
+    }
 }

@@ -4,12 +4,9 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::NoVoteReason;
 use super::link::Settings;
 use super::reason::{classify, own_words};
-use crate::config::Endpoint;
 use crate::limits::PRIMARY_REPLY_BYTES;
 use crate::net::{Conversation, connect};
 use crate::protocol::Answer;
@@ -37,13 +34,24 @@ impl DerefMut for Wire {
 }
 
 impl Wire {
+    /// Connects, logs in and selects the database.
     pub(super) async fn connect(settings: &Settings) -> Result<Self, NoVoteReason> {
         let Settings { endpoint, tcp, connect_timeout, reply_nesting, .. } = settings;
         let connected = connect(endpoint, Some(tcp), *connect_timeout).await;
         let socket = connected.map_err(|error| connect_trouble(&error, *connect_timeout))?;
         let mut conversation = Conversation::new(socket, PRIMARY_REPLY_BYTES, *reply_nesting);
         conversation.output.reserve(READ_BYTES);
-        Ok(Self(conversation))
+        let mut wire = Self(conversation);
+        if let Some(error) = wire.log_in(endpoint).await.map_err(|error| lost(&error))? {
+            return Err(match classify(&error) {
+                NoVoteReason::Other(_) => NoVoteReason::AuthenticationFailed,
+                reason => reason,
+            });
+        }
+        if endpoint.database != 0 {
+            wire.demand(&[b"SELECT", endpoint.database.to_string().as_bytes()]).await?;
+        }
+        Ok(wire)
     }
 
     /// Waits until there is something to read, or room to write.
@@ -71,9 +79,16 @@ impl Wire {
         self.0.ask(command).await.map_err(|error| lost(&error))
     }
 
-    /// Shows the endpoint's password, if it has one. Returns the server's error where it is refused.
-    pub(super) async fn log_in(&mut self, endpoint: &Endpoint) -> Result<Option<Bytes>, NoVoteReason> {
-        self.0.log_in(endpoint).await.map_err(|error| lost(&error))
+    /// Sends what is in `output`, and waits for so many answers.
+    pub(super) async fn answers(&mut self, count: usize) -> Result<Vec<Answer>, NoVoteReason> {
+        let mut answers = Vec::with_capacity(count);
+        while answers.len() < count {
+            answers.push(match self.answer()? {
+                Some(answer) => answer,
+                None => self.0.next_answer().await.map_err(|error| lost(&error))?,
+            });
+        }
+        Ok(answers)
     }
 
     /// Like [`ask`](Self::ask), for a command that is useless when refused.

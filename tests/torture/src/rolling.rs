@@ -15,6 +15,9 @@ use tokio::time::sleep;
 /// The ttl of every lock, which the proxy must allow.
 pub(crate) const HOUR: &str = "3600000";
 
+/// Between two looks at INFO, which would else be a load that the time before the restarts does not have.
+const LOOK_REST: Duration = Duration::from_millis(50);
+
 /// How much there is.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
@@ -54,7 +57,11 @@ pub(crate) async fn restart_all(fleet: &mut Fleet, proxy: &Proxy, load: Load) ->
         moments.push(Instant::now());
         fleet[primary].restart().await;
         eventually(async || proxy.counter("quarantines").await > quarantines, "the loss to be seen").await;
-        eventually(async || proxy.counter("primaries_voting").await == 3, "the refill").await;
+        let is_refilled = async || {
+            sleep(LOOK_REST).await;
+            proxy.counter("primaries_voting").await == 3
+        };
+        eventually(is_refilled, "the refill").await;
     }
     moments.push(Instant::now());
     floor.is_over.store(true, SeqCst);
