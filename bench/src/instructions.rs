@@ -1,10 +1,15 @@
-//! Instructions of a core path, counted by callgrind: the same on every run, whatever else runs on the machine.
+//! Instructions of a core path or of the whole proxy, counted by callgrind: nearly the same on every run, whatever else runs on the machine.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use support::{ByteClient, Proxy, Value};
+
 use crate::paths::CorePath;
 use crate::programs::release_build;
+use crate::stand::{Parts, Stand};
 
 /// What is done before and after the turns is the same in both runs, and drops out of their difference.
 const TURNS: [u64; 2] = [100, 600];
@@ -23,6 +28,59 @@ pub fn count(paths: &[CorePath]) -> Result<Vec<(String, f64)>, String> {
         Ok((title, more as f64 / ((many - few) as f64 * path.times as f64)))
     });
     counted.collect()
+}
+
+/// Runs `proxy`, which lies beside it, under callgrind. With `prctl` a program would find the vDSO that valgrind 3.19 has unmapped.
+const UNDER_CALLGRIND: &str = r#"#!/bin/sh
+exec strace -D -f --seccomp-bpf -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL \
+  valgrind --tool=callgrind --compress-strings=no --callgrind-out-file="$0.out" "${0%/*}/proxy" "$@"
+"#;
+
+/// Instructions and allocations of the whole proxy for a lock and its release, where so many clients ask at once.
+///
+/// # Errors
+/// A program or a file is missing.
+pub fn of_pair(parts: &Parts, clients: usize) -> std::io::Result<[f64; 2]> {
+    let folder = tempfile::tempdir()?;
+    let wrapper = folder.path().join("run");
+    fs::copy(&parts.proxy, folder.path().join("proxy"))?;
+    fs::write(&wrapper, UNDER_CALLGRIND)?;
+    fs::set_permissions(&wrapper, Permissions::from_mode(0o700))?;
+    let stand = Stand::start(&Parts { proxy: wrapper.clone(), ..parts.clone() });
+    let mut connected: Vec<_> = (0..clients).map(|_| stand.wait(stand.proxy.connect())).collect();
+    let [few, many] = TURNS;
+    for (turns, order) in [(few, "--zero"), (many, "--dump")] {
+        (0..turns).for_each(|_| stand.wait(lock_and_release(&stand.proxy, &mut connected)));
+        Command::new("callgrind_control").args([order, &stand.proxy.id().to_string()]).output()?;
+    }
+    let dump = fs::read_to_string(wrapper.with_extension("out.1"))?;
+    Ok(totals(&dump).map(|total| total as f64 / (many as f64 * clients as f64)))
+}
+
+/// The proxy is stopped while all ask, so that its batches do not depend on the machine's speed.
+async fn lock_and_release(proxy: &Proxy, clients: &mut [ByteClient]) {
+    let mut arguments = vec!["30000".to_owned(); clients.len()];
+    for command in ["RLOCK", "RUNLOCK"] {
+        proxy.pause();
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.send(&[command, &format!("proxy:{number}:0"), &arguments[number]]).await;
+        }
+        proxy.resume();
+        for (client, argument) in clients.iter_mut().zip(&mut arguments) {
+            match client.read_reply().await {
+                Value::Array(grant) => *argument = grant[0].text(),
+                reply => assert_eq!(reply, Value::Integer(1)),
+            }
+        }
+    }
+}
+
+/// Instructions and allocations in a dump of callgrind.
+fn totals(dump: &str) -> [u64; 2] {
+    let sum = |behind: &str| -> u64 {
+        dump.split(behind).skip(1).filter_map(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).sum()
+    };
+    [sum("\nsummary:"), ["malloc", "calloc", "realloc"].iter().map(|name| sum(&format!("\ncfn={name}\ncalls="))).sum()]
 }
 
 fn run(program: &Path, title: &str, turns: u64) -> Result<u64, String> {

@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::mem;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
@@ -51,7 +52,8 @@ pub struct Lines {
 }
 
 struct Line {
-    stream: TcpStream,
+    /// A socket of either kind.
+    stream: OwnedFd,
     /// The beginning of a reply.
     rest: Vec<u8>,
     output: Vec<u8>,
@@ -60,15 +62,27 @@ struct Line {
     pending: VecDeque<Ask>,
 }
 
+/// A socket that does not block, to `host:port` or `unix:path`.
+fn open(address: &str) -> io::Result<OwnedFd> {
+    let socket: OwnedFd = if let Some(path) = address.strip_prefix("unix:") {
+        UnixStream::connect(path)?.into()
+    } else {
+        let stream = TcpStream::connect(address)?;
+        stream.set_nodelay(true)?;
+        stream.into()
+    };
+    rustix::io::ioctl_fionbio(&socket, true)?;
+    Ok(socket)
+}
+
 impl Lines {
     /// Connects to each of the addresses.
     pub fn connect<A: AsRef<str> + Display>(addresses: impl IntoIterator<Item = A>) -> Self {
         let epoll = epoll::create(CreateFlags::CLOEXEC).expect("the system has epoll");
         let mut all = Vec::new();
         for address in addresses {
-            let stream = TcpStream::connect(address.as_ref());
+            let stream = open(address.as_ref());
             let stream = stream.unwrap_or_else(|error| panic!("cannot connect to {address}: {error}"));
-            stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true)).expect("a new socket takes options");
             epoll::add(&epoll, &stream, EventData::new_u64(all.len() as u64), EventFlags::IN).expect("a new socket");
             let (rest, output, pending) = (Vec::new(), Vec::new(), VecDeque::new());
             all.push(Line { stream, rest, output, is_blocked: false, pending });
@@ -169,7 +183,7 @@ impl Lines {
         let mut written = 0;
         let mut is_blocked = false;
         while written < line.output.len() && !is_blocked {
-            match (&line.stream).write(&line.output[written..]) {
+            match rustix::io::write(&line.stream, &line.output[written..]) {
                 Ok(length) => written += length,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => is_blocked = true,
                 Err(error) => panic!("connection {number} takes no more commands: {error}"),
@@ -212,6 +226,7 @@ impl Lines {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
+    use std::io::Write;
 
     use super::*;
     use std::net::TcpListener;

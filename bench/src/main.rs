@@ -9,7 +9,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, contended, counts, dead, distinct, fan_in, memory, options, overload, peers, relay, trouble,
+    Contestant, Plan, aims, contended, counts, dead, distinct, fan_in, memory, options, overload, peers, relay, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -50,6 +50,9 @@ struct Arguments {
     /// The proxy's program [default: built for release from these sources]
     #[arg(long)]
     proxy: Option<PathBuf>,
+    /// Another build of the proxy, with which `aims` and `counts` compare it
+    #[arg(long)]
+    former: Option<PathBuf>,
     /// A setting of the proxy, such as `links_per_primary=2`
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
@@ -65,6 +68,8 @@ struct Arguments {
 enum Case {
     /// Lock and release, each client a key of its own
     Distinct,
+    /// Over TCP and a Unix socket, beside the fastest library, the floor and a former build
+    Aims,
     /// One key that all clients wait for
     Contended,
     /// Locks with FENCE, SHARED and PERMITS
@@ -141,13 +146,14 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
     let waiters: Vec<usize> = arguments.waiters.iter().map(|&waiters| waiters.into()).collect();
     match case {
         Case::Distinct => vec![distinct::measure(&stand(), &arguments.plan(&["1", "16", "64", "1x64", "256", "1000"]))],
+        Case::Aims => vec![aims::measure(parts, plan, arguments.former.as_deref())],
         Case::Contended => vec![contended::measure(&stand(), plan, &waiters)],
         Case::Options => vec![options::measure(&stand(), plan)],
         Case::Dead => vec![dead::measure(parts, plan)],
         Case::Trouble => vec![trouble::measure(parts, plan)],
         Case::Overload => vec![overload::measure(parts, plan)],
         Case::Peers => peers::measure(&stand(), plan),
-        Case::Counts => vec![counts::measure(parts, plan)],
+        Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
         Case::Relay => relay::measure(&front(), plan),
         Case::FanIn => [fan_in::measure, fan_in::beside_a_slow_reader].map(|case| case(&front(), plan)).into(),
         Case::Memory => vec![memory::measure(parts)],

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use support::{Fleet, Footprint, Kind, Proxy, ProxyOptions, Server};
+use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::connections::Connections;
@@ -42,6 +43,8 @@ pub struct Stand {
     /// To the primaries, where they are narrow.
     ways: Option<NarrowWays>,
     delete: Delete,
+    /// Holds the proxy's Unix socket.
+    folder: TempDir,
     runtime: Runtime,
 }
 
@@ -58,9 +61,10 @@ impl Stand {
     /// Starts all of it, and waits until the proxy may grant locks.
     pub fn start(parts: &Parts) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be started");
-        let (fleet, delete, ways, proxy) = runtime.block_on(start(parts));
+        let folder = TempDir::new().expect("a temporary folder can be made");
+        let (fleet, delete, ways, proxy) = runtime.block_on(start(parts, unix_address(&folder)));
         eprintln!("the proxy is process {}", proxy.id());
-        Self { fleet, proxy, ways, delete, runtime }
+        Self { fleet, proxy, ways, delete, folder, runtime }
     }
 
     /// Waits for what is asked of servers or proxy.
@@ -90,8 +94,17 @@ impl Stand {
 
     /// Clients that lock and release through the proxy.
     pub fn pairs(&self, connections: Connections, verb: Verb, load: &Load) -> Run {
+        self.pairs_at(&self.proxy.address(), connections, verb, load)
+    }
+
+    /// The same over the proxy's Unix socket.
+    pub fn local_pairs(&self, connections: Connections, load: &Load) -> Run {
+        self.pairs_at(&unix_address(&self.folder), connections, Verb::Plain, load)
+    }
+
+    fn pairs_at(&self, address: &str, connections: Connections, verb: Verb, load: &Load) -> Run {
         let mut pairs = Pairs::new(connections.clients(), verb, TTL_MS);
-        let mut lines = self.lines(connections.count);
+        let mut lines = Lines::connect(iter::repeat_n(address, connections.count));
         let (measured, processor) = self.measure(&mut pairs, &mut lines, load);
         Run::new(&measured, &measured.latencies, processor)
     }
@@ -121,12 +134,16 @@ pub fn measure(work: &mut impl Work, lines: &mut Lines, load: &Load, used: impl 
     (measured, processor)
 }
 
-async fn start(parts: &Parts) -> (Fleet, Delete, Option<NarrowWays>, Proxy) {
+fn unix_address(folder: &TempDir) -> String {
+    format!("unix:{}", folder.path().join("proxy.sock").display())
+}
+
+async fn start(parts: &Parts, unix_address: String) -> (Fleet, Delete, Option<NarrowWays>, Proxy) {
     let fleet = Fleet::start(parts.kind, parts.primaries).await;
     let delete = Delete::found_on(&fleet).await;
     let ways = parts.bytes_a_second.map(|width| NarrowWays::to(fleet.addresses(), width));
     let options = ProxyOptions::new(ways.as_ref().map_or_else(|| fleet.addresses(), NarrowWays::addresses));
     let options = parts.settings.iter().fold(options, |options, (key, value)| options.set(key, value));
-    let proxy = Proxy::start(&parts.proxy, options.await_ready()).await;
+    let proxy = Proxy::start(&parts.proxy, options.argument("--listen").argument(unix_address).await_ready()).await;
     (fleet, delete, ways, proxy)
 }

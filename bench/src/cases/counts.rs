@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use crate::connections::Connections;
 use crate::instructions;
 use crate::lines::Lines;
 use crate::load::{Load, Pace};
+use crate::numbers::grouped;
 use crate::pairs::{Pairs, Verb};
 use crate::paths;
 use crate::results::{Section, markdown};
@@ -30,10 +32,11 @@ struct Column {
 const PATIENT: [(&str, &str); 2] = [("node_timeout_ms", "3000"), ("silence_timeout_ms", "10000")];
 
 /// For distinct keys, on a stand of its own. System calls are counted where `strace` may look at the proxy.
-pub fn measure(parts: &Parts, plan: &Plan) -> Section {
+pub fn measure(parts: &Parts, plan: &Plan, former: Option<&Path>) -> Section {
     let patient = PATIENT.map(|(key, value)| (key.to_owned(), value.to_owned()));
     let settings = parts.settings.iter().cloned().chain(patient).collect();
-    let stand = &Stand::start(&Parts { settings, ..parts.clone() });
+    let parts = Parts { settings, ..parts.clone() };
+    let stand = &Stand::start(&parts);
     let load = plan.load(Pace::Closed);
     let ways = ["1", "64", "1x64"].map(|text| text.parse::<Connections>().expect("connections"));
     let commands: Vec<Column> = ways
@@ -72,7 +75,23 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
         }
         Err(reason) => writeln!(text, "\n- not counted: instructions: {reason}"),
     };
+    if instructions.is_ok() && calls.is_ok() {
+        text += &whole_proxy(&parts, former);
+    }
     Section { title: "Counts, distinct keys".into(), text, ..Section::default() }
+}
+
+fn whole_proxy(parts: &Parts, former: Option<&Path>) -> String {
+    let mut rows = Vec::new();
+    for (name, proxy) in [("proxy", &*parts.proxy)].into_iter().chain(former.map(|former| ("former proxy", former))) {
+        for clients in [1, 64] {
+            let counted = instructions::of_pair(&Parts { proxy: proxy.to_owned(), ..parts.clone() }, clients);
+            let [instructions, allocations] = counted.expect("callgrind counts");
+            rows.push(vec![name.to_owned(), clients.to_string(), grouped(instructions), format!("{allocations:.1}")]);
+        }
+    }
+    let table = markdown(&["by", "connections", "instructions", "allocations"], rows);
+    format!("\nThe whole proxy for one lock and its release, where all clients ask at once (callgrind):\n\n{table}")
 }
 
 fn title(on: Connections, verb: Verb) -> String {

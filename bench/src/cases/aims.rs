@@ -1,0 +1,60 @@
+//! The speeds that the proxy is held to, as ratios of one run: beside the fastest library, the floor and a former build.
+
+use std::path::Path;
+
+use super::Plan;
+use crate::connections::Connections;
+use crate::load::Pace;
+use crate::pairs::Verb;
+use crate::peers::{Keys, Peer};
+use crate::results::Section;
+use crate::series::{FLOOR, Run, Series};
+use crate::stand::{Parts, Stand};
+
+const FORMER: &str = "former proxy";
+
+/// Who locks.
+#[derive(Clone, Copy)]
+enum Locker<'a> {
+    Tcp(&'a Stand),
+    Unix,
+    Library,
+    Floor,
+}
+
+/// Distinct keys. Those that are compared have their turns next to each other.
+pub fn measure(parts: &Parts, plan: &Plan, former: Option<&Path>) -> Section {
+    let stand = &Stand::start(parts);
+    let former = former.map(|proxy| Stand::start(&Parts { proxy: proxy.to_owned(), ..parts.clone() }));
+    let mut library = Peer::start_one(stand, "rslock").unwrap_or_else(|reason| panic!("{reason}"));
+    let of = |by: &str, clients| Series::new("aims", by, clients);
+    let mut entrants = vec![
+        (of("proxy, Unix socket / rslock", 64).against(&library.name, 64), Locker::Unix),
+        (of(&library.name, 64), Locker::Library),
+        (of("proxy / rslock", 64).against(&library.name, 64), Locker::Tcp(stand)),
+        (of("proxy / itself with 64", 1000).against("proxy / rslock", 64), Locker::Tcp(stand)),
+        (of(FLOOR, 64), Locker::Floor),
+        (of("proxy / floor", 64).against(FLOOR, 64), Locker::Tcp(stand)),
+    ];
+    if let Some(former) = &former {
+        for clients in [64, 1] {
+            entrants.push((of(FORMER, clients), Locker::Tcp(former)));
+            entrants.push((of("proxy / former", clients).against(FORMER, clients), Locker::Tcp(stand)));
+        }
+    }
+    let entrants = entrants.into_iter().map(|(series, locker)| {
+        let on = Connections::of(series.clients);
+        (series, (locker, on))
+    });
+    let load = plan.load(Pace::Closed);
+    let (series, failed) = plan.try_turns(entrants.collect(), |&(locker, on)| match locker {
+        Locker::Tcp(stand) => Ok(stand.pairs(on, Verb::Plain, &load)),
+        Locker::Unix => Ok(stand.local_pairs(on, &load)),
+        Locker::Library => library
+            .drive(stand, Keys::Distinct, on.count, [load.warm_up, load.span], "bench:aims:")
+            .map(|run| Run { unfairness: None, ..run }),
+        Locker::Floor => Ok(stand.floor(on, &load)),
+    });
+    Section::of(format!("Side by side, distinct keys, {} primaries", stand.fleet.len()), "other", series)
+        .without(&failed)
+}
