@@ -243,6 +243,8 @@ pub const GREETING_REST: Duration = Duration::from_millis(20);
 pub const NAMED_CONNECTIONS: u64 = 8;
 /// How long a client keeps its own connection after the last command that needed it.
 pub const OWN_CONNECTION_REST: Duration = Duration::from_secs(5);
+/// So many commands of the proxy's own a client's `MONITOR` may be behind; it sees those before them.
+pub const MONITOR_NOTES: usize = 4_096;
 /// How long after an upstream was asked to end a command that blocks it is asked again.
 pub const UNBLOCK_AGAIN: Duration = Duration::from_millis(100);
 /// While the upstream is away, how long it is left alone between two looks for it.

@@ -7,12 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::monitors::note_own;
 use super::{Attachment, AuthRequirement, Line};
 use crate::command::printable;
 use crate::config::{Address, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 use crate::net::{Conversation, auth_command, connect};
-use crate::protocol::Version;
+use crate::protocol::{Answer, Version};
 
 /// What the connection needs before its first command: what the client has set already, while the upstream was away.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -226,10 +227,14 @@ pub(super) async fn set_up(
             .extend((was.is_some() || !value.is_empty()).then(|| command(&[b"CLIENT", b"SETINFO", attribute, value])));
     }
     let failed = |error| OpenError::system(&endpoint.address, &error);
+    for words in &script {
+        note_own(&server.transport, words);
+    }
     if let Some(words) = server.set_up(&script).await.map_err(failed)? {
         return Err(OpenError::rejected(&endpoint.address, &words));
     }
     for words in optional {
+        note_own(&server.transport, &words);
         server.set_up(&[words]).await.map_err(failed)?;
     }
     let has_answered = options.probe || !script.is_empty();
@@ -241,6 +246,12 @@ pub(super) async fn set_up(
             refusal => refusal.is_none_or(|words| is_let_in(&words)),
         };
     Ok(Dialled { server, admitted, has_answered })
+}
+
+/// Asks on the proxy's own account.
+pub(super) async fn ask_own(server: &mut Conversation, words: &[&[u8]]) -> io::Result<Answer> {
+    note_own(&server.transport, words);
+    server.ask(words).await
 }
 
 /// Whether the server answers on this connection, which has shown no password but the configured one.
@@ -269,7 +280,9 @@ pub(super) fn turns_away(error: &[u8]) -> bool {
 
 /// Asks for an answer; the error, if it is one.
 async fn probe(server: &mut Conversation, endpoint: &Endpoint) -> Result<Option<Bytes>, OpenError> {
-    let answer = server.set_up(&[command(&[b"ECHO", b"redlock-proxy"])]).await;
+    let words = command(&[b"ECHO", b"redlock-proxy"]);
+    note_own(&server.transport, &words);
+    let answer = server.set_up(&[words]).await;
     answer.map_err(|error| OpenError::system(&endpoint.address, &error))
 }
 

@@ -14,6 +14,7 @@ use tokio::io::Interest;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::monitors::{MonitorFilter, note_own};
 use super::reserve::Login;
 use super::{Attachment, ConnectOptions, ConnectionShare, Credentials, OpenError, Opened, Upstreams};
 use crate::command::{Effect, LeftState, Relayed, Topic};
@@ -60,6 +61,14 @@ impl Line {
             (Self::Own(socket), Some(interest)) => drop(socket.ready(interest).await),
             (Self::Own(_), None) => pending().await,
             (Self::Shared(share), interest) => share.ready(interest.unwrap_or(Interest::ERROR)).await,
+        }
+    }
+
+    /// These `words` are about to be sent, and no client has asked for it: a [`MonitorFilter`] leaves them out.
+    pub fn note_own(&self, words: &[&[u8]]) {
+        match self {
+            Self::Own(socket) => note_own(socket, words),
+            Self::Shared(share) => share.note_own(words),
         }
     }
 
@@ -210,6 +219,11 @@ impl Lines {
     /// Whether this command looks back at writes that may have gone over another line.
     pub fn needs_mark(&self, command: Relayed) -> bool {
         command.topic == Topic::OwnWrites && self.sharing.is_some()
+    }
+
+    /// What stands between the client and a `MONITOR` that it is about to send.
+    pub fn monitor_filter(&self) -> Option<Box<MonitorFilter>> {
+        self.sharing.is_some().then(|| Box::new(MonitorFilter::new()))
     }
 
     /// What has to happen before the `next` request passes, where the client has this `line`.

@@ -14,6 +14,7 @@
 mod dial;
 mod inbox;
 mod line;
+mod monitors;
 mod pools;
 mod replicas;
 mod reserve;
@@ -34,6 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::dial::Dialled;
 pub use self::dial::{ConnectOptions, Credentials, OpenError, Opened, is_let_in};
 pub use self::line::{Line, LineChoice, LinePlan, Lines, Opening, ReplyBacklog, Upcoming};
+pub use self::monitors::MonitorFilter;
 use self::pools::Pools;
 use self::replicas::ReadServers;
 use self::reserve::{Login, Logins};

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use dashmap::DashMap;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -21,7 +20,6 @@ use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
     GREETING_TURNS, NAMED_CONNECTIONS, SHARED_CLIENTS, SHARED_CONNECTIONS, SHARED_LIFETIME, SHARED_PATIENCE,
 };
-use crate::protocol::encode_request;
 
 /// All connections that are shared, by what their clients have said.
 #[derive(Debug)]
@@ -106,11 +104,9 @@ impl Upstreams {
     fn terms(&self, options: ConnectOptions, took: Duration) -> SharedTerms {
         let chosen = self.chosen.borrow();
         let database = options.database.or(chosen.server().map(|server| server.database)).unwrap_or(0);
-        let mut select = BytesMut::new();
-        encode_request(&[b"SELECT", database.to_string().as_bytes()], &mut select);
         SharedTerms {
             options,
-            behind_script: (!matches!(chosen.run, Some(UpstreamRun::Id(_)))).then(|| select.freeze()),
+            behind_script: (!matches!(chosen.run, Some(UpstreamRun::Id(_)))).then(|| database.to_string()),
             patience: SHARED_PATIENCE + took.min(self.answer_timeout),
             // Those that were opened together do not end together.
             lifetime: SHARED_LIFETIME + Duration::from_secs(SystemEntropy.jitter() % SHARED_LIFETIME.as_secs()),

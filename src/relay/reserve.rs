@@ -12,6 +12,7 @@ use dashmap::DashMap;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use super::monitors::note_own;
 use super::{Attachment, ConnectOptions, Credentials};
 use crate::limits::{LEFTOVER_BYTES, PRIMARY_REPLY_BYTES, RESERVE_CONNECTIONS, RESERVE_OF_LOGIN, SHARED_NESTING};
 use crate::net::{Conversation, Socket};
@@ -138,7 +139,9 @@ impl SpareConnection {
         if !std::mem::replace(&mut self.is_pinged, true) || answer.is_some() {
             // Every user may say HELLO, and it changes nothing.
             let version = if self.is.version == Version::Resp3 { b"3" } else { b"2" };
-            encode_request(&[b"HELLO", version], &mut self.server.output);
+            let words: [&[u8]; 2] = [b"HELLO", version];
+            note_own(&self.server.transport, &words);
+            encode_request(&words, &mut self.server.output);
         }
         self.server.write().is_ok() && !self.attachment.is_retired()
     }

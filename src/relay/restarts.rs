@@ -15,6 +15,7 @@ use tokio::io::Interest;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
+use super::monitors::note_own;
 use super::reserve::Login;
 use super::{AuthRequirement, ConnectOptions, Credentials, OpenError, Upstreams, dial};
 use crate::config::{Address, Endpoint};
@@ -85,7 +86,7 @@ impl Upstreams {
                 kept.read(LEFTOVER_BYTES).is_ok_and(|has_spoken| !has_spoken)
             } else {
                 self.logins.in_use().iter().for_each(|login| login.keep_alive());
-                kept.ask(&[b"ECHO", b"redlock-proxy"]).await.is_ok()
+                dial::ask_own(kept, &[b"ECHO", b"redlock-proxy"]).await.is_ok()
             };
             if !lives {
                 return;
@@ -128,7 +129,9 @@ impl Upstreams {
             if !self.may_ask_for_run(login) {
                 break;
             }
-            let info = server.ask_raw(&[b"INFO", section.as_bytes()]).await;
+            let words = [b"INFO", section.as_bytes()];
+            note_own(&server.transport, &words);
+            let info = server.ask_raw(&words).await;
             let info = info.map_err(|error| OpenError::system(&endpoint.address, &error))?;
             if let Some(error) = info.strip_prefix(b"-") {
                 if dial::turns_away(error) {

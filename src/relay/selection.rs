@@ -310,7 +310,7 @@ pub(super) struct SentinelReport {
 /// Asks a server what it is; the error says why it does not tell.
 pub(super) async fn role(conversation: &mut Conversation) -> io::Result<Result<Role, String>> {
     let unclear = || Err("shows its role neither by ROLE nor by INFO".to_owned());
-    if let Answer::Array(parts) = conversation.ask(&[b"ROLE"]).await? {
+    if let Answer::Array(parts) = dial::ask_own(conversation, &[b"ROLE"]).await? {
         // What follows the name differs from server to server; a primary's replicas come last.
         return Ok(match parts.as_slice() {
             [Answer::Bulk(name), .., last] if name == "master" => {
@@ -325,7 +325,7 @@ pub(super) async fn role(conversation: &mut Conversation) -> io::Result<Result<R
         });
     }
     // A user may have the right to one and not to the other.
-    let info = match conversation.ask(&[b"INFO", b"replication"]).await? {
+    let info = match dial::ask_own(conversation, &[b"INFO", b"replication"]).await? {
         Answer::Bulk(info) => info,
         Answer::Error(words) => {
             return Ok(Err(format!("its role takes the right to ROLE or INFO: {}", own_words(&words))));

@@ -11,6 +11,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,26 +19,27 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{fmt, io, mem};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::inbox::{ClientInbox, UnreadReplies};
+use super::monitors::{address_of, note_own_from};
 use super::{Attachment, ConnectOptions, Upstreams};
 use crate::limits::{
     OUTPUT_CHUNK_BYTES, SHARED_INBOX_BYTES, SHARED_NESTING, SHARED_QUEUE_BYTES, SHARED_REST, SHARED_TURN_BYTES,
 };
 use crate::net::{Socket, is_temporary};
-use crate::protocol::{Extent, ReplyScanner};
+use crate::protocol::{Extent, ReplyScanner, encode_request};
 
 /// How one connection is shared.
 pub(super) struct SharedTerms {
     /// What its clients have said of themselves.
     pub(super) options: ConnectOptions,
-    /// What is sent behind a script, on a server where the script's `SELECT` may outlive it.
-    pub(super) behind_script: Option<Bytes>,
+    /// The database that is selected behind a script, on a server where the script's `SELECT` may outlive it.
+    pub(super) behind_script: Option<String>,
     /// After so long a silence an answer is overdue.
     pub(super) patience: Duration,
     pub(super) lifetime: Duration,
@@ -47,6 +49,8 @@ pub(super) struct SharedTerms {
 pub(super) struct SharedConnection {
     /// Gone when the connection has ended.
     link: Mutex<Option<SharedSocket>>,
+    /// Our end of it.
+    address: Option<SocketAddr>,
     queue: Mutex<SharedQueue>,
     /// Wakes the task that writes and reads.
     news: Notify,
@@ -93,6 +97,7 @@ impl SharedConnection {
         upstreams: Arc<Upstreams>,
     ) -> (Arc<Self>, Option<ConnectionShare>) {
         let shared = Arc::new(Self {
+            address: address_of(&socket),
             // The task looks first whether anything is left to read.
             link: Mutex::new(Some(SharedSocket { socket, is_idle: false, was_blocked: false })),
             queue: Mutex::default(),
@@ -183,6 +188,11 @@ impl ConnectionShare {
         self.inbox.is_abandoned()
     }
 
+    /// See [`Line::note_own`](super::Line::note_own).
+    pub(super) fn note_own(&self, words: &[&[u8]]) {
+        note_own_from(|| self.shared.address, words);
+    }
+
     /// Has all others go to another connection.
     pub(super) fn dismiss_others(&self) {
         self.inbox.note_large();
@@ -224,8 +234,10 @@ impl ConnectionShare {
             Some(owed) if Arc::ptr_eq(&owed.inbox, &self.inbox) => owed.count += count,
             _ => queue.owed.push_back(Owed { inbox: Arc::clone(&self.inbox), count }),
         }
-        if let Some(select) = self.shared.terms.behind_script.as_ref().filter(|_| has_script(bytes)) {
-            queue.requests.extend_from_slice(select);
+        if let Some(database) = self.shared.terms.behind_script.as_ref().filter(|_| has_script(bytes)) {
+            let select = [b"SELECT", database.as_bytes()];
+            self.note_own(&select);
+            encode_request(&select, &mut queue.requests);
             queue.owed.push_back(Owed { inbox: ClientInbox::of_nobody(&self.shared.unread), count: 1 });
         }
         drop(queue);

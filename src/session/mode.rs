@@ -133,6 +133,11 @@ impl Mode {
         self.subscriptions.any()
     }
 
+    /// Whether what comes are whole replies still, most of them lines of `MONITOR`.
+    pub(super) fn is_monitoring(&self) -> bool {
+        self.phase == Phase::Monitoring
+    }
+
     /// Whether a lock command was refused in the transaction that is open.
     pub(super) fn is_poisoned(&self) -> bool {
         matches!(self.phase, Phase::Transaction(Transaction { poisoned: true, .. }))

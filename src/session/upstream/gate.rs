@@ -250,7 +250,7 @@ impl UpstreamRelay {
             self.gate = RequestGate::Asking(OwnQuestion::Merge(merge));
             return;
         }
-        let nonce = barrier(&mut self.own_requests);
+        let nonce = self.send_barrier();
         session.service.counters.relay_fences.increment();
         self.mode.asked(true);
         self.deadline = Some(self.upstreams.answer_deadline());
@@ -260,14 +260,14 @@ impl UpstreamRelay {
     /// Asks whether the upstream knows `CLIENT REPLY`: where it does not, as Dragonfly, what the client sends behind its own
     /// is answered. ON changes nothing, and is answered by all.
     pub(super) fn ask_for_switch(&mut self) {
-        encode_request(&[b"CLIENT", b"REPLY", b"ON"], &mut self.own_requests);
+        self.send_own(&[b"CLIENT", b"REPLY", b"ON"]);
         self.mode.asked_for_switch();
         self.gate = RequestGate::Asking(OwnQuestion::ReplySwitch);
     }
 
     /// Asks whether everything has been run that a client has sent whose stream has ended.
     pub(super) fn ask_before_end(&mut self) {
-        let nonce = barrier(&mut self.own_requests);
+        let nonce = self.send_barrier();
         self.mode.asked(true);
         self.asides.push_back(Aside::Barrier(nonce));
         self.last_barrier = LastBarrier::Sent;
@@ -334,7 +334,7 @@ impl UpstreamRelay {
         if state == ConnectionState::Muted {
             // Not run, nothing written; but what was to be skipped has been.
             if self.mode.skips_next() && self.is_open() {
-                barrier(&mut self.own_requests);
+                self.send_barrier();
                 self.mode.skipped();
             }
             return None;
@@ -404,15 +404,14 @@ pub(super) fn route(session: &SessionView<'_>, mode: SessionMode, request: Reque
     router::route(request, mode, session.connection.version(), &session.service.command_limits())
 }
 
-/// Appends an `ECHO` of a random text, which no other reply can contain; returns the text.
-fn barrier(out: &mut BytesMut) -> [u8; NONCE_BYTES] {
+/// A random text, which no other reply can contain.
+fn nonce() -> [u8; NONCE_BYTES] {
     let mut nonce = [0; NONCE_BYTES];
     for (digits, byte) in nonce.chunks_exact_mut(2).zip(SystemEntropy.token_bytes()) {
         for (digit, half) in digits.iter_mut().zip([byte >> 4, byte & 0x0f]) {
             *digit = char::from_digit(half.into(), 16).map_or(b'0', |digit| digit as u8);
         }
     }
-    encode_request(&[b"ECHO", &nonce], out);
     nonce
 }
 
@@ -660,7 +659,9 @@ impl UpstreamRelay {
     }
 
     pub(super) fn ask_to_publish(&mut self, [channel, message]: &Publication) {
-        self.ask_aside(&[b"PUBLISH", channel, message], Aside::KeepAlive);
+        // It is the client's, and `MONITOR` shows it.
+        encode_request(&[b"PUBLISH", channel, message], &mut self.own_requests);
+        self.expect_aside(Aside::KeepAlive);
     }
 
     /// It is time that the upstream hears something.
@@ -680,8 +681,27 @@ impl UpstreamRelay {
     }
 
     fn ask_aside(&mut self, words: &[&[u8]], aside: Aside) {
-        encode_request(words, &mut self.own_requests);
+        self.send_own(words);
+        self.expect_aside(aside);
+    }
+
+    fn expect_aside(&mut self, aside: Aside) {
         self.mode.asked(false);
         self.asides.push_back(aside);
+    }
+
+    /// Has an `ECHO` of a random text sent; returns the text.
+    fn send_barrier(&mut self) -> [u8; NONCE_BYTES] {
+        let nonce = nonce();
+        self.send_own(&[b"ECHO", &nonce]);
+        nonce
+    }
+
+    /// Has a command sent that stands for none of the client's.
+    pub(super) fn send_own(&mut self, words: &[&[u8]]) {
+        if let UpstreamConnection::Open(line) = &self.connection {
+            line.note_own(words);
+        }
+        encode_request(words, &mut self.own_requests);
     }
 }

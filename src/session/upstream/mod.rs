@@ -51,7 +51,7 @@ use crate::command::adopt::Publication;
 use crate::config::Limits;
 use crate::local::Connection;
 use crate::protocol::{ProtocolError, Reply, RequestDelimiter, Version};
-use crate::relay::{ConnectOptions, Credentials, Line, Lines, OpenError, Opened, Opening, Upstreams};
+use crate::relay::{ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams};
 use crate::router::{LocalRequest, Route};
 
 /// What the session has to do on the relay's behalf. Before anything that is said to the client stand the replies that
@@ -161,6 +161,8 @@ pub(super) struct UpstreamRelay {
     unblocking: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     last_barrier: LastBarrier,
     mark: WaitMark,
+    /// The client has sent `MONITOR` over this line, and is not shown all.
+    monitor_filter: Option<Box<MonitorFilter>>,
     /// Our half of the connection has been ended; set to when the upstream has to have ended its own.
     leaving: Option<Instant>,
 }
@@ -193,6 +195,7 @@ impl UpstreamRelay {
             unblocking: None,
             last_barrier: LastBarrier::NotNeeded,
             mark: WaitMark::Missing,
+            monitor_filter: None,
             leaving: None,
         })
     }

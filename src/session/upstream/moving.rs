@@ -177,7 +177,7 @@ impl UpstreamRelay {
             self.lines.give_back(&self.upstreams, line, is);
         }
         (self.client_id, self.mark) = (ClientId::Unknown, WaitMark::Missing);
-        (self.deadline, self.keep_alive) = (None, None);
+        (self.deadline, self.keep_alive, self.monitor_filter) = (None, None, None);
     }
 
     /// Keeps account of who the client is, behind a `request` that [identifies](Relayed::identifies) it.

@@ -110,7 +110,7 @@ impl UpstreamRelay {
     pub(in crate::session) fn next_event(&mut self, session: &SessionView<'_>) -> Option<RelayEvent> {
         loop {
             if self.mode.state() == ConnectionState::Raw {
-                self.replies.deliver_all();
+                self.deliver_raw();
                 return None;
             }
             match self.replies.next_end() {
@@ -131,6 +131,19 @@ impl UpstreamRelay {
             }
         }
         self.make_way(session)
+    }
+
+    /// Nothing is counted any more, and all goes to the client but the lines of `MONITOR` that are about the proxy's own commands.
+    fn deliver_raw(&mut self) {
+        if let Some(filter) = &mut self.monitor_filter
+            && self.mode.is_monitoring()
+            && self.replies.deliver_but(|reply| filter.hides(reply)).is_ok()
+        {
+            return;
+        }
+        // Where a reply ends is not known from here on.
+        self.monitor_filter = None;
+        self.replies.deliver_all();
     }
 
     /// A reply of this kind has come whole.
@@ -329,6 +342,21 @@ impl ReplyBuffer {
         self.scanned_len = self.deliverable_len;
     }
 
+    /// Everything goes to the client but the lines that are `unwanted`. Only a line is kept until it is whole.
+    fn deliver_but(&mut self, mut unwanted: impl FnMut(&[u8]) -> bool) -> Result<(), ReplyError> {
+        while self.next_end()?.is_some() {
+            if unwanted(self.last_reply()) {
+                self.take_last();
+            } else {
+                self.deliver_last();
+            }
+        }
+        if self.streaming_reply || self.unfinished().first().is_some_and(|kind| *kind != b'+') {
+            self.stream_unfinished();
+        }
+        Ok(())
+    }
+
     /// What has come of a reply that is not whole.
     pub(super) fn unfinished(&self) -> &[u8] {
         self.bytes.get(self.deliverable_len..).unwrap_or_default()
@@ -427,6 +455,19 @@ mod tests {
         assert_eq!(buffer.deliverable(), b"+OK\r\n:1\r\n");
         buffer.delivered(5);
         assert_eq!(buffer.deliverable(), b":1\r\n");
+    }
+
+    #[test]
+    fn an_unwanted_line_is_left_out_however_it_is_cut() {
+        let stream = b"+one\r\n+own\r\n$6\r\n+own\r\n\r\n+own\r\n+two\r\n*2\r\n+own\r\n";
+        for size in 1..=stream.len() {
+            let mut buffer = holding(b"");
+            for part in stream.chunks(size) {
+                buffer.bytes.extend_from_slice(part);
+                assert_eq!(buffer.deliver_but(|reply| reply == b"+own\r\n"), Ok(()));
+            }
+            assert_eq!(buffer.deliverable(), b"+one\r\n$6\r\n+own\r\n\r\n+two\r\n*2\r\n+own\r\n", "{size}");
+        }
     }
 
     #[test]

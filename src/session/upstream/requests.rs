@@ -6,9 +6,7 @@ use super::{
     Consent, LastRequest, OwnQuestion, ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay,
 };
 use crate::command::{Effect, LeftState, Relayed, Topic};
-use crate::protocol::{
-    Advance, Beginning, Head, ProtocolError, Request, RequestDecoder, RequestDelimiter, encode_request,
-};
+use crate::protocol::{Advance, Beginning, Head, ProtocolError, Request, RequestDecoder, RequestDelimiter};
 use crate::router::{self, Destination, LocalRequest, Route, SessionMode};
 use crate::session::client::ClientStream;
 use crate::session::mode::{ConnectionState, Needs};
@@ -236,6 +234,8 @@ impl UpstreamRelay {
                 self.admission.consent = Consent::Unknown;
                 self.admission.is_resetting = true;
             }
+            // Before it is sent: what the proxy sends from now on may be run behind it.
+            Effect::Monitor if self.monitor_filter.is_none() => self.monitor_filter = self.lines.monitor_filter(),
             _ => {}
         }
         self.mode.sent(effect);
@@ -331,7 +331,7 @@ impl UpstreamRelay {
         self.gate = RequestGate::Asking(OwnQuestion::Credentials(script.len()));
         for words in script {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            encode_request(&words, &mut self.own_requests);
+            self.send_own(&words);
             self.mode.asked(false);
         }
     }

@@ -312,3 +312,69 @@ async fn wait_covers_what_was_written_over_any_connection() {
         assert_eq!(client.call(&["GET", "a"]).await, Value::bulk("2"));
     }
 }
+
+/// The commands that `monitor` shows, without quotes, up to the first for which `is_last` holds.
+async fn shown(monitor: &mut ByteClient, mut is_last: impl FnMut(&str) -> bool) -> Vec<String> {
+    let mut commands = Vec::new();
+    loop {
+        let line = monitor.read_reply().await.text();
+        let command = line.split_once("] ").expect("a line of MONITOR").1.replace('"', "");
+        let is_over = is_last(&command);
+        commands.push(command);
+        if is_over {
+            return commands;
+        }
+    }
+}
+
+#[tokio::test]
+async fn monitor_shows_the_commands_of_clients_and_no_others() {
+    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+        let (upstream, proxy) = front(kind).await;
+        upstream.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]).await;
+        let (mut direct, mut monitor) = (ByteClient::connect(upstream.address()).await, proxy.connect().await);
+        assert_eq!(direct.call(&["MONITOR"]).await, Value::ok());
+        assert_eq!(monitor.call(&["MONITOR"]).await, Value::ok());
+        // Among them the very words that the proxy uses.
+        let sent = [
+            "AUTH app secret",
+            "HELLO 3",
+            "SELECT 2",
+            "SET a 1",
+            "INFO server",
+            "ECHO redlock-proxy",
+            "RPUSH list job",
+            "BLPOP list 0",
+            "SELECT 2",
+            "WAIT 0 0",
+            "GET a",
+        ];
+        let mut client = proxy.connect().await;
+        for command in sent {
+            let reply = client.call(&command.split(' ').collect::<Vec<_>>()).await;
+            assert!(!reply.is_error(), "{command}: {reply:?}");
+        }
+        let all = shown(&mut direct, |command| command == "GET a").await;
+        assert!(all.iter().any(|command| command == "CLIENT ID"), "the server itself hides nothing: {all:?}");
+        // The looks for a restart, which come by the clock.
+        shown(&mut direct, |command| command == "INFO server").await;
+        shown(&mut direct, |command| command == "ECHO redlock-proxy").await;
+        client.call(&["GET", "last"]).await;
+
+        let mut commands = shown(&mut monitor, |command| command == "GET last").await;
+        commands.pop();
+        assert!(commands[0].starts_with("AUTH "), "{commands:?}");
+        assert_eq!(commands[1..], sent[1..]);
+    }
+}
+
+#[tokio::test]
+async fn a_monitor_gets_long_lines_and_its_own_replies() {
+    let (_upstream, proxy) = front(Kind::any()).await;
+    let (mut monitor, mut client) = (proxy.connect().await, proxy.connect().await);
+    assert_eq!(monitor.call(&["MONITOR"]).await, Value::ok());
+    let large = "x".repeat(4 * 1024 * 1024);
+    client.call(&["SET", "large", &large]).await;
+    assert!(shown(&mut monitor, |_| true).await == [format!("SET large {large}")]);
+    assert_eq!(monitor.call(&["PING"]).await, Value::Simple("PONG".into()));
+}

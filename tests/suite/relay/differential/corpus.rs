@@ -336,8 +336,7 @@ fn protocols() -> Vec<Script> {
         Script::new("one reply skipped").expecting(3, A, "CLIENT REPLY SKIP; SET k v; GET k; CLIENT REPLY SKIP; CLIENT REPLY SKIP; PING; GET k; CLIENT REPLY; CLIENT REPLY x").hear(1, A),
         Script::new("replies switched off to the end").expecting(0, A, "CLIENT REPLY OFF; SET k v; CLIENT REPLY SKIP; SET l v; QUIT").half_close(A).closed(A).on(B, "GET k; GET l"),
         Script::new("replies off, messages come").masked().on(A, "HELLO 3").on(A, "SUBSCRIBE c").expecting(0, A, "CLIENT REPLY OFF; SET k v").expecting(1, A, "CLIENT REPLY ON").on(B, "PUBLISH c x").hear(1, A),
-        // B stays on one connection: MONITOR would show the SELECT of each further one.
-        Script::new("MONITOR").masked().on(B, "CLIENT NO-EVICT OFF").on(A, "MONITOR").on(B, "SET k 'a \"b\"'; SELECT 2; EVAL 'return redis.call(\"GET\", KEYS[1])' 1 k; NONSENSE").hear(4, A),
+        Script::new("MONITOR").masked().on(A, "MONITOR").on(B, "SET k 'a \"b\"'; SELECT 2; EVAL 'return redis.call(\"GET\", KEYS[1])' 1 k; NONSENSE").hear(4, A),
         Script::new("MONITOR in RESP3, then commands").masked().on(A, "HELLO 3; SET k v").expecting(2, A, "MONITOR; PING").hear(1, A).on(B, "SET k w").hear(1, A),
         Script::new("MONITOR, then RESET").masked().on(A, "MONITOR").on(B, "SET k v").hear(1, A).on(A, "RESET; GET k"),
         Script::new("MONITOR, then QUIT").masked().on(A, "MONITOR").on(B, "SET k v").hear(1, A).expecting(1, A, "QUIT").closed(A),
