@@ -243,6 +243,12 @@ pub const GREETING_REST: Duration = Duration::from_millis(20);
 pub const NAMED_CONNECTIONS: u64 = 8;
 /// How long a client keeps its own connection after the last command that needed it.
 pub const OWN_CONNECTION_REST: Duration = Duration::from_secs(5);
+/// How long later requests wait for a client that moves to a connection of its own: several round trips within a data centre.
+pub const MOVE_PATIENCE: Duration = Duration::from_millis(10);
+/// In the long run moves are waited for during one part of the time in so many, which stays below the 99th percentile.
+pub const MOVE_WAITS_ONE_IN: u32 = 200;
+/// So much of that can be saved up.
+pub const MOVE_WAITS_AT_ONCE: Duration = Duration::from_millis(200);
 /// So many commands of the proxy's own a client's `MONITOR` may be behind; it sees those before them.
 pub const MONITOR_NOTES: usize = 4_096;
 /// How long after an upstream was asked to end a command that blocks it is asked again.

@@ -3,6 +3,7 @@
 //! Shared are commands on data that have one reply, wait for nothing and leave nothing in the connection. Everything else moves
 //! the client to a connection of its own, which is told what the client has said of itself. It goes back when nothing lives there
 //! that could not be said again. It moves only between two requests, when all replies are there: so its commands run in order.
+//! Those of others give way to it meanwhile (`moves`).
 
 use std::future::pending;
 use std::io;
@@ -15,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::monitors::{MonitorFilter, note_own};
+use super::moves::Precedence;
 use super::reserve::Login;
 use super::{Attachment, ConnectOptions, ConnectionShare, Credentials, OpenError, Opened, Upstreams};
 use crate::command::{Effect, LeftState, Relayed, Topic};
@@ -183,6 +185,7 @@ struct Sharing {
     look: Option<Instant>,
     knows_number: bool,
     login: Option<Arc<Login>>,
+    precedence: Precedence,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -235,8 +238,36 @@ impl Lines {
         next: impl FnOnce() -> Upcoming<'a>,
     ) -> LinePlan {
         match &self.sharing {
-            None => LinePlan { choice: LineChoice::Pass, need: LineNeed::Own },
+            None => LinePlan { choice: LineChoice::Pass, need: LineNeed::Own, is_move: false },
             Some(sharing) => sharing.choose(upstreams, line, &next()),
+        }
+    }
+
+    /// Where this `plan` moves the client, later requests of others give way until it [has written](Self::has_written).
+    #[inline]
+    pub fn announce(&mut self, upstreams: &Upstreams, plan: LinePlan) {
+        if let Some(sharing) = self.sharing.as_mut().filter(|_| plan.is_move) {
+            sharing.precedence.begin_move(&upstreams.moves);
+        }
+    }
+
+    /// Whether the client's requests are not to be written yet, since another's has come before them and waits for a connection.
+    #[inline]
+    pub fn gives_way(&mut self, upstreams: &Upstreams) -> bool {
+        self.sharing.as_mut().is_some_and(|sharing| sharing.precedence.gives_way(&upstreams.moves))
+    }
+
+    /// Where the client [gives way](Self::gives_way): until it is worth asking again. Safe to cancel.
+    #[inline]
+    pub fn way_given(&self) -> Option<impl Future<Output = ()> + use<>> {
+        self.sharing.as_ref()?.precedence.wait()
+    }
+
+    /// Requests of the client have been written to this `line`.
+    #[inline]
+    pub fn has_written(&mut self, line: &Line) {
+        if let Some(sharing) = self.sharing.as_mut().filter(|_| line.keeps_state()) {
+            sharing.precedence.end_move();
         }
     }
 
@@ -294,7 +325,8 @@ impl Lines {
         if let (Line::Own(socket), Some(attachment), false) = (line, &self.attachment, sharing.knows_number) {
             login.keep(socket, attachment.another(), if sharing.need == LineNeed::Bare { is.bare() } else { is });
         }
-        **sharing = Sharing { own_until, login: Some(login), ..Sharing::default() };
+        let precedence = std::mem::take(&mut sharing.precedence);
+        **sharing = Sharing { own_until, login: Some(login), precedence, ..Sharing::default() };
     }
 
     /// The client has no line: it was lost, or could not be opened.
@@ -358,6 +390,8 @@ impl Lines {
 pub struct LinePlan {
     pub choice: LineChoice,
     need: LineNeed,
+    /// The request needs a connection of the client's own, and there is none yet.
+    is_move: bool,
 }
 
 impl Sharing {
@@ -407,7 +441,12 @@ impl Sharing {
             }
             _ => LineChoice::Pass,
         };
-        LinePlan { choice, need }
+        // Nobody waits for the greeting of a client that has just come: thousands may.
+        let is_move = need != LineNeed::Share
+            && !has_own
+            && !matches!(choice, LineChoice::Quit | LineChoice::ReadMore)
+            && (need == LineNeed::Own || matches!(line, Some(Line::Shared(_))));
+        LinePlan { choice, need, is_move }
     }
 
     fn keeps_own(&self, upstreams: &Upstreams) -> bool {

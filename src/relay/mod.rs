@@ -15,6 +15,7 @@ mod dial;
 mod inbox;
 mod line;
 mod monitors;
+mod moves;
 mod pools;
 mod replicas;
 mod reserve;
@@ -36,6 +37,7 @@ use self::dial::Dialled;
 pub use self::dial::{ConnectOptions, Credentials, OpenError, Opened, is_let_in};
 pub use self::line::{Line, LineChoice, LinePlan, Lines, Opening, ReplyBacklog, Upcoming};
 pub use self::monitors::MonitorFilter;
+use self::moves::Moves;
 use self::pools::Pools;
 use self::replicas::ReadServers;
 use self::reserve::{Login, Logins};
@@ -58,6 +60,7 @@ pub struct Upstreams {
     is_sharing: bool,
     pools: Pools,
     logins: Logins,
+    moves: Moves,
     /// Held while it is found out whether the server has restarted.
     verdict: tokio::sync::Mutex<()>,
     /// Where clients read from replicas: which.
@@ -89,6 +92,7 @@ impl Upstreams {
             is_sharing: config.upstream_sharing == UpstreamSharing::On,
             pools,
             logins: Logins::default(),
+            moves: Moves::default(),
             verdict: ().into(),
             replicas: None,
             learned: LearnedCommands::default(),

@@ -30,6 +30,7 @@ pub(super) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         is_sharing: false,
         pools: Pools::new(&Arc::default()),
         logins: Logins::default(),
+        moves: Moves::default(),
         verdict: ().into(),
         replicas: None,
         learned: LearnedCommands::default(),

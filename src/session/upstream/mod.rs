@@ -389,6 +389,11 @@ impl UpstreamRelay {
                 self.opened(opened);
             }
             UpstreamConnection::Open(line) => {
+                if self.send_len > 0
+                    && let Some(given) = self.lines.way_given()
+                {
+                    return given.await;
+                }
                 tokio::select! {
                     biased;
                     () = line.wait(interest) => {}

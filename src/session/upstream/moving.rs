@@ -54,6 +54,7 @@ impl UpstreamRelay {
                 is_bound: self.contents.is_bound(),
                 backlog: self.backlog(limits.buffer_bytes),
             });
+            self.lines.announce(&self.upstreams, plan);
             match plan.choice {
                 LineChoice::Pass => {
                     self.lines.follow(&self.upstreams, plan, command);

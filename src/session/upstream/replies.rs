@@ -46,6 +46,9 @@ impl UpstreamRelay {
 
     fn try_send(&mut self, client: &mut ClientStream, service: &Service) -> io::Result<()> {
         let UpstreamConnection::Open(line) = &mut self.connection else { return Ok(()) };
+        if self.send_len > 0 && self.lines.gives_way(&self.upstreams) {
+            return Ok(());
+        }
         while self.send_len > 0 || !self.own_requests.is_empty() {
             let is_relayed = self.send_len > 0;
             let bytes = if is_relayed { client.input.get(..self.send_len) } else { Some(&self.own_requests[..]) };
@@ -53,6 +56,7 @@ impl UpstreamRelay {
                 Ok(count) => {
                     service.counters.relay_bytes_out.add(count as u64);
                     if is_relayed {
+                        self.lines.has_written(line);
                         client.input.advance(count);
                         self.send_len -= count;
                         self.recheck_gate |= self.send_len == 0;

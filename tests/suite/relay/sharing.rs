@@ -1,8 +1,9 @@
 //! `upstream_sharing`: plain commands of many clients go over few connections, and nobody notices it but the upstream.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use redlock_proxy::limits::MOVE_PATIENCE;
 use support::servers::shared;
 use support::{ByteClient, Direction, Fault, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
 
@@ -310,6 +311,33 @@ async fn wait_covers_what_was_written_over_any_connection() {
         let refused = client.call(&["WAIT", "1", "60000"]).await;
         assert!(refused.is_error_with("NOPERM "), "{refused:?}");
         assert_eq!(client.call(&["GET", "a"]).await, Value::bulk("2"));
+    }
+}
+
+/// On a busy machine connecting may take longer than others wait for it. Then they have waited, which shows as well.
+#[tokio::test]
+async fn a_client_that_has_to_connect_first_is_not_overtaken() {
+    // Dragonfly's threads run the commands of two connections in any order.
+    let Some(&kind) = Kind::all().iter().find(|&&kind| kind != Kind::Dragonfly) else { return };
+    let upstream = Server::start(kind, ServerOptions::default()).await;
+    let options = options(shared(kind, 3).await.addresses(), &upstream.address());
+    let proxy = Proxy::start(PROXY, options.set("upstream_sharing", true).set("worker_threads", 1)).await;
+    let cases: [(&[&[&str]], &[&str], Value); 4] = [
+        (&[&["SUBSCRIBE", "news"]], &["PUBLISH", "news", "a"], Value::Integer(1)),
+        (&[&["PING"], &["PSUBSCRIBE", "sport*"]], &["PUBLISH", "sports", "a"], Value::Integer(1)),
+        (&[&["SELECT", "1"], &["SUBSCRIBE", "jobs"]], &["PUBLISH", "jobs", "a"], Value::Integer(1)),
+        (&[&["MULTI"], &["SET", "a", "1"], &["EXEC"]], &["GET", "a"], Value::bulk("1")),
+    ];
+    for (first, second, in_order) in cases {
+        let (mut mover, mut other) = (proxy.connect().await, proxy.connect().await);
+        for client in [&mut other, &mut mover] {
+            client.call(&["EXISTS", "a"]).await;
+        }
+        let sent = Instant::now();
+        mover.send_raw(pipeline(first)).await;
+        let reply = other.call(second).await;
+        assert!(reply == in_order || sent.elapsed() >= MOVE_PATIENCE, "{second:?} has overtaken {first:?}");
+        mover.read_replies(first.len()).await;
     }
 }
 
