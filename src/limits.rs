@@ -99,8 +99,10 @@ pub const ROUND_LONGEST: Duration = Duration::from_secs(5);
 pub const REFILL_WAIT: Duration = Duration::from_secs(6);
 /// The largest drift with which that is long enough.
 pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
-/// Names that a refill scans, reads or writes in one command, during which the server does nothing else.
+/// Names that a refill scans or reads in one request, during which the server does nothing else.
 pub const REFILL_AT_ONCE: usize = 100;
+/// Records that it writes in about the same time.
+pub const REFILL_WRITES_AT_ONCE: usize = REFILL_AT_ONCE.div_ceil(3);
 /// How long one of its requests keeps the next one waiting at most.
 pub const REFILL_TURN: Duration = Duration::from_millis(1);
 /// The pause behind each such command while it only counts, and has time.

@@ -31,7 +31,7 @@ use crate::clock::Clock;
 use crate::limits::{
     DRIFT_MARGIN_MS, REFILL_AT_ONCE, REFILL_COUNT_REST, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND, REFILL_LOOK,
     REFILL_NAMES_BYTES, REFILL_PACE, REFILL_RETRY_FIRST, REFILL_RETRY_LONGEST, REFILL_SWEEPS, REFILL_WAIT,
-    TOKEN_HEX_DIGITS,
+    REFILL_WRITES_AT_ONCE, TOKEN_HEX_DIGITS,
 };
 use crate::lock::{Drift, FENCE_PREFIX, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource, Token};
 
@@ -490,7 +490,7 @@ impl<S: RefillSet> Filling<'_, S> {
 
     async fn write(&self, edits: &[(Bytes, Edit)]) -> Refilled<()> {
         let write = |edits| self.refiller.set.write(self.node, &self.order.marker, edits);
-        try_join_all(parts(edits).map(write)).await.map(drop)
+        try_join_all(edits.chunks(REFILL_WRITES_AT_ONCE).map(write)).await.map(drop)
     }
 
     /// Whether all memories are those with which this try began. No epoch comes twice, so they were in between as well.
