@@ -103,8 +103,10 @@ pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
 pub const REFILL_AT_ONCE: usize = 100;
 /// Records that it writes in about the same time.
 pub const REFILL_WRITES_AT_ONCE: usize = REFILL_AT_ONCE.div_ceil(3);
-/// How long one of its requests keeps the next one waiting at most.
-pub const REFILL_TURN: Duration = Duration::from_millis(1);
+/// What its timetable allows for each request. Eight copy a hundred locks, so 100,000 take 3.2 s.
+pub const REFILL_TURN: Duration = Duration::from_micros(400);
+/// The longest delay that it tries to make up for.
+pub const REFILL_TURNS_BEHIND: Duration = Duration::from_millis(40);
 /// The pause behind each such command while it only counts, and has time.
 pub const REFILL_COUNT_REST: Duration = Duration::from_millis(1);
 /// How often it is looked whether a primary is to be refilled, how often a refill says how far it is, and when it looks at a copy

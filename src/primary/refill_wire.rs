@@ -3,13 +3,12 @@
 //! Not over the links, where locks would wait behind its long replies. Every request ends as a link's batch does, with the clock
 //! and the marker, and is judged by the same rules. The scripts need no rights beyond those of locks, and `SCAN`.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::{info, run_of};
 use super::key_scan::escaped;
@@ -24,7 +23,9 @@ use super::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use crate::clock::Clock;
 use crate::config::{Config, Refill};
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{HOLDER_BYTES, REFILL_AT_ONCE, REFILL_CLAIM_MS, REFILL_READERS, REFILL_REPLY_BYTES, REFILL_TURN};
+use crate::limits::{
+    HOLDER_BYTES, REFILL_AT_ONCE, REFILL_CLAIM_MS, REFILL_READERS, REFILL_REPLY_BYTES, REFILL_TURN, REFILL_TURNS_BEHIND,
+};
 use crate::lock::{NodeId, Resource};
 use crate::net::naming_command;
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
@@ -128,8 +129,7 @@ pub(super) struct RefillWire {
     claimant: u64,
     /// The idle ones: to which primary, and the process at the other end. One whose request fails or is given up is closed.
     connections: Mutex<Vec<(NodeId, Wire, String)>>,
-    /// Held by the request whose turn it is.
-    turn: tokio::sync::Mutex<()>,
+    turns: RefillTurns,
     /// `MGET` was refused in this refill, or has met long values.
     needs_scripts: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
@@ -155,7 +155,7 @@ pub(super) fn refiller(
         clock,
         claimant: SystemEntropy.jitter(),
         connections: Mutex::default(),
-        turn: tokio::sync::Mutex::default(),
+        turns: RefillTurns::new(),
         needs_scripts: AtomicBool::new(false),
         status: Mutex::default(),
         logged: Mutex::default(),
@@ -170,6 +170,7 @@ impl RefillWire {
 
     /// The answers to `count` commands, of at most `longest` bytes each, with the clock and the marker behind them.
     async fn ask_all(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
+        let _turn = self.turns.wait().await;
         let exchange = async {
             let (mut wire, run) = self.connection(node).await?;
             wire.limit_answers(longest);
@@ -184,24 +185,13 @@ impl RefillWire {
             locked(&self.connections).push((node, wire, run));
             Ok((counts || node == self.node).then_some(answers))
         };
-        match self.in_turn(exchange).await {
+        match exchange.await {
             Ok(Some(answers)) => Ok(answers),
             failed => {
                 locked(&self.connections).retain(|(other, ..)| *other != node);
                 Err(failed.err().map_or(Hindrance::Changed, |reason| self.failed(node, reason)))
             }
         }
-    }
-
-    /// Runs a request when the one before has ended, or has had its time. Near servers so work for the refill one at a time, and
-    /// leave the other cores of a small machine to the locks; far ones are waited for together.
-    async fn in_turn<T>(&self, request: impl Future<Output = T>) -> T {
-        let (turn, mut request) = (self.turn.lock().await, pin!(request));
-        if let Ok(ended) = timeout(REFILL_TURN, &mut request).await {
-            return ended;
-        }
-        drop(turn);
-        request.await
     }
 
     /// The answer to one command, which is no error.
@@ -447,6 +437,34 @@ impl RefillSet for RefillWire {
     }
 }
 
+/// Lets a refill's requests go one at a time, for as long as that is fast enough.
+///
+/// Side by side they keep several servers at work, and on a small machine the locks wait for a core. But a primary that does not vote
+/// is worse: where servers are far or slow, requests fall behind their timetable, and then wait for nobody.
+#[derive(Debug)]
+struct RefillTurns {
+    turn: tokio::sync::Mutex<()>,
+    /// When the latest request is due.
+    due: Mutex<Instant>,
+}
+
+impl RefillTurns {
+    fn new() -> Self {
+        Self { turn: ().into(), due: Instant::now().into() }
+    }
+
+    /// Waits until the request before has ended, or this one is due. The next one waits for the guard.
+    async fn wait(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let now = Instant::now();
+        let due = {
+            let mut due = locked(&self.due);
+            *due = (*due + REFILL_TURN).max(now.checked_sub(REFILL_TURNS_BEHIND).unwrap_or(now));
+            *due
+        };
+        if due <= now { None } else { timeout_at(due, self.turn.lock()).await.ok() }
+    }
+}
+
 /// What lies under a name, where `MGET`, `PTTL` and `MGET` again say it as surely as [`READ`]. Others may write between the three,
 /// and the time left of one record must not go with the value of another.
 fn steady(before: &Answer, left: &Answer, behind: &Answer) -> Option<Stored> {
@@ -493,6 +511,25 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_take_turns_until_they_fall_behind() {
+        let turns = RefillTurns::new();
+        for _ in 0..100 {
+            assert!(turns.wait().await.is_some());
+        }
+        let (began, slow) = (Instant::now(), turns.wait().await);
+        assert!(slow.is_some() && turns.wait().await.is_none());
+        assert!(began.elapsed() >= REFILL_TURN * 100, "it has waited for as long as they were ahead");
+
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        drop(slow);
+        let mut at_once = 0;
+        while turns.wait().await.is_none() {
+            at_once += 1;
+        }
+        assert_eq!(REFILL_TURN * (at_once - 1), REFILL_TURNS_BEHIND, "a pause is made up for only so far");
+    }
 
     #[test]
     fn only_a_string_that_stays_is_read_without_the_script() {
