@@ -113,7 +113,8 @@ impl Process {
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
         let started = Instant::now();
-        while self.state() != Some('T') {
+        // `t` where it is traced.
+        while !matches!(self.state(), Some('T' | 't')) {
             assert!(started.elapsed() < PATIENCE, "{} does not stop", self.name);
             thread::sleep(Duration::from_micros(200));
         }
