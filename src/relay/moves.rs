@@ -155,9 +155,9 @@ mod tests {
     use super::*;
 
     fn mover(moves: &Moves) -> Precedence {
-        let mut mover = Precedence::default();
-        mover.begin_move(moves);
-        mover
+        let mut client = Precedence::default();
+        client.begin_move(moves);
+        client
     }
 
     /// How long a request is held that comes now.

@@ -317,12 +317,13 @@ async fn wait_covers_what_was_written_over_any_connection() {
 /// On a busy machine connecting may take longer than others wait for it. Then they have waited, which shows as well.
 #[tokio::test]
 async fn a_client_that_has_to_connect_first_is_not_overtaken() {
+    type Words<'a> = &'a [&'a str];
     // Dragonfly's threads run the commands of two connections in any order.
     let Some(&kind) = Kind::all().iter().find(|&&kind| kind != Kind::Dragonfly) else { return };
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let options = options(shared(kind, 3).await.addresses(), &upstream.address());
     let proxy = Proxy::start(PROXY, options.set("upstream_sharing", true).set("worker_threads", 1)).await;
-    let cases: [(&[&[&str]], &[&str], Value); 4] = [
+    let cases: [(&[Words], Words, Value); 4] = [
         (&[&["SUBSCRIBE", "news"]], &["PUBLISH", "news", "a"], Value::Integer(1)),
         (&[&["PING"], &["PSUBSCRIBE", "sport*"]], &["PUBLISH", "sports", "a"], Value::Integer(1)),
         (&[&["SELECT", "1"], &["SUBSCRIBE", "jobs"]], &["PUBLISH", "jobs", "a"], Value::Integer(1)),
