@@ -28,9 +28,6 @@ use crate::limits::{GATE_LIST_PATIENCE, GATE_PACE_KNOWN, GATE_PACE_MEMORY, GATE_
 use crate::lock::{Moment, NodeSet, Resource};
 use crate::primary::{LockNode, NO_REASONS, NoVoteReason};
 
-/// The news of room and the timer may be a little early to each other.
-const SLACK: Duration = Duration::from_millis(1);
-
 /// Where new rounds wait until the primaries have room.
 pub(super) struct Gate {
     /// Whoever waits hears whether it may enter.
@@ -201,11 +198,13 @@ impl Coordinator {
     /// Why somebody has waited in vain: the primaries are busy, or so many answer nothing that the others are no quorum.
     fn why_no_room(&self) -> NoQuorum {
         let (quorum, timeout) = (self.quorum(), self.rules.node_timeout);
+        // Less than the whole wait: what took the room may have been written only after that began.
+        let silence = timeout * 3 / 4;
         let (mut answering, mut reasons) = (NodeSet::EMPTY, NO_REASONS);
         for (id, node) in self.nodes(quorum) {
             reasons[id.index()] = if node.room().is_none() {
                 Some(node.last_error().map_or(NoVoteReason::NotConnected, |error| NoVoteReason::Other(error.into())))
-            } else if node.silent_for() + SLACK >= timeout {
+            } else if node.silent_for() >= silence {
                 Some(NoVoteReason::TimedOut(timeout))
             } else {
                 answering.insert(id);

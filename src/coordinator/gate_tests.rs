@@ -71,7 +71,8 @@ impl LockNode for Node {
     }
 
     fn silent_for(&self) -> Duration {
-        if self.is_silent.load(Ordering::Relaxed) { Duration::from_millis(500) } else { Duration::ZERO }
+        // A busy proxy writes its first request some time after the next one has begun to wait.
+        if self.is_silent.load(Ordering::Relaxed) { Duration::from_millis(450) } else { Duration::ZERO }
     }
 
     fn notify_of_room(&self, on_room: Arc<Notify>) {
