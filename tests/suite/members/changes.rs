@@ -1,7 +1,5 @@
 //! `redlock-proxy primaries apply`: the list is changed while locks are taken, and nobody gets a lock that somebody has.
 
-use std::time::Duration;
-
 use support::{Fleet, Kind, Proxy, Value, unique_key};
 
 use super::load::Load;
@@ -73,7 +71,7 @@ async fn what_cannot_be_applied_says_why() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let _three = proxy(&fleet, &[0, 1, 2]).await;
     let other = Proxy::start(PROXY, options(&fleet, &[0, 3, 4])).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    voters(&other, 1).await;
     let (code, text) = apply(&other).await;
     assert!(code == Some(1) && text.starts_with("only 1 members vote, and 2 must"), "{text}");
 }

@@ -237,8 +237,8 @@ async fn a_lost_connection_ends_who_waits_for_a_reply_and_nobody_else() {
         client.call(&["SET", "a", "1"]).await;
     }
     relay.set(Direction::ToClient, Fault::BlackHole);
-    clients[0].send(&["GET", "a"]).await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    clients[0].send(&["INCR", "arrived"]).await;
+    eventually(async || upstream.exists("arrived").await, "the request to be carried out").await;
     relay.reset();
     relay.heal();
     clients.remove(0).expect_closed().await;

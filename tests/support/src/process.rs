@@ -6,7 +6,7 @@
 //! test, long before a shared server may, so one thread of the process's lifetime does all the forking.
 
 use std::fs;
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
@@ -141,21 +141,20 @@ impl Process {
     /// it taken.
     pub(crate) fn listens_on(&self, port: u16) -> bool {
         const LISTENING: &str = "0A";
-        let sockets = fs::read_to_string("/proc/net/tcp").expect("/proc is mounted");
-        let suffix = format!(":{port:04X}");
-        let listening = sockets.lines().filter_map(|line| {
-            // Number, local address, remote address, state, queues, timer, retransmits, user, timeout, inode.
-            let fields: Vec<&str> = line.split_whitespace().take(10).collect();
-            let matches = fields.len() == 10 && fields[1].ends_with(&suffix) && fields[3] == LISTENING;
-            matches.then(|| PathBuf::from(format!("socket:[{}]", fields[9])))
-        });
-        let listening: Vec<PathBuf> = listening.collect();
         // A process that has just ended has no descriptors to read.
         let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.id)) else { return false };
-        descriptors
-            .flatten()
-            .filter_map(|entry| fs::read_link(entry.path()).ok())
-            .any(|target| listening.contains(&target))
+        let inode = |target: PathBuf| Some(target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned());
+        let own: Vec<_> = descriptors.flatten().filter_map(|entry| inode(fs::read_link(entry.path()).ok()?)).collect();
+        let suffix = format!(":{port:04X}");
+        let is_listener = |line: String| {
+            // Number, local address, remote address, state, queues, timer, retransmits, user, timeout, inode.
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            matches!(fields[..], [_, local, _, LISTENING, _, _, _, _, _, inode, ..]
+                if local.ends_with(&suffix) && own.iter().any(|own| own == inode))
+        };
+        // Listeners come first. The whole table takes the kernel 10 ms and more, which clients that are measured would notice.
+        let sockets = BufReader::new(fs::File::open("/proc/net/tcp").expect("/proc is mounted"));
+        !own.is_empty() && sockets.lines().map_while(Result::ok).any(is_listener)
     }
 
     /// Memory, descriptors and time; panics when the process has ended.
