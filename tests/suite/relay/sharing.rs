@@ -236,7 +236,8 @@ async fn a_lost_connection_ends_who_waits_for_a_reply_and_nobody_else() {
     for client in &mut clients {
         client.call(&["SET", "a", "1"]).await;
     }
-    relay.set(Direction::ToClient, Fault::BlackHole);
+    // Held, not swallowed: the proxy may connect again before the relay is healed.
+    relay.set(Direction::ToClient, Fault::Hold);
     clients[0].send(&["INCR", "arrived"]).await;
     eventually(async || upstream.exists("arrived").await, "the request to be carried out").await;
     relay.reset();
