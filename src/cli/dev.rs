@@ -712,12 +712,16 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_passed_over() {
-        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-        let port = taken.local_addr().expect("its address").port();
-        let free = first_free(port).expect("one of a hundred is free");
-        assert!(free > port);
-        drop(taken);
-        assert_eq!(first_free(port), Some(port));
+        let is_chosen_once_closed = |_| {
+            let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+            let port = taken.local_addr().expect("its address").port();
+            let free = first_free(port).expect("one of a hundred is free");
+            assert!(free > port);
+            drop(taken);
+            first_free(port) == Some(port)
+        };
+        // A closed port may be another test's at once, or live on in a child that is being started.
+        assert!((0..100).any(is_chosen_once_closed));
     }
 }
 

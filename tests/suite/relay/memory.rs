@@ -23,6 +23,11 @@ fn peak(proxy: &Proxy) -> u64 {
     peak.map(|kilobytes: u64| kilobytes * 1024).expect("the kernel shows the peak")
 }
 
+/// By how much the peak has risen. The kernel counts pages roughly, so a later reading may be a little lower.
+fn growth(proxy: &Proxy, before: u64) -> u64 {
+    peak(proxy).saturating_sub(before)
+}
+
 /// Sets a value of so many bytes and gets it back; only its length and its ends are looked at.
 async fn set_and_get(proxy: &Proxy, key: &str, length: u64) {
     let mut stream = TcpStream::connect(proxy.address()).await.expect("the proxy accepts");
@@ -109,7 +114,7 @@ async fn slow_client_pauses_reading_from_the_upstream() {
     // What has come lies in the kernel's buffers, which grow to some megabytes each.
     let came = at_rest(&relay, so_far).await;
     assert!(came < VALUE / 4, "{came} bytes have been read from the upstream for a client that reads nothing");
-    assert!(peak(&proxy) - before < FEW, "{} bytes more", peak(&proxy) - before);
+    assert!(growth(&proxy, before) < FEW, "{} bytes more", growth(&proxy, before));
     // Others are served meanwhile.
     let mut other = ByteClient::connect(proxy.address()).await;
     assert_eq!(other.call(&["STRLEN", "large"]).await, Value::Integer(VALUE.cast_signed()));
@@ -151,7 +156,7 @@ async fn many_clients_that_do_not_read_cost_a_buffer_each() {
     let (before, so_far) = (peak(&proxy), relay.bytes(Direction::ToClient));
     let slow = join_all((0..CLIENTS).map(|_| ask_and_not_read(&proxy))).await;
     at_rest(&relay, so_far).await;
-    let grown = peak(&proxy) - before;
+    let grown = growth(&proxy, before);
     // Who shares a connection does not wait for others to read; what they have not read lies here, up to the limit and what the allocator keeps.
     let unread = if sharing() { 64 * MEGABYTE } else { 0 };
     assert!(grown < CLIENTS * EACH + FEW + unread, "{grown} bytes for {CLIENTS} clients");
@@ -183,7 +188,7 @@ async fn slow_upstream_pauses_reading_from_the_client() {
     };
     let written = writing.await.expect("the connection stays");
     assert!(written < VALUE / 4, "{written} bytes have been taken from the client");
-    assert!(peak(&proxy) - before < FEW, "{} bytes more", peak(&proxy) - before);
+    assert!(growth(&proxy, before) < FEW, "{} bytes more", growth(&proxy, before));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
