@@ -99,14 +99,16 @@ pub const ROUND_LONGEST: Duration = Duration::from_secs(5);
 pub const REFILL_WAIT: Duration = Duration::from_secs(6);
 /// The largest drift with which that is long enough.
 pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
-/// Names that a refill scans or reads in one request, during which the server does nothing else.
+/// Names that a refill reads in one request, during which the server does nothing else.
 pub const REFILL_AT_ONCE: usize = 100;
+/// Names that it scans, or of which it reads the string alone, in about the same time.
+pub const REFILL_SCANS_AT_ONCE: usize = REFILL_AT_ONCE * 2;
 /// Records that it writes in about the same time.
-pub const REFILL_WRITES_AT_ONCE: usize = REFILL_AT_ONCE.div_ceil(3);
-/// What its timetable allows for each request. Eight copy a hundred locks, so 100,000 take 3.2 s.
-pub const REFILL_TURN: Duration = Duration::from_micros(400);
-/// The longest delay that it tries to make up for.
-pub const REFILL_TURNS_BEHIND: Duration = Duration::from_millis(40);
+pub const REFILL_WRITES_AT_ONCE: usize = REFILL_AT_ONCE / 2;
+/// What its timetable allows for each request. Eleven copy two hundred locks, so 100,000 take 3.5 s at most.
+pub const REFILL_TURN: Duration = Duration::from_micros(630);
+/// The longest delay that it tries to make up for. Whatever has held it up has held up the locks as well, and they go first.
+pub const REFILL_TURNS_BEHIND: Duration = REFILL_TURN.saturating_mul(8);
 /// The pause behind each such command while it only counts, and has time.
 pub const REFILL_COUNT_REST: Duration = Duration::from_millis(1);
 /// How often it is looked whether a primary is to be refilled, how often a refill says how far it is, and when it looks at a copy
@@ -124,8 +126,10 @@ pub const REFILL_DISPUTES: usize = 10_000;
 pub const REFILL_READERS: usize = 10_000;
 /// The longest reply that a refill reads: so many locks with so many holders each, in bytes.
 pub const REFILL_REPLY_BYTES: usize = REFILL_AT_ONCE * REFILL_READERS * 2 * TOKEN_BYTES;
-/// How much a refill remembers of the names that it has copied, in bytes.
-pub const REFILL_NAMES_BYTES: usize = 8 * 1024 * 1024;
+/// Most names of which a refill remembers that it has copied them. They take 9 MB.
+pub const REFILL_NAMES_MOST: usize = 450_000;
+/// For so many it has room, however few locks it has counted.
+pub const REFILL_NAMES_LEAST: usize = 100_000;
 /// How often it looks again at a copy whose owner has another record by now.
 pub const REFILL_SWEEPS: usize = 6;
 /// What it is expected to take for a lock, until that is measured.

@@ -15,9 +15,9 @@
 //!
 //! No I/O is done here: a [`RefillSet`] carries the requests, to servers (`refill_wire`) or to the simulation.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,8 +30,8 @@ use super::{Marker, NoVoteReason, RefillOrder};
 use crate::clock::Clock;
 use crate::limits::{
     DRIFT_MARGIN_MS, REFILL_AT_ONCE, REFILL_COUNT_REST, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND, REFILL_LOOK,
-    REFILL_NAMES_BYTES, REFILL_PACE, REFILL_RETRY_FIRST, REFILL_RETRY_LONGEST, REFILL_SWEEPS, REFILL_WAIT,
-    REFILL_WRITES_AT_ONCE, TOKEN_HEX_DIGITS,
+    REFILL_NAMES_LEAST, REFILL_NAMES_MOST, REFILL_PACE, REFILL_RETRY_FIRST, REFILL_RETRY_LONGEST, REFILL_SCANS_AT_ONCE,
+    REFILL_SWEEPS, REFILL_WAIT, REFILL_WRITES_AT_ONCE, TOKEN_HEX_DIGITS,
 };
 use crate::lock::{Drift, FENCE_PREFIX, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource, Token};
 
@@ -49,7 +49,8 @@ pub trait RefillSet {
     /// An error when others use these servers to whom a refill of `node` would do harm.
     fn check_users(&self, node: NodeId, sources: &[NodeId]) -> impl Future<Output = Refilled<()>> + Send;
 
-    /// Some names, and where the next ones begin; 0 is both the beginning and the end.
+    /// Some names, and where the next ones begin; 0 is both the beginning and the end. They may be slices of a whole reply: one that
+    /// is kept for long is to be copied.
     fn scan(&self, node: NodeId, cursor: u64) -> impl Future<Output = Refilled<(u64, Vec<Bytes>)>> + Send;
 
     /// What lies under each of these names.
@@ -182,15 +183,13 @@ struct Filling<'a, S> {
     outdated: Vec<Bytes>,
 }
 
-/// The names that some sources have shown and others have yet to: most are on all of them, and are copied once.
+/// The names that a source has shown: most are on all of them, and are copied once.
 ///
-/// Those for which there is no room are copied once for each. Names leave one by one, and the table has its size from the start:
-/// to grow or drop it whole would hold up every lock.
+/// A name is known by 128 bits of a hash with secret keys, so two are as unlikely to be taken for one as two epochs. Those for which
+/// there is no room are copied once for each source. The table has its size from the start: to grow it would hold up every lock.
 struct ScannedNames {
-    /// How many sources have yet to show it.
-    awaited: HashMap<Bytes, usize>,
-    sources: usize,
-    room_bytes: usize,
+    hashers: [RandomState; 2],
+    seen: HashSet<u128>,
 }
 
 impl<S: RefillSet> Refiller<S> {
@@ -321,7 +320,7 @@ impl<S: RefillSet> Filling<'_, S> {
     /// older one swept.
     async fn copy_all(&mut self) -> Refilled<()> {
         let mut scans: Vec<_> = self.sources().into_iter().map(|source| (source, Some(0), 0)).collect();
-        let mut scanned = ScannedNames::new(self.progress.locks, scans.len());
+        let mut scanned = ScannedNames::new(self.progress.locks);
         let (mut names, mut edits, mut disputed) = (Vec::new(), Vec::new(), BTreeSet::new());
         while scans.iter().any(|(_, cursor, _)| cursor.is_some()) || !names.is_empty() || !edits.is_empty() {
             let next = take_whole_parts(&mut names, scans.iter().all(|(_, cursor, _)| cursor.is_none()));
@@ -338,7 +337,7 @@ impl<S: RefillSet> Filling<'_, S> {
             for ((_, cursor, locks), (next, page)) in scans.iter_mut().zip(pages) {
                 self.progress.copied = self.progress.copied.max(*locks);
                 (*cursor, *locks) = (next, *locks + locks_among(&page));
-                names.extend(page.into_iter().filter(|name| scanned.is_new(name)));
+                names.extend(scanned.new_ones(page));
             }
             self.report().await?;
         }
@@ -380,7 +379,7 @@ impl<S: RefillSet> Filling<'_, S> {
             let found: Vec<Stored> = read.iter_mut().filter_map(Iterator::next).collect();
             match agreed(name, &found, self.order.quarantine, self.refiller.drift) {
                 Some(agreed) => edits.extend(agreed.into_iter().map(|edit| (name.clone(), edit))),
-                None => disputed.push(name.clone()),
+                None => disputed.push(Bytes::copy_from_slice(name)),
             }
         }
         Ok((edits, disputed))
@@ -433,7 +432,7 @@ impl<S: RefillSet> Filling<'_, S> {
     async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
         records.dedup_by_key(|(name, _)| name);
-        let sweeps = parts(&records).map(|part| async move {
+        let sweeps = records.chunks(REFILL_SCANS_AT_ONCE).map(|part| async move {
             let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
             self.sweep_changed(&names, part.iter().map(|(_, edit)| edit.string().cloned()).collect()).await
         });
@@ -467,7 +466,7 @@ impl<S: RefillSet> Filling<'_, S> {
         for (name, own, found) in open {
             let left = leftovers(&own, &found);
             if left.is_empty() && text_of(&own).is_some() {
-                outdated.push(name.clone());
+                outdated.push(Bytes::copy_from_slice(name));
             }
             edits.extend(left.into_iter().map(|edit| (name.clone(), edit)));
         }
@@ -529,29 +528,20 @@ impl<S: RefillSet> Filling<'_, S> {
 }
 
 impl ScannedNames {
-    fn new(locks: u64, sources: usize) -> Self {
-        let expected = usize::try_from(locks).unwrap_or(0).min(REFILL_NAMES_BYTES / size_of::<Bytes>());
-        Self { awaited: HashMap::with_capacity(expected), sources, room_bytes: REFILL_NAMES_BYTES }
+    /// With room for so many locks, and as many again: their counters, and locks that are taken meanwhile.
+    fn new(locks: u64) -> Self {
+        let expected = usize::try_from(locks).unwrap_or(usize::MAX).saturating_mul(2);
+        let room = expected.clamp(REFILL_NAMES_LEAST, REFILL_NAMES_MOST);
+        Self { hashers: Default::default(), seen: HashSet::with_capacity(room) }
     }
 
-    /// A source has shown this name. Whether it is to be copied.
-    fn is_new(&mut self, name: &Bytes) -> bool {
-        let size = name.len() + size_of::<Bytes>();
-        match self.awaited.entry(name.clone()) {
-            Entry::Vacant(new) => {
-                if self.sources > 1 && self.room_bytes >= size {
-                    self.room_bytes -= size;
-                    new.insert(self.sources - 1);
-                }
-                return true;
-            }
-            Entry::Occupied(last) if *last.get() == 1 => {
-                self.room_bytes += size;
-                last.remove();
-            }
-            Entry::Occupied(mut awaited) => *awaited.get_mut() -= 1,
-        }
-        false
+    /// A source has shown these names. Those that are to be copied.
+    fn new_ones(&mut self, names: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
+        names.into_iter().filter(|name| {
+            let [high, low] = self.hashers.each_ref().map(|hasher| u128::from(hasher.hash_one(name)));
+            let (hash, has_room) = (high << 64 | low, self.seen.len() < self.seen.capacity());
+            if has_room { self.seen.insert(hash) } else { !self.seen.contains(&hash) }
+        })
     }
 }
 
@@ -803,6 +793,16 @@ mod tests {
                 "{own}, {other}"
             );
         }
+    }
+
+    #[test]
+    fn a_name_is_copied_once_while_there_is_room_and_never_left_out() {
+        let mut scanned = ScannedNames::new(0);
+        let room = scanned.seen.capacity();
+        let names: Vec<Bytes> = (0..room + 10).map(|number| number.to_string().into()).collect();
+        assert!(scanned.new_ones(names.clone()).eq(names.clone()));
+        assert_eq!(scanned.new_ones(names.clone()).collect::<Vec<_>>(), names[room..]);
+        assert_eq!(scanned.seen.capacity(), room, "it does not grow");
     }
 
     #[test]

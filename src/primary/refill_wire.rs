@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::{info, run_of};
@@ -24,7 +24,8 @@ use crate::clock::Clock;
 use crate::config::{Config, Refill};
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
-    HOLDER_BYTES, REFILL_AT_ONCE, REFILL_CLAIM_MS, REFILL_READERS, REFILL_REPLY_BYTES, REFILL_TURN, REFILL_TURNS_BEHIND,
+    HOLDER_BYTES, REFILL_CLAIM_MS, REFILL_READERS, REFILL_REPLY_BYTES, REFILL_SCANS_AT_ONCE, REFILL_TURN,
+    REFILL_TURNS_BEHIND,
 };
 use crate::lock::{NodeId, Resource};
 use crate::net::naming_command;
@@ -269,7 +270,7 @@ impl RefillWire {
         if self.needs_scripts.load(Ordering::Relaxed) {
             return Ok(Vec::new());
         }
-        let answers = self.ask_all(node, commands, count, 2 * REFILL_AT_ONCE * HOLDER_BYTES).await?;
+        let answers = self.ask_all(node, commands, count, 2 * REFILL_SCANS_AT_ONCE * HOLDER_BYTES).await?;
         self.needs_scripts.fetch_or(!matches!(answers[..], [Answer::Array(_), ..]), Ordering::Relaxed);
         Ok(answers)
     }
@@ -341,14 +342,17 @@ impl RefillSet for RefillWire {
 
     async fn scan(&self, node: NodeId, cursor: u64) -> Refilled<(u64, Vec<Bytes>)> {
         let (mut scan, pattern) = (BytesMut::new(), [&escaped(&self.key_prefix)[..], b"*"].concat());
-        let (cursor, count) = (cursor.to_string(), REFILL_AT_ONCE.to_string());
+        let (cursor, count) = (cursor.to_string(), REFILL_SCANS_AT_ONCE.to_string());
         encode_request(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()], &mut scan);
         let page = |answer| {
             let Ok([Answer::Bulk(next), Answer::Array(keys)]) = <[Answer; 2]>::try_from(elements(answer)) else {
                 return None;
             };
-            // Copied, since a name may be remembered for long.
-            let name = |key| bulk(key)?.get(self.key_prefix.len()..).map(Bytes::copy_from_slice);
+            let name = |key| {
+                let mut name = bulk(key).filter(|key| key.len() >= self.key_prefix.len())?;
+                name.advance(self.key_prefix.len());
+                Some(name)
+            };
             Some((str::from_utf8(&next).ok()?.parse().ok()?, keys.into_iter().map(name).collect::<Option<_>>()?))
         };
         page(self.ask(node, "SCAN", &scan).await?).ok_or_else(|| self.failed(node, unexpected()))
