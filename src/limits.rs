@@ -105,7 +105,7 @@ pub const REFILL_AT_ONCE: usize = 100;
 pub const REFILL_SCANS_AT_ONCE: usize = REFILL_AT_ONCE * 2;
 /// Records that it writes in about the same time.
 pub const REFILL_WRITES_AT_ONCE: usize = REFILL_AT_ONCE / 2;
-/// What its timetable allows for each request. Eleven copy two hundred locks, so 100,000 take 3.5 s at most.
+/// What its timetable allows for each request. Eleven copy two hundred locks, so 100,000 are allowed 3.5 s.
 pub const REFILL_TURN: Duration = Duration::from_micros(630);
 /// The longest delay that it tries to make up for. Whatever has held it up has held up the locks as well, and they go first.
 pub const REFILL_TURNS_BEHIND: Duration = REFILL_TURN.saturating_mul(8);
