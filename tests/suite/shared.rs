@@ -278,7 +278,8 @@ async fn a_shared_lock_is_held_to_all_proxies_of_an_upgrade() {
         let writer = granted(&other.read_reply().await);
         assert!(client.call(&["RLOCK", &key, LONGEST_TTL, "SHARED"]).await.is_null());
         release(&mut other, &key, &writer).await;
-        let reader = share(&mut client, &key, LONGEST_TTL).await;
+        // That the writer waits no longer reaches this proxy by a notice, which its client may overtake.
+        let reader = granted(&client.call(&["RLOCK", &key, LONGEST_TTL, "SHARED", "WAIT", "30000"]).await);
         release(&mut client, &key, &reader).await;
         no_primary_holds(rig.fleet, &beside).await;
     }
