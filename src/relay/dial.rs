@@ -69,6 +69,7 @@ pub struct Opened {
 pub struct OpenError {
     address: String,
     reason: OpenReason,
+    is_hasty: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,20 +105,35 @@ impl fmt::Display for OpenReason {
 }
 
 impl OpenError {
+    fn new(address: impl fmt::Display, reason: OpenReason) -> Self {
+        Self { address: address.to_string(), reason, is_hasty: false }
+    }
+
     pub(super) fn silent(address: impl fmt::Display, after: Duration) -> Self {
-        Self { address: address.to_string(), reason: OpenReason::Silent(after) }
+        Self::new(address, OpenReason::Silent(after))
     }
 
     /// The server is there, and says no: to a command, or to everybody who comes now, which is as if it were away.
     pub(super) fn rejected(address: &Address, words: &[u8]) -> Self {
         let reason = if turns_away(words) { OpenReason::TurnedAway } else { OpenReason::Rejected };
-        Self { address: address.to_string(), reason: reason(own_words(words)) }
+        Self::new(address, reason(own_words(words)))
     }
 
     /// There is no server to connect to: `what` is missing, and a reason for each that could have been it.
     pub(super) fn missing(what: &str, reasons: impl IntoIterator<Item = String>) -> Self {
         let reasons: Vec<String> = reasons.into_iter().collect();
-        Self { address: what.to_owned(), reason: OpenReason::Other(own_words(reasons.join(", ").as_bytes())) }
+        Self::new(what, OpenReason::Other(own_words(reasons.join(", ").as_bytes())))
+    }
+
+    /// The same, [concluded in haste](Self::is_hasty).
+    pub(super) fn in_haste(self) -> Self {
+        Self { is_hasty: true, ..self }
+    }
+
+    /// Whether the server was not waited for, or not even tried. That is enough for what the proxy answers itself. A command for
+    /// the server makes a try of its own: it waits as long as its client does.
+    pub fn is_hasty(&self) -> bool {
+        self.is_hasty
     }
 
     /// The error without its prefix.
@@ -164,7 +180,7 @@ impl OpenError {
             }
             _ => OpenReason::Other(words()),
         };
-        Self { address: address.to_string(), reason }
+        Self::new(address, reason)
     }
 }
 

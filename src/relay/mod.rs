@@ -257,12 +257,12 @@ impl Upstreams {
 
     /// What is wrong with it when that is over.
     pub fn silence(&self) -> OpenError {
-        OpenError::silent(self.address(), self.answer_timeout)
+        OpenError::silent(self.address(), self.answer_timeout).in_haste()
     }
 
     /// What was wrong with it a moment ago, where a lock would ask it in vain: it is silent, or has no room for another connection.
     pub fn known_trouble(&self) -> Option<OpenError> {
-        self.health.recent_trouble(UPSTREAM_LOOK + UPSTREAM_REST + self.answer_timeout)
+        self.health.recent_trouble(UPSTREAM_LOOK + UPSTREAM_REST + self.answer_timeout).map(OpenError::in_haste)
     }
 
     /// What is wrong with it when it ends a connection instead of answering the first question.
@@ -322,13 +322,13 @@ impl Upstreams {
                 }
             };
             tokio::select! {
-                            () = &mut drained => return self.chosen.send_modify(|chosen| chosen.is_outdated = false),
-                            () = &mut hearing => {}
-            () = &mut watching => {}
-                            // A look that is under way may have asked too early.
-                            () = announced.notified() => self.chosen.send_modify(|chosen| chosen.is_outdated = true),
-                            () = look => {}
-                        }
+                () = &mut drained => return self.chosen.send_modify(|chosen| chosen.is_outdated = false),
+                () = &mut hearing => {}
+                () = &mut watching => {}
+                // A look that is under way may have asked too early.
+                () = announced.notified() => self.chosen.send_modify(|chosen| chosen.is_outdated = true),
+                () = look => {}
+            }
         }
     }
 

@@ -135,8 +135,11 @@ impl Upstreams {
         if let Some(opened) = pool.share(self.most_shared(&options)) {
             return Ok(opened);
         }
-        // Who came while another tried has the same answer.
-        if let Some((_, error)) = pool.failed.as_ref().filter(|(known, _)| *known >= came) {
+        // Who came while another tried has the same answer, unless it may wait longer.
+        if let Some((known, error)) = &pool.failed
+            && *known >= came
+            && (options.probe || !error.is_hasty())
+        {
             let error = error.clone();
             return pool.share(0).ok_or(error);
         }

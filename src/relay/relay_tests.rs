@@ -206,3 +206,13 @@ async fn a_loss_during_a_look_is_a_reason_for_the_next() {
     timeout(UPSTREAM_LOOK, upstreams.needs_look()).await.expect("it is known");
     timeout(UPSTREAM_LOOK, upstreams.needs_look()).await.expect_err("that was the only one");
 }
+
+#[tokio::test]
+async fn who_may_wait_does_not_share_the_failure_of_one_who_may_not() {
+    let (_silent, port) = listener().await;
+    let upstreams = upstreams(port, None, 0);
+    let share = |probe| Arc::clone(&upstreams).share(ConnectOptions { probe, ..ConnectOptions::default() });
+    let (hurried, patient) = tokio::join!(biased; share(true), share(false));
+    assert_eq!(hurried.err(), Some(upstreams.silence()));
+    assert_eq!(patient.err(), None);
+}

@@ -205,6 +205,11 @@ impl UpstreamRelay {
         self.down = None;
     }
 
+    /// The next request may wait for the upstream: that one before it could not says nothing.
+    fn forget_haste(&mut self) {
+        self.down.take_if(|error| error.is_hasty());
+    }
+
     /// Something has happened by which the gate may open.
     pub(super) fn recheck_gate(&mut self) {
         self.recheck_gate = true;

@@ -96,6 +96,7 @@ impl UpstreamRelay {
                 RelayStep::Onward
             }
             Beginning::Malformed => {
+                self.forget_haste();
                 match self.choose_line(client, session, None).or_else(|| self.reach(session, false)) {
                     Some(RelayStep::Onward) => self.go_raw(session),
                     Some(step) => step,
@@ -195,6 +196,9 @@ impl UpstreamRelay {
         head: &Head,
         command: Relayed,
     ) -> Option<RelayStep> {
+        if self.down.is_some() && !self.is_greeting(head) {
+            self.forget_haste();
+        }
         if let Some(step) = self.choose_line(client, session, Some(command)) {
             return Some(step);
         }

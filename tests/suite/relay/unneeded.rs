@@ -7,7 +7,7 @@ use support::servers::shared;
 use support::{Action, Kind, Proxy, ScriptedNode, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::passwords::may_lock;
-use super::{LONG, PROXY, options, proxy_before, voting};
+use super::{LONG, PROXY, options, pipeline, proxy_before, voting};
 
 async fn known(proxy: &Proxy) {
     eventually(async || proxy.info("upstream").await.as_deref() == Some("up"), "the upstream to be known").await;
@@ -91,6 +91,30 @@ async fn who_connects_to_a_silent_upstream_may_lock() {
         upstream.pause();
         answers_by_itself(&proxy).await;
         upstream.resume();
+    }
+}
+
+/// The first client finds out that the upstream is silent; the second comes when that is known.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_behind_one_that_did_not_wait_for_the_upstream_waits() {
+    for &kind in Kind::all() {
+        let mut upstream = Server::start(kind, ServerOptions::default()).await;
+        let proxy = proxy_before(kind, &upstream.address()).await;
+        voting(&proxy, shared(kind, 3).await).await;
+        known(&proxy).await;
+        upstream.pause();
+        let (job, mut clients) = (unique_key("job"), Vec::new());
+        for first in [&["HELLO", "3"][..], &["CLIENT", "SETNAME", "worker"], &["RLOCK", &job, LONG]] {
+            let mut client = proxy.connect().await;
+            client.send_raw(pipeline(&[first, &["SET", "k", "v"]])).await;
+            let reply = client.read_reply().await;
+            assert!(!reply.is_error(), "{kind}, {first:?}: {reply:?}");
+            clients.push(client);
+        }
+        upstream.resume();
+        for mut client in clients {
+            assert_eq!(client.read_reply().await, Value::ok(), "{kind}");
+        }
     }
 }
 

@@ -9,7 +9,7 @@
 //! The differ is itself tested: a [`forger`] that changes one bit is noticed, and a plain relay of bytes is not.
 
 use futures_util::future::join_all;
-use support::{Kind, Proxy, Server, ServerOptions};
+use support::{Kind, Proxy, ProxyOptions, Server, ServerOptions};
 
 mod corpus;
 mod forger;
@@ -24,13 +24,23 @@ use forger::{Forger, Forgery};
 use player::{Cut, Transcript, difference, play};
 use script::{A, B, Script};
 
-use super::{PROXY, options, proxy_before, shared};
+use super::{PROXY, options, shared};
 
 /// Longer scripts are not sent one byte at a time.
 const SHORT: usize = 1500;
 
 /// The megabytes that a value of a server's own making has.
 const LARGE: usize = 64 * 1024 * 1024;
+
+/// The proxy answers a greeting itself when the server is slow, and a busy machine must not make it seem so.
+/// Less than `PATIENCE`, since a client whose replies cannot be counted is let go only after this time.
+async fn patient(kind: Kind, upstream: &str) -> ProxyOptions {
+    options(shared(kind, 3).await.addresses(), upstream).set("connect_timeout_ms", 10_000)
+}
+
+async fn proxy_before(kind: Kind, upstream: &str) -> Proxy {
+    Proxy::start(PROXY, patient(kind, upstream).await).await
+}
 
 /// Two servers started alike, and the proxy in front of the second.
 struct Twins {
@@ -147,8 +157,7 @@ async fn generated_pipelines_are_answered_as_by_the_server() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_some_keys_are_adopted_all_others_pass_unchanged() {
     let adopting = async |kind: Kind, upstream: &str| {
-        let options = options(shared(kind, 3).await.addresses(), upstream);
-        Proxy::start(PROXY, options.set("adopt", "adopted:*")).await
+        Proxy::start(PROXY, patient(kind, upstream).await.set("adopt", "adopted:*")).await
     };
     every_kind(|kind| async move {
         let twins = Twins::start_with(kind, talkative(kind), adopting).await;
