@@ -158,6 +158,11 @@ pub const PRIMARY_REPLY_BYTES: usize = 256 * 1024;
 /// How many bytes one batch to a primary takes before it is written.
 pub const BATCH_BYTES: usize = 256 * 1024;
 
+/// How many operations one call of a script carries out at most.
+pub const GROUP_OPERATIONS: usize = 48;
+/// How long every operation goes alone to a primary that has refused such a call.
+pub const GROUPS_REST: Duration = Duration::from_secs(10);
+
 /// How many pending releases go to a primary at once.
 pub const PENDING_AT_ONCE: usize = 256;
 
@@ -488,7 +493,8 @@ const _: () = {
     // is read as a holder.
     assert!(OWNER_BYTES + 1 + TOKEN_HEX_DIGITS + ".shared".len() <= TOKEN_BYTES);
     assert!(TOKEN_BYTES <= HOLDER_BYTES);
-    assert!(HOLDER_BYTES <= PRIMARY_REPLY_BYTES);
+    // Each operation of a group may be told a holder.
+    assert!(GROUP_OPERATIONS * (HOLDER_BYTES + 64) <= PRIMARY_REPLY_BYTES);
     // So many tokens, each with what stands around it and its time, are a reply that is kept.
     assert!(READERS_NAMED * (TOKEN_BYTES + 64) <= PRIMARY_REPLY_BYTES);
     // The last of the doubled bounds is the time between two renewals.

@@ -200,6 +200,11 @@ impl Resource {
         }
     }
 
+    /// The bytes of [that name](Self::client_name).
+    pub fn lock_name(&self) -> &[u8] {
+        self.as_permit().map_or(self.as_bytes(), |(_, name)| name)
+    }
+
     /// The token by which clients know a record's: a permit's ends in its number.
     pub fn client_token<'a>(&self, token: &'a Token) -> Cow<'a, Token> {
         match self.as_permit() {

@@ -74,7 +74,9 @@ impl Survey {
             Some(mget) if known(mget)? => LookForm::Mget,
             _ => LookForm::Get,
         };
-        let dialect = Dialect { acquire: acquire_form(set)?, delete, look };
+        let may_group = look == LookForm::Mget && !info.contains_key(&"dragonfly_version");
+        let scripts = if may_group { ScriptForm::Grouped } else { ScriptForm::Alone };
+        let dialect = Dialect { acquire: acquire_form(set)?, delete, look, scripts };
         // Only Dragonfly says so: elsewhere there is one.
         let threads = info.get("thread_count").unwrap_or(1);
         Ok(Self { run: run_of(&info)?, dialect, server: server(&info), eviction: eviction(&info), threads })
@@ -181,6 +183,7 @@ pub(super) struct Dialect {
     pub(super) acquire: AcquireForm,
     pub(super) delete: DeleteForm,
     pub(super) look: LookForm,
+    pub(super) scripts: ScriptForm,
 }
 
 /// How a record is set if there is none, and its holder asked for otherwise.
@@ -199,6 +202,15 @@ pub(super) enum LookForm {
     Mget,
     /// `GET key` for each: the proxy's user may do no more.
     Get,
+}
+
+/// How the operations of a batch call a script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScriptForm {
+    /// Many in one call, which may use `MGET`.
+    Grouped,
+    /// Each for itself. Dragonfly keeps keys on several threads, which a script for many keys would have to hold all at once.
+    Alone,
 }
 
 /// How a record is deleted if it bears the token.

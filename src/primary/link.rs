@@ -27,6 +27,7 @@ use super::admission::{
     Admitted, RoleQuestion, ServerRuns, StaleConnections, admit, is_primary, other_role, unix_micros,
 };
 use super::control::Dialect;
+use super::groups::{Groups, write_alone};
 use super::inbox::{Backlog, Inbox};
 use super::members::MarkerTask;
 use super::operation::{Cancelled, Encoder, ScriptCall};
@@ -235,6 +236,8 @@ struct LinkConnection<'a> {
     window: Window,
     /// Taken from the inbox and not yet written.
     queue: Backlog,
+    /// Taken from the queue, and written before the batch ends.
+    groups: Groups,
     /// Operations whose script the server did not know.
     again: Vec<Queued>,
     /// Releases that the server could not carry out; tried again with the next probe.
@@ -283,6 +286,7 @@ impl<'a> LinkConnection<'a> {
             pipeline: Pipeline::new(dialect).counting(&inbox.status.votes),
             window: Window::new(inbox.capacity, now),
             queue: Backlog::default(),
+            groups: Groups::default(),
             again: Vec::new(),
             refused: Vec::new(),
             heard: now,
@@ -298,7 +302,9 @@ impl<'a> LinkConnection<'a> {
     }
 
     fn leave(self) -> Unfinished {
-        let Self { pipeline, queue, again, refused, .. } = self;
+        let Self { pipeline, queue, groups, mut again, refused, .. } = self;
+        // Only a panic leaves any.
+        again.extend(groups.into_operations());
         Unfinished { pipeline, queue, again, refused }
     }
 
@@ -409,17 +415,20 @@ impl<'a> LinkConnection<'a> {
             answered += self.window.queue();
         }
         let most = self.pipeline.len() + allowed;
-        while self.pipeline.len() < most && self.wire.output.len() < BATCH_BYTES {
+        let (dialect, prefix) = (self.dialect, &self.settings.key_prefix);
+        let mut out = Encoder { dialect, call: ScriptCall::Digest, prefix, output: &mut self.wire.output };
+        while self.pipeline.len() + self.groups.len() < most && out.output.len() < BATCH_BYTES {
             let Some(queued) = self.queue.next() else { break };
             if queued.is_due(if queued.operation.exchange().goes_first() { now } else { answered }) {
                 // A release stays pending, and comes back with the next batch.
                 self.inbox.timed_out(queued);
             } else if queued.operation.exchange().may_send() {
-                self.encode(queued, ScriptCall::Digest);
+                self.groups.add(queued, now, &mut out, &mut self.pipeline);
             } else {
                 self.inbox.unsent(queued, NoVoteReason::NotConnected);
             }
         }
+        self.groups.flush(&mut out, &mut self.pipeline);
     }
 
     /// Does what there is to be done about the primary's marker and the record of the members.
@@ -493,8 +502,7 @@ impl<'a> LinkConnection<'a> {
     fn encode(&mut self, queued: Queued, call: ScriptCall) {
         let prefix = &self.settings.key_prefix;
         let mut encoder = Encoder { dialect: self.dialect, call, prefix, output: &mut self.wire.output };
-        queued.operation.exchange().encode(&mut encoder);
-        self.pipeline.push(queued);
+        write_alone(queued, &mut encoder, &mut self.pipeline);
     }
 
     async fn look_at_the_clock(&mut self) -> Result<(), NoVoteReason> {
@@ -571,6 +579,7 @@ impl LinkConnection<'_> {
                 Event::Answered { release: false } | Event::Noted => {}
                 Event::LateGrant => self.settings.counters.late_grants_undone.increment(),
                 Event::SendSource(queued) => self.again.push(queued),
+                Event::GroupRefused => self.groups.refused(self.heard),
                 Event::Repeat(release) => self.refused.push(release),
                 Event::Probed(role, round_trip) if is_primary(&role) => self.inbox.status.measure(round_trip),
                 // It may well be a primary, and says what hinders it.

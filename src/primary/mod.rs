@@ -8,6 +8,7 @@ mod admission;
 mod apply;
 mod clock_watch;
 mod control;
+mod groups;
 mod inbox;
 mod key_scan;
 mod link;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::Drain;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use super::control::Dialect;
 use super::operation::{Cancelled, Completion, Replies};
 use super::status::VoteCounts;
-use super::{NoVoteReason, Operation};
+use super::{NoVoteReason, Operation, groups};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::Moment;
 use crate::protocol::Answer;
@@ -42,6 +43,11 @@ impl Queued {
 #[derive(Debug)]
 enum Written {
     Operation(Queued),
+    /// So many `operations` follow that make one call, each behind so many commands of its own.
+    Group {
+        operations: usize,
+        before: usize,
+    },
     /// The question for the server's role, and when it was asked.
     Probe(Instant),
     /// A marker that is to be replaced.
@@ -91,6 +97,8 @@ pub(super) enum Event {
     SendSource(Queued),
     /// A release that the server could not carry out.
     Repeat(Operation),
+    /// The call for a group of operations was refused.
+    GroupRefused,
     /// The answer to a probe, which took this long.
     Probed(Answer, Duration),
     /// What the server's clock shows, which was asked at this moment.
@@ -162,6 +170,15 @@ impl Pipeline {
         let replies = queued.operation.exchange().reply_count(self.dialect);
         self.open.replies += replies;
         self.open.written.push_back(Written::Operation(queued));
+    }
+
+    /// Operations of one kind, whose last replies come together in one.
+    pub(super) fn push_group(&mut self, group: Drain<'_, Queued>) {
+        let Some(first) = group.as_slice().first() else { return };
+        let (operations, before) = (group.len(), first.operation.exchange().reply_count(self.dialect) - 1);
+        self.put(Written::Group { operations, before }, 1);
+        group.for_each(|queued| self.push(queued));
+        self.open.replies -= operations;
     }
 
     /// The question for the role.
@@ -274,11 +291,26 @@ impl Pipeline {
                 answer();
                 Event::Noted
             }
+            Written::Group { operations, before } => self.ungroup(operations, before),
             Written::Operation(queued) => {
                 self.operations -= 1;
                 self.settle_operation(queued, wrong, generation, now)
             }
         })
+    }
+
+    /// Puts the answers to a group as they would have come if each of its operations had gone alone.
+    fn ungroup(&mut self, operations: usize, before: usize) -> Event {
+        let mut own: Vec<Answer> = self.answers.drain(..self.answers.len().min(operations * before)).collect();
+        let (shares, event) = match groups::shares(self.answers.pop_front().unwrap_or(Answer::Null), operations) {
+            Ok(shares) => (shares, Event::Noted),
+            Err(errors) => (errors, Event::GroupRefused),
+        };
+        for share in shares.into_iter().rev() {
+            self.answers.push_front(share);
+            iter::from_fn(|| own.pop()).take(before).for_each(|answer| self.answers.push_front(answer));
+        }
+        event
     }
 
     fn settle_operation(

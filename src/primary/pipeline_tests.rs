@@ -6,12 +6,16 @@ use bytes::Bytes;
 
 use super::*;
 use crate::lock::{AcquireVote, ExtendVote, FenceNumber, NodeId, RaiseVote, Resource, Token, Ttl};
-use crate::primary::control::{AcquireForm, DeleteForm, LookForm};
+use crate::primary::control::{AcquireForm, DeleteForm, LookForm, ScriptForm};
 use crate::primary::operation::{Acquire, CounterRaise, Extend};
 use crate::primary::{Ballot, QuarantineReason, Ticket, Vote};
 
-const DIALECT: Dialect =
-    Dialect { acquire: AcquireForm::SetNxGet, delete: DeleteForm::DelexIfeq, look: LookForm::Mget };
+const DIALECT: Dialect = Dialect {
+    acquire: AcquireForm::SetNxGet,
+    delete: DeleteForm::DelexIfeq,
+    look: LookForm::Mget,
+    scripts: ScriptForm::Alone,
+};
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Rounds that write down every vote.

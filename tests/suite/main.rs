@@ -16,6 +16,7 @@ mod exclusion;
 mod faults;
 mod fence;
 mod flood;
+mod groups;
 mod handover;
 mod handshake;
 mod hostile;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::exchange::is_script_missing;
 use super::inspect::remaining;
-use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, Replies, Script, shared};
+use super::raise::RAISE_MANY;
+use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, shared};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{AcquireVote, Holder, Resource, Token, Ttl};
 use crate::primary::control::{AcquireForm, Dialect};
@@ -30,26 +31,8 @@ pub struct Acquire {
     pub ticket: Ticket<AcquireVote>,
 }
 
-impl Exchange for Acquire {
-    fn scripts() -> Vec<&'static Script> {
-        vec![&shared::TAKE]
-    }
-
-    fn resource(&self) -> &Resource {
-        &self.resource
-    }
-
-    fn encode(&self, out: &mut Encoder<'_>) {
-        if self.token.is_shared() {
-            out.script(&shared::TAKE, 2);
-            out.key(&self.resource);
-            out.bulk(self.token.as_bytes());
-            out.integer(self.ttl.as_millis());
-            if self.asks_ttl {
-                out.pttl(&self.resource);
-            }
-            return;
-        }
+impl Acquire {
+    fn encode_set(&self, out: &mut Encoder<'_>) {
         let form = out.dialect.acquire;
         out.literal(match form {
             AcquireForm::SetNxGet => b"*7\r\n$3\r\nSET\r\n",
@@ -63,11 +46,54 @@ impl Exchange for Acquire {
             AcquireForm::SetNxGet => out.literal(b"$3\r\nGET\r\n"),
             AcquireForm::SetNxThenGet => out.get(&self.resource),
         }
-        if let Some(raise) = &self.raise {
-            raise.encode(&self.resource, out);
+    }
+}
+
+impl Exchange for Acquire {
+    fn scripts() -> Vec<&'static Script> {
+        vec![&shared::TAKE]
+    }
+
+    fn resource(&self) -> &Resource {
+        &self.resource
+    }
+
+    fn encode(&self, out: &mut Encoder<'_>) {
+        if self.token.is_shared() {
+            out.script(&shared::TAKE, 2);
+            self.encode_part(GroupPart::Key, out);
+            self.encode_part(GroupPart::Arguments, out);
+        } else {
+            self.encode_set(out);
+            if let Some(raise) = &self.raise {
+                raise.encode(&self.resource, out);
+            }
         }
         if self.asks_ttl {
             out.pttl(&self.resource);
+        }
+    }
+
+    fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
+        match &self.raise {
+            _ if self.asks_ttl => None,
+            None if self.token.is_shared() => Some(&shared::TAKE_MANY),
+            Some(raise) if !raise.reads_record && !self.token.is_shared() => Some(&RAISE_MANY),
+            _ => None,
+        }
+    }
+
+    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
+        match (self.raise.as_ref().filter(|_| !self.token.is_shared()), part) {
+            (Some(_), GroupPart::Before) => self.encode_set(out),
+            (Some(_), GroupPart::Key) => out.fence_key(&self.resource),
+            (Some(raise), GroupPart::Arguments) => raise.encode_arguments(out),
+            (None, GroupPart::Before) => {}
+            (None, GroupPart::Key) => out.key(&self.resource),
+            (None, GroupPart::Arguments) => {
+                out.bulk(self.token.as_bytes());
+                out.integer(self.ttl.as_millis());
+            }
         }
     }
 

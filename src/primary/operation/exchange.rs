@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::{CHANNEL, PendingRelease, shared};
+use crate::limits::HOLDER_BYTES;
 use crate::lock::{FENCE_PREFIX, PERMIT_PREFIX, Resource, Token};
 use crate::primary::control::Dialect;
 use crate::primary::reason::{classify, is_no_script, is_wrong_type, unexpected};
@@ -29,6 +30,14 @@ pub(in crate::primary) trait Exchange {
 
     /// Writes the request.
     fn encode(&self, out: &mut Encoder<'_>);
+
+    /// The script by which it can be carried out together with others. Its request then ends with the call.
+    fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
+        None
+    }
+
+    /// Writes a part of the request, where it has a [`group_script`](Self::group_script).
+    fn encode_part(&self, _part: GroupPart, _out: &mut Encoder<'_>) {}
 
     /// How many replies the server gives to the request.
     fn reply_count(&self, dialect: Dialect) -> usize;
@@ -175,6 +184,15 @@ pub(in crate::primary) enum ScriptCall {
     Source,
 }
 
+/// What an operation adds to the request of its group. The same part of all operations stands together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::primary) enum GroupPart {
+    /// Whole commands that go before the call.
+    Before,
+    Key,
+    Arguments,
+}
+
 /// Writes requests in the forms that one server takes.
 pub(in crate::primary) struct Encoder<'a> {
     pub(in crate::primary) dialect: Dialect,
@@ -211,14 +229,26 @@ impl Encoder<'_> {
     pub(super) fn script(&mut self, script: &Script, arguments: u64) {
         // The command, the script, the number of keys and the key come before them.
         write_header(b'*', 4 + arguments, self.output);
-        match self.call {
+        self.name_script(script, self.call);
+        self.literal(b"$1\r\n1\r\n");
+    }
+
+    /// The beginning of a call for so many operations, whose keys and arguments are to follow.
+    pub(in crate::primary) fn group_script(&mut self, group: &GroupScript, operations: usize, call: ScriptCall) {
+        let keys = operations as u64;
+        write_header(b'*', 3 + keys * (1 + group.arguments), self.output);
+        self.name_script(&group.script, call);
+        self.integer(keys);
+    }
+
+    fn name_script(&mut self, script: &Script, call: ScriptCall) {
+        match call {
             ScriptCall::Digest => self.literal(script.evalsha.as_bytes()),
             ScriptCall::Source => {
                 self.literal(b"$4\r\nEVAL\r\n");
                 self.bulk(script.source().as_bytes());
             }
         }
-        self.literal(b"$1\r\n1\r\n");
     }
 
     pub(super) fn get(&mut self, resource: &Resource) {
@@ -285,5 +315,37 @@ impl Script {
     #[cfg(test)]
     pub(in crate::primary) fn digest(&self) -> &str {
         self.evalsha.lines().last().unwrap_or_default()
+    }
+}
+
+/// A script that does for each of its keys, which all differ, what another does for one, and answers an array of what that would.
+/// What is wrong with one key is an error in its place. The script itself fails only before it has written.
+#[derive(Debug)]
+pub(in crate::primary) struct GroupScript {
+    script: Script,
+    /// How many go with each key.
+    arguments: u64,
+}
+
+impl GroupScript {
+    pub(super) fn new(body: &str, arguments: u64) -> Self {
+        Self { script: Script::new(body), arguments }
+    }
+
+    /// Runs `prelude`, and then the script `one` for each key. Of a text it answers enough to show that it is no holder's.
+    pub(super) fn each(prelude: &str, one: &str, arguments: u64) -> Self {
+        let body = format!(
+            "{prelude}local function one(KEYS, ARGV) {one} end \
+             local answers, key, arguments = {{}}, {{}}, {{}} \
+             for i = 1, #KEYS do \
+             key[1] = KEYS[i] \
+             for j = 1, {arguments} do arguments[j] = ARGV[(i - 1) * {arguments} + j] end \
+             local ok, answer = pcall(one, key, arguments) \
+             if not ok then answer = {{err = type(answer) == 'table' and answer.err or answer}} \
+             elseif type(answer) == 'string' then answer = answer:sub(1, {HOLDER_BYTES} + 1) end \
+             answers[i] = answer end \
+             return answers"
+        );
+        Self::new(&body, arguments)
     }
 }

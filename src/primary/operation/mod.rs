@@ -19,7 +19,9 @@ mod take_over;
 pub use self::acquire::Acquire;
 pub(super) use self::announce::CHANNEL;
 pub use self::announce::{Announce, Notice, NoticeKind};
-pub(super) use self::exchange::{Cancelled, Completion, Encoder, Exchange, Replies, Script, ScriptCall};
+pub(super) use self::exchange::{
+    Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, ScriptCall,
+};
 pub use self::extend::Extend;
 pub use self::inspect::Inspect;
 pub use self::inspect_permits::InspectPermits;

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::exchange::is_script_missing;
-use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
+use super::{Cancelled, Completion, Encoder, Exchange, GroupScript, Replies, Script};
 use crate::lock::{CounterBefore, FenceNumber, RaiseVote, Resource, Token};
 use crate::primary::control::Dialect;
 use crate::primary::reason::{classify, unexpected};
@@ -26,6 +26,22 @@ pub(super) static RAISE: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
+/// [`RAISE`] for many. `MGET` takes a key of another type for none, which `NX` then shows.
+pub(super) static RAISE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
+    GroupScript::new(
+        "local answers = redis.call('mget', unpack(KEYS)) \
+         for i = 1, #KEYS do \
+         local before, number = answers[i], ARGV[2 * i - 1] \
+         local value = before and #before < 20 and tonumber(before) \
+         if value then \
+         if value < number + 0 then redis.call('set', KEYS[i], number, 'px', ARGV[2 * i]) end \
+         elseif before or not redis.call('set', KEYS[i], number, 'px', ARGV[2 * i], 'nx') then \
+         answers[i] = 'no number' end end \
+         return answers",
+        2,
+    )
+});
+
 /// A fencing counter to be raised. Boxed in operations, most of which have none.
 #[derive(Debug)]
 pub struct CounterRaise {
@@ -41,12 +57,16 @@ impl CounterRaise {
     pub(super) fn encode(&self, resource: &Resource, out: &mut Encoder<'_>) {
         out.script(&RAISE, 2);
         out.fence_key(resource);
-        out.integer(self.number.value());
-        // `fence_retention_ms`, an integer.
-        out.integer(u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX));
+        self.encode_arguments(out);
         if self.reads_record {
             out.get(resource);
         }
+    }
+
+    pub(super) fn encode_arguments(&self, out: &mut Encoder<'_>) {
+        out.integer(self.number.value());
+        // `fence_retention_ms`, an integer.
+        out.integer(u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX));
     }
 
     pub(super) fn reply_count(&self) -> usize {

@@ -6,7 +6,7 @@
 use std::sync::{Arc, LazyLock};
 
 use super::exchange::{changed_of, is_script_missing};
-use super::{Cancelled, Completion, Encoder, Exchange, Operation, Replies, Script, shared};
+use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Operation, Replies, Script, shared};
 use crate::lock::{Moment, ReleaseVote, Resource, Token};
 use crate::primary::control::{DeleteForm, Dialect};
 use crate::primary::{NoVoteReason, Ticket};
@@ -14,6 +14,18 @@ use crate::primary::{NoVoteReason, Ticket};
 /// KEYS: the record. ARGV: the token. Answers 1 or 0. The script of Redis' own description of the algorithm.
 pub(super) static DELETE: LazyLock<Script> = LazyLock::new(|| {
     Script::new("if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end")
+});
+
+/// [`DELETE`] for many. `MGET` takes a record of another type for none, and that bears no token either.
+static DELETE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
+    GroupScript::new(
+        "local answers, ours = redis.call('mget', unpack(KEYS)), {} \
+         for i = 1, #KEYS do \
+         if answers[i] == ARGV[i] then answers[i] = 1 ours[#ours + 1] = KEYS[i] else answers[i] = 0 end end \
+         if ours[1] then redis.call('del', unpack(ours)) end \
+         return answers",
+        1,
+    )
 });
 
 /// Delete the record if it bears the token.
@@ -54,6 +66,23 @@ impl Exchange for Release {
         out.bulk(self.token.as_bytes());
         if let Some(notice) = &self.notice {
             out.publish(notice);
+        }
+    }
+
+    fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
+        match dialect.delete {
+            _ if self.notice.is_some() => None,
+            _ if self.token.is_shared() => Some(&shared::RELEASE_MANY),
+            DeleteForm::Script => Some(&DELETE_MANY),
+            DeleteForm::DelexIfeq | DeleteForm::Delifeq => None,
+        }
+    }
+
+    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
+        match part {
+            GroupPart::Before => {}
+            GroupPart::Key => out.key(&self.resource),
+            GroupPart::Arguments => out.bulk(self.token.as_bytes()),
         }
     }
 

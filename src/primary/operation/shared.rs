@@ -11,7 +11,7 @@
 
 use std::sync::LazyLock;
 
-use super::Script;
+use super::{GroupScript, Script};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{AcquireVote, Holder};
 use crate::primary::NoVoteReason;
@@ -37,20 +37,26 @@ macro_rules! set_end {
 /// KEYS: the record. ARGV: the token, the ttl. Answers 1, or the value of an exclusive holder's record.
 ///
 /// A holder that is there already keeps what it has, as with `SET … NX`.
-pub(super) static TAKE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(concat!(
-        "local found = redis.pcall('get', KEYS[1]) \
-         if type(found) == 'string' then return found end ",
-        now!(),
-        "if not found then \
-         redis.call('zadd', KEYS[1], now + ARGV[2], ARGV[1]) \
-         return redis.call('pexpire', KEYS[1], ARGV[2]) end \
-         redis.call('zremrangebyscore', KEYS[1], '-inf', '(' .. now) \
-         redis.call('zadd', KEYS[1], 'nx', now + ARGV[2], ARGV[1]) ",
-        set_end!(),
-        "return 1"
-    ))
-});
+pub(super) static TAKE: LazyLock<Script> = LazyLock::new(|| Script::new(&[BEFORE_TAKING, TAKING].concat()));
+
+/// [`TAKE`] for many, at one time.
+pub(super) static TAKE_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each(BEFORE_TAKING, TAKING, 2));
+
+/// The end of a ttl is kept as text for the next with the same ttl: writing a number is a tenth of the script's work.
+const BEFORE_TAKING: &str = concat!(now!(), "local ttl, ends ");
+
+const TAKING: &str = concat!(
+    "local found = redis.pcall('get', KEYS[1]) \
+     if type(found) == 'string' then return found end \
+     if ttl ~= ARGV[2] then ttl, ends = ARGV[2], '' .. now + ARGV[2] end \
+     if not found then \
+     redis.call('zadd', KEYS[1], ends, ARGV[1]) \
+     return redis.call('pexpire', KEYS[1], ttl) end \
+     redis.call('zremrangebyscore', KEYS[1], '-inf', '(' .. now) \
+     redis.call('zadd', KEYS[1], 'nx', ends, ARGV[1]) ",
+    set_end!(),
+    "return 1"
+);
 
 /// KEYS: the record. ARGV: the token, the ttl. Answers 1 or 0.
 ///
@@ -74,21 +80,24 @@ pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
 /// KEYS: the record. ARGV: the token. Answers 1 or 0.
 ///
 /// The key ends with its last holder: so one that is alone there has not ended, and only the last one's release moves that end.
-pub(super) static RELEASE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(concat!(
-        "local latest = redis.call('zrange', KEYS[1], '-2', '-1') \
-         if #latest == 1 then return redis.call('zrem', KEYS[1], ARGV[1]) end ",
-        now!(),
-        "local ends = redis.call('zscore', KEYS[1], ARGV[1]) \
-         if not ends then return 0 end \
-         redis.call('zrem', KEYS[1], ARGV[1]) \
-         if latest[2] == ARGV[1] then ",
-        set_end!(),
-        "end ",
-        "if ends - now < 0 then return 0 end \
-         return 1"
-    ))
-});
+pub(super) static RELEASE: LazyLock<Script> = LazyLock::new(|| Script::new(RELEASING));
+
+/// [`RELEASE`] for many.
+pub(super) static RELEASE_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each("", RELEASING, 1));
+
+const RELEASING: &str = concat!(
+    "local latest = redis.call('zrange', KEYS[1], '-2', '-1') \
+     if #latest == 1 then return redis.call('zrem', KEYS[1], ARGV[1]) end ",
+    now!(),
+    "local ends = redis.call('zscore', KEYS[1], ARGV[1]) \
+     if not ends then return 0 end \
+     redis.call('zrem', KEYS[1], ARGV[1]) \
+     if latest[2] == ARGV[1] then ",
+    set_end!(),
+    "end ",
+    "if ends - now < 0 then return 0 end \
+     return 1"
+);
 
 /// KEYS: the record. ARGV: how many to name. Answers how many hold it, then token and remaining milliseconds of those that
 /// hold it longest.

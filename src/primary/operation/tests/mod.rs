@@ -13,7 +13,7 @@ use crate::limits::HOLDER_BYTES;
 use crate::lock::{
     AcquireVote, ExtendVote, Holder, Moment, NodeId, PermitsVote, ReleaseVote, Resource, TakeOverVote, Token, Ttl,
 };
-use crate::primary::control::{AcquireForm, DeleteForm, Dialect, LookForm};
+use crate::primary::control::{AcquireForm, DeleteForm, Dialect, LookForm, ScriptForm};
 use crate::primary::status::VoteCounts;
 use crate::primary::{Ballot, NoVoteReason, Ticket, Vote};
 use crate::protocol::Answer;
@@ -21,9 +21,24 @@ use crate::protocol::Answer;
 mod raise;
 mod shared;
 
-const MODERN: Dialect = Dialect { acquire: AcquireForm::SetNxGet, delete: DeleteForm::DelexIfeq, look: LookForm::Mget };
-const VALKEY: Dialect = Dialect { acquire: AcquireForm::SetNxGet, delete: DeleteForm::Delifeq, look: LookForm::Mget };
-const PLAIN: Dialect = Dialect { acquire: AcquireForm::SetNxThenGet, delete: DeleteForm::Script, look: LookForm::Get };
+const MODERN: Dialect = Dialect {
+    acquire: AcquireForm::SetNxGet,
+    delete: DeleteForm::DelexIfeq,
+    look: LookForm::Mget,
+    scripts: ScriptForm::Alone,
+};
+const VALKEY: Dialect = Dialect {
+    acquire: AcquireForm::SetNxGet,
+    delete: DeleteForm::Delifeq,
+    look: LookForm::Mget,
+    scripts: ScriptForm::Alone,
+};
+const PLAIN: Dialect = Dialect {
+    acquire: AcquireForm::SetNxThenGet,
+    delete: DeleteForm::Script,
+    look: LookForm::Get,
+    scripts: ScriptForm::Alone,
+};
 
 /// Completes the operation with these replies, which count.
 fn answered(operation: &mut Operation, dialect: Dialect, answers: impl IntoIterator<Item = Answer>) -> Completion {

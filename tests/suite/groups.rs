@@ -1,0 +1,179 @@
+//! Locks that are asked for together reach a primary as one call of a script. Each is answered as if it had come alone, whatever is
+//! the matter with the others.
+
+use support::resp::encode_command;
+use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value};
+
+use crate::common::{LONGEST_TTL, patient, settled, start};
+
+const OPTIONS: [&[&str]; 3] = [&[], &["FENCE"], &["SHARED"]];
+/// A reader that is not of this test's making.
+const READER: &str = "0123456789012345678901234567890123456789.shared";
+
+/// One primary, so that each of its answers shows in a reply.
+async fn one_primary(kind: Kind) -> (Server, Proxy) {
+    let server = Server::start(kind, ServerOptions::default()).await;
+    let proxy = start(patient([server.address()])).await;
+    (server, proxy)
+}
+
+/// Sends the commands `together`, or each when the one before has been answered.
+async fn ask(client: &mut ByteClient, commands: &[Vec<String>], together: bool) -> Vec<Value> {
+    let mut replies = Vec::new();
+    for part in commands.chunks(if together { commands.len() } else { 1 }) {
+        client.send_raw(part.iter().flat_map(|words| encode_command(words)).collect::<Vec<_>>()).await;
+        replies.extend(client.read_replies(part.len()).await);
+    }
+    replies
+}
+
+fn words(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn keys(name: &str) -> Vec<String> {
+    (0..100).map(|number| format!("{name}:{number}")).collect()
+}
+
+fn counter(key: &str) -> String {
+    format!("redlock-proxy:fence:{key}")
+}
+
+/// Every third has a longer ttl.
+fn locking(keys: &[String], options: &[&str]) -> Vec<Vec<String>> {
+    let ttls = [LONGEST_TTL, "50000", "50000"].into_iter().cycle();
+    keys.iter().zip(ttls).map(|(key, ttl)| words(&[&["RLOCK", key, ttl], options].concat())).collect()
+}
+
+/// Who was refused says a token that nobody has.
+fn unlocking(keys: &[String], grants: &[Value]) -> Vec<Vec<String>> {
+    let wrong = [READER.replace('0', "f"), "f".repeat(40)].into_iter().cycle();
+    let tokens = grants.iter().zip(wrong).map(|(grant, wrong)| match grant {
+        Value::Array(items) => items[0].text(),
+        _ => wrong,
+    });
+    keys.iter().zip(tokens).map(|(key, token)| words(&["RUNLOCK", key, &token])).collect()
+}
+
+/// Leaves under each key, or its counter, one of the things that a lock may find.
+async fn litter(server: &Server, keys: &[String]) {
+    let (mut client, huge) = (server.connect().await, "9".repeat(300_000));
+    for (number, key) in keys.iter().enumerate() {
+        let counter = counter(key);
+        let command: &[&str] = match number % 11 {
+            0 => &["SET", key, "another"],
+            1 => &["SET", key, &huge],
+            2 => &["RPUSH", key, "no lock"],
+            3 => &["ZADD", key, "9000000000000", READER],
+            4 => &["ZADD", key, "1", READER],
+            5 => &["SET", &counter, "8000000000000000"],
+            6 => &["SET", &counter, "soon"],
+            7 => &["SET", &counter, &huge],
+            8 => &["RPUSH", &counter, "no counter"],
+            9 => &["SET", &counter, "7"],
+            _ => continue,
+        };
+        assert!(!client.call(command).await.is_error());
+    }
+}
+
+/// What the `replies` say and what the server has then, without what is drawn or read from a clock.
+async fn outcome(server: &Server, keys: &[String], replies: &[Value]) -> Vec<String> {
+    let (mut client, mut outcome) = (server.connect().await, Vec::new());
+    for (key, reply) in keys.iter().zip(replies) {
+        let mut line = match reply {
+            Value::Array(items) => format!("granted, ahead {:?}", items.get(2).map(|number| number.integer() >> 52)),
+            error if error.is_error_with("NOQUORUM") => "NOQUORUM".to_owned(),
+            other => format!("{other:?}"),
+        };
+        for key in [key, &counter(key)] {
+            let kind = client.call(&["TYPE", key]).await.text();
+            let length = client.call(&[if kind == "zset" { "ZCARD" } else { "STRLEN" }, key]).await;
+            let ends = client.call(&["PTTL", key]).await.integer() > 0;
+            line = format!("{line}; {kind}, {length:?}, ends {ends}");
+        }
+        outcome.push(line);
+    }
+    outcome
+}
+
+#[tokio::test]
+async fn what_is_asked_together_is_answered_as_if_it_had_come_alone() {
+    for &kind in Kind::all() {
+        let (server, proxy) = one_primary(kind).await;
+        let mut client = proxy.connect().await;
+        for options in OPTIONS {
+            let mut outcomes = Vec::new();
+            for together in [false, true] {
+                let keys = keys(&format!("{options:?}:{together}"));
+                litter(&server, &keys).await;
+                let grants = ask(&mut client, &locking(&keys, options), together).await;
+                settled(&proxy).await;
+                let taken = outcome(&server, &keys, &grants).await;
+                let releases = ask(&mut client, &unlocking(&keys, &grants), together).await;
+                outcomes.push([taken, outcome(&server, &keys, &releases).await].concat());
+            }
+            for (number, (alone, together)) in outcomes[0].iter().zip(&outcomes[1]).enumerate() {
+                assert_eq!(together, alone, "{kind}, {options:?}, line {number}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_reader_of_a_group_has_its_own_ttl() {
+    for &kind in Kind::all() {
+        let ((server, proxy), keys) = (one_primary(kind).await, keys("reader"));
+        let commands = locking(&keys, &["SHARED"]);
+        let now = async || {
+            let time = server.command(&["EVAL", "local t = redis.call('time') return t[1] * 1000 + t[2] / 1000", "0"]);
+            time.await.integer()
+        };
+        let before = now().await;
+        let grants = ask(&mut proxy.connect().await, &commands, true).await;
+        let after = now().await;
+        for (command, grant) in commands.iter().zip(grants) {
+            let ends = server.command(&["ZSCORE", &command[1], &grant.items()[0].text()]).await.text();
+            let began = ends.parse::<i64>().expect("whole milliseconds") - command[2].parse::<i64>().expect("a ttl");
+            assert!((before..=after).contains(&began), "{kind}: {command:?}");
+        }
+    }
+}
+
+/// Takes and releases all of these together; returns how many were granted and released.
+async fn pass_through(proxy: &Proxy, keys: &[String], options: &[&str]) -> usize {
+    let mut client = proxy.connect().await;
+    let grants = ask(&mut client, &locking(keys, options), true).await;
+    let releases = ask(&mut client, &unlocking(keys, &grants), true).await;
+    releases.iter().filter(|reply| **reply == Value::Integer(1)).count()
+}
+
+#[tokio::test]
+async fn many_locks_take_few_calls_and_outlive_forgotten_scripts() {
+    for kind in Kind::all().iter().copied().filter(|kind| *kind != Kind::Dragonfly) {
+        for options in OPTIONS {
+            let (server, proxy) = one_primary(kind).await;
+            assert_eq!(pass_through(&proxy, &keys("first"), options).await, 100, "{kind}, {options:?}");
+            let calls: u64 = server.calls_of(["eval", "evalsha"]).await.iter().sum();
+            assert!(calls < 60, "{kind}, {options:?}: {calls} calls");
+            assert_eq!(server.command(&["SCRIPT", "FLUSH"]).await, Value::ok());
+            assert_eq!(pass_through(&proxy, &keys("second"), options).await, 100, "{kind}, {options:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_the_proxy_may_not_touch_costs_no_other_its_lock() {
+    for &kind in Kind::all() {
+        let server = Server::start(kind, ServerOptions::default()).await;
+        let own = ["~redlock-proxy:[^f]*", "~redlock-proxy:fence:allowed:*"];
+        let user = [&["ACL", "SETUSER", "proxy", "on", ">secret", "+@all", "&*", "~allowed:*"][..], &own].concat();
+        assert_eq!(server.command(&user).await, Value::ok());
+        for options in OPTIONS {
+            let proxy = start(patient([format!("redis://proxy:secret@{}", server.address())])).await;
+            let mut keys = keys("allowed");
+            keys[3] = "forbidden".to_owned();
+            assert_eq!(pass_through(&proxy, &keys, options).await, 99, "{kind}, {options:?}");
+        }
+    }
+}
