@@ -162,7 +162,23 @@ fn each_operation_gets_its_own_answers() {
     let (_, votes) = connection.answer(vec![Answer::Null, bulk("other"), counters, deleted]);
     let seven = format!("Raised({:?}, true)", FenceNumber::new(7));
     assert_eq!(votes, ["Raised(None, true)", "Granted", &seven, "Held(Value(b\"other\"))", "Lacking", "Deleted"]);
-    assert!(connection.pipeline.is_empty() && connection.pipeline.len() == 0);
+    assert_eq!((connection.pipeline.is_empty(), connection.pipeline.len()), (true, 0));
+}
+
+#[test]
+fn an_operation_of_a_group_is_given_up_at_its_own_deadline() {
+    let (mut connection, now) = (Connection::new(DIALECT), Instant::now());
+    let mut out = Encoder { dialect: DIALECT, call: ScriptCall::Digest, prefix: b"", output: &mut BytesMut::new() };
+    for (key, timeout) in [(1, Duration::from_secs(2)), (2, Duration::from_secs(1))] {
+        let operation = connection.operation(Ask::TakeShared, key, 0);
+        let queued = Queued { operation, deadline: Some(now + timeout), timeout };
+        connection.groups.add(queued, now, &mut out, &mut connection.pipeline);
+    }
+    connection.groups.flush(&mut out, &mut connection.pipeline);
+    connection.pipeline.end_batch(now);
+    let first = now + Duration::from_secs(1);
+    assert_eq!((connection.pipeline.earliest_deadline(), connection.pipeline.sweep(first)), (Some(first), 1));
+    assert_eq!(connection.answer(vec![Answer::Array(vec![Answer::Integer(1); 2])]).1, ["Silent", "Granted"]);
 }
 
 #[test]

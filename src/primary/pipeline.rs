@@ -164,11 +164,7 @@ impl Pipeline {
 
     #[inline]
     pub(super) fn push(&mut self, queued: Queued) {
-        self.earliest = earlier(self.earliest, queued.deadline);
-        self.open.earliest = earlier(self.open.earliest, queued.deadline);
-        self.operations += 1;
-        let replies = queued.operation.exchange().reply_count(self.dialect);
-        self.open.replies += replies;
+        self.note_operations(1, queued.operation.exchange().reply_count(self.dialect), queued.deadline);
         self.open.written.push_back(Written::Operation(queued));
     }
 
@@ -177,8 +173,17 @@ impl Pipeline {
         let Some(first) = group.as_slice().first() else { return };
         let (operations, before) = (group.len(), first.operation.exchange().reply_count(self.dialect) - 1);
         self.put(Written::Group { operations, before }, 1);
-        group.for_each(|queued| self.push(queued));
-        self.open.replies -= operations;
+        let earliest = group.as_slice().iter().filter_map(|queued| queued.deadline).min();
+        self.note_operations(operations, operations * before, earliest);
+        self.open.written.extend(group.map(Written::Operation));
+    }
+
+    #[inline]
+    fn note_operations(&mut self, operations: usize, replies: usize, earliest: Option<Instant>) {
+        self.earliest = earlier(self.earliest, earliest);
+        self.open.earliest = earlier(self.open.earliest, earliest);
+        self.operations += operations;
+        self.open.replies += replies;
     }
 
     /// The question for the role.

@@ -59,12 +59,7 @@ impl AnswerReader {
     /// An error means that the link has lost its place, or that its peer is no primary: drop it.
     #[inline]
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, ReplyError> {
-        // What a lock and a release are answered.
-        let (answer, end) = match buffer[..] {
-            [b'$', b'-', b'1', b'\r', b'\n', ..] => (Answer::Null, 5),
-            [b':', b'1', b'\r', b'\n', ..] => (Answer::Integer(1), 4),
-            _ => return self.decode_any(buffer),
-        };
+        let Some((answer, end)) = usual(buffer) else { return self.decode_any(buffer) };
         if end > self.longest || !self.scanner.is_between_replies() {
             return self.decode_any(buffer);
         }
@@ -101,10 +96,21 @@ impl AnswerReader {
     }
 }
 
+/// What a lock and a release are answered, and its length, where that is at the front of `bytes`.
+#[inline]
+fn usual(bytes: &[u8]) -> Option<(Answer, usize)> {
+    match bytes {
+        [b'$', b'-', b'1', b'\r', b'\n', ..] => Some((Answer::Null, 5)),
+        [b':', b'1', b'\r', b'\n', ..] => Some((Answer::Integer(1), 4)),
+        _ => None,
+    }
+}
+
 /// Where an array of scalars ends that has come whole, as the clock behind every batch has.
 fn flat_array_end(bytes: &[u8]) -> Option<usize> {
     let (count, header) = short_header(b'*', bytes).filter(|(_, header)| bytes.get(*header) == Some(&b'\n'))?;
-    (0..count).try_fold(header + 1, |end, _| Some(end + Scalar::at_front(bytes.get(end..)?)?.end))
+    let length = |rest| usual(rest).map(|(_, length)| length).or_else(|| Some(Scalar::at_front(rest)?.end));
+    (0..count).try_fold(header + 1, |end, _| Some(end + length(bytes.get(end..)?)?))
 }
 
 /// Takes an answer off whose end has been found. Recursion ends where the limit on nesting does.
@@ -113,7 +119,12 @@ fn whole(buffer: &mut BytesMut) -> Option<Answer> {
     buffer.advance(buffer.len().min(header + 1));
     let mut elements = Vec::with_capacity(usize::try_from(count).ok()?.min(buffer.len()));
     for _ in 0..count {
-        elements.push(whole(buffer)?);
+        if let Some((answer, length)) = usual(buffer) {
+            buffer.advance(length);
+            elements.push(answer);
+        } else {
+            elements.push(whole(buffer)?);
+        }
     }
     Some(Answer::Array(elements))
 }
