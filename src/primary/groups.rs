@@ -22,7 +22,7 @@ use crate::protocol::Answer;
 /// What one connection holds back of the batch that is being gathered.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// One for each script that has been called since the last refusal.
+    /// One for each script that has been called.
     by_script: Vec<Group>,
     /// How many operations are held, and about which locks.
     held: usize,
