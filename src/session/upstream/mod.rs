@@ -205,7 +205,7 @@ impl UpstreamRelay {
         self.down = None;
     }
 
-    /// The next request may wait for the upstream: that one before it could not says nothing.
+    /// The next request can wait for a slow upstream, so it does not fail because an earlier one could not.
     fn forget_haste(&mut self) {
         self.down.take_if(|error| error.is_hasty());
     }
