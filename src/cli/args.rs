@@ -1,7 +1,7 @@
 //! What can be said on the command line.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
@@ -309,11 +309,20 @@ const MOST_PRIMARIES: i64 = PRIMARIES as i64;
 /// `exec-primary` and `exec-command`, by which `dev` starts each server and `run` its command.
 #[derive(Debug, Args)]
 pub struct ExecArgs {
-    /// The program to become
-    pub program: PathBuf,
-    /// Its arguments
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    pub arguments: Vec<OsString>,
+    /// The id of the process that started this one
+    #[arg(long)]
+    pub parent: u32,
+    /// The program to become, and its arguments
+    // Accepted only after `--`, where clap interprets nothing: not `-h`, and not another `--`.
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+impl ExecArgs {
+    /// The program to become.
+    pub(super) fn program(&self) -> &Path {
+        self.command.first().map_or(Path::new(""), Path::new)
+    }
 }
 
 #[cfg(test)]

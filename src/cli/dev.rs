@@ -61,9 +61,9 @@ pub(super) fn run(args: DevArgs) -> ExitCode {
 }
 
 /// Becomes the server that `dev` asked for. Returns only when it cannot; `dev` shows the reason, from the server's log.
-pub(super) fn exec(ExecArgs { program, arguments }: ExecArgs) -> ExitCode {
-    let error = exec::exec(&program, arguments);
-    eprintln!("cannot run {}: {error}", program.display());
+pub(super) fn exec(server: &ExecArgs) -> ExitCode {
+    let error = exec::exec(server);
+    eprintln!("cannot run {}: {error}", server.program().display());
     Exit::Unavailable.into()
 }
 

@@ -6,14 +6,12 @@
 //!
 //! What Linux calls the parent's death is the death of the *thread* that started the child: start them on the main one.
 
-use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-/// Whose death is to be followed: a process id. Not among the configuration's `REDLOCK_PROXY_…` variables, and not passed on.
-const PARENT_VARIABLE: &str = "REDLOCK_PARENT";
+use super::args::ExecArgs;
 
 /// What such a program is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,34 +38,33 @@ pub(super) fn following_this_process(purpose: Purpose) -> io::Result<Command> {
         Purpose::Primary => "exec-primary",
         Purpose::Command => "exec-command",
     });
-    command.env(PARENT_VARIABLE, std::process::id().to_string());
+    // An argument rather than a variable, so that the program's environment is left alone.
+    command.args(["--parent", &std::process::id().to_string(), "--"]);
     Ok(command)
 }
 
-/// Asks to be killed when the parent dies, then becomes `program`. Returns only when it cannot, with the reason.
-pub(super) fn exec(program: &Path, arguments: Vec<OsString>) -> io::Error {
-    if let Err(error) = die_with_parent() {
+/// Asks to be killed when the parent dies, then becomes the program. Returns only when it cannot, with the reason.
+pub(super) fn exec(args: &ExecArgs) -> io::Error {
+    if let Err(error) = die_with_parent(args.parent) {
         return error;
     }
-    Command::new(program).args(arguments).env_remove(PARENT_VARIABLE).exec()
+    Command::new(args.program()).args(args.command.iter().skip(1)).exec()
 }
 
 #[cfg(target_os = "linux")]
-fn die_with_parent() -> io::Result<()> {
-    use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+fn die_with_parent(parent: u32) -> io::Result<()> {
+    use rustix::process::{Signal, set_parent_process_death_signal};
 
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // A parent that died before that line sends nothing any more, and somebody else has adopted this process.
-    let wanted = std::env::var(PARENT_VARIABLE).ok();
-    let actual = getppid().map(|pid| pid.as_raw_nonzero().to_string());
-    if wanted.is_some() && wanted != actual {
+    if std::os::unix::process::parent_id() != parent {
         return Err(io::Error::other("the program that asked for it has ended"));
     }
     Ok(())
 }
 
 #[cfg(not(target_os = "linux"))]
-fn die_with_parent() -> io::Result<()> {
+fn die_with_parent(_parent: u32) -> io::Result<()> {
     Ok(())
 }
 
@@ -77,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_program_that_cannot_be_run_is_an_error_not_an_exit() {
-        let error = exec(Path::new("/nowhere/redis-server"), Vec::new());
+        let parent = std::os::unix::process::parent_id();
+        let error = exec(&ExecArgs { parent, command: vec!["/nowhere/redis-server".into()] });
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
     }
 }

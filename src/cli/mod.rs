@@ -87,8 +87,8 @@ pub fn run(command: Command) -> ExitCode {
         Command::Run(command) => run::run(&command),
         Command::Completions { shell } => completions::complete(shell).into(),
         Command::ManualPages { folder } => completions::manual(&folder).into(),
-        Command::ExecPrimary(primary) => dev::exec(primary),
-        Command::ExecCommand(command) => run::exec_command(&command.program, command.arguments),
+        Command::ExecPrimary(primary) => dev::exec(&primary),
+        Command::ExecCommand(command) => run::exec_command(&command),
         Command::KeepLock => run::keep().into(),
         Command::EndBySignal { signal } => run::end_by_signal(signal),
     }
@@ -126,11 +126,15 @@ mod tests {
 
     #[test]
     fn a_program_of_dev_gets_its_arguments_untouched() {
-        let line = ["redlock-proxy", "exec-primary", "/bin/redis-server", "--port", "1", "--", "-x", "--help"];
-        let parsed = parse(line.map(OsString::from)).expect("right");
-        let Some(Command::ExecPrimary(primary)) = parsed.command else { panic!("another command") };
-        assert_eq!(primary.program.as_os_str(), "/bin/redis-server");
-        assert_eq!(primary.arguments, ["--port", "1", "--", "-x", "--help"]);
+        for first in ["--port", "-h", "--help", "--", "--parent", ""] {
+            let words = ["/bin/redis-server", first, "1", "--", "-x", "--help"];
+            let mut command = exec::following_this_process(exec::Purpose::Primary).expect("this program");
+            command.args(words);
+            let line = std::iter::once(command.get_program()).chain(command.get_args());
+            let parsed = parse(line.map(OsString::from)).expect("right");
+            let Some(Command::ExecPrimary(primary)) = parsed.command else { panic!("another command") };
+            assert_eq!(primary.command, words);
+        }
     }
 
     #[test]

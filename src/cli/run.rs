@@ -37,6 +37,7 @@ pub(super) use self::keeper::keep;
 use self::keeper::{Order, Report, encode_arguments, send_streams};
 pub use self::options::RunArgs;
 use self::options::Source;
+use super::args::ExecArgs;
 use super::{Exit, exec};
 use crate::clock::Clock;
 use crate::limits::{RUN_CATCH_UP, RUN_LOOK_EVERY, RUN_RELEASE_PATIENCE};
@@ -63,7 +64,8 @@ impl From<Exit> for RunEnd {
 
 /// Runs the command under its lock. On the main thread: see [`super::exec`].
 pub(super) fn run(run: &RunArgs) -> ExitCode {
-    if let Err(why) = run.times() {
+    let line: Vec<_> = std::env::args_os().collect();
+    if let Err(why) = run.check_key(&line).and_then(|()| run.times()) {
         eprintln!("redlock-proxy run: {why}");
         return Exit::Usage.into();
     }
@@ -400,8 +402,8 @@ pub(super) fn end_by_signal(signal: i32) -> ExitCode {
 }
 
 /// `exec-command`: becomes the command. Returns only when it cannot, with the status that a shell would give.
-pub(super) fn exec_command(program: &std::path::Path, arguments: Vec<std::ffi::OsString>) -> ExitCode {
-    let error = super::exec::exec(program, arguments);
-    eprintln!("redlock-proxy run: {}: {error}", program.display());
+pub(super) fn exec_command(command: &ExecArgs) -> ExitCode {
+    let error = exec::exec(command);
+    eprintln!("redlock-proxy run: {}: {error}", command.program().display());
     ExitCode::from(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 })
 }

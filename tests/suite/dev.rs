@@ -40,7 +40,8 @@ impl Dev {
     async fn start_in(temporary: &Path) -> Self {
         // By way of `exec-primary` it dies with this test, and its servers with it.
         let mut command = Command::new(PROXY);
-        command.args(["exec-primary", PROXY, "dev", "--listen", "127.0.0.1:0"]);
+        command.args(["exec-primary", "--parent", &std::process::id().to_string(), "--"]);
+        command.args([PROXY, "dev", "--listen", "127.0.0.1:0"]);
         command.env("TMPDIR", temporary);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().expect("the proxy's own binary runs");

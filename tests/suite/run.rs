@@ -1,6 +1,8 @@
 //! `redlock-proxy run`: a command under its lock, as cron, deploys and people at a terminal use it.
 
+mod arguments;
 mod container;
+mod documented;
 mod example;
 mod faults;
 mod programs;

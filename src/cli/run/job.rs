@@ -209,7 +209,8 @@ impl<'a> Job<'a> {
     /// It ends with the command, at the latest when that is killed.
     fn start_hook(&mut self, hook: &std::ffi::OsStr) -> io::Result<()> {
         let mut shell = std::process::Command::new("sh");
-        shell.arg("-c").arg(hook).envs(self.variables.iter().map(|(name, value)| (name, value)));
+        // Without `--`, a hook that begins with `-` or `+` would be parsed as options of the shell.
+        shell.args(["-c", "--"]).arg(hook).envs(self.variables.iter().map(|(name, value)| (name, value)));
         shell.stdin(Stdio::null()).stdout(self.errors.try_clone()?).stderr(self.errors.try_clone()?);
         self.command.accompany(&mut shell)
     }

@@ -112,6 +112,21 @@ pub(super) struct Times {
 }
 
 impl RunArgs {
+    /// Rejects a lock name that an unset shell variable has left out or empty. `line` is the whole command line.
+    pub(super) fn check_key(&self, line: &[OsString]) -> Result<(), String> {
+        // The command is always the tail of the line. If the word two places before it is `--`, the word in between was
+        // parsed as the key, although it is the command's name. A key that begins with a dash has no other place to go.
+        let follows_separator = line.iter().rev().nth(self.command.len() + 1).is_some_and(|word| word == "--");
+        let problem = if follows_separator && !self.key.starts_with('-') {
+            "missing before `--`"
+        } else if self.key.is_empty() {
+            "empty"
+        } else {
+            return Ok(());
+        };
+        Err(format!("the lock's name is {problem} (is a variable unset?): write `run [OPTIONS] KEY -- COMMAND`"))
+    }
+
     /// The times, or what is wrong with them.
     pub(super) fn times(&self) -> Result<Times, String> {
         let ttl = self.ttl;

@@ -54,9 +54,13 @@ impl Tools {
     /// `run` with a script in which the programs of the folder have their names.
     pub(super) fn run(&self, proxy: &str, options: &[&str], key: &str, script: &str) -> Command {
         let mut command = run(proxy, &[options, &[key, "bash", "-c", script]].concat());
-        let path = std::env::var("PATH").expect("there is one");
-        command.env("PATH", format!("{}:{path}", self.folder.path().display()));
+        command.env("PATH", self.path());
         command
+    }
+
+    /// A search path on which the programs of the folder come first.
+    pub(super) fn path(&self) -> String {
+        format!("{}:{}", self.folder.path().display(), std::env::var("PATH").expect("there is one"))
     }
 
     /// The processes that have written this word: once, or more often, as who is told by several.
