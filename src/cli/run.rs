@@ -14,6 +14,8 @@ mod command;
 mod job;
 mod keeper;
 mod options;
+mod renewal;
+mod signals;
 
 use std::fs::File;
 use std::io;
@@ -26,17 +28,17 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, getpgrp, getpid, kill_process, wait};
-use rustix::termios::tcgetpgrp;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep, timeout};
 
-use self::command::{CommandSignals, Heard, descendants, ends, processes};
+use self::command::{descendants, processes};
 use self::job::{before, margin};
 pub(super) use self::keeper::keep;
 use self::keeper::{Order, Report, encode_arguments, send_streams};
 pub use self::options::RunArgs;
 use self::options::Source;
+use self::signals::{CommandSignals, Heard, SignalHistory, ends};
 use super::args::ExecArgs;
 use super::{Exit, exec};
 use crate::clock::Clock;
@@ -113,9 +115,9 @@ async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
     let until = loop {
         tokio::select! {
             heard = signals.next() => match heard {
-                Heard::Signal(signal) if ends(signal) => return Ok(RunEnd::Signal(signal.as_raw())),
-                Heard::Signal(Signal::TSTP) => stop_this_process(),
-                Heard::Signal(_) => {}
+                Heard::Signal { signal, .. } if ends(signal) => return Ok(RunEnd::Signal(signal.as_raw())),
+                Heard::Signal { signal: Signal::TSTP, .. } => stop_this_process(),
+                Heard::Signal { .. } => {}
                 Heard::Child => reap(),
             },
             report = keeper.next() => match report {
@@ -139,15 +141,17 @@ async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
     };
     drop(waiting);
     let held_since = Clock::System.now();
-    // The terminal that the process belongs to, if there is one, whatever its streams are.
-    let terminal = File::open("/dev/tty").ok();
-    keeper.send(Order::Start { group: terminal.as_ref().map(|_| getpgrp()) }).await;
+    // The controlling terminal counts, whatever the standard streams are.
+    let has_terminal = File::open("/dev/tty").is_ok();
+    keeper.send(Order::Start { group: has_terminal.then(getpgrp) }).await;
 
+    let history = SignalHistory::default();
     let mut supervision =
-        Supervision { run, terminal, until, keeper, signals, has_command_ended: false, has_notice: false };
+        Supervision { run, has_terminal, until, keeper, signals, history, has_command_ended: false, has_notice: false };
     let end = supervision.follow().await;
-    let Supervision { mut keeper, mut signals, .. } = supervision;
-    if let Some(hold) = run.hold {
+    let Supervision { mut keeper, mut signals, history, .. } = supervision;
+    // After a request to stop, the keeper leaves the lock in place for the rest of the hold.
+    if let Some(hold) = run.hold.filter(|_| !history.requested_stop(end)) {
         keeper.hold_until(held_since.after(hold), &mut signals).await;
     }
     keeper.release().await;
@@ -174,11 +178,12 @@ impl Drop for WaitingFile<'_> {
 /// A command that runs, as seen from beside it.
 struct Supervision<'a> {
     run: &'a RunArgs,
-    terminal: Option<File>,
+    has_terminal: bool,
     /// When the lock's validity ends.
     until: Moment,
     keeper: KeeperProcess,
     signals: CommandSignals,
+    history: SignalHistory,
     /// Others go on that it has started.
     has_command_ended: bool,
     /// Somebody has said why the command has to end.
@@ -230,18 +235,13 @@ impl Supervision<'_> {
     }
 
     async fn pass_on(&mut self, heard: Heard) {
-        let signal = match heard {
-            Heard::Signal(signal) => signal,
-            Heard::Child => return reap(),
-        };
-        let by_terminal = [Signal::INT, Signal::QUIT, Signal::TSTP, Signal::CONT, Signal::WINCH].contains(&signal);
-        let has_terminal = |terminal: &File| tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp());
-        let is_heard = by_terminal && self.terminal.as_ref().is_some_and(has_terminal);
+        let Heard::Signal { signal, from_terminal } = heard else { return reap() };
+        self.history.record(signal);
         if self.has_command_ended && signal == Signal::TSTP {
             // Nobody is left who could stop this process by stopping.
             return stop_this_process();
         }
-        self.keeper.send(Order::Signal { signal, is_heard }).await;
+        self.keeper.send(Order::Signal { signal, from_terminal }).await;
     }
 
     /// How it has ended, if it has.
@@ -255,7 +255,7 @@ impl Supervision<'_> {
             }
             Report::Left => self.has_command_ended = true,
             // A shell that has this process in the foreground gets its prompt back.
-            Report::Stopped if self.terminal.is_some() => stop_this_process(),
+            Report::Stopped if self.has_terminal => stop_this_process(),
             Report::Ended(end) => return Some(end),
             Report::Unavailable { why } => {
                 complain(self.run, &format!("cannot start the command: {why}"));
@@ -298,6 +298,7 @@ struct KeeperProcess {
     reports: Lines<BufReader<OwnedReadHalf>>,
     /// Children that this process had before: a shell may have become it by `exec`.
     elders: Vec<Pid>,
+    has_lost_lock: bool,
     has_ended: bool,
 }
 
@@ -324,13 +325,21 @@ impl KeeperProcess {
         let (reports, mut orders) = tokio::net::UnixStream::from_std(own)?.into_split();
         orders.write_all(encode_arguments(std::env::args_os()).as_bytes()).await?;
         let elders = elders.into_iter().map(|process| process.id).collect();
-        Ok(Self { process, orders, reports: BufReader::new(reports).lines(), elders, has_ended: false })
+        Ok(Self {
+            process,
+            orders,
+            reports: BufReader::new(reports).lines(),
+            elders,
+            has_lost_lock: false,
+            has_ended: false,
+        })
     }
 
     /// The next report; `None` when there will be none. Safe to cancel.
     async fn next(&mut self) -> Option<Report> {
         while let Ok(Some(line)) = self.reports.next_line().await {
             if let Some(report) = Report::decode(&line) {
+                self.has_lost_lock |= report == Report::Lost;
                 return Some(report);
             }
         }
@@ -345,25 +354,25 @@ impl KeeperProcess {
 
     /// Keeps the lock until then, unless it is lost, or somebody wants an end.
     async fn hold_until(&mut self, end: Moment, signals: &mut CommandSignals) {
-        while !self.has_ended {
+        while !self.has_ended && !self.has_lost_lock {
             let left = end.since(Clock::System.now());
             if left.is_zero() {
                 return;
             }
             tokio::select! {
                 () = sleep(left.min(RUN_LOOK_EVERY)) => {}
-                report = self.next() => if report == Some(Report::Lost) { return },
+                _ = self.next() => {}
                 heard = signals.next() => match heard {
-                    Heard::Signal(signal) if ends(signal) => return,
-                    Heard::Signal(Signal::TSTP) => stop_this_process(),
-                    Heard::Signal(_) => {}
+                    Heard::Signal { signal, .. } if ends(signal) => return,
+                    Heard::Signal { signal: Signal::TSTP, .. } => stop_this_process(),
+                    Heard::Signal { .. } => {}
                     Heard::Child => reap(),
                 },
             }
         }
     }
 
-    /// The lock is free when this returns, or the keeper goes on with it: it does not end before.
+    /// Waits briefly until the lock is released, or left for the rest of the hold. A keeper that needs longer carries on alone.
     async fn release(mut self) {
         self.send(Order::Release).await;
         let released = async { while !matches!(self.next().await, None | Some(Report::Released)) {} };

@@ -7,6 +7,7 @@ mod example;
 mod faults;
 mod programs;
 mod rollout;
+mod signals;
 mod terminal;
 mod tree;
 mod whom;
@@ -67,8 +68,9 @@ async fn written(file: &Path) -> String {
     std::fs::read_to_string(file).expect("it is there")
 }
 
-/// Whether this process exists and has not ended.
+/// Whether this process exists, and has a thread that has not exited.
 fn lives(process: &str) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.trim())).unwrap_or_default();
-    stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z") && !rest.starts_with(" X"))
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.trim())).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }

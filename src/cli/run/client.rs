@@ -192,6 +192,12 @@ pub(super) fn meaning(words: &str) -> Meaning {
     }
 }
 
+/// The longest ttl that the proxy allows, if this error rejects a ttl.
+pub(super) fn longest_ttl(error: &str) -> Option<Duration> {
+    let (range, _) = error.strip_prefix("ERR invalid expire time")?.split_once(" milliseconds")?;
+    range.rsplit(' ').next()?.parse().ok().map(Duration::from_millis)
+}
+
 // The proxy that `run --primary` brings along: the ordinary one, on a socket that only its user can reach.
 
 /// The proxy that `run --primary` brings along.

@@ -5,20 +5,19 @@
 //! have ended when it has no children any more. Elsewhere the command's process group stands for them.
 //!
 //! At a terminal the command stays in the process group of `run`, so that Ctrl-C, Ctrl-Z and reading from the terminal
-//! work as without it. Elsewhere (cron, a service manager, a container) it gets a group of its own, and what is sent to it
-//! reaches all that are in it.
+//! work as without it. Elsewhere (cron, a service manager, a container) it gets a group of its own.
+//!
+//! A forwarded signal goes to the command alone, as `kill PID` would without `run`: a server decides itself when its
+//! workers stop. Only a lost lock or a timeout signals everything at once.
 
 use std::ffi::OsString;
-use std::future::poll_fn;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
-use std::task::Poll;
 use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait};
-use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group, wait};
 
 use super::RunEnd;
 use crate::cli::exec;
@@ -94,38 +93,45 @@ impl CommandTree {
         Ok(())
     }
 
-    /// Sends a signal to the command: to its group where that is its own, as a service manager would.
+    /// Sends a signal to the command alone. Job control applies to its whole group, if that is its own.
     pub(super) fn signal(&self, signal: Signal) {
-        // What has ended needs none.
-        let _ = if self.has_own_group {
+        // It fails only for a process that has ended.
+        let _ = if self.has_own_group && matches!(signal, Signal::TSTP | Signal::CONT) {
             kill_process_group(self.group, signal)
         } else {
             kill_process(self.process, signal)
         };
     }
 
+    /// Whether the command is in the process group of `run`, and so receives the terminal's signals directly.
+    pub(super) fn shares_group(&self) -> bool {
+        !self.has_own_group && getpgid(Some(self.process)) == Ok(self.group)
+    }
+
     /// Sends a signal to everything that is left of it.
     pub(super) fn signal_all(&self, signal: Signal) {
-        self.send(signal, |_| true);
-    }
-
-    /// Signals everything that the command has started, but those that heard what was last sent to the command.
-    pub(super) fn signal_others(&self, signal: Signal) {
-        self.send(signal, |process| !(self.has_own_group && self.is_in_group(process)));
-    }
-
-    fn send(&self, signal: Signal, is_meant: impl Fn(&Process) -> bool) {
         let living = self.living();
-        let meant = || living.iter().filter(|process| is_meant(process));
-        // At once, so that nobody slips through who is being started. Only while somebody is in it: the id of an empty
-        // group may be a stranger's by now.
-        let has_group = self.has_own_group && meant().any(|process| self.is_in_group(process));
+        // The group in one call, so that a process that is being forked is not missed. Only while it has members: the id of
+        // an empty group may have been reused.
+        let has_group = self.has_own_group && living.iter().any(|process| self.is_in_group(process));
         if has_group {
             let _ = kill_process_group(self.group, signal);
         }
-        for process in meant().filter(|process| !(has_group && self.is_in_group(process))) {
+        for process in living.iter().filter(|process| !(has_group && self.is_in_group(process))) {
             let _ = kill_process(process.id, signal);
         }
+    }
+
+    /// Signals the processes whose parent has ended, except those in `skip`. Returns all of them, skipped or not.
+    pub(super) fn signal_orphans(&self, signal: Signal, skip: &[Pid]) -> Vec<Pid> {
+        let living = self.living();
+        let has_parent = |child: &Process| living.iter().any(|other| other.id.as_raw_nonzero().get() == child.parent);
+        let orphans = living.iter().filter(|process| !has_parent(process) && Some(process.id) != self.companion);
+        let orphans: Vec<Pid> = orphans.map(|process| process.id).collect();
+        for orphan in orphans.iter().filter(|orphan| !skip.contains(orphan)) {
+            let _ = kill_process(*orphan, signal);
+        }
+        orphans
     }
 
     fn is_in_group(&self, process: &Process) -> bool {
@@ -216,7 +222,7 @@ pub(super) struct Process {
     /// Who started it, or has adopted it since; 0 for nobody.
     pub(super) parent: i32,
     pub(super) group: i32,
-    /// It has ended, and its parent has not asked how.
+    /// It is a zombie: all of its threads have exited.
     pub(super) has_ended: bool,
     pub(super) name: String,
 }
@@ -237,7 +243,11 @@ fn of_proc(line: &str) -> Option<Process> {
     let (name, rest) = rest.rsplit_once(") ")?;
     let mut fields = rest.split(' ');
     let (state, parent, group) = (fields.next()?, fields.next()?, fields.next()?);
-    process(id, parent, group, state, name)
+    let mut process = process(id, parent, group, state, name)?;
+    // The state is that of the main thread, which may exit before the others. `num_threads` is field 20, and still counts it.
+    let threads: u32 = fields.nth(14)?.parse().ok()?;
+    process.has_ended &= threads <= 1;
+    Some(process)
 }
 
 fn process(id: &str, parent: &str, group: &str, state: &str, name: &str) -> Option<Process> {
@@ -293,76 +303,6 @@ pub(super) fn descendants(all: &[Process], root: Pid, is_left_out: impl Fn(&Proc
     found
 }
 
-// The signals that `run` hears on behalf of its command.
-
-/// End a program that does not care.
-const ENDING: [Signal; 7] =
-    [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
-/// Those that do not. Ctrl-Z is among them: this process stops when the command does.
-const OTHERS: [Signal; 3] = [Signal::TSTP, Signal::CONT, Signal::WINCH];
-
-/// The signals that `run` hears on behalf of its command.
-pub(super) struct CommandSignals {
-    listeners: Vec<(Signal, Listener)>,
-    child: Listener,
-}
-
-/// What has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Heard {
-    Signal(Signal),
-    /// Something has become of a child.
-    Child,
-}
-
-impl CommandSignals {
-    /// Hears all but those that this process ignores, as under `nohup`: the command ignores them, too.
-    pub(super) fn listen() -> io::Result<Self> {
-        let ignored = ignored_signals();
-        let heard = ENDING.into_iter().chain(OTHERS).filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0);
-        let listeners = heard.map(|one| Ok((one, signal(SignalKind::from_raw(one.as_raw()))?)));
-        Ok(Self { listeners: listeners.collect::<io::Result<_>>()?, child: signal(SignalKind::child())? })
-    }
-
-    /// The next one. Safe to cancel.
-    pub(super) async fn next(&mut self) -> Heard {
-        poll_fn(|context| {
-            if self.child.poll_recv(context).is_ready() {
-                return Poll::Ready(Heard::Child);
-            }
-            for (signal, listener) in &mut self.listeners {
-                if listener.poll_recv(context).is_ready() {
-                    return Poll::Ready(Heard::Signal(*signal));
-                }
-            }
-            Poll::Pending
-        })
-        .await
-    }
-}
-
-/// Whether it ends a program that does not care.
-pub(super) fn ends(signal: Signal) -> bool {
-    ENDING.contains(&signal)
-}
-
-/// Lets none of them end this process any more. What it starts ignores those that it was started to ignore, as under
-/// `nohup`, and no others.
-pub(super) fn outlive() {
-    let ignored = ignored_signals();
-    for one in ENDING.into_iter().filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0) {
-        // It stays so when the listener is gone.
-        let _ = signal(SignalKind::from_raw(one.as_raw()));
-    }
-}
-
-/// As a mask, in which bit 0 is signal 1. Where the system does not say, none.
-fn ignored_signals() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
     use rustix::process::getpid;
@@ -376,9 +316,12 @@ mod tests {
     #[test]
     fn lines_are_read_whatever_the_name_is() {
         let odd = Process { id: pid(7), parent: 1, group: 5, has_ended: false, name: "a) S (b".to_owned() };
-        assert_eq!(of_proc("7 (a) S (b) S 1 5 5 0 -1 4194560"), Some(odd.clone()));
+        let stat =
+            |state, threads| format!("7 (a) S (b) {state} 1 5 5 0 -1 4194560 0 0 0 0 0 0 0 0 20 0 {threads} 0 9");
+        assert_eq!(of_proc(&stat('S', 1)), Some(odd.clone()));
         assert_eq!(of_ps("    7     1   5 Ss   a) S (b"), Some(odd.clone()));
-        assert_eq!(of_proc("7 (a) S (b) Z 1 5 5 0 -1 4194560"), Some(Process { has_ended: true, ..odd }));
+        assert_eq!(of_proc(&stat('Z', 2)), Some(odd.clone()), "only its main thread has exited");
+        assert_eq!(of_proc(&stat('Z', 1)), Some(Process { has_ended: true, ..odd }));
         assert_eq!((of_proc("7 (a"), of_proc("0 (a) S 1 1 "), of_ps("  PID")), (None, None, None));
     }
 

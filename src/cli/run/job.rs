@@ -8,14 +8,15 @@ use std::os::fd::OwnedFd;
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::command::{CommandChange, CommandPlace, CommandTree, ends};
+use super::command::{CommandChange, CommandPlace, CommandTree};
 use super::keeper::{Order, Report};
 use super::options::{RunArgs, Times};
+use super::signals::{SignalHistory, ends, is_shutdown};
 use super::{LOST, RunEnd, TIMED_OUT};
 use crate::cli::args::shown;
 use crate::clock::Clock;
@@ -46,8 +47,9 @@ pub(super) struct Job<'a> {
     children: Listener,
     /// How the command itself has ended, and since when others are waited for.
     ended: Option<(RunEnd, Moment)>,
-    /// What the command was told last to end by, and its descendants perhaps not.
-    unheard: Option<Signal>,
+    forwarded: SignalHistory,
+    /// The leftover processes that have been sent SIGTERM since the job was last asked to stop.
+    terminated: Vec<Pid>,
     /// Since when everything is killed.
     killed: Option<Moment>,
     /// When it is killed again, since somebody may have been started meanwhile.
@@ -83,7 +85,8 @@ impl<'a> Job<'a> {
             reports,
             children,
             ended: None,
-            unheard: None,
+            forwarded: SignalHistory::default(),
+            terminated: Vec::new(),
             killed: None,
             again: RUN_KILL_AGAIN,
             has_complained: false,
@@ -114,6 +117,7 @@ impl<'a> Job<'a> {
                 }
                 Due::Kill => self.kill(),
             }
+            self.stop_leftovers();
             self.complain_of_stragglers(now);
             // A machine that sleeps stops timers, but not the validity: so it is looked at now and then.
             let mut pause = self.deadline.next().map_or(RUN_LOOK_EVERY, |next| next.since(now).min(RUN_LOOK_EVERY));
@@ -150,9 +154,6 @@ impl<'a> Job<'a> {
                         return;
                     }
                     self.report(Report::Left);
-                    if let Some(signal) = self.unheard.take() {
-                        self.command.signal_others(signal);
-                    }
                 }
                 // A shell that has `run` in the foreground gets its prompt back when the command stops.
                 CommandChange::Stopped(Signal::TSTP | Signal::TTIN | Signal::TTOU) => self.report(Report::Stopped),
@@ -165,20 +166,42 @@ impl<'a> Job<'a> {
         // It may have ended since.
         self.look_at_command();
         match order {
-            Some(Order::Signal { is_heard: true, .. }) if self.ended.is_none() => {}
-            Some(Order::Signal { signal, .. }) if self.ended.is_none() => {
-                self.command.signal(signal);
-                self.unheard = Some(signal).filter(|signal| ends(*signal)).or(self.unheard);
-            }
-            // Shells let what they start in the background ignore Ctrl-C.
-            Some(Order::Signal { signal: Signal::INT | Signal::QUIT, .. }) => self.command.signal_all(Signal::TERM),
-            Some(Order::Signal { is_heard: false, signal }) => self.command.signal_all(signal),
-            Some(Order::Signal { .. } | Order::Start { .. } | Order::Release) => {}
+            Some(Order::Signal { signal, from_terminal }) => self.forward(signal, from_terminal),
+            Some(Order::Start { .. } | Order::Release) => {}
             // `run` was killed. Nothing of the command must outlive the lock.
             None => {
                 self.is_orphaned = true;
                 self.kill();
             }
+        }
+    }
+
+    fn forward(&mut self, signal: Signal, from_terminal: bool) {
+        match (self.ended, from_terminal) {
+            (None, true) if self.command.shares_group() => {}
+            (None, _) => {
+                self.command.signal(signal);
+                self.forwarded.record(signal);
+            }
+            // Shells make their background jobs ignore Ctrl-C.
+            (Some(_), true) if is_shutdown(signal) => self.command.signal_all(Signal::TERM),
+            (Some(_), true) => {}
+            (Some(_), false) if is_shutdown(signal) => {
+                self.forwarded.record(signal);
+                self.terminated.clear();
+            }
+            (Some(_), false) if ends(signal) || signal == Signal::WINCH => {
+                self.command.signal_orphans(signal, &[]);
+            }
+            (Some(_), false) => self.command.signal_all(signal),
+        }
+    }
+
+    /// Passes a request to stop down the process tree: each process gets SIGTERM once its parent has ended, so a server
+    /// behind a shell can still drain its workers.
+    fn stop_leftovers(&mut self) {
+        if self.ended.is_some_and(|(end, _)| self.forwarded.requested_stop(end)) {
+            self.terminated = self.command.signal_orphans(Signal::TERM, &self.terminated);
         }
     }
 

@@ -23,21 +23,24 @@ use rustix::net::{
     recvmsg, sendmsg,
 };
 use rustix::process::{Pid, Signal};
+use tokio::signal::unix::Signal as Listener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::RunEnd;
 use super::client::{Embedded, Granted, LockClient, Meaning, ProxyAnswer, granted, meaning, rextend, rlock, runlock};
-use super::command::{CommandPlace, outlive};
+use super::command::CommandPlace;
 use super::job::{Job, KeptLock};
 use super::options::{RunArgs, Source, Times};
+use super::renewal::{Phase, Renewal};
+use super::signals::outlive;
 use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
 use crate::clock::Clock;
 use crate::config::URL_VARIABLE;
 use crate::coordinator::Backoff;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{RENEWAL_FRACTION, RUN_ORDERS, RUN_RETRY_FIRST};
+use crate::limits::{RUN_ORDERS, RUN_RETRY_FIRST};
 use crate::lock::Moment;
 
 /// Does what the orders on standard input say.
@@ -82,8 +85,8 @@ impl Keeper {
     /// With the streams that the command will have.
     async fn run(mut self, streams: [OwnedFd; 3]) {
         // A service manager signals every process to end. This one ends when the command has.
-        outlive();
-        if let Err(report) = self.serve(streams).await {
+        let terminate = outlive();
+        if let Err(report) = self.serve(streams, terminate).await {
             self.report(report);
         }
         // What was reported is written before the process ends; a reader that does not read it has ended.
@@ -92,7 +95,7 @@ impl Keeper {
     }
 
     /// From the first attempt to the release. `Err`: there was no lock, and why.
-    async fn serve(&mut self, streams: [OwnedFd; 3]) -> Result<(), Report> {
+    async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
         let source = self.run.source(std::env::var(URL_VARIABLE).ok());
         let (addresses, embedded) = match source {
             Source::Proxies(addresses) => (addresses, None),
@@ -108,17 +111,30 @@ impl Keeper {
             _ = self.orders.recv() => return Ok(()),
             taken = take(&mut client, &self.run) => taken?,
         };
+        // Read before `run` learns of the lock, so this hold is over whenever that of `run` is.
+        let hold_until = self.clock.now().after(self.run.hold.unwrap_or_default());
         self.report(Report::Held { until: lock.until });
 
         let mut variables = vec![("REDLOCK_KEY", self.run.key.clone()), ("REDLOCK_TOKEN", lock.token.clone())];
         variables.extend(lock.fence.map(|fence| ("REDLOCK_FENCE", fence.to_string())));
         let (kept, lock_now) = watch::channel(KeptLock { until: lock.until, is_lost: false, why: None });
-        let (stop, stopped) = watch::channel(());
-        let renewing =
-            tokio::spawn(renew(client, self.run.key.clone(), self.run.ttl, lock, kept, stopped, self.reports.clone()));
-        self.work(streams, variables, lock_now).await;
-        // The lock is released by who renews it, so that nothing comes behind.
-        drop(stop);
+        let (phase, phase_now) = watch::channel(Phase::Job);
+        let renewal = Renewal {
+            client,
+            key: self.run.key.clone(),
+            token: lock.token,
+            ttl: self.run.ttl,
+            kept,
+            reports: self.reports.clone(),
+        };
+        let renewing = tokio::spawn(renewal.run(phase_now, terminate));
+        if self.work(streams, variables, lock_now).await {
+            phase.send_replace(Phase::Hold { until: hold_until });
+        }
+        // `run` may want to keep the lock for longer than the command.
+        while !matches!(self.orders.recv().await, Some(Order::Release) | None) {}
+        // The task that renews the lock also releases it, so that no renewal follows the release.
+        drop(phase);
         let _ = renewing.await;
         if let Some(embedded) = embedded {
             embedded.stop().await;
@@ -127,18 +143,18 @@ impl Keeper {
         Ok(())
     }
 
-    /// Runs the command when `run` says so, until the lock is not needed any more.
+    /// Runs the command when `run` says so, until nothing of it is left. Returns whether it was started.
     async fn work(
         &mut self,
         streams: [OwnedFd; 3],
         variables: Vec<(&'static str, String)>,
         lock: watch::Receiver<KeptLock>,
-    ) {
+    ) -> bool {
         let group: Option<Pid> = loop {
             match self.orders.recv().await {
                 Some(Order::Start { group }) => break group,
-                Some(Order::Signal { .. }) => {}
-                Some(Order::Release) | None => return,
+                Some(Order::Signal { .. } | Order::Release) => {}
+                None => return false,
             }
         };
         let (place, reports) = (CommandPlace { streams, group }, self.reports.clone());
@@ -146,11 +162,13 @@ impl Keeper {
             Ok(job) => {
                 let end = job.follow().await;
                 self.report(Report::Ended(end));
+                true
             }
-            Err(error) => self.report(Report::Unavailable { why: error.to_string() }),
+            Err(error) => {
+                self.report(Report::Unavailable { why: error.to_string() });
+                false
+            }
         }
-        // `run` may want to keep the lock for longer than the command.
-        while !matches!(self.orders.recv().await, Some(Order::Release) | None) {}
     }
 
     fn report(&self, report: Report) {
@@ -241,69 +259,6 @@ fn owner(name: Option<&str>) -> String {
     format!("{name}/{:016x}", SystemEntropy.jitter())
 }
 
-/// Renews the lock until it gets the order to stop, then releases it.
-async fn renew(
-    mut client: LockClient,
-    key: String,
-    ttl: Duration,
-    lock: Held,
-    kept: watch::Sender<KeptLock>,
-    mut stopped: watch::Receiver<()>,
-    reports: mpsc::UnboundedSender<Report>,
-) {
-    let extension = rextend(&key, &lock.token, ttl);
-    let mut end = lock.until;
-    let mut backoff = Backoff::new(RUN_RETRY_FIRST);
-    let mut pause = ttl / RENEWAL_FRACTION;
-    let mut is_lost = false;
-    loop {
-        tokio::select! {
-            _ = stopped.changed() => break,
-            () = sleep(pause), if !is_lost => {}
-        }
-        let asked = client.now();
-        let answer = tokio::select! {
-            _ = stopped.changed() => break,
-            answer = client.ask(&extension, ttl / 6) => answer,
-        };
-        let why = match answer {
-            ProxyAnswer::Value(Value::Int(validity)) => {
-                end = asked.after(Duration::from_millis(u64::try_from(validity).unwrap_or(0))).max(end);
-                (pause, backoff) = (ttl / RENEWAL_FRACTION, Backoff::new(RUN_RETRY_FIRST));
-                kept.send_modify(|kept| kept.until = end);
-                // A closed channel means that the receiver has ended.
-                let _ = reports.send(Report::Renewed { until: end });
-                continue;
-            }
-            ProxyAnswer::Value(Value::Nil) => {
-                is_lost = true;
-                kept.send_modify(|kept| {
-                    (kept.is_lost, kept.why) = (true, Some("the lock was released, or has expired".to_owned()));
-                });
-                let _ = reports.send(Report::Lost);
-                continue;
-            }
-            ProxyAnswer::Value(_) => "the answer to REXTEND is not understood".to_owned(),
-            ProxyAnswer::Error(words) | ProxyAnswer::Silence(words) => words,
-        };
-        // Nothing is waited for that follows from it.
-        kept.send_if_modified(|kept| {
-            kept.why = Some(why.clone());
-            false
-        });
-        let _ = reports.send(Report::Troubled { why });
-        pause = backoff.next(SystemEntropy.jitter()).min(ttl / 12);
-    }
-    // While the lock lives it is worth another proxy's time.
-    let release = runlock(&key, &lock.token);
-    while client.now() < end {
-        if !matches!(client.ask(&release, ttl / 6).await, ProxyAnswer::Silence(_)) {
-            return;
-        }
-        sleep(backoff.next(SystemEntropy.jitter()).min(ttl / 12)).await;
-    }
-}
-
 /// The orders that come on standard input; the end of it ends them.
 fn read_orders() -> mpsc::Receiver<Order> {
     let (sender, orders) = mpsc::channel(RUN_ORDERS);
@@ -353,8 +308,8 @@ pub(super) fn arguments() -> [OsString; 1] {
 pub(super) enum Order {
     /// Start the command: in this process group, or in one of its own.
     Start { group: Option<Pid> },
-    /// Pass this signal on to it; `is_heard`: it has got it from the terminal, and only what it has left behind may not.
-    Signal { signal: Signal, is_heard: bool },
+    /// Forward this signal; `from_terminal`: the whole process group of `run` has received it already.
+    Signal { signal: Signal, from_terminal: bool },
     /// The lock is not needed any more.
     Release,
 }
@@ -384,7 +339,7 @@ pub(super) enum Report {
     Left,
     /// All of it has ended; the lock is still held.
     Ended(RunEnd),
-    /// The lock has been released, or left to its ttl.
+    /// `run` may exit: the lock has been released, or left for the rest of the hold or to its ttl.
     Released,
 }
 
@@ -392,7 +347,9 @@ impl Order {
     pub(super) fn encode(self) -> String {
         match self {
             Self::Start { group } => format!("start {}\n", group.map_or(0, |group| group.as_raw_nonzero().get())),
-            Self::Signal { signal, is_heard } => format!("signal {} {}\n", signal.as_raw(), u8::from(is_heard)),
+            Self::Signal { signal, from_terminal } => {
+                format!("signal {} {}\n", signal.as_raw(), u8::from(from_terminal))
+            }
             Self::Release => "release\n".to_owned(),
         }
     }
@@ -401,9 +358,10 @@ impl Order {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
             ["start", group] => Some(Self::Start { group: Pid::from_raw(group.parse().ok()?) }),
-            ["signal", signal, heard] => {
-                Some(Self::Signal { signal: Signal::from_named_raw(signal.parse().ok()?)?, is_heard: heard == "1" })
-            }
+            ["signal", signal, terminal] => Some(Self::Signal {
+                signal: Signal::from_named_raw(signal.parse().ok()?)?,
+                from_terminal: terminal == "1",
+            }),
             ["release"] => Some(Self::Release),
             _ => None,
         }
@@ -510,8 +468,8 @@ mod tests {
         for order in [
             Order::Start { group: Pid::from_raw(4_321) },
             Order::Start { group: None },
-            Order::Signal { signal: Signal::USR1, is_heard: false },
-            Order::Signal { signal: Signal::INT, is_heard: true },
+            Order::Signal { signal: Signal::USR1, from_terminal: false },
+            Order::Signal { signal: Signal::INT, from_terminal: true },
             Order::Release,
         ] {
             let line = order.encode();

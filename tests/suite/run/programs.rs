@@ -234,7 +234,9 @@ async fn somebody_is_told_of_a_lost_lock() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let hook = r#"echo "lost $REDLOCK_KEY $REDLOCK_TOKEN""#;
     let options = ["--ttl", "3s", "--grace", "1s", "--on-lost", hook];
-    let first = tools.run(&rig.proxy.address(), &options, &key, "echo $REDLOCK_TOKEN; tool; true").spawn();
+    // A lock that is lost cannot be held, so `run` does not wait for the hold.
+    let held = [&options[..], &["--hold", "1h"]].concat();
+    let first = tools.run(&rig.proxy.address(), &held, &key, "echo $REDLOCK_TOKEN; tool; true").spawn();
     tools.wait_for("begun", 1).await;
     for server in rig.fleet.iter() {
         server.connect().await.call(&["DEL", &key]).await;

@@ -4,13 +4,14 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rustix::process::Signal;
 use support::{PATIENCE, eventually, unique_key};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
-use super::tree::Tools;
-use super::{ended, rig, run};
+use super::tree::{Tools, kill};
+use super::{ended, lives, rig, run};
 use crate::common::PROXY;
 
 /// An interactive shell on a terminal of its own.
@@ -92,11 +93,56 @@ async fn control_z_suspends_and_keeps_the_lock() {
     assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "10s", &key, "true"])).await.status, Some(0));
 }
 
+/// Logs each signal with its sender, which is 0 for the terminal.
+const RECORDER: &str = r#"#!/usr/bin/env python3
+import os, signal, sys
+log = open(os.path.dirname(sys.argv[0]) + "/log", "a", buffering=1)
+signals = {signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH, signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+if sys.argv[1:] == ["own-group"]:
+    os.setpgid(0, 0)
+print("begun", os.getppid(), file=log)
+while (info := signal.sigwaitinfo(signals)).si_signo != signal.SIGTERM:
+    print("got", info.si_signo, "forwarded" if info.si_pid else "directly", file=log)
+"#;
+
+#[tokio::test]
+async fn keys_and_kill_each_reach_the_command_once() {
+    let rig = rig().await;
+    // A command that leaves the foreground process group, as `timeout` does, depends on `run` for Ctrl-C too.
+    for (argument, way) in [("", "directly"), ("own-group", "forwarded")] {
+        let (tools, key) = (Tools::new(), unique_key("run"));
+        tools.add("recorder", RECORDER);
+        let mut terminal = Terminal::open(&rig.proxy.address());
+        terminal.shows("bash-").await;
+        terminal.press(&format!("{PROXY} run {key} -- {} {argument}\n", tools.file("recorder").display())).await;
+        let run = parent_id(&tools.wait_for("begun", 1).await[0]);
+        let got = || {
+            let log = std::fs::read_to_string(tools.file("log")).expect("it is there");
+            log.lines().filter_map(|line| line.strip_prefix("got ")).map(str::to_owned).collect::<Vec<_>>()
+        };
+        terminal.press("\u{3}").await;
+        let mut expected = vec![format!("{} {way}", Signal::INT.as_raw())];
+        for signal in [Signal::QUIT, Signal::WINCH, Signal::INT] {
+            eventually(async || got().len() >= expected.len(), format!("{expected:?}")).await;
+            kill(&run, signal);
+            expected.push(format!("{} forwarded", signal.as_raw()));
+        }
+        eventually(async || got().len() >= expected.len(), format!("{expected:?}")).await;
+        kill(&run, Signal::TERM);
+        eventually(async || !lives(&run), "run to end").await;
+        assert_eq!(got(), expected);
+    }
+}
+
+fn parent_id(process: &str) -> String {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap_or_default().trim().to_owned()
+}
+
 /// The command line of a process's parent.
 fn parent(process: &str) -> String {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap_or_default().trim();
-    std::fs::read_to_string(format!("/proc/{parent}/cmdline")).unwrap_or_default()
+    std::fs::read_to_string(format!("/proc/{}/cmdline", parent_id(process))).unwrap_or_default()
 }
 
 #[tokio::test]

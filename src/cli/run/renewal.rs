@@ -1,0 +1,141 @@
+//! Renews the lock of `run`, and in the end releases it or leaves it for the rest of `--hold`.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+use tokio::signal::unix::Signal as Listener;
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+use super::client::{LockClient, ProxyAnswer, longest_ttl, rextend, runlock};
+use super::job::KeptLock;
+use super::keeper::Report;
+use crate::coordinator::Backoff;
+use crate::entropy::{Entropy, SystemEntropy};
+use crate::limits::{RENEWAL_FRACTION, RUN_RETRY_FIRST, RUN_SHORTEST_TTL};
+use crate::lock::Moment;
+
+/// What the lock is needed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The command, which is running or about to start.
+    Job,
+    /// The command has ended, and other hosts are kept out until then.
+    Hold { until: Moment },
+}
+
+/// A lock that is held, and the client that renews it.
+pub(super) struct Renewal {
+    pub(super) client: LockClient,
+    pub(super) key: String,
+    pub(super) token: String,
+    pub(super) ttl: Duration,
+    pub(super) kept: watch::Sender<KeptLock>,
+    pub(super) reports: mpsc::UnboundedSender<Report>,
+}
+
+impl Renewal {
+    /// Renews the lock until the sender of `phase` is dropped, then gives it up. `terminate` receives this process's SIGTERM.
+    pub(super) async fn run(mut self, mut phase: watch::Receiver<Phase>, terminate: Option<Listener>) {
+        let current = phase.clone();
+        tokio::select! {
+            () = async { while phase.changed().await.is_ok() {} } => {}
+            () = self.renew(&current) => {}
+        }
+        let last = *phase.borrow();
+        match last {
+            Phase::Hold { until } if self.client.now() < until && !self.kept.borrow().is_lost => {
+                self.leave_until(until, terminate).await;
+            }
+            Phase::Hold { .. } | Phase::Job => self.release().await,
+        }
+    }
+
+    /// Never returns.
+    async fn renew(&mut self, phase: &watch::Receiver<Phase>) {
+        let mut backoff = Backoff::new(RUN_RETRY_FIRST);
+        let mut pause = self.ttl / RENEWAL_FRACTION;
+        loop {
+            sleep(pause).await;
+            let asked = self.client.now();
+            let ttl = match *phase.borrow() {
+                Phase::Job => self.ttl,
+                // An extension cannot be taken back, so it reaches only slightly beyond the hold.
+                Phase::Hold { until } => self.ttl.min(until.since(asked).saturating_add(RUN_SHORTEST_TTL)),
+            };
+            let why = match self.client.ask(&rextend(&self.key, &self.token, ttl), self.ttl / 6).await {
+                ProxyAnswer::Value(Value::Int(validity)) => {
+                    let validity = Duration::from_millis(u64::try_from(validity).unwrap_or(0));
+                    let until = asked.after(validity).max(self.valid_until());
+                    self.kept.send_modify(|kept| kept.until = until);
+                    self.report(Report::Renewed { until });
+                    pause = self.ttl / RENEWAL_FRACTION;
+                    backoff = Backoff::new(RUN_RETRY_FIRST);
+                    continue;
+                }
+                ProxyAnswer::Value(Value::Nil) => {
+                    self.kept.send_modify(|kept| {
+                        (kept.is_lost, kept.why) = (true, Some("the lock was released, or has expired".to_owned()));
+                    });
+                    self.report(Report::Lost);
+                    return std::future::pending().await;
+                }
+                ProxyAnswer::Value(_) => "the answer to REXTEND is not understood".to_owned(),
+                ProxyAnswer::Error(words) | ProxyAnswer::Silence(words) => words,
+            };
+            // The job reads this only when it has to end, so it need not be woken.
+            self.kept.send_if_modified(|kept| {
+                kept.why = Some(why.clone());
+                false
+            });
+            self.report(Report::Troubled { why });
+            pause = backoff.next(SystemEntropy.jitter()).min(self.ttl / 12);
+        }
+    }
+
+    /// Makes the lock last until the end of the hold without `run`, which is about to exit or has been killed.
+    async fn leave_until(&mut self, until: Moment, terminate: Option<Listener>) {
+        let rest = until.since(self.client.now());
+        if self.valid_until() < until {
+            let answer = self.request(&rextend(&self.key, &self.token, rest)).await;
+            if let Some(ProxyAnswer::Error(error)) = answer
+                && let Some(longest) = longest_ttl(&error).filter(|longest| *longest < rest)
+            {
+                self.request(&rextend(&self.key, &self.token, longest)).await;
+            }
+            return;
+        }
+        // The lock would outlast the hold and make the next run skip its job, so this process stays to release it. A service
+        // manager that has sent it SIGTERM is waiting for it, though.
+        self.report(Report::Released);
+        tokio::select! {
+            () = sleep(rest) => self.release().await,
+            Some(()) = async { terminate?.recv().await } => {}
+        }
+    }
+
+    async fn release(&mut self) {
+        self.request(&runlock(&self.key, &self.token)).await;
+    }
+
+    /// Tries the proxies in turn until one answers, for as long as the lock is valid.
+    async fn request(&mut self, command: &Cmd) -> Option<ProxyAnswer> {
+        let mut backoff = Backoff::new(RUN_RETRY_FIRST);
+        while self.client.now() < self.valid_until() {
+            match self.client.ask(command, self.ttl / 6).await {
+                ProxyAnswer::Silence(_) => sleep(backoff.next(SystemEntropy.jitter()).min(self.ttl / 12)).await,
+                answer => return Some(answer),
+            }
+        }
+        None
+    }
+
+    fn valid_until(&self) -> Moment {
+        self.kept.borrow().until
+    }
+
+    fn report(&self, report: Report) {
+        // The channel is closed once `run` is gone.
+        let _ = self.reports.send(report);
+    }
+}

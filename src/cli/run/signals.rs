@@ -1,0 +1,122 @@
+//! The signals that `run` receives on behalf of its command: who sent them, and which of them ask it to stop.
+
+use std::collections::VecDeque;
+use std::io;
+
+use rustix::process::Signal;
+use signal_hook::iterator::backend::SignalDelivery;
+use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::low_level::siginfo::{Cause, Origin};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::UnixStream;
+use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
+
+use super::RunEnd;
+
+/// Signals whose default action terminates a process.
+const ENDING: [Signal; 7] =
+    [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
+/// The other signals that are forwarded. Ctrl-Z is among them: `run` stops only when the command does.
+const OTHERS: [Signal; 3] = [Signal::TSTP, Signal::CONT, Signal::WINCH];
+/// Signals that ask for a shutdown. The rest of [`ENDING`] usually mean "reload" or "reopen the logs".
+const SHUTDOWN: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+/// Signals that a terminal sends to its whole foreground process group. SIGHUP goes to the session leader only.
+const FROM_TERMINAL: [Signal; 4] = [Signal::INT, Signal::QUIT, Signal::TSTP, Signal::WINCH];
+
+/// The signals that `run` receives. Unlike tokio's listeners, this reports where each came from.
+pub(super) struct CommandSignals {
+    delivery: SignalDelivery<UnixStream, WithOrigin>,
+    received: VecDeque<Heard>,
+}
+
+/// A signal that was received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Heard {
+    /// `from_terminal`: every process in the group of `run` has received it too.
+    Signal { signal: Signal, from_terminal: bool },
+    /// A child has changed state.
+    Child,
+}
+
+impl CommandSignals {
+    /// Listens to all but those that this process ignores, as under `nohup`: the command ignores them, too.
+    pub(super) fn listen() -> io::Result<Self> {
+        let (read, write) = std::os::unix::net::UnixStream::pair()?;
+        read.set_nonblocking(true)?;
+        let signals = not_ignored(ENDING.into_iter().chain(OTHERS)).chain([Signal::CHILD]).map(Signal::as_raw);
+        let delivery = SignalDelivery::with_pipe(UnixStream::from_std(read)?, write, WithOrigin::default(), signals)?;
+        Ok(Self { delivery, received: VecDeque::new() })
+    }
+
+    /// The next one. Safe to cancel.
+    pub(super) async fn next(&mut self) -> Heard {
+        loop {
+            if let Some(heard) = self.received.pop_front() {
+                return heard;
+            }
+            // The byte is only a wake-up, and the write end stays open as long as `delivery` exists.
+            let _ = self.delivery.get_read_mut().read_u8().await;
+            let mut pending: Vec<Origin> = self.delivery.pending().collect();
+            // The order within a batch is lost. Like the kernel, let SIGCONT cancel a pending stop.
+            if pending.iter().any(|origin| origin.signal == Signal::CONT.as_raw()) {
+                pending.retain(|origin| origin.signal != Signal::TSTP.as_raw());
+            }
+            self.received.extend(pending.iter().filter_map(heard));
+        }
+    }
+}
+
+fn heard(origin: &Origin) -> Option<Heard> {
+    let signal = Signal::from_named_raw(origin.signal)?;
+    let from_terminal = FROM_TERMINAL.contains(&signal) && !matches!(origin.cause, Cause::Sent(_));
+    Some(if signal == Signal::CHILD { Heard::Child } else { Heard::Signal { signal, from_terminal } })
+}
+
+/// The terminating signals that were sent to a job. They show whether it was asked to stop, or ended by itself.
+#[derive(Debug, Default)]
+pub(super) struct SignalHistory(Vec<Signal>);
+
+impl SignalHistory {
+    pub(super) fn record(&mut self, signal: Signal) {
+        if ends(signal) && !self.0.contains(&signal) {
+            self.0.push(signal);
+        }
+    }
+
+    /// Whether a command that ended like this was asked to stop. A reload that it survived does not count.
+    pub(super) fn requested_stop(&self, end: RunEnd) -> bool {
+        self.0.iter().any(|signal| is_shutdown(*signal) || end == RunEnd::Signal(signal.as_raw()))
+    }
+}
+
+/// Whether its default action terminates a process.
+pub(super) fn ends(signal: Signal) -> bool {
+    ENDING.contains(&signal)
+}
+
+pub(super) fn is_shutdown(signal: Signal) -> bool {
+    SHUTDOWN.contains(&signal)
+}
+
+/// Keeps the terminating signals from ending this process, and returns the listener for SIGTERM. Its children ignore the
+/// signals that it was started to ignore, as under `nohup`, and no others.
+pub(super) fn outlive() -> Option<Listener> {
+    let mut terminate = None;
+    for one in not_ignored(ENDING) {
+        // The handler stays installed when the listener is dropped.
+        let listener = signal(SignalKind::from_raw(one.as_raw()));
+        if one == Signal::TERM {
+            terminate = listener.ok();
+        }
+    }
+    terminate
+}
+
+/// Those of `signals` that this process does not ignore; all of them where the system does not say.
+fn not_ignored(signals: impl IntoIterator<Item = Signal>) -> impl Iterator<Item = Signal> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // Bit 0 is signal 1.
+    let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    signals.into_iter().filter(move |signal| ignored & (1 << (signal.as_raw() - 1)) == 0)
+}
