@@ -13,6 +13,7 @@
 //! * [`certificates`] are made by an authority of the test's own.
 //! * [`history`] decides whether a history of grants ever had two holders at once, numbers that did not rise, records that
 //!   outlived their locks, or locks that nobody could have.
+//! * [`linearizable`] runs random programs on one key, and checks that their history is that of one Redis key.
 //! * [`waiting`] waits for conditions, [`programs`] runs client programs such as redis-cli, [`driver`] those of Redlock
 //!   libraries.
 //!
@@ -33,6 +34,7 @@ pub mod relay;
 pub mod wall_clock;
 pub mod scripted;
 pub mod history;
+pub mod linearizable;
 pub mod programs;
 pub mod driver;
 pub mod certificates;

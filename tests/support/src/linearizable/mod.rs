@@ -1,0 +1,108 @@
+//! Checks that an adopted lock behaves like one Redis key: random programs, a sequential model, and a linearizability checker.
+//!
+//! A [`Workload`] generates [`Request`]s for several clients of one key, sends them through any [`Connection`], and records
+//! each as an [`Operation`]. [`check`] then searches for an order of the operations that respects real time and in which the
+//! model, which shares no code with the proxy, gives the recorded replies.
+//!
+//! # The specification
+//!
+//! One Redis key, with these deviations for [`Dialect::Adopted`]:
+//!
+//! * An operation that fails, or whose reply is never seen, takes effect once or never, at any time up to its horizon: the
+//!   moment by which the longest lock that it could have written has expired.
+//! * A take that reads neither the holder's value nor its ttl, and leaves a held key unchanged, may be refused while another
+//!   take is in flight. A failed take is in flight until its horizon.
+//! * The key may expire once its ttl has passed since the *start* of the operation that set it. It must be gone once the ttl and
+//!   an allowance have passed since the *reply* ([`Spec::latest_expiry`]). `PTTL` lies within these bounds.
+//! * Overwriting another value, and leaving the key without an expiry, are errors without effect. `SETNX` alone gets nine tenths
+//!   of the longest ttl, and `SET k v XX` means `SET k v IFEQ v`.
+//! * `EXEC` aborts if and only if the key has changed since `WATCH`. It may go either way if the key was free both times and
+//!   held in between, or was rewritten with the same value and expiry.
+
+mod checker;
+mod model;
+mod request;
+mod tcp;
+mod workload;
+
+use std::fmt;
+use std::time::Duration;
+
+pub use checker::{Violation, check};
+pub use request::{Framing, Request};
+pub use tcp::TcpConnection;
+pub use workload::{Client, Connection, Profile, Response, Summary, Workload};
+
+use crate::Value;
+
+/// Whose rules a history is checked against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    /// A plain server: the control that validates the model. Programs use only commands that every supported server has.
+    Redis,
+    /// Proxies that have adopted the key.
+    Adopted,
+}
+
+/// The parameters of the specification.
+#[derive(Debug, Clone, Copy)]
+pub struct Spec {
+    /// Whose rules apply.
+    pub dialect: Dialect,
+    /// The proxies' `max_ttl_ms`. At least 1,000, so that `EX 1` is allowed.
+    pub max_ttl_ms: u64,
+    /// How long after the end of an operation its messages may still reach a primary, plus any backward clock step.
+    pub max_delay: Duration,
+}
+
+impl Spec {
+    /// When a key must be gone whose ttl this operation has set.
+    pub fn latest_expiry(&self, operation: &Operation, ttl_ms: u64) -> Duration {
+        let allowance = match self.dialect {
+            Dialect::Redis => Duration::ZERO,
+            // Records outlive the ttl by 50 ms, or by four times the duration of a slow take. They are also 1% longer in case a
+            // clock is fast, and that clock may be 1% slow instead.
+            Dialect::Adopted => {
+                Duration::from_millis(55 + ttl_ms * 3 / 100) + 4 * operation.end.saturating_sub(operation.start)
+            }
+        };
+        operation.end + Duration::from_millis(ttl_ms + ROUNDING_MS) + allowance + self.max_delay
+    }
+
+    /// When nothing that this operation may have written is left.
+    fn horizon(&self, operation: &Operation) -> Duration {
+        self.latest_expiry(operation, self.max_ttl_ms)
+    }
+}
+
+/// Servers keep time in whole milliseconds.
+const ROUNDING_MS: u64 = 2;
+
+/// One request, as its client saw it.
+#[derive(Debug, Clone)]
+pub struct Operation {
+    /// Below 64. A client starts an operation only after its previous one has ended.
+    pub client: usize,
+    /// The proxy that it was sent to.
+    pub proxy: usize,
+    /// What was sent.
+    pub request: Request,
+    /// Just before it was sent.
+    pub start: Duration,
+    /// Just after the reply arrived, or the client gave up.
+    pub end: Duration,
+    /// `None` if the operation failed: whether it took effect is unknown.
+    pub reply: Option<Value>,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { client, proxy, request, start, end, reply } = self;
+        let (start, end) = (start.as_secs_f64(), end.as_secs_f64());
+        write!(f, "{start:.6}..{end:.6} client {client} proxy {proxy}: {request} -> ")?;
+        match reply {
+            Some(reply) => write!(f, "{:.60}", format!("{reply:?}")),
+            None => f.write_str("FAILED"),
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! What programs send: commands and scripts by their meaning, and the different ways to spell each.
+
+use std::fmt;
+
+/// A lock's value. It is sent as a decimal number.
+pub(super) type LockValue = u32;
+
+/// A command or a script on the key. Times are in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Command {
+    Set { value: LockValue, condition: SetIf, expiry: Expiry, get: bool },
+    SetNx(LockValue),
+    Get,
+    Mget,
+    GetDel,
+    Exists,
+    Strlen,
+    Type,
+    Pttl,
+    Ttl,
+    Del,
+    DelIfEq(LockValue),
+    Expire(u64, ExpireIf),
+    Script(Script, LockValue, u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SetIf {
+    Always,
+    Nx,
+    Xx,
+    /// `IFEQ` with the value that is written.
+    Equal,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry {
+    After(u64),
+    Keep,
+    Never,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpireIf {
+    Always,
+    Nx,
+    Xx,
+    Gt,
+    Lt,
+}
+
+/// A script with a value and a ttl as its arguments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Script {
+    /// Takes a free key: 1 or 0.
+    Take,
+    /// Takes a free key, or renews it if the value holds it: 1 or 0.
+    TakeOrRenew,
+    /// Takes a free key and returns 1, or returns the holder's value.
+    TakeOrGet,
+    /// Takes a free key and returns nil, or returns its `PTTL`.
+    TakeOrPttl,
+    /// Whether the value holds the key: 1 or 0.
+    Holds,
+    /// Sets the ttl if the value holds the key: 1 or 0.
+    Renew,
+    /// Adds to the `PTTL`, up to [`ADDED_TTL_CAP_MS`], if the value holds the key. Returns the new ttl, or 0.
+    AddTtl,
+    /// Deletes the key if the value holds it: 1 or 0.
+    Release,
+    /// Deletes the key and returns 1 if the value holds it, or returns the value that it saw.
+    ReleaseOrGet,
+}
+
+/// The longest ttl that [`Script::AddTtl`] sets; the script's text repeats it.
+pub(super) const ADDED_TTL_CAP_MS: u64 = 900;
+
+impl Script {
+    /// Equivalent texts.
+    fn texts(self) -> &'static [&'static str] {
+        match self {
+            Self::Take => &[
+                "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) and 1 or 0",
+                "return redis.call('setnx', KEYS[1], ARGV[1]) == 1 and redis.call('pexpire', KEYS[1], ARGV[2]) or 0",
+                "if redis.call('exists', KEYS[1]) == 1 then return 0 end \
+                 redis.call('psetex', KEYS[1], ARGV[2], ARGV[1]) return 1",
+            ],
+            Self::TakeOrRenew => &[
+                "if (redis.call('get', KEYS[1]) or ARGV[1]) ~= ARGV[1] then return 0 end \
+                 redis.call('psetex', KEYS[1], ARGV[2], ARGV[1]) return 1",
+                "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('pexpire', KEYS[1], ARGV[2]) end \
+                 return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) and 1 or 0",
+            ],
+            Self::TakeOrGet => &[
+                "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) and 1 or redis.call('get', KEYS[1])",
+                "local holder = redis.call('get', KEYS[1]) if holder then return holder end \
+                 redis.call('set', KEYS[1], ARGV[1], 'px', ARGV[2]) return 1",
+            ],
+            Self::TakeOrPttl => &["if redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) then return nil end \
+                 return redis.call('pttl', KEYS[1])"],
+            Self::Holds => &["return redis.call('get', KEYS[1]) == ARGV[1] and 1 or 0"],
+            Self::Renew => &[
+                "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0",
+                "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
+                 redis.call('set', KEYS[1], ARGV[1], 'xx', 'px', ARGV[2]) return 1",
+            ],
+            Self::AddTtl => &["if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
+                 local ttl = redis.call('pttl', KEYS[1]) + tonumber(ARGV[2]) if ttl > 900 then ttl = 900 end \
+                 redis.call('pexpire', KEYS[1], ttl) return ttl"],
+            Self::Release => &["return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0"],
+            Self::ReleaseOrGet => &["local holder = redis.call('get', KEYS[1]) \
+                 if holder == ARGV[1] then return redis.call('del', KEYS[1]) end return holder"],
+        }
+    }
+}
+
+impl Command {
+    /// Whether the reply or the effect depends on the key's remaining ttl.
+    pub(super) fn reads_ttl(self) -> bool {
+        match self {
+            Self::Expire(_, condition) => condition != ExpireIf::Always,
+            Self::Script(script, ..) => matches!(script, Script::TakeOrPttl | Script::AddTtl),
+            Self::Pttl | Self::Ttl | Self::Set { expiry: Expiry::Keep, .. } => true,
+            _ => false,
+        }
+    }
+
+    /// The words of one of its equivalent spellings.
+    fn words(self, key: &str, spelling: usize) -> Vec<String> {
+        let pick = |choices: &[&'static str]| choices[spelling % choices.len()];
+        let line = match self {
+            Self::Set { value, condition, expiry, get } => set_line(key, value, condition, expiry, get, spelling),
+            Self::SetNx(value) => format!("{} {key} {value}", pick(&["SETNX", "SETNX", "MSETNX"])),
+            Self::Get => format!("GET {key}"),
+            Self::Mget => format!("MGET {key}"),
+            Self::GetDel => format!("GETDEL {key}"),
+            Self::Exists => format!("EXISTS {key}"),
+            Self::Strlen => format!("STRLEN {key}"),
+            Self::Type => format!("TYPE {key}"),
+            Self::Pttl => format!("PTTL {key}"),
+            Self::Ttl => format!("TTL {key}"),
+            Self::Del => format!("{} {key}", pick(&["DEL", "DEL", "UNLINK"])),
+            Self::DelIfEq(value) if spelling.is_multiple_of(2) => format!("DELIFEQ {key} {value}"),
+            Self::DelIfEq(value) => format!("DELEX {key} IFEQ {value}"),
+            Self::Expire(0, ExpireIf::Always) => {
+                let (name, past) = [("PEXPIRE", 0), ("EXPIRE", -1), ("EXPIREAT", 1), ("PEXPIREAT", 1)][spelling % 4];
+                format!("{name} {key} {past}")
+            }
+            Self::Expire(ttl_ms, condition) => {
+                let (prefix, time) = in_unit(ttl_ms);
+                let option = if condition == ExpireIf::Always { String::new() } else { format!("{condition:?}") };
+                format!("{prefix}EXPIRE {key} {time} {}", option.to_uppercase())
+            }
+            Self::Script(script, value, ttl_ms) => {
+                let words = ["EVAL", pick(script.texts()), "1", key, &value.to_string(), &ttl_ms.to_string()];
+                return words.map(str::to_owned).into();
+            }
+        };
+        line.split_whitespace().map(str::to_owned).collect()
+    }
+}
+
+fn set_line(key: &str, value: LockValue, condition: SetIf, expiry: Expiry, get: bool, spelling: usize) -> String {
+    let expiry = match expiry {
+        Expiry::After(ttl_ms) => match in_unit(ttl_ms) {
+            (prefix, time) if condition == SetIf::Always && !get && spelling.is_multiple_of(2) => {
+                return format!("{prefix}SETEX {key} {time} {value}");
+            }
+            ("", seconds) => format!("EX {seconds}"),
+            (_, millis) => format!("PX {millis}"),
+        },
+        Expiry::Keep => "KEEPTTL".to_owned(),
+        Expiry::Never => String::new(),
+    };
+    let condition = match condition {
+        SetIf::Always => String::new(),
+        SetIf::Nx => "NX".to_owned(),
+        SetIf::Xx => "XX".to_owned(),
+        SetIf::Equal => format!("IFEQ {value}"),
+    };
+    format!("SET {key} {value} {condition} {expiry} {}", if get { "GET" } else { "" })
+}
+
+/// Whole seconds where possible, otherwise milliseconds with the `P` that their commands start with.
+fn in_unit(millis: u64) -> (&'static str, u64) {
+    if millis.is_multiple_of(1_000) { ("", millis / 1_000) } else { ("P", millis) }
+}
+
+/// How the commands of a request are sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Framing {
+    /// One command or script.
+    Single,
+    /// Between `MULTI` and `EXEC`.
+    Transaction,
+    /// `WATCH`. The client's next requests are a `GET` and a watched transaction, unless one of them fails.
+    Watch,
+    /// Between `MULTI` and `EXEC`, after `WATCH`.
+    Watched {
+        /// What the `GET` after `WATCH` returned.
+        saw: Option<u32>,
+    },
+}
+
+/// What a client sends to get one reply, and what must happen atomically.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// How its commands are sent.
+    pub framing: Framing,
+    pub(super) commands: Vec<Command>,
+    /// Selects among equivalent spellings.
+    pub(super) spelling: usize,
+}
+
+impl Request {
+    pub(super) fn new(framing: Framing, commands: impl Into<Vec<Command>>) -> Self {
+        Self { framing, commands: commands.into(), spelling: 0 }
+    }
+
+    pub(super) fn single(command: Command) -> Self {
+        Self::new(Framing::Single, [command])
+    }
+
+    /// The words of each command, without `MULTI` and `EXEC`. The key contains no white space.
+    pub fn words(&self, key: &str) -> Vec<Vec<String>> {
+        if self.framing == Framing::Watch {
+            return vec![vec!["WATCH".to_owned(), key.to_owned()]];
+        }
+        self.commands.iter().map(|command| command.words(key, self.spelling)).collect()
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let show = |command: &Command| match command {
+            Command::Script(script, value, ttl_ms) => {
+                format!("EVAL {script:?}#{} {value} {ttl_ms}", self.spelling % script.texts().len())
+            }
+            command => command.words("k", self.spelling).join(" "),
+        };
+        let commands = self.commands.iter().map(show).collect::<Vec<_>>().join("; ");
+        match self.framing {
+            Framing::Single => f.write_str(&commands),
+            Framing::Transaction => write!(f, "MULTI; {commands}; EXEC"),
+            Framing::Watch => f.write_str("WATCH k"),
+            Framing::Watched { .. } => write!(f, "MULTI; {commands}; EXEC (watched)"),
+        }
+    }
+}

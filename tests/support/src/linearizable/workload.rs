@@ -1,0 +1,386 @@
+//! Random programs for the clients of one key, and the history that they produce.
+
+use std::ops::AddAssign;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::request::{Command, ExpireIf, Expiry, Framing, LockValue, Request, Script, SetIf};
+use super::{Dialect, Operation, Spec, Violation, check, model};
+use crate::Value;
+
+/// The value of lock code that uses a constant.
+const CONSTANT: LockValue = 1;
+/// The longest ttl that programs ask for, whatever the proxies allow.
+const LONGEST_TTL_MS: u64 = 2_500;
+/// How often the final take may fail through one proxy.
+const PROGRESS_ATTEMPTS: usize = 3;
+
+/// The shape of the programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    /// Every command, script and transaction, with unique and equal values, by holders and by others.
+    Mixed,
+    /// `SET k <unique> NX` and `DEL`, while the first client is a watchdog that renews the holder's value.
+    RenewalBesideDelete,
+    /// `SET k 1 NX EX 1` and `DEL`.
+    EqualValues,
+    /// `MULTI`, `SETNX k 1`, `EXPIRE k 1`, `EXEC`, and `DEL` by the winner.
+    SetnxThenExpire,
+    /// Scripts that take or release the lock, or else return the value that they saw.
+    ValueReaders,
+}
+
+impl Profile {
+    /// Every profile, with the general one first.
+    pub const ALL: [Self; 5] =
+        [Self::Mixed, Self::RenewalBesideDelete, Self::EqualValues, Self::SetnxThenExpire, Self::ValueReaders];
+}
+
+/// One client's way to the proxies.
+pub trait Connection {
+    /// Sends a request through this proxy. Any response but a reply also ends the client's `WATCH`.
+    fn call(&mut self, proxy: usize, request: &Request) -> impl Future<Output = Response> + Send;
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    /// A result, or a documented refusal. For a transaction, the reply to `EXEC`.
+    Reply(Value),
+    /// It may or may not have taken effect.
+    Failed,
+    /// It never reached a proxy.
+    NotSent,
+}
+
+/// What a history contains: a check of one with few grants, or many failures, proves little.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// All requests that were sent.
+    pub operations: u64,
+    /// Those that failed.
+    pub failed: u64,
+    /// Takes that succeeded.
+    pub grants: u64,
+}
+
+impl AddAssign for Summary {
+    fn add_assign(&mut self, other: Self) {
+        self.operations += other.operations;
+        self.failed += other.failed;
+        self.grants += other.grants;
+    }
+}
+
+/// What the clients of one key share. Time is tokio's, so it also works on a paused clock.
+#[derive(Debug)]
+pub struct Workload {
+    spec: Spec,
+    profile: Profile,
+    seed: u64,
+    proxies: usize,
+    origin: Instant,
+    shared: Mutex<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    history: Vec<Operation>,
+    summary: Summary,
+    last_timestamp: Duration,
+    unique_values: LockValue,
+    last_granted: Option<LockValue>,
+}
+
+impl Workload {
+    /// Programs for a key that is free, through this many proxies.
+    pub fn new(spec: Spec, profile: Profile, seed: u64, proxies: usize) -> Arc<Self> {
+        Arc::new(Self { spec, profile, seed, proxies, origin: Instant::now(), shared: Mutex::default() })
+    }
+
+    /// The client with this number, which pauses for up to `max_pause` before each request.
+    pub fn client<C: Connection>(self: &Arc<Self>, number: usize, max_pause: Duration, connection: C) -> Client<C> {
+        let random = StdRng::seed_from_u64(self.seed.wrapping_mul(64).wrapping_add(number as u64));
+        Client { workload: Arc::clone(self), number, max_pause, connection, random, holding: None }
+    }
+
+    /// Checks the history, once no request is in flight.
+    pub fn check(&self) -> Result<Summary, Violation> {
+        let shared = self.shared();
+        check(&self.spec, &shared.history).map(|()| shared.summary)
+    }
+
+    /// The counts so far.
+    pub fn summary(&self) -> Summary {
+        self.shared().summary
+    }
+
+    /// The time since the workload was created, which is what the history counts from.
+    pub fn elapsed(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
+    /// Waits until every lock that the history may have left must have expired.
+    pub async fn wait_for_expiry(&self) {
+        let horizon = self.shared().history.iter().map(|operation| self.spec.horizon(operation)).max();
+        sleep_until(self.origin + horizon.unwrap_or_default()).await;
+    }
+
+    /// Strictly increasing, so that timestamps order events on a paused clock too.
+    fn timestamp(&self) -> Duration {
+        let mut shared = self.shared();
+        shared.last_timestamp = self.elapsed().max(shared.last_timestamp + Duration::from_nanos(1));
+        shared.last_timestamp
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One client and its random program.
+#[derive(Debug)]
+pub struct Client<C> {
+    workload: Arc<Workload>,
+    number: usize,
+    max_pause: Duration,
+    connection: C,
+    random: StdRng,
+    /// The value with which it believes to hold the lock.
+    holding: Option<LockValue>,
+}
+
+impl<C: Connection> Client<C> {
+    /// Runs the next request of the program, or the next `WATCH`, `GET` and transaction.
+    pub async fn step(&mut self) {
+        self.pause().await;
+        let proxy = self.random.random_range(0..self.workload.proxies);
+        let reply = if self.workload.profile == Profile::Mixed && self.percent(12) {
+            self.watch_and_change(proxy).await
+        } else {
+            let request = self.next_request();
+            self.call(proxy, request).await
+        };
+        if reply.is_none() {
+            // Back off: an outage would otherwise fill the history with failures, which can explain almost anything.
+            sleep(Duration::from_millis(self.random.random_range(0..40)) + 4 * self.max_pause).await;
+        }
+    }
+
+    /// The direct check of progress: with no other client active and every lock expired, a take succeeds through each proxy.
+    pub async fn take_through_every_proxy(&mut self) -> Result<(), String> {
+        'proxies: for proxy in 0..self.workload.proxies {
+            for _ in 0..PROGRESS_ATTEMPTS {
+                let take = set_nx(self.unique_value(), self.longest_ttl_ms());
+                let reply = self.call(proxy, Request::single(take)).await;
+                if let Some(refusal) = reply.as_ref().filter(|reply| **reply != Value::ok()) {
+                    return Err(format!("every lock has expired, but proxy {proxy} answers a take with {refusal:?}"));
+                }
+                if reply.is_some() && self.call(proxy, Request::single(Command::Del)).await.is_some() {
+                    continue 'proxies;
+                }
+                self.workload.wait_for_expiry().await;
+            }
+            return Err(format!("every lock has expired, but takes or releases through proxy {proxy} keep failing"));
+        }
+        Ok(())
+    }
+
+    /// Sends a request and records it.
+    async fn call(&mut self, proxy: usize, mut request: Request) -> Option<Value> {
+        request.spelling = self.random.random_range(0..12);
+        let start = self.workload.timestamp();
+        let reply = match self.connection.call(proxy, &request).await {
+            Response::Reply(reply) => Some(reply),
+            Response::Failed => None,
+            Response::NotSent => return None,
+        };
+        let end = self.workload.timestamp();
+        let on_free = model::run(&self.workload.spec, &request, None);
+        let granted = on_free.key.entry.filter(|_| reply.as_ref().is_some_and(|reply| on_free.matches(reply)));
+        let granted = granted.map(|entry| entry.value);
+        self.holding = granted.or(self.holding);
+
+        let mut shared = self.workload.shared();
+        shared.last_granted = granted.or(shared.last_granted);
+        shared.summary += Summary { operations: 1, failed: reply.is_none().into(), grants: granted.is_some().into() };
+        shared.history.push(Operation { client: self.number, proxy, request, start, end, reply: reply.clone() });
+        reply
+    }
+
+    /// Optimistic locking: takes the lock if it is free, and otherwise renews or releases it.
+    async fn watch_and_change(&mut self, proxy: usize) -> Option<Value> {
+        self.call(proxy, Request::new(Framing::Watch, [])).await?;
+        let saw = match self.call(proxy, Request::single(Command::Get)).await? {
+            Value::Bulk(value) => String::from_utf8_lossy(&value).parse().ok(),
+            _ => None,
+        };
+        self.pause().await;
+        let ttl_ms = self.ttl_ms();
+        let command = match (saw, self.random.random_range(0..4)) {
+            (_, 0) => self.any_command(),
+            (None, _) => set(self.new_value(), SetIf::Always, ttl_ms),
+            (Some(_), 1) => Command::Expire(ttl_ms, ExpireIf::Always),
+            (Some(_), _) => Command::Del,
+        };
+        self.call(proxy, Request::new(Framing::Watched { saw }, [command])).await
+    }
+}
+
+/// The generator.
+impl<C> Client<C> {
+    fn next_request(&mut self) -> Request {
+        let longest_ms = self.longest_ttl_ms();
+        let command = match (self.workload.profile, self.holding.take()) {
+            (Profile::Mixed, holding) => return self.mixed_request(holding),
+            (Profile::RenewalBesideDelete, _) if self.number == 0 => {
+                Command::Script(Script::Renew, self.last_granted(), longest_ms)
+            }
+            (Profile::RenewalBesideDelete, None) => set_nx(self.unique_value(), longest_ms),
+            (Profile::EqualValues, None) => set_nx(CONSTANT, 1_000),
+            (Profile::SetnxThenExpire, None) => return setnx_then_expire(CONSTANT, 1_000),
+            (Profile::ValueReaders, None) => Command::Script(Script::TakeOrGet, self.unique_value(), longest_ms),
+            (Profile::ValueReaders, Some(value)) => Command::Script(Script::ReleaseOrGet, value, longest_ms),
+            (_, Some(_)) => Command::Del,
+        };
+        Request::single(command)
+    }
+
+    /// Mostly well-behaved lock code, so that the lock changes hands often; otherwise anything.
+    fn mixed_request(&mut self, holding: Option<LockValue>) -> Request {
+        self.holding = holding;
+        let command = match (self.random.random_range(0..100), holding) {
+            (0..8, _) => {
+                let mut commands: Vec<_> = (0..self.random.random_range(1..=3)).map(|_| self.any_command()).collect();
+                // A ttl that is read after it was written depends on how long a server takes between two commands.
+                let later: Vec<_> = commands.drain(1..).filter(|command| !command.reads_ttl()).collect();
+                return Request::new(Framing::Transaction, [commands, later].concat());
+            }
+            (8..40, _) => self.any_command(),
+            (40..46, None) => return setnx_then_expire(self.new_value(), self.ttl_ms()),
+            (_, None) => self.take(),
+            (40..65, Some(value)) => self.renewal(value),
+            (_, Some(value)) => {
+                self.holding = None;
+                self.release(value)
+            }
+        };
+        Request::single(command)
+    }
+
+    fn any_command(&mut self) -> Command {
+        use Command::{Exists, Get, Mget, Pttl, Strlen, Ttl, Type};
+        let value = if self.percent(75) { self.last_granted() } else { self.new_value() };
+        match self.random.random_range(0..10) {
+            0..3 => self.pick(&[Get, Get, Mget, Exists, Strlen, Type, Pttl, Pttl, Ttl]),
+            3 => Command::Script(Script::Holds, value, 0),
+            4 => self.take(),
+            5 | 6 => self.renewal(value),
+            7 => self.release(value),
+            _ => {
+                let condition = self.pick(&[SetIf::Always, SetIf::Nx, SetIf::Xx, self.if_equal()]);
+                let after = Expiry::After(self.ttl_ms());
+                let expiry = self.pick(&[after, after, after, Expiry::Keep, Expiry::Never]);
+                Command::Set { value, condition, expiry, get: self.percent(40) }
+            }
+        }
+    }
+
+    fn take(&mut self) -> Command {
+        let (value, ttl_ms) = (self.new_value(), self.ttl_ms());
+        let script = self.pick(&[Script::Take, Script::TakeOrRenew, Script::TakeOrGet, Script::TakeOrPttl]);
+        match self.random.random_range(0..10) {
+            0 => Command::SetNx(value),
+            1 => Command::Set { value, condition: SetIf::Nx, expiry: Expiry::After(ttl_ms), get: true },
+            2..6 => set_nx(value, ttl_ms),
+            _ => Command::Script(script, value, ttl_ms),
+        }
+    }
+
+    fn renewal(&mut self, value: LockValue) -> Command {
+        let ttl_ms = self.ttl_ms();
+        let condition = self.pick(&[ExpireIf::Nx, ExpireIf::Xx, ExpireIf::Gt, ExpireIf::Lt]);
+        self.pick(&[
+            Command::Script(Script::Renew, value, ttl_ms),
+            Command::Script(Script::Renew, value, ttl_ms),
+            Command::Script(Script::TakeOrRenew, value, ttl_ms),
+            Command::Script(Script::AddTtl, value, ttl_ms),
+            Command::Expire(ttl_ms, ExpireIf::Always),
+            Command::Expire(ttl_ms, condition),
+            set(value, SetIf::Xx, ttl_ms),
+            set(value, self.if_equal(), ttl_ms),
+        ])
+    }
+
+    fn release(&mut self, value: LockValue) -> Command {
+        let by_script = Command::Script(Script::Release, value, 0);
+        self.pick(&[
+            Command::Del,
+            Command::Del,
+            Command::GetDel,
+            Command::Expire(0, ExpireIf::Always),
+            by_script,
+            Command::Script(Script::ReleaseOrGet, value, 0),
+            if self.workload.spec.dialect == Dialect::Adopted { Command::DelIfEq(value) } else { by_script },
+        ])
+    }
+
+    /// `IFEQ`, which not every server has.
+    fn if_equal(&self) -> SetIf {
+        if self.workload.spec.dialect == Dialect::Adopted { SetIf::Equal } else { SetIf::Xx }
+    }
+
+    /// Some are so short that the lock expires while clients use it.
+    fn ttl_ms(&mut self) -> u64 {
+        self.pick(&[10, 30, 100, 300, 1_000, self.longest_ttl_ms()])
+    }
+
+    fn longest_ttl_ms(&self) -> u64 {
+        self.workload.spec.max_ttl_ms.min(LONGEST_TTL_MS)
+    }
+
+    fn new_value(&mut self) -> LockValue {
+        if self.percent(40) { CONSTANT } else { self.unique_value() }
+    }
+
+    fn unique_value(&self) -> LockValue {
+        let mut shared = self.workload.shared();
+        shared.unique_values += 1;
+        CONSTANT + shared.unique_values
+    }
+
+    fn last_granted(&self) -> LockValue {
+        self.workload.shared().last_granted.unwrap_or(CONSTANT)
+    }
+
+    /// Often no pause at all: races need requests that follow each other closely.
+    async fn pause(&mut self) {
+        if self.percent(70) {
+            sleep(self.random.random_range(Duration::ZERO..=self.max_pause)).await;
+        }
+    }
+
+    fn percent(&mut self, chance: u32) -> bool {
+        self.random.random_ratio(chance, 100)
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.random.random_range(0..choices.len())]
+    }
+}
+
+pub(super) fn set(value: LockValue, condition: SetIf, ttl_ms: u64) -> Command {
+    Command::Set { value, condition, expiry: Expiry::After(ttl_ms), get: false }
+}
+
+pub(super) fn set_nx(value: LockValue, ttl_ms: u64) -> Command {
+    set(value, SetIf::Nx, ttl_ms)
+}
+
+pub(super) fn setnx_then_expire(value: LockValue, ttl_ms: u64) -> Request {
+    Request::new(Framing::Transaction, [Command::SetNx(value), Command::Expire(ttl_ms, ExpireIf::Always)])
+}
