@@ -10,10 +10,12 @@ use crate::limits::{ENTROPY_POOL_BYTES, ENTROPY_POOL_NANOS, TOKEN_RANDOM_BYTES};
 pub trait Entropy: Send + Sync + fmt::Debug {
     fn fill(&self, bytes: &mut [u8]);
 
-    /// The random part of a token that nobody can guess and nobody gets twice.
+    /// The bytes of a new token: 128 random bits, then their [checksum](token_checksum).
     fn token_bytes(&self) -> [u8; TOKEN_RANDOM_BYTES] {
         let mut bytes = [0; TOKEN_RANDOM_BYTES];
         self.fill(&mut bytes);
+        let checksum = token_checksum(&bytes);
+        bytes[TOKEN_RANDOM_BYTES - checksum.len()..].copy_from_slice(&checksum);
         bytes
     }
 
@@ -23,6 +25,17 @@ pub trait Entropy: Send + Sync + fmt::Debug {
         self.fill(&mut bytes);
         u64::from_ne_bytes(bytes)
     }
+}
+
+/// The last four bytes of a token, computed from the others. They let a refill tell a lock from an application's SHA-1 digest.
+///
+/// This is a stored format, and the refill's write script computes it too: hence a polynomial hash whose products fit Lua's
+/// doubles. The first byte is left out because adopted locks replace its first digit.
+pub fn token_checksum(token: &[u8; TOKEN_RANDOM_BYTES]) -> [u8; 4] {
+    let words = token[1..16].chunks_exact(3).map(|word| u32::from_be_bytes([0, word[0], word[1], word[2]]));
+    let hash = words.fold(1, |hash: u64, word| (hash * 1_000_003 + u64::from(word)) % 4_294_967_291);
+    let [_, _, _, _, checksum @ ..] = hash.to_be_bytes();
+    checksum
 }
 
 /// The operating system's CSPRNG, asked once for the tokens of a batch.
@@ -78,6 +91,12 @@ mod tests {
         let mut bytes = [0; TOKEN_RANDOM_BYTES];
         pool.take(&mut bytes, nanos);
         bytes
+    }
+
+    #[test]
+    fn checksum_is_a_stored_format() {
+        let token = std::array::from_fn(|i| u8::try_from(i * 13).expect("small"));
+        assert_eq!(u32::from_be_bytes(token_checksum(&token)), 3_230_794_845);
     }
 
     #[test]

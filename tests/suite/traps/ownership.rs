@@ -182,7 +182,7 @@ async fn two_locks_of_one_connection_are_both_releasable() {
 
 /// Trap 6: weak or reused tokens.
 #[tokio::test]
-async fn every_grant_has_a_token_of_its_own_of_160_random_bits() {
+async fn every_grant_has_a_random_token_of_its_own() {
     const GRANTS: usize = 200;
     let mut seen = HashSet::new();
     let (mut ever_one, mut ever_zero) = ([0_u8; 20], [0_u8; 20]);
