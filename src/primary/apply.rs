@@ -228,7 +228,7 @@ impl Primaries {
         match (ChangeStep::next(members, &self.wanted(&names, without)?, candidate), known.next_change_in(self.now())) {
             (ChangeStep::Choose(..), Some(left)) => Ok(Applied::Settling(left)),
             (ChangeStep::Choose(_, wanted), None) => {
-                let after = self.choose(known.quorum(), wanted).await;
+                let after = self.choose(known.quorum(), members, wanted).await;
                 let after = after.ok_or("the members did not agree in time: another change may be under way")?;
                 let wait = shared.change(|known| {
                     known.adopt(&after, self.now());
@@ -252,10 +252,10 @@ impl Primaries {
     }
 
     /// Lets the members choose who they are to be next: `wanted`, or what another driver has already had chosen.
-    async fn choose(&self, quorum: Quorum, wanted: Members) -> Option<Members> {
+    async fn choose(&self, quorum: Quorum, current: &Members, wanted: Members) -> Option<Members> {
         let mut number = BallotNumber { round: 1, driver: SystemEntropy.jitter() };
         for _ in 0..TRIES {
-            match self.try_to_choose(quorum, &wanted, number).await {
+            match self.try_to_choose(quorum, current, &wanted, number).await {
                 Ok(chosen) => return Some(chosen),
                 Err(NoAgreement::Silence) => return None,
                 Err(NoAgreement::Outbid(met)) => {
@@ -270,13 +270,14 @@ impl Primaries {
     async fn try_to_choose(
         &self,
         quorum: Quorum,
+        current: &Members,
         wanted: &Members,
         number: BallotNumber,
     ) -> Result<Members, NoAgreement> {
         let (generation, began) = (wanted.generation(), self.now());
-        let promises = self.agree(quorum, |found| Promise::after(found, generation, number)).await?;
+        let promises = self.agree(quorum, current, |found| Promise::after(found, generation, number)).await?;
         let proposal = Promise::proposed(&promises).unwrap_or(wanted).clone();
-        self.agree(quorum, |found| Promise::accepting(found, &proposal, number)).await?;
+        self.agree(quorum, current, |found| Promise::accepting(found, &proposal, number)).await?;
         // A member that agreed longer ago may have forgotten that, and been refilled before the others knew of it.
         if self.now().since(began) > ROUND_LONGEST { Err(NoAgreement::Silence) } else { Ok(proposal) }
     }
@@ -285,6 +286,7 @@ impl Primaries {
     async fn agree(
         &self,
         quorum: Quorum,
+        current: &Members,
         rule: impl Fn(Option<&Promise>) -> Result<Promise, Outbid>,
     ) -> Result<Vec<Promise>, NoAgreement> {
         let mut found: [Bytes; PRIMARIES] = Default::default();
@@ -292,7 +294,8 @@ impl Primaries {
         for _ in 0..LOOKS {
             let mut asked = Vec::new();
             for node in quorum.nodes().filter(|node| kept[node.index()].is_none()) {
-                let promise = rule(Promise::parse(&found[node.index()]).as_ref());
+                let promise =
+                    rule(Promise::parse(&found[node.index()]).and_then(|found| found.within(current)).as_ref());
                 asked.push((node, promise.map_err(|Outbid(number)| NoAgreement::Outbid(number))?));
             }
             let silent = KeptVotes(std::array::from_fn(|_| KeptVote::Unknown));

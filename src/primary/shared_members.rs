@@ -18,7 +18,7 @@ use super::reason::{classify, is_wrong_type, unexpected};
 use crate::config::{Config, Endpoint, NewSet};
 use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::lock::{Moment, NodeId, Quorum, Ttl};
+use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
 use crate::protocol::Answer;
 use crate::protocol::encode_request;
 
@@ -28,12 +28,15 @@ pub(super) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 /// The record of the members, behind the configured prefix. No lock may have its name.
 const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 
-/// Replaces marker and record if they still are what was found. KEYS: the marker, the record. ARGV: what was found of each,
-/// empty for none; the new ones, where an empty record is left as it is.
+/// Replaces marker and record if they still are what was found. KEYS: the marker, the record, the promise. ARGV: what was
+/// found of the first two, empty for none; the new ones, where an empty record is left as it is.
+///
+/// A promise on a primary without a marker is left over from an earlier founding of the set.
 static MARK: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "for i = 1, 2 do if (redis.call('get', KEYS[i]) or '') ~= ARGV[i] then return 0 end end \
          redis.call('set', KEYS[1], ARGV[3]) \
+         if ARGV[1] == '' then redis.call('del', KEYS[3]) end \
          if ARGV[4] ~= '' then redis.call('set', KEYS[2], ARGV[4]) end \
          return 1",
     )
@@ -71,6 +74,7 @@ pub(super) struct SharedMembers {
     counters: Arc<Counters>,
     key: Bytes,
     members_key: Bytes,
+    change_key: Bytes,
     /// `TIME` and `GET marker`, as every batch ends.
     tail: Bytes,
     /// `TIME` and `GET members`, as a batch goes on whose marker vouches for no record that is known.
@@ -115,6 +119,7 @@ impl SharedMembers {
             members_tail: tail(&members_key),
             key: key.into(),
             members_key: members_key.into(),
+            change_key: [&config.key_prefix, Resource::of_change().as_bytes()].concat().into(),
         }
     }
 
@@ -161,9 +166,8 @@ impl SharedMembers {
         let [marker, members] = [&found.marker, &found.members].map(value);
         let [new_marker, new_members] = [&written.marker, &written.members].map(value);
         let script = MARK.source().as_bytes();
-        let command: [&[u8]; 9] =
-            [b"EVAL", script, b"2", &self.key, &self.members_key, &marker, &members, &new_marker, &new_members];
-        encode_request(&command, out);
+        let call: [&[u8]; 6] = [b"EVAL", script, b"3", &self.key, &self.members_key, &self.change_key];
+        encode_request(&[&call[..], &[&marker, &members, &new_marker, &new_members]].concat(), out);
     }
 
     /// What is to be done at this primary now.

@@ -13,6 +13,9 @@
 //! What a member has promised and accepted stands beside its record, under `redlock-proxy:change`:
 //! `1 <generation> <promised> <accepted> <record>`, the last two only behind a proposal. It is changed by compare-and-set, so
 //! the rules are here and not in a script.
+//!
+//! Generations restart at 1 when a set is founded again, so a promise must not outlive its founding. It is deleted when a primary
+//! without a marker is marked. Older versions left it behind, so it is also [checked](Promise::within) whenever it is read.
 
 use std::fmt;
 
@@ -246,6 +249,18 @@ impl Promise {
         value.into()
     }
 
+    /// The part of this promise that can belong to a set whose members are `current`; the rest is from an earlier founding.
+    ///
+    /// Only the next generation is ever negotiated, and only a single change is ever proposed. The promised ballot is kept
+    /// when its proposal is dropped, since a driver of this founding may have raised it.
+    pub fn within(self, current: &Members) -> Option<Self> {
+        match self.generation.saturating_sub(current.generation()) {
+            0 => Some(self),
+            1 => Some(Self { accepted: self.accepted.filter(|(_, next)| current.leads_to(next)), ..self }),
+            _ => None,
+        }
+    }
+
     /// What a member keeps that promises `ballot` for this generation, having kept `found`.
     pub fn after(found: Option<&Self>, generation: u64, ballot: BallotNumber) -> Result<Self, Outbid> {
         match found.filter(|found| found.generation >= generation) {
@@ -301,7 +316,9 @@ mod tests {
         let mut members = Members::first(names(from)).expect("a set");
         let mut way = Vec::new();
         while let Some(change) = MemberChange::next(&members, &names(to), |name| voting.contains(name.as_str())) {
-            members = members.after(&change).expect("it can be made");
+            let next = members.after(&change).expect("it can be made");
+            assert!(members.leads_to(&next), "{change}");
+            members = next;
             way.push(change.to_string());
             assert!(way.len() < 20, "no end: {way:?}");
         }
@@ -438,6 +455,19 @@ mod tests {
         assert_eq!(Promise::merged([promised(2), accepted.clone()]), Promise::after(Some(&accepted), 2, HIGH).ok());
         assert_eq!(Promise::merged([promised(3), accepted]), Some(promised(3)));
         assert_eq!(Promise::merged([]), None);
+    }
+
+    #[test]
+    fn promises_of_an_earlier_founding_are_dropped() {
+        let accepted = |text| Promise::accepting(None, &members(text), LOW).expect("nothing is in its way");
+        let current = members("1 2 a b +c");
+        for kept in ["1 2 a b +c", "1 3 a b", "1 3 a b c +d", "1 3 a c +d"] {
+            assert_eq!(accepted(kept).within(&current), Some(accepted(kept)), "{kept}");
+        }
+        for foreign in ["1 3 a b c", "1 3 a b +c", "1 3 a", "1 3 a b d", "1 3 a b d +e", "1 3 a +d"] {
+            assert_eq!(accepted(foreign).within(&current), Promise::after(None, 3, LOW).ok(), "{foreign}");
+        }
+        assert_eq!(accepted("1 4 a b").within(&current), None);
     }
 
     #[test]

@@ -178,6 +178,12 @@ impl Members {
         let names = self.names.iter().filter(stays).chain(coming).cloned().collect();
         Self::new(self.generation.checked_add(1)?, names, coming.cloned()).filter(|_| is_possible)
     }
+
+    /// Whether `next` is the result of a single change to these members.
+    pub fn leads_to(&self, next: &Self) -> bool {
+        let change = MemberChange::next(self, next.names(), |_| true);
+        change.and_then(|change| self.after(&change)).as_ref() == Some(next)
+    }
 }
 
 /// For people: the names without the rest.

@@ -1,6 +1,7 @@
 //! Who belongs to the set: proxies with different lists of primaries, and lists that change while locks are taken.
 
 mod changes;
+mod founding;
 mod lists;
 mod load;
 mod losses;

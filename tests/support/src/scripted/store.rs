@@ -183,8 +183,8 @@ impl Store {
             ("SUBSCRIBE", [channel]) => [b"*3\r\n$9\r\nsubscribe\r\n", &bulk(channel)[..], b":1\r\n"].concat(),
             ("EVALSHA", _) => error("NOSCRIPT No matching script. Please use EVAL."),
             // As a primary that takes part in a quorum it can be marked.
-            ("EVAL", [_, keys, key, members, found, found_members, marker, new_members])
-                if keys == b"2" && key.ends_with(MARKER) =>
+            ("EVAL", [_, keys, key, members, _, found, found_members, marker, new_members])
+                if keys == b"3" && key.ends_with(MARKER) =>
             {
                 self.mark([key, members], [found, found_members], [marker, new_members])
             }
