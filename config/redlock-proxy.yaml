@@ -109,7 +109,7 @@ fence_retention_ms: 604800000 # milliseconds, 1000 to 31536000000
 # Whether primaries that may have forgotten locks are kept out; off only where every write is on disk before its answer.
 quarantine: auto # auto or off
 
-# Whether such a primary is refilled, and votes after seconds; auto: unless a proxy of 0.2 or older is connected.
+# Whether such a primary is refilled. auto: if every key is shown to be a lock; on: all keys are; off: by no proxy.
 refill: auto # auto or on or off
 
 # What primaries do that nobody ever marked: wait max_ttl_ms for locks they may have forgotten, or vote at once.

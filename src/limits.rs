@@ -116,6 +116,10 @@ pub const REFILL_COUNT_REST: Duration = Duration::from_millis(1);
 pub const REFILL_LOOK: Duration = Duration::from_millis(200);
 /// For how long other proxies leave a refill to one that says nothing any more, in milliseconds.
 pub const REFILL_CLAIM_MS: u64 = 10_000;
+/// How long other proxies honour a report that a primary is also an upstream, in milliseconds. Every retry renews it.
+pub const REFILL_VETO_MS: u64 = 20_000;
+/// How long the result of comparing the upstream with the primaries is reused, unless one of those restarts.
+pub const REFILL_UPSTREAM_CACHE: Duration = Duration::from_secs(10);
 /// First pause before sources that disagree are asked again; it doubles.
 pub const REFILL_RETRY_FIRST: Duration = Duration::from_millis(10);
 /// The longest such pause.

@@ -295,7 +295,7 @@ keys! {
         "Whether primaries that may have forgotten locks are kept out; off only where every write is on disk before its answer.";
     REFILL: Choice<Refill, 3> = "refill", "",
         Choice { words: &["auto", "on", "off"], meanings: [Refill::Auto, Refill::On, Refill::Off] },
-        "Whether such a primary is refilled, and votes after seconds; auto: unless a proxy of 0.2 or older is connected.";
+        "Whether such a primary is refilled. auto: if every key is shown to be a lock; on: all keys are; off: by no proxy.";
     NEW_SET: Choice<NewSet> = "new_set", "",
         Choice { words: &["wait", "at_once"], meanings: [NewSet::Wait, NewSet::AtOnce] },
         "What primaries do that nobody ever marked: wait max_ttl_ms for locks they may have forgotten, or vote at once.";

@@ -194,11 +194,11 @@ pub enum Quarantine {
 /// `refill`: whether a primary that may have forgotten locks gets the records of the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refill {
-    /// Unless a proxy is connected whose rounds have no limit, or a primary is the upstream as well.
+    /// Only if every key is shown to be a lock, no primary is an upstream, and no proxy of 0.2 or older is connected.
     Auto,
-    /// Without asking who is connected.
+    /// Without those checks: the operator vouches that the primaries hold only locks under `key_prefix`.
     On,
-    /// Its quarantine ends by time.
+    /// Its quarantine ends by time. This is stored on the primaries, and binds the other proxies too.
     Off,
 }
 

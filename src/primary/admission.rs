@@ -295,6 +295,11 @@ impl ServerRuns {
         Self { runs: Mutex::new(vec![None; primaries]) }
     }
 
+    /// The run of each primary, in the order of configuration.
+    pub(super) fn snapshot(&self) -> Vec<Option<String>> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// The server behind `node` says that it is the process `run`. Who says so first has the vote, and keeps it while
     /// its link is down: in one round, the server must not be counted under both addresses.
     pub(super) fn claim(&self, node: NodeId, run: &str) -> Claim {

@@ -19,6 +19,8 @@ pub mod operation;
 mod pipeline;
 mod reason;
 pub mod refill;
+mod refill_scope;
+mod refill_veto;
 mod refill_wire;
 mod shared_members;
 mod status;
@@ -49,6 +51,7 @@ pub use self::members::{Observation, RefillOrder};
 pub use self::operation::{Notice, NoticeKind, Operation};
 pub use self::reason::{NoVoteReason, QuarantineReason};
 use self::refill::{RefillStatus, Refiller};
+use self::refill_veto::publish_off;
 use self::refill_wire::{RefillWire, refiller};
 pub use self::shared_members::MaxTtl;
 use self::shared_members::SharedMembers;
@@ -58,7 +61,7 @@ pub use self::vote::{Ballot, Ticket, Vote};
 pub(crate) use self::vote::{Count, NO_REASONS, NoVoteReasons, Question, Watched};
 pub use self::window::{Answered, Window};
 use crate::clock::Clock;
-use crate::config::{Config, Quarantine};
+use crate::config::{Config, Quarantine, Refill};
 use crate::counters::Counters;
 use crate::limits::LINKS_TO_THREADS;
 use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
@@ -210,6 +213,9 @@ impl Primaries {
         let in_task = |mut lane: FuturesUnordered<_>| async move { while lane.next().await.is_some() {} };
         let mut lanes: JoinSet<()> = lanes.into_iter().map(in_task).collect();
         lanes.extend(primaries.iter().cloned().map(Primary::keep_refilled));
+        if let Some(members) = members.filter(|_| config.refill == Refill::Off) {
+            lanes.extend(servers.iter().map(|settings| publish_off(settings.clone(), Arc::clone(&members))));
+        }
         Self { all: primaries, tried, max_ttl_limit, node_timeout: config.node_timeout, _lanes: lanes }
     }
 

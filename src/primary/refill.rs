@@ -4,7 +4,8 @@
 //! [`REFILL_WAIT`] all other votes of such a lock were cast, on a quorum less one, and any N - quorum + 1 others include one of
 //! those. What was granted or extended later rests on a quorum without it.
 //!
-//! 1. *Wait*, and count the locks meanwhile.
+//! 1. *Wait*. Meanwhile count the locks, and check that every key on the primary and the sources is [in scope](RefillScope). The
+//!    later steps check each key again before they touch it.
 //! 2. *Sweep*: delete what the primary has and [no source](leftovers).
 //! 3. *Copy*: for every name on a source, ask all sources, and write what they [agree](agreed) on. Where they disagree, ask again.
 //!    Sweep each copy a moment later: a release may have passed it.
@@ -24,16 +25,19 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use tokio::time::sleep;
 
-use super::members::Promise;
+use super::members::{Members, Promise};
+pub use super::refill_scope::RefillScope;
+use super::refill_scope::{are_readers, has_checksum, may_be_lock};
+use super::refill_veto::VETO_KEY;
 use super::shared_members::MARKER_KEY;
 use super::{Marker, NoVoteReason, RefillOrder};
 use crate::clock::Clock;
 use crate::limits::{
-    DRIFT_MARGIN_MS, REFILL_AT_ONCE, REFILL_COUNT_REST, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND, REFILL_LOOK,
-    REFILL_NAMES_LEAST, REFILL_NAMES_MOST, REFILL_PACE, REFILL_RETRY_FIRST, REFILL_RETRY_LONGEST, REFILL_SCANS_AT_ONCE,
-    REFILL_SWEEPS, REFILL_WAIT, REFILL_WRITES_AT_ONCE, TOKEN_HEX_DIGITS,
+    DRIFT_MARGIN_MS, RECORD_MS, REFILL_AT_ONCE, REFILL_COUNT_REST, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND,
+    REFILL_LOOK, REFILL_NAMES_LEAST, REFILL_NAMES_MOST, REFILL_PACE, REFILL_RETRY_FIRST, REFILL_RETRY_LONGEST,
+    REFILL_SCANS_AT_ONCE, REFILL_SWEEPS, REFILL_WAIT, REFILL_WRITES_AT_ONCE,
 };
-use crate::lock::{Drift, FENCE_PREFIX, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource, Token};
+use crate::lock::{Drift, FENCE_PREFIX, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource};
 
 /// The name of the claim, behind the configured prefix.
 pub(super) const CLAIM_KEY: &[u8] = b"redlock-proxy:refill";
@@ -46,7 +50,12 @@ pub trait RefillSet {
     /// Whether this primary is to be refilled now, and from which sources.
     fn order(&self, node: NodeId) -> Option<RefillOrder>;
 
-    /// An error when others use these servers to whom a refill of `node` would do harm.
+    /// How messages name this primary.
+    fn address(&self, node: NodeId) -> String {
+        node.index().to_string()
+    }
+
+    /// An error when another user of these servers forbids a refill of `node`, or would be harmed by it.
     fn check_users(&self, node: NodeId, sources: &[NodeId]) -> impl Future<Output = Refilled<()>> + Send;
 
     /// Some names, and where the next ones begin; 0 is both the beginning and the end. They may be slices of a whole reply: one that
@@ -61,6 +70,7 @@ pub trait RefillSet {
         async { Ok(Vec::new()) }
     }
 
+    /// Applies the edits. With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
     fn write(
         &self,
         node: NodeId,
@@ -76,6 +86,11 @@ pub trait RefillSet {
         progress: RefillProgress,
     ) -> impl Future<Output = Refilled<Option<RefillProgress>>> + Send;
 
+    /// Ends this proxy's claim, if it has one. Best effort: a claim also expires.
+    fn release_claim(&self, _node: NodeId, _marker: &Marker) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Replaces `forgot` by `sound`.
     fn mark(&self, node: NodeId, marker: &Marker) -> impl Future<Output = Refilled<()>> + Send;
 
@@ -89,8 +104,10 @@ pub type Refilled<T> = Result<T, Hindrance>;
 /// What lies under one name on one primary. Times are the milliseconds that are left, since clocks differ.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Stored {
-    /// Nothing that a lock could be: no key, one without an expiry, or a string too long for a token.
+    /// No key.
     Nothing,
+    /// A key that no lock could be: one without an expiry, or a string too long for a token.
+    Data,
     Text(Bytes, u64),
     /// The members of a sorted set, each with its own end, and the key's.
     Set(Vec<(Bytes, u64)>, u64),
@@ -101,7 +118,7 @@ pub enum Stored {
 /// One change under one name. Times are milliseconds to live.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Edit {
-    /// This record, whatever was there: what is in its way may be withdrawn later.
+    /// This record, in place of any other, which may be withdrawn later. If it is there already, it keeps the later expiry.
     Put(Bytes, u64),
     /// One more holder of a shared lock, in place of an exclusive one.
     PutReader(Bytes, u64),
@@ -138,6 +155,11 @@ pub struct RefillProgress {
 pub enum Hindrance {
     /// `refill: off`
     Off,
+    /// Another proxy has stored `refill: off` under this key.
+    Vetoed(String),
+    /// The primary of this address has a key of this name that cannot be shown to be a lock. Only the log shows the name, which
+    /// may be a secret such as a session id.
+    UnprovenKey(String, Bytes),
     /// Clocks may differ by so much that a round outlasts the wait.
     Drift,
     /// Applications' keys would be copied and deleted.
@@ -166,6 +188,7 @@ pub struct Refiller<S> {
     pub set: S,
     pub clock: Clock,
     pub drift: Drift,
+    pub scope: RefillScope,
 }
 
 /// One try at a refill, from the same sources throughout.
@@ -196,6 +219,7 @@ impl<S: RefillSet> Refiller<S> {
     /// Refills this primary whenever it has forgotten. Never ends.
     pub async fn run(&self, node: NodeId) {
         let mut failures = 0_usize;
+        let mut unproven = None;
         loop {
             // A shorter quarantine is over before a refill could begin.
             let order = self.set.order(node).filter(|order| order.quarantine > REFILL_WAIT);
@@ -205,13 +229,18 @@ impl<S: RefillSet> Refiller<S> {
                     self.set.show(node, None);
                     REFILL_LOOK
                 }
-                Some(order) => match self.refill(node, order.clone(), failures).await {
+                Some(order) => match self.refill(node, order.clone(), failures, unproven.take()).await {
                     Ok(()) | Err(Hindrance::Changed) => REFILL_LOOK,
                     Err(Hindrance::Claimed(progress)) => {
                         self.set.show(node, Some(RefillStatus::Running(progress)));
                         REFILL_LOOK
                     }
                     Err(hindrance) => {
+                        if let Hindrance::UnprovenKey(_, name) = &hindrance {
+                            unproven = Some(name.clone());
+                            // A proxy with `refill: on` may go ahead.
+                            self.set.release_claim(node, &order.marker).await;
+                        }
                         self.set.show(node, Some(RefillStatus::Hindered(hindrance)));
                         failures = failures.wrapping_add(1);
                         // A try that fails again and again leaves the servers alone for half of the time.
@@ -224,8 +253,15 @@ impl<S: RefillSet> Refiller<S> {
         }
     }
 
-    /// One try. After `failures` others it takes other sources, where there is a choice.
-    async fn refill(&self, node: NodeId, mut order: RefillOrder, failures: usize) -> Refilled<()> {
+    /// One try. After `failures` others it takes other sources, where there is a choice. If the key `unproven` stopped the
+    /// previous try, it is checked first, which saves scanning the servers again.
+    async fn refill(
+        &self,
+        node: NodeId,
+        mut order: RefillOrder,
+        failures: usize,
+        unproven: Option<Bytes>,
+    ) -> Refilled<()> {
         if self.drift.during(Duration::from_secs(1)) > REFILL_DRIFT_PER_SECOND {
             return Err(Hindrance::Drift);
         }
@@ -243,7 +279,11 @@ impl<S: RefillSet> Refiller<S> {
 
         // Before the claim, which would keep a proxy waiting that may do it.
         self.set.check_users(node, &others).await?;
+        filling.require_locks(unproven.as_slice()).await?;
+        filling.survey().await?;
         filling.wait().await?;
+        // Other proxies have had the wait to notice the loss and to object.
+        self.set.check_users(node, &others).await?;
         filling.look_for_inner_sets().await?;
         filling.sweep_own().await?;
         filling.copy_all().await?;
@@ -259,34 +299,91 @@ impl<S: RefillSet> Filling<'_, S> {
         self.order.sources.iter().map(|(source, _)| *source).collect()
     }
 
-    /// Counts the locks of one source, and waits until no round lives in which the primary's former vote counts.
+    /// Counts the locks of one source, and checks the keys of all sources and the primary before anything is written. Where
+    /// nothing needs checking, it counts only for as long as it would otherwise wait.
+    async fn survey(&mut self) -> Refilled<()> {
+        let Refiller { clock, scope, .. } = self.refiller;
+        let is_checking = *scope == RefillScope::Proven;
+        let nodes = self.sources_and_primary().into_iter().take(if is_checking { usize::MAX } else { 1 });
+        let mut scans: Vec<_> = nodes.map(|node| (node, Some(0), Vec::new())).collect();
+        let (mut checked, mut suspects) = (ScannedNames::new(0), Vec::new());
+        while scans.iter().any(|(_, cursor, page)| cursor.is_some() || !page.is_empty()) || !suspects.is_empty() {
+            self.report().await?;
+            if clock.now() < self.begins {
+                sleep(REFILL_COUNT_REST).await;
+            } else if !is_checking {
+                break;
+            }
+            let steps = scans
+                .iter()
+                .map(|(node, cursor, page)| try_join(self.scan(*node, *cursor), self.suspects(*node, page)));
+            let (steps, ()) = try_join(try_join_all(steps), self.require_locks(&suspects)).await?;
+            suspects.clear();
+            for ((_, cursor, page), (next, found)) in scans.iter_mut().zip(steps) {
+                (*cursor, *page) = next;
+                suspects.extend(checked.new_ones(found));
+            }
+            self.progress.locks += scans.first().map_or(0, |(.., page)| locks_among(page));
+        }
+        Ok(())
+    }
+
+    /// Those of these names that need a full read. One `MGET` clears the usual case, a token with its checksum.
+    async fn suspects(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
+        let mut names: Vec<Bytes> = names.iter().filter(|name| !self.refiller.scope.trusts(name)).cloned().collect();
+        if names.iter().any(|name| is_inner_marker(name)) {
+            return Err(Hindrance::InnerSet);
+        }
+        if !names.is_empty() {
+            let mut values = self.refiller.set.strings(node, &names).await?.into_iter();
+            names.retain(|_| !values.next().flatten().is_some_and(|value| has_checksum(&value)));
+        }
+        Ok(names)
+    }
+
+    /// Fails if the primary or a source has a key of one of these names that cannot be shown to be a lock.
+    async fn require_locks(&self, names: &[Bytes]) -> Refilled<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let nodes = self.sources_and_primary();
+        let read = try_join_all(nodes.iter().map(|node| self.read(*node, names))).await?;
+        let mut read: Vec<_> = read.into_iter().map(Vec::into_iter).collect();
+        for name in names {
+            let found: Vec<Stored> = read.iter_mut().filter_map(Iterator::next).collect();
+            if let Some(node) = self.first_unproven(name, &found).and_then(|index| nodes.get(index)) {
+                return Err(Hindrance::UnprovenKey(self.refiller.set.address(*node), Bytes::copy_from_slice(name)));
+            }
+        }
+        Ok(())
+    }
+
+    fn first_unproven(&self, name: &[u8], found: &[Stored]) -> Option<usize> {
+        self.refiller.scope.first_unproven(name, found, self.order.quarantine)
+    }
+
+    fn sources_and_primary(&self) -> Vec<NodeId> {
+        [self.sources(), vec![self.node]].concat()
+    }
+
+    /// Waits until no round lives in which the primary's former vote counts.
     async fn wait(&mut self) -> Refilled<()> {
-        let Refiller { set, clock, .. } = self.refiller;
-        let mut counted = self.sources().first().map(|source| (*source, 0));
         loop {
             self.report().await?;
-            let left = self.begins.since(clock.now());
+            let left = self.begins.since(self.refiller.clock.now());
             if left.is_zero() {
                 return Ok(());
             }
-            if let Some((source, cursor)) = counted {
-                let (next, names) = set.scan(source, cursor).await?;
-                sleep(REFILL_COUNT_REST).await;
-                self.progress.locks += locks_among(&names);
-                counted = (next != 0).then_some((source, next));
-            } else {
-                sleep(left.min(REFILL_LOOK)).await;
-            }
+            sleep(left.min(REFILL_LOOK)).await;
         }
     }
 
     /// Another set whose prefix begins with ours may count on this server already: its records are not ours to replace.
     async fn look_for_inner_sets(&mut self) -> Refilled<()> {
-        let is_inner = |name: &Bytes| name.ends_with(MARKER_KEY) && name != MARKER_KEY;
         let mut cursor = 0;
         loop {
             let (next, names) = self.refiller.set.scan(self.node, cursor).await?;
-            if names.iter().any(is_inner) {
+            if names.iter().any(|name| is_inner_marker(name)) {
                 return Err(Hindrance::InnerSet);
             }
             if next == 0 {
@@ -303,7 +400,8 @@ impl<S: RefillSet> Filling<'_, S> {
         while cursor.is_some() || !names.is_empty() {
             let next = take_whole_parts(&mut names, cursor.is_none());
             let (this, set) = (&*self, &self.refiller.set);
-            let sweep = |names| async move { this.sweep_changed(names, set.strings(this.node, names).await?).await };
+            let sweep =
+                |names| async move { this.sweep_changed(names, set.strings(this.node, names).await?, &[]).await };
             let ((behind, page), outdated) =
                 try_join(self.scan(self.node, cursor), try_join_all(parts(&next).map(sweep))).await?;
             self.note_outdated(outdated.concat());
@@ -374,14 +472,26 @@ impl<S: RefillSet> Filling<'_, S> {
     async fn compare(&self, names: &[Bytes]) -> Refilled<(Vec<(Bytes, Edit)>, Vec<Bytes>)> {
         let read = try_join_all(self.sources().into_iter().map(|source| self.read(source, names))).await?;
         let mut read: Vec<_> = read.into_iter().map(Vec::into_iter).collect();
-        let (mut edits, mut disputed) = (Vec::new(), Vec::new());
+        let (mut edits, mut disputed, mut unproven) = (Vec::new(), Vec::new(), Vec::new());
+        let change_key = Resource::of_change();
         for name in names {
             let found: Vec<Stored> = read.iter_mut().filter_map(Iterator::next).collect();
+            if name == change_key.as_bytes() {
+                edits.extend(merged_promise(&found, &self.order.members).map(|edit| (name.clone(), edit)));
+                continue;
+            }
+            if self.first_unproven(name, &found).is_some() {
+                unproven.push(Bytes::copy_from_slice(name));
+                continue;
+            }
             match agreed(name, &found, self.order.quarantine, self.refiller.drift) {
                 Some(agreed) => edits.extend(agreed.into_iter().map(|edit| (name.clone(), edit))),
                 None => disputed.push(Bytes::copy_from_slice(name)),
             }
         }
+        // An older proxy's lock may have been in flight. If so, it is retried like a disputed name.
+        self.require_locks(&unproven).await?;
+        disputed.append(&mut unproven);
         Ok((edits, disputed))
     }
 
@@ -422,7 +532,7 @@ impl<S: RefillSet> Filling<'_, S> {
             }
             if !outdated.is_empty() {
                 sleep(REFILL_RETRY_FIRST).await;
-                outdated = self.sweep(&outdated).await?;
+                outdated = self.sweep(&outdated, &[]).await?;
             }
         }
         Ok(())
@@ -434,38 +544,55 @@ impl<S: RefillSet> Filling<'_, S> {
         records.dedup_by_key(|(name, _)| name);
         let sweeps = records.chunks(REFILL_SCANS_AT_ONCE).map(|part| async move {
             let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
-            self.sweep_changed(&names, part.iter().map(|(_, edit)| edit.string().cloned()).collect()).await
+            self.sweep_changed(&names, part.iter().map(|(_, edit)| edit.string().cloned()).collect(), edits).await
         });
         Ok(try_join_all(sweeps).await?.concat())
     }
 
     /// [Sweeps](Self::sweep) these names, less those under which a source has the primary's `own` string: nearly all.
-    async fn sweep_changed(&self, names: &[Bytes], own: Vec<Option<Bytes>>) -> Refilled<Vec<Bytes>> {
+    async fn sweep_changed(
+        &self,
+        names: &[Bytes],
+        own: Vec<Option<Bytes>>,
+        copies: &[(Bytes, Edit)],
+    ) -> Refilled<Vec<Bytes>> {
         let (source, _) = self.order.sources.first().ok_or(Hindrance::Changed)?;
         let found = self.refiller.set.strings(*source, names).await?;
         let mut same = own.iter().zip(&found).map(|(own, found)| own.is_some() && own == found);
         let changed: Vec<Bytes> = names.iter().filter(|_| same.next() != Some(true)).cloned().collect();
-        self.sweep(&changed).await
+        self.sweep(&changed, copies).await
     }
 
     /// Deletes what no source has. Returns the names under which a source has another record of the same owner.
-    async fn sweep(&self, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
+    /// `copies` were written by this refill, so they need no further evidence.
+    async fn sweep(&self, names: &[Bytes], copies: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let quarantine = self.order.quarantine;
         // The primary first: what the sources lack afterwards has ended.
         let own = self.read(self.node, names).await?;
         let mut open: Vec<_> = names.iter().zip(own).map(|(name, own)| (name, own, Vec::new())).collect();
+        let is_unproven = |name: &Bytes, own: &Stored| {
+            let is_copy = |(copied, edit): &(Bytes, Edit)| {
+                copied == name && edit.string().is_some_and(|value| own.text() == Some(value))
+            };
+            self.first_unproven(name, std::slice::from_ref(own)).is_some() && !copies.iter().any(is_copy)
+        };
+        let unproven: Vec<Bytes> =
+            open.extract_if(.., |(name, own, _)| is_unproven(name, own)).map(|(name, ..)| name.clone()).collect();
+        self.require_locks(&unproven).await?;
         open.retain(|(name, own, _)| is_record(name) && may_be_lock(own, quarantine));
         for source in self.sources() {
             let names: Vec<Bytes> = open.iter().map(|(name, ..)| (*name).clone()).collect();
             for ((.., found), stored) in open.iter_mut().zip(self.read(source, &names).await?) {
                 found.push(stored);
             }
-            open.retain(|(_, own, found)| text_of(own).is_none_or(|own| found.last().and_then(text_of) != Some(own)));
+            open.retain(|(_, own, found)| {
+                own.text().is_none_or(|own| found.last().and_then(Stored::text) != Some(own))
+            });
         }
         let (mut edits, mut outdated) = (Vec::new(), Vec::new());
         for (name, own, found) in open {
             let left = leftovers(&own, &found);
-            if left.is_empty() && text_of(&own).is_some() {
+            if left.is_empty() && own.text().is_some() {
                 outdated.push(Bytes::copy_from_slice(name));
             }
             edits.extend(left.into_iter().map(|edit| (name.clone(), edit)));
@@ -545,6 +672,12 @@ impl ScannedNames {
     }
 }
 
+impl Stored {
+    pub(super) fn text(&self) -> Option<&Bytes> {
+        if let Self::Text(value, _) = self { Some(value) } else { None }
+    }
+}
+
 impl Edit {
     /// The record that it puts, where that is a string.
     fn string(&self) -> Option<&Bytes> {
@@ -554,8 +687,8 @@ impl Edit {
 
 /// What a primary gets under this name when the sources show this; `None` while they disagree.
 ///
-/// A copy lives for the longest time that a source shows, and its drift, but no longer than a quarantine: by then every lock has
-/// ended that rests on it, and copies of copies would grow without end.
+/// A copy lives for the longest time that a source shows, plus its drift. The drift alone is capped, or copies of copies would
+/// grow without end: at the length of a quarantine, or for a lock from before `max_ttl_ms` was lowered at that of any record.
 pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift) -> Option<Vec<Edit>> {
     if name.starts_with(FENCE_PREFIX) {
         let counter = |stored: &Stored| match stored {
@@ -564,10 +697,6 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
         };
         let highest = found.iter().filter_map(counter).reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)));
         return Some(highest.map(|(number, left_ms)| Edit::Raise(number, left_ms.max(1))).into_iter().collect());
-    }
-    if name == Resource::of_change().as_bytes() {
-        let promise = Promise::merged(found.iter().filter_map(|stored| Promise::parse(text_of(stored)?)));
-        return Some(promise.map(|promise| Edit::Promise(promise.encode())).into_iter().collect());
     }
     let (mut holder, mut readers) = (None::<(&Bytes, u64)>, BTreeMap::<&Bytes, u64>::new());
     for stored in found.iter().filter(|stored| is_record(name) && may_be_lock(stored, quarantine)) {
@@ -585,9 +714,10 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
         }
     }
     let life = |left_ms: u64| {
-        let left = Duration::from_millis(left_ms).min(quarantine);
-        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(quarantine);
-        u64::try_from(life.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
+        let left = Duration::from_millis(left_ms.min(RECORD_MS));
+        let cap = if left <= quarantine { quarantine } else { Duration::from_millis(RECORD_MS) };
+        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(cap);
+        u64::try_from(life.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(left_ms)
     };
     match holder {
         Some((value, left_ms)) => readers.is_empty().then(|| vec![Edit::Put(value.clone(), life(left_ms))]),
@@ -595,6 +725,12 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
             Some(readers.into_iter().map(|(token, left_ms)| Edit::PutReader(token.clone(), life(left_ms))).collect())
         }
     }
+}
+
+/// What the primary gets of the sources' promises. One from an earlier founding must not displace the current one.
+fn merged_promise(found: &[Stored], members: &Members) -> Option<Edit> {
+    let promises = found.iter().filter_map(|stored| Promise::parse(stored.text()?)?.within(members));
+    Promise::merged(promises).map(|promise| Edit::Promise(promise.encode()))
 }
 
 /// What is to be deleted of a primary's `own` record when the sources show this afterwards.
@@ -605,7 +741,7 @@ pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
         value.iter().rposition(|byte| *byte == b':').map_or(value, |colon| &value[..=colon])
     }
     match own {
-        Stored::Text(value, _) if !found.iter().filter_map(text_of).any(|other| owner(other) == owner(value)) => {
+        Stored::Text(value, _) if !found.iter().filter_map(Stored::text).any(|other| owner(other) == owner(value)) => {
             vec![Edit::Delete(value.clone())]
         }
         Stored::Set(members, _) if are_readers(members) => {
@@ -615,28 +751,12 @@ pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
                     Stored::Set(others, _) => others.iter().for_each(|(token, _)| _ = left.remove(token)),
                     // It may be a set that has grown too large to be read.
                     Stored::Other(_) => left.clear(),
-                    Stored::Nothing | Stored::Text(..) => {}
+                    Stored::Nothing | Stored::Data | Stored::Text(..) => {}
                 }
             }
             left.into_iter().cloned().map(Edit::DeleteReader).collect()
         }
         _ => Vec::new(),
-    }
-}
-
-/// Whether a quarantine would have outlasted it, whoever wrote it. A proxy's own record counts however long it lives: its
-/// server's clock may have been set back.
-fn may_be_lock(stored: &Stored, quarantine: Duration) -> bool {
-    let ends = |left_ms: &u64| Duration::from_millis(*left_ms) <= quarantine;
-    let is_token = |value: &[u8]| {
-        let digits = value.rsplit(|byte| *byte == b':').next().unwrap_or_default();
-        digits.len() == TOKEN_HEX_DIGITS && digits.iter().all(u8::is_ascii_hexdigit)
-    };
-    match stored {
-        Stored::Nothing => false,
-        Stored::Text(value, left_ms) => ends(left_ms) || is_token(value),
-        Stored::Set(members, left_ms) => ends(left_ms) || are_readers(members),
-        Stored::Other(left_ms) => ends(left_ms),
     }
 }
 
@@ -651,17 +771,14 @@ fn take_whole_parts(names: &mut Vec<Bytes>, is_last: bool) -> Vec<Bytes> {
     names.drain(..names.len() - rest).collect()
 }
 
-fn are_readers(members: &[(Bytes, u64)]) -> bool {
-    members.iter().all(|(member, _)| Token::new(member.clone()).is_ok_and(|token| token.is_shared()))
-}
-
-fn text_of(stored: &Stored) -> Option<&Bytes> {
-    if let Stored::Text(value, _) = stored { Some(value) } else { None }
-}
-
 /// Whether a holder's record may have this name.
 fn is_record(name: &[u8]) -> bool {
-    !name.starts_with(FENCE_PREFIX) && name != CLAIM_KEY && name != Resource::of_change().as_bytes()
+    !name.starts_with(FENCE_PREFIX) && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
+}
+
+/// Whether this is the marker of another set, whose prefix begins with ours.
+fn is_inner_marker(name: &[u8]) -> bool {
+    name.ends_with(MARKER_KEY) && name != MARKER_KEY
 }
 
 fn locks_among(names: &[Bytes]) -> u64 {
@@ -702,6 +819,15 @@ impl fmt::Display for Hindrance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Off => f.write_str("refill is off"),
+            Self::Vetoed(key) => write!(
+                f,
+                "refill is off for the whole set; to allow it, remove refill: off from all proxies, then delete {key} on every primary"
+            ),
+            Self::UnprovenKey(address, _) => write!(
+                f,
+                "{address} has a key that cannot be shown to be a lock; move other data away or use a key_prefix for locks alone, \
+                 or set refill: on if all keys are locks"
+            ),
             Self::Drift => f.write_str("clock_drift_factor is above 0.05"),
             Self::Upstream => f.write_str("a primary is also the upstream"),
             Self::FormerVersion => f.write_str("a proxy of version 0.2 or older is connected"),
@@ -722,6 +848,8 @@ impl fmt::Display for Hindrance {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn text(value: &str, left_ms: u64) -> Stored {
@@ -759,7 +887,28 @@ mod tests {
     fn what_outlives_a_quarantine_is_copied_only_as_a_token() {
         assert!(gets("job", &[text("cached", 60_001), Stored::Other(60_001)]) == Some(vec![]));
         let token = format!("me:{:040}", 7);
-        assert!(gets("job", &[text(&token, u64::MAX)]) == Some(vec![Edit::Put(token.into(), 60_000)]));
+        assert!(gets("job", &[text(&token, u64::MAX)]) == Some(vec![Edit::Put(token.into(), u64::MAX)]));
+    }
+
+    proptest! {
+        #[test]
+        fn a_copy_is_never_shorter_and_its_growth_is_bounded(left_ms in prop_oneof![0..120_000_u64, 0..2 * RECORD_MS]) {
+            let shared = Stored::Set(vec![(reader(1), left_ms)], left_ms);
+            for stored in [text(&format!("{:040}", 7), left_ms), shared] {
+                let edits = gets("job", &[stored]).unwrap_or_default();
+                let [Edit::Put(_, life_ms) | Edit::PutReader(_, life_ms)] = edits[..] else { panic!("not copied") };
+                let cap = if left_ms <= 60_000 { 60_000 } else { RECORD_MS.max(left_ms) };
+                prop_assert!((left_ms..=cap).contains(&life_ms), "{life_ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_stale_promise_does_not_displace_the_current_one() {
+        let members = Members::parse(b"1 1 a b c").expect("a record");
+        let [current, stale] = ["1 2 1.000000000000000a", "1 3 1.000000000000000b"];
+        assert!(merged_promise(&[text(stale, 0), text(current, 0)], &members) == Some(Edit::Promise(current.into())));
+        assert!(merged_promise(&[text(stale, 0)], &members).is_none());
     }
 
     #[test]

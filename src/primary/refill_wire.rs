@@ -16,18 +16,21 @@ use super::link::Settings;
 use super::operation::Script;
 use super::pipeline::TailAnswers;
 use super::reason::{classify, unexpected};
-use super::refill::{CLAIM_KEY, Edit, Hindrance, RefillProgress, RefillSet, RefillStatus, Refilled, Refiller, Stored};
+use super::refill::{
+    CLAIM_KEY, Edit, Hindrance, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, Stored,
+};
+use super::refill_veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
 use super::shared_members::{SharedMembers, look};
 use super::wire::Wire;
 use super::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use crate::clock::Clock;
-use crate::config::{Config, Refill};
+use crate::config::{Config, Refill, Upstream};
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
     HOLDER_BYTES, REFILL_CLAIM_MS, REFILL_READERS, REFILL_REPLY_BYTES, REFILL_SCANS_AT_ONCE, REFILL_TURN,
-    REFILL_TURNS_BEHIND,
+    REFILL_TURNS_BEHIND, REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
-use crate::lock::{NodeId, Resource};
+use crate::lock::{NodeId, RESERVED_PREFIX, Resource};
 use crate::net::naming_command;
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 
@@ -35,9 +38,12 @@ use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 pub(super) const CLIENT_NAME: &str = "redlock-proxy/2";
 /// What a link calls itself whose proxy lacks the rules on which a refill rests.
 const FORMER_CLIENT_NAME: &str = "redlock-proxy";
+/// How much of a key's name the log shows.
+const LOGGED_KEY_BYTES: usize = 64;
 
 /// KEYS: the names. ARGV: the one that counts without an expiry, the longest string, the largest set. Answers for each the time
-/// left, then a string, a set's members with their times left, 0 for nothing or 1 for something else.
+/// left, then a string, a set's members with their times left, 0 for no key, 1 for another type or a larger set, or 2 for a key
+/// without an expiry or a longer string.
 static READ: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "local answer, longest = {}, tonumber(ARGV[2])
@@ -54,42 +60,71 @@ static READ: LazyLock<Script> = LazyLock::new(|| {
                  found[j] = math.floor(math.max(0, math.min(left, (tonumber(found[j]) or 0) - now)))
                end
              end
-           elseif not found or #found > longest then found = 0 end
+           elseif not found then found = left == -1 and 2 or 0
+           elseif #found > longest then found = 2 end
            answer[2 * i - 1], answer[2 * i] = left, found
          end
          return answer",
     )
 });
 
-/// KEYS: the marker, then a name for each edit. ARGV: the marker that must be there, then kind, value and time of each. Answers 1,
-/// or null beside another marker. The set of a shared lock ends with its last holder, as `operation::shared` keeps it.
+/// KEYS: the marker, then a name for each edit. ARGV: the marker that must be there, the prefix of the keys that are locks whatever
+/// they hold, then kind, value and time of each edit. Answers null beside another marker, else a letter for each edit: `w` wrote,
+/// `d` deleted the key, `-` did neither. `x` ends the answer: that key is not a lock, and the script has stopped before it.
+///
+/// A key may have changed since it was read, so the script repeats the checks of `refill_scope` before it replaces one;
+/// `has_checksum` mirrors `entropy::token_checksum`. A set that only gains or loses a reader is recognized by its first member,
+/// which keeps the work linear. No expiry is ever shortened, except that the set of a shared lock ends with its last holder.
 static WRITE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end
-         for i = 2, #KEYS do
-           local key, kind, value, life = KEYS[i], ARGV[3 * i - 4], ARGV[3 * i - 3], ARGV[3 * i - 2]
-           if kind == 'put' then redis.call('set', key, value, 'px', life)
-           elseif kind == 'keep' then redis.call('set', key, value)
-           elseif kind == 'raise' then
-             if (tonumber(redis.call('get', key) or 0) or 0) <= tonumber(value) then
-               redis.call('set', key, value, 'px', life)
-             end
-           elseif kind == 'delete' then
-             if redis.pcall('get', key) == value then redis.call('del', key) end
-           else
-             local ends = redis.pcall('zscore', key, value)
-             if kind == 'join' and type(ends) == 'table' then redis.call('del', key) ends = false end
-             if type(ends) ~= 'table' then
-               local time = redis.call('time')
-               local now = time[1] * 1000 + math.floor(time[2] / 1000)
-               if kind == 'leave' then redis.call('zrem', key, value)
-               elseif not ends or ends - now < tonumber(life) then redis.call('zadd', key, now + life, value) end
-               local last = redis.call('zrange', key, -1, -1, 'withscores')
-               if last[2] then redis.call('pexpire', key, math.floor(last[2] - now)) end
-             end
-           end
+         local function has_checksum(value)
+           local digits, hash = (':' .. value):sub(-41):match('^:(%x+)$'), 1
+           if not digits or #digits ~= 40 then return false end
+           for at = 3, 27, 6 do hash = (hash * 1000003 + tonumber(digits:sub(at, at + 5), 16)) % 4294967291 end
+           return hash == tonumber(digits:sub(33), 16)
          end
-         return 1",
+         local function is_lock(key, found, value, last)
+           if not found or key:sub(1, #ARGV[2]) == ARGV[2] then return true end
+           if redis.call('pttl', key) < 0 then return false end
+           if type(found) == 'string' then return found == value or has_checksum(found) end
+           local members, reader = redis.pcall('zrange', key, 0, last), '^' .. ('%x'):rep(40) .. '%.shared$'
+           for _, member in ipairs(members) do if not member:sub(-47):find(reader) then return false end end
+           return #members > 0
+         end
+         local function put(key, value, life, keeps_expiry)
+           local left = keeps_expiry and redis.call('pttl', key) or 0
+           redis.call('set', key, value, 'px', left > tonumber(life) and left + 1 or life)
+           return 'w'
+         end
+         local function edit(key, kind, value, life)
+           if kind == 'keep' then redis.call('set', key, value) return 'w' end
+           if kind == 'put' and redis.call('set', key, value, 'nx', 'px', life) then return 'w' end
+           local found = redis.pcall('get', key)
+           if kind == 'delete' then return found == value and redis.call('del', key) and 'd' or '-' end
+           if kind == 'raise' then
+             return (tonumber(found or 0) or 0) <= tonumber(value) and put(key, value, life, found) or '-'
+           end
+           if not is_lock(key, found, value, kind == 'put' and -1 or 0) then return 'x' end
+           if kind == 'put' then return put(key, value, life, found == value) end
+           local ends = redis.pcall('zscore', key, value)
+           if kind == 'leave' and (not ends or type(ends) == 'table') then return '-' end
+           if type(ends) == 'table' then redis.call('del', key) ends = false end
+           local time = redis.call('time')
+           local now = time[1] * 1000 + math.floor(time[2] / 1000)
+           if kind == 'leave' then redis.call('zrem', key, value)
+           elseif not ends or ends - now < tonumber(life) then redis.call('zadd', key, now + life, value) end
+           local last = redis.call('zrange', key, -1, -1, 'withscores')
+           if not last[2] then return 'd' end
+           redis.call('pexpire', key, math.floor(last[2] - now))
+           return kind == 'join' and 'w' or '-'
+         end
+         local done = ''
+         for i = 2, #KEYS do
+           done = done .. edit(KEYS[i], ARGV[3 * i - 3], ARGV[3 * i - 2], ARGV[3 * i - 1])
+           if done:sub(-1) == 'x' then break end
+         end
+         return done",
     )
 });
 
@@ -121,7 +156,8 @@ pub(super) struct RefillWire {
     /// The primary that is refilled: the only one whose answers need not count.
     node: NodeId,
     mode: Refill,
-    is_upstream_a_primary: bool,
+    upstream: Option<Upstream>,
+    upstream_check: Mutex<Option<UpstreamCheck>>,
     servers: Arc<[Settings]>,
     key_prefix: Bytes,
     members: Arc<SharedMembers>,
@@ -134,8 +170,27 @@ pub(super) struct RefillWire {
     /// `MGET` was refused in this refill, or has met long values.
     needs_scripts: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
-    /// The hindrance that the log has named last in this quarantine.
-    logged: Mutex<Option<Hindrance>>,
+    /// The reason that the log has given last in this quarantine.
+    logged: Mutex<Option<String>>,
+    changes: Mutex<KeyChanges>,
+}
+
+/// The cached result of comparing the upstream with the primaries.
+#[derive(Debug, Clone)]
+struct UpstreamCheck {
+    is_primary: bool,
+    at: Instant,
+    /// The primaries' run ids at that time.
+    runs: Vec<Option<String>>,
+}
+
+/// What this proxy has changed on the primary during this quarantine.
+#[derive(Debug, Default)]
+struct KeyChanges {
+    written: u64,
+    deleted: u64,
+    /// The readers of a shared lock are consecutive edits of one key, which counts once.
+    last_written: Option<Bytes>,
 }
 
 /// Who refills this primary.
@@ -149,7 +204,8 @@ pub(super) fn refiller(
     let set = RefillWire {
         node,
         mode: config.refill,
-        is_upstream_a_primary: config.upstream.as_ref().is_some_and(|upstream| upstream.is_among(&config.primaries)),
+        upstream: config.upstream.clone(),
+        upstream_check: Mutex::default(),
         servers: Arc::clone(servers),
         key_prefix: config.key_prefix.clone(),
         members,
@@ -160,8 +216,10 @@ pub(super) fn refiller(
         needs_scripts: AtomicBool::new(false),
         status: Mutex::default(),
         logged: Mutex::default(),
+        changes: Mutex::default(),
     };
-    Refiller { set, clock, drift: config.drift }
+    let scope = if config.refill == Refill::On { RefillScope::Everything } else { RefillScope::Proven };
+    Refiller { set, clock, drift: config.drift, scope }
 }
 
 impl RefillWire {
@@ -219,10 +277,6 @@ impl RefillWire {
 
     fn failed(&self, node: NodeId, reason: NoVoteReason) -> Hindrance {
         Hindrance::Failed(self.address(node), reason)
-    }
-
-    fn address(&self, node: NodeId) -> String {
-        self.servers[node.index()].endpoint.address.to_string()
     }
 
     /// Appends a command: these words, the keys of these names, and the promise of so many arguments `more`.
@@ -307,21 +361,115 @@ impl RefillWire {
         }
         Ok(elements(self.ask(node, "EVAL", &call).await?))
     }
+
+    /// Fails if this proxy or another objects to a refill, and tells the others of this one's objection.
+    async fn check_vetoes(&self, members: &[NodeId]) -> Refilled<()> {
+        if self.mode == Refill::Off {
+            self.veto(&[VETO_OFF]).await;
+            return Err(Hindrance::Off);
+        }
+        let (key, mut get) = ([&self.key_prefix, VETO_KEY].concat(), BytesMut::new());
+        encode_request(&[b"GET", &key], &mut get);
+        let mut is_upstream = false;
+        for member in members {
+            match bulk(self.ask(*member, "GET", &get).await?) {
+                None => {}
+                Some(veto) if veto == VETO_UPSTREAM => is_upstream = true,
+                Some(veto) => {
+                    // The decision must survive a rolling restart during which no proxy with `refill: off` runs.
+                    if *member != self.node {
+                        self.veto(&[&veto]).await;
+                    }
+                    return Err(Hindrance::Vetoed(key.escape_ascii().to_string()));
+                }
+            }
+        }
+        if self.mode == Refill::On {
+            return Ok(());
+        }
+        if self.is_own_upstream_a_primary().await {
+            self.veto(&[VETO_UPSTREAM, b"PX", REFILL_VETO_MS.to_string().as_bytes()]).await;
+            is_upstream = true;
+        }
+        if is_upstream { Err(Hindrance::Upstream) } else { Ok(()) }
+    }
+
+    /// Sets the veto on the quarantined primary with these arguments of `SET`. A failure is left to the next retry.
+    async fn veto(&self, arguments: &[&[u8]]) {
+        let (key, mut set) = ([&self.key_prefix, VETO_KEY].concat(), BytesMut::new());
+        encode_request(&[&[b"SET", &key[..]], arguments].concat(), &mut set);
+        let _ = self.ask(self.node, "SET", &set).await;
+    }
+
+    async fn is_own_upstream_a_primary(&self) -> bool {
+        let Some(upstream) = &self.upstream else { return false };
+        let runs = self.servers[self.node.index()].server_runs.snapshot();
+        let cached = locked(&self.upstream_check).clone();
+        if let Some(check) = cached.filter(|check| check.runs == runs && check.at.elapsed() < REFILL_UPSTREAM_CACHE) {
+            return check.is_primary;
+        }
+        let is_primary = is_upstream_a_primary(upstream, &self.servers).await;
+        *locked(&self.upstream_check) = Some(UpstreamCheck { is_primary, at: Instant::now(), runs });
+        is_primary
+    }
+
+    /// Sets this proxy's claim to expire after `life_ms`. Returns another proxy's claim instead, if there is one.
+    async fn set_claim(&self, marker: &Marker, progress: RefillProgress, life_ms: u64) -> Refilled<Bytes> {
+        let RefillProgress { copied, locks, disputed, left } = progress;
+        let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
+        let words = [format!("{:032x}", marker.epoch.0), self.claimant.to_string(), progress, life_ms.to_string()];
+        let mut call = self.guarded(&CLAIM, marker, [CLAIM_KEY].iter(), words.len());
+        for word in words {
+            write_bulk([word.as_bytes()], &mut call);
+        }
+        bulk(self.ask_guarded(self.node, &call).await?).ok_or_else(|| self.failed(self.node, unexpected()))
+    }
+
+    /// Counts what [`WRITE`] has answered for these edits.
+    fn count_changes(&self, edits: &[(Bytes, Edit)], outcomes: &[u8]) -> Refilled<()> {
+        let mut changes = locked(&self.changes);
+        for ((name, _), outcome) in edits.iter().zip(outcomes) {
+            match outcome {
+                b'w' => changes.written += u64::from(changes.last_written.replace(name.clone()).as_ref() != Some(name)),
+                b'd' => changes.deleted += 1,
+                b'x' => return Err(Hindrance::UnprovenKey(self.address(self.node), Bytes::copy_from_slice(name))),
+                _ => {}
+            }
+        }
+        if outcomes.len() == edits.len() { Ok(()) } else { Err(self.failed(self.node, unexpected())) }
+    }
+
+    /// Logs the reason, once for as long as it stays the same.
+    fn log_hindrance(&self, hindrance: &Hindrance) {
+        let (primary, reason) = (self.address(self.node), hindrance.to_string());
+        if locked(&self.logged).replace(reason.clone()).as_ref() == Some(&reason) {
+            return;
+        }
+        if let Hindrance::UnprovenKey(_, name) = hindrance {
+            let key = [&self.key_prefix, &name[..name.len().min(LOGGED_KEY_BYTES)]].concat();
+            tracing::warn!(%primary, %reason, key = %key.escape_ascii(), "not refilled");
+        } else {
+            tracing::info!(%primary, %reason, "not refilled");
+        }
+    }
 }
 
 impl RefillSet for RefillWire {
+    fn address(&self, node: NodeId) -> String {
+        self.servers[node.index()].endpoint.address.to_string()
+    }
+
     fn order(&self, node: NodeId) -> Option<RefillOrder> {
         self.members.read(|known| known.refill_order(node, self.clock.now()))
     }
 
     async fn check_users(&self, node: NodeId, sources: &[NodeId]) -> Refilled<()> {
-        match self.mode {
-            Refill::On => return Ok(()),
-            Refill::Off => return Err(Hindrance::Off),
-            Refill::Auto if self.is_upstream_a_primary => return Err(Hindrance::Upstream),
-            Refill::Auto => {}
+        let members = [&[node], sources].concat();
+        self.check_vetoes(&members).await?;
+        if self.mode == Refill::On {
+            return Ok(());
         }
-        for member in [&[node], sources].concat() {
+        for member in members {
             let list = match self.ask(member, "CLIENT", b"*2\r\n$6\r\nCLIENT\r\n$4\r\nLIST\r\n").await {
                 Err(Hindrance::Failed(_, NoVoteReason::Other(_))) => return Err(Hindrance::UnknownClients),
                 list => bulk(list?).unwrap_or_default(),
@@ -374,7 +522,8 @@ impl RefillSet for RefillWire {
     }
 
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        let mut call = self.guarded(&WRITE, marker, edits.iter().map(|(name, _)| name), 3 * edits.len());
+        let mut call = self.guarded(&WRITE, marker, edits.iter().map(|(name, _)| name), 1 + 3 * edits.len());
+        write_bulk([&self.key_prefix, if self.mode == Refill::On { b"" } else { RESERVED_PREFIX }], &mut call);
         for (_, edit) in edits {
             let mut digits = itoa::Buffer::new();
             let (kind, value, life_ms): (_, &[u8], _) = match edit {
@@ -389,19 +538,16 @@ impl RefillSet for RefillWire {
                 write_bulk([word], &mut call);
             }
         }
-        self.ask_guarded(node, &call).await.map(drop)
+        self.count_changes(edits, &bulk(self.ask_guarded(node, &call).await?).unwrap_or_default())
     }
 
-    async fn claim(&self, node: NodeId, marker: &Marker, progress: RefillProgress) -> Refilled<Option<RefillProgress>> {
-        let RefillProgress { copied, locks, disputed, left } = progress;
-        let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
-        let words =
-            [format!("{:032x}", marker.epoch.0), self.claimant.to_string(), progress, REFILL_CLAIM_MS.to_string()];
-        let mut call = self.guarded(&CLAIM, marker, [CLAIM_KEY].iter(), words.len());
-        for word in words {
-            write_bulk([word.as_bytes()], &mut call);
-        }
-        let other = bulk(self.ask_guarded(node, &call).await?).ok_or_else(|| self.failed(node, unexpected()))?;
+    async fn claim(
+        &self,
+        _node: NodeId,
+        marker: &Marker,
+        progress: RefillProgress,
+    ) -> Refilled<Option<RefillProgress>> {
+        let other = self.set_claim(marker, progress, REFILL_CLAIM_MS).await?;
         let other = String::from_utf8_lossy(&other);
         let mut numbers = other.split(' ').skip(2).map_while(|word| word.parse().ok());
         let [copied, locks, disputed, left_ms] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
@@ -413,12 +559,17 @@ impl RefillSet for RefillWire {
         }))
     }
 
+    async fn release_claim(&self, _node: NodeId, marker: &Marker) {
+        let _ = self.set_claim(marker, RefillProgress::default(), 1).await;
+    }
+
     async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
         let mut call = self.guarded(&FINISH, marker, [CLAIM_KEY].iter(), 1);
         write_bulk([Marker { state: MarkerState::Sound, ..marker.clone() }.to_string().as_bytes()], &mut call);
         self.ask_guarded(node, &call).await?;
         self.servers[node.index()].counters.refills.increment();
-        tracing::info!(primary = %self.address(node), "refilled from the others");
+        let KeyChanges { written, deleted, .. } = std::mem::take(&mut *locked(&self.changes));
+        tracing::info!(primary = %self.address(node), written, deleted, "refilled from the others");
         Ok(())
     }
 
@@ -429,14 +580,13 @@ impl RefillSet for RefillWire {
                 locked(&self.connections).clear();
                 self.needs_scripts.store(false, Ordering::Relaxed);
                 *locked(&self.logged) = None;
+                let KeyChanges { written, deleted, .. } = std::mem::take(&mut *locked(&self.changes));
+                if written + deleted > 0 {
+                    tracing::info!(primary = %self.address(node), written, deleted, "refill ended before it was complete");
+                }
             }
-            // Once for as long as the reason stays the same.
-            Some(RefillStatus::Hindered(reason))
-                if locked(&self.logged).replace(reason.clone()).as_ref() != Some(reason) =>
-            {
-                tracing::info!(primary = %self.address(node), %reason, "not refilled");
-            }
-            Some(_) => {}
+            Some(RefillStatus::Hindered(hindrance)) => self.log_hindrance(hindrance),
+            Some(RefillStatus::Running(_)) => {}
         }
     }
 }
@@ -499,7 +649,8 @@ fn stored(left: &Answer, found: Answer) -> Option<Stored> {
     };
     match found {
         Answer::Integer(0) => Some(Stored::Nothing),
-        Answer::Integer(_) => Some(Stored::Other(millis(left)?)),
+        Answer::Integer(1) => Some(Stored::Other(millis(left)?)),
+        Answer::Integer(2) => Some(Stored::Data),
         Answer::Bulk(value) => Some(Stored::Text(value, millis(left)?)),
         Answer::Array(members) => {
             Some(Stored::Set(members.chunks(2).map(member).collect::<Option<_>>()?, millis(left)?))

@@ -1,7 +1,9 @@
 //! A primary that has forgotten gets the records of the others. `max_ttl_ms` is a day, so no quarantine ends here by time.
 
+mod data;
 #[path = "../torture/src/rolling.rs"]
 mod rolling;
+mod veto;
 
 use std::time::Duration;
 
@@ -38,13 +40,13 @@ async fn locks_of_an_hour_outlive_a_rolling_restart() {
 }
 
 #[tokio::test]
-async fn every_kind_of_record_is_copied_and_nothing_else() {
+async fn on_copies_every_kind_of_record_and_nothing_else() {
     join_all(Kind::all().iter().map(|kind| copies_every_kind(*kind))).await;
 }
 
 async fn copies_every_kind(kind: Kind) {
     let mut fleet = Fleet::start(kind, 3).await;
-    let proxy = start(options(fleet.addresses()).set("key_prefix", "a*:")).await;
+    let proxy = start(options(fleet.addresses()).set("key_prefix", "a*:").set("refill", "on")).await;
     for (key, words) in [
         ("plain", &[][..]),
         ("fenced", &["FENCE"]),
@@ -107,16 +109,45 @@ async fn copies_every_kind(kind: Kind) {
 }
 
 #[tokio::test]
+async fn a_lowered_max_ttl_shortens_no_copy() {
+    join_all(Kind::all().iter().map(|kind| keeps_the_longest_expiry(*kind))).await;
+}
+
+async fn keeps_the_longest_expiry(kind: Kind) {
+    let fleet = Fleet::start(kind, 3).await;
+    let before = start(options(fleet.addresses())).await;
+    for lock in [&["lost"][..], &["kept"], &["lost-read", "SHARED"], &["kept-read", "SHARED"]] {
+        granted(&before.command(&[&["RLOCK", lock[0], HOUR], &lock[1..]].concat()).await);
+    }
+    settled(&before).await;
+    drop(before);
+    for server in fleet.iter() {
+        server.command(&["DEL", "redlock-proxy:marker", "redlock-proxy:members"]).await;
+    }
+    let proxy = start(options(fleet.addresses()).set("max_ttl_ms", 60_000)).await;
+    for (source, key) in [(1, "kept"), (2, "kept"), (1, "kept-read"), (2, "kept-read")] {
+        fleet[source].command(&["PEXPIRE", key, "600000"]).await;
+    }
+    fleet[0].command(&["DEL", "lost", "lost-read", "redlock-proxy:marker"]).await;
+    proxy.wait_for_log("refilled from the others").await;
+    for key in ["lost", "kept", "lost-read", "kept-read"] {
+        let left = fleet[0].pttl(key).await;
+        assert!(left > 3_000_000, "{kind}, {key}: {left} ms");
+    }
+}
+
+#[tokio::test]
 async fn every_proxy_shows_the_progress_and_one_takes_over() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
-    let first = start(options(fleet.addresses())).await;
+    let options = options(fleet.addresses()).set("refill", "on");
+    let first = start(options.clone()).await;
     granted(&first.command(&["RLOCK", "job", HOUR]).await);
     fleet[1].command(&["HSET", "of-a-library", "holder", "1"]).await;
     fleet[1].command(&["PEXPIRE", "of-a-library", HOUR]).await;
     fleet[0].flushall().await;
     says(&first, "1 of 2 locks copied; sooner").await;
 
-    let second = Proxy::start(PROXY, options(fleet.addresses()).set("admin.listen", "127.0.0.1:0")).await;
+    let second = Proxy::start(PROXY, options.set("admin.listen", "127.0.0.1:0")).await;
     says(&second, "1 of 2 locks copied; sooner").await;
     let is_printed = async || {
         let output = run_program(PROXY, &["primaries", &second.address(), "--wait", "1s"], &[]).await;
@@ -140,16 +171,12 @@ async fn what_hinders_a_refill_is_named() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     drop(start(options(fleet.addresses())).await);
     fleet[0].flushall().await;
-    for (key, value, why) in [
-        ("refill", "off", "refill is off"),
-        ("clock_drift_factor", "0.06", "clock_drift_factor is above 0.05"),
-        ("upstream", &fleet[1].address(), "a primary is also the upstream"),
-    ] {
-        says(&Proxy::start(PROXY, options(fleet.addresses()).set(key, value)).await, why).await;
-    }
+    says(&Proxy::start(PROXY, options(fleet.addresses()).set("clock_drift_factor", "0.06")).await, "is above 0.05")
+        .await;
     fleet[0].command(&["SET", "inner:redlock-proxy:marker", "of another set"]).await;
     let proxy = Proxy::start(PROXY, options(fleet.addresses())).await;
     says(&proxy, "the key_prefix of another set").await;
+    says(&Proxy::start(PROXY, options(fleet.addresses()).set("refill", "off")).await, "refill is off").await;
     fleet[2].kill();
     says(&proxy, "it takes 2 others that vote, and there are 1").await;
 }
@@ -181,7 +208,7 @@ async fn a_refill_waits_for_the_upgrade_of_the_last_proxy() {
     voters(&old, 3).await;
     let lock = granted(&old.command(&["RLOCK", "job", HOUR]).await);
     let mut stand_in = fleet[2].connect().await;
-    if former().as_os_str() == PROXY {
+    if stand_in.call(&["CLIENT", "LIST"]).await.text().contains("name=redlock-proxy/2") {
         stand_in.call(&["CLIENT", "SETNAME", "redlock-proxy"]).await;
     }
     let new = start(options(fleet.addresses())).await;

@@ -103,7 +103,9 @@ pub struct RefillOrder {
     pub marker: Marker,
     /// When this proxy first read that marker's epoch beside the record.
     pub since: Moment,
-    /// How long a quarantine lasts: no lock lives longer.
+    /// The current members.
+    pub members: Members,
+    /// How long a quarantine lasts: no lock is granted for longer.
     pub quarantine: Duration,
     /// The other members that are connected and vote, each with the marker under which it does.
     pub sources: Vec<(NodeId, Marker)>,
@@ -546,7 +548,8 @@ impl Membership {
             let is_newcomer = |(source, _): &(NodeId, _)| newest.members.is_newcomer(&self.peers[source.index()].name);
             needed = needed.max(newest.former_blocking() + usize::from(sources.iter().any(is_newcomer)));
         }
-        Some(RefillOrder { marker, since: peer.record()?.since, quarantine: self.quarantine(), sources, needed })
+        let (since, members) = (peer.record()?.since, newest.members.clone());
+        Some(RefillOrder { marker, since, members, quarantine: self.quarantine(), sources, needed })
     }
 
     /// How the set could begin again. It keeps its members if a quorum of them is here; else they are who is here.
@@ -622,6 +625,12 @@ impl Membership {
     /// The longest ttl that the primary's marker allows, where it was read.
     pub fn max_ttl_of(&self, node: NodeId) -> Option<Ttl> {
         self.peers[node.index()].marker().map(|marker| marker.max_ttl)
+    }
+
+    /// The epoch of the primary's marker, if it is reachable and this set has marked its current process.
+    pub fn epoch_of(&self, node: NodeId) -> Option<Epoch> {
+        let peer = &self.peers[node.index()];
+        peer.own_marker().filter(|_| peer.is_here()).map(|marker| marker.epoch)
     }
 
     /// How long a primary is kept out from the first sight of its loss on, unless it is refilled.

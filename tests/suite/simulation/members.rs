@@ -15,7 +15,7 @@ use redlock_proxy::lock::{Moment, NodeId, Quorum, Ttl};
 use redlock_proxy::primary::members::{CandidateState, ChangeStep, MarkerTask, MemberRules, Membership, Name};
 use redlock_proxy::primary::operation::{Acquire, Release};
 use redlock_proxy::primary::refill::{
-    Edit, Hindrance, RefillProgress, RefillSet, RefillStatus, Refilled, Refiller, Stored,
+    Edit, Hindrance, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, Stored,
 };
 use redlock_proxy::primary::{
     ClockReading, Epoch, LockNode, Marker, MarkerState, NoVoteReason, Observation, Operation, RefillOrder, WallClock,
@@ -115,7 +115,12 @@ impl World {
             let (sender, inbox) = channel(1_000);
             nodes.push(Arc::new(Node(Arc::clone(&proxy), sender)));
             tasks.spawn(Arc::clone(&proxy).link(node, inbox));
-            let refiller = Refiller { set: Sources(Arc::clone(&proxy), node), clock: self.clock, drift: plan.drift() };
+            let refiller = Refiller {
+                set: Sources(Arc::clone(&proxy), node),
+                clock: self.clock,
+                drift: plan.drift(),
+                scope: RefillScope::Proven,
+            };
             tasks.spawn(async move { refiller.run(node).await });
         }
         let (rules, entropy) = (Rules { max_ttl, attempts: 1, ..plan.rules(0) }, Arc::clone(self));

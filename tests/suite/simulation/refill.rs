@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_proxy::coordinator::{AcquireRequest, Acquired, ClientPresence, Extended, Grant};
+use redlock_proxy::entropy::{Entropy as _, SystemEntropy};
 use redlock_proxy::lock::{FENCE_PREFIX, NodeId, Owner, Quorum, Token, Ttl};
 use redlock_proxy::primary::refill::{
-    Edit, Hindrance, RefillProgress, RefillSet, RefillStatus, Refilled, Refiller, Stored,
+    Edit, Hindrance, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, Stored,
 };
 use redlock_proxy::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use tokio::task::{JoinHandle, JoinSet};
@@ -127,6 +128,14 @@ impl RefillSet for Reached {
         .await
     }
 
+    async fn strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Bytes>>> {
+        let string = |stored| if let Stored::Text(value, _) = stored { Some(value) } else { None };
+        self.ask(node, Step::Scan, |primary, now| {
+            Some(names.iter().map(|name| string(primary.stored(now, self.key(name)))).collect())
+        })
+        .await
+    }
+
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
         self.ask(node, Step::Write, |primary, now| {
             let is_same = primary.seen(now).marker == Some(marker.encode());
@@ -188,7 +197,8 @@ impl Stage {
                     refilled: node,
                     controls: Arc::clone(controls),
                 };
-                let refiller = Refiller { set, clock: around.world.clock(), drift: plan.drift() };
+                let refiller =
+                    Refiller { set, clock: around.world.clock(), drift: plan.drift(), scope: RefillScope::Proven };
                 refillers.spawn(async move { refiller.run(node).await });
             }
         }
@@ -566,9 +576,30 @@ fn without_agreement_or_sources_it_votes_by_time() {
     };
     play(async |stage| stage.without(B, by_time(stage)).await);
     play(async |stage| {
-        for (primary, random) in [(A, 1), (B, 2)] {
-            stage.with(|state| state.primaries[primary].occupy(0, Token::sign(None, [random; 20])));
+        for primary in [A, B] {
+            let rival = Token::sign(None, SystemEntropy.token_bytes());
+            stage.with(|state| state.primaries[primary].edit(state.now, 0, &put(rival.as_bytes())));
         }
         by_time(stage).await;
     });
+}
+
+#[test]
+fn data_that_appears_after_the_survey_is_left_alone() {
+    for primary in [P, A, B] {
+        play(async |stage| {
+            stage.forget(P).await;
+            sleep(3_000).await;
+            let digest = Token::sign(None, [1; 20]);
+            stage.with(|state| state.primaries[primary].edit(state.now, 0, &put(digest.as_bytes())));
+            until(|| stage.votes(P)).await;
+            let has_it = |other: usize| stage.with(|state| state.primaries[other].holders(0, state.now).count() > 0);
+            assert!(stage.refills() == 0 && [P, A, B].into_iter().all(|other| has_it(other) == (other == primary)));
+        });
+    }
+}
+
+/// A string that outlives the quarantine.
+fn put(value: &[u8]) -> Edit {
+    Edit::Put(Bytes::copy_from_slice(value), 10 * LONGEST_MS)
 }

@@ -1,0 +1,135 @@
+//! Which keys a refill may treat as locks. Pure.
+//!
+//! Primaries may also hold an application's keys, and the shape of a value proves nothing: a SHA-1 digest looks like a token, and
+//! a Redlock library's lock looks like any short-lived string. By default a refill therefore needs evidence for every key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::refill::Stored;
+use crate::entropy::token_checksum;
+use crate::limits::{RECORD_MS, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES};
+use crate::lock::{RESERVED_PREFIX, Token};
+
+/// What a refill assumes about the keys under `key_prefix`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefillScope {
+    /// Nothing. A key that cannot be shown to be a lock stops the refill.
+    Proven,
+    /// They are all locks (`refill: on`).
+    Everything,
+}
+
+impl RefillScope {
+    /// Given what different primaries store under `name`, returns the index of the first entry that stops a refill.
+    pub fn first_unproven(self, name: &[u8], found: &[Stored], quarantine: Duration) -> Option<usize> {
+        if self.trusts(name) {
+            return None;
+        }
+        let copies = |value| found.iter().filter(|other| other.text() == Some(value)).count();
+        let is_proven = |stored| match stored {
+            &Stored::Nothing => true,
+            Stored::Text(value, left_ms) if has_checksum(value) => *left_ms <= RECORD_MS,
+            // Tokens of 0.3 and older have no checksum. Primaries do not replicate, so the same random value under the same
+            // name on two of them was written by a quorum protocol.
+            Stored::Text(value, left_ms) => {
+                token_digits(value).is_some() && Duration::from_millis(*left_ms) <= quarantine && copies(value) > 1
+            }
+            Stored::Set(members, left_ms) => are_readers(members) && *left_ms <= RECORD_MS,
+            Stored::Other(_) | Stored::Data => false,
+        };
+        found.iter().position(|stored| !is_proven(stored))
+    }
+
+    /// Whether the name is enough, whatever is stored under it.
+    pub(super) fn trusts(self, name: &[u8]) -> bool {
+        self == Self::Everything || name.starts_with(RESERVED_PREFIX)
+    }
+}
+
+/// Whether a quarantine would have outlasted it, whoever wrote it. A token counts however long it lives: `max_ttl_ms` may have
+/// been lowered, or its server's clock set back.
+pub(super) fn may_be_lock(stored: &Stored, quarantine: Duration) -> bool {
+    let ends = |left_ms: &u64| Duration::from_millis(*left_ms) <= quarantine;
+    match stored {
+        Stored::Nothing | Stored::Data => false,
+        Stored::Text(value, left_ms) => ends(left_ms) || token_digits(value).is_some(),
+        Stored::Set(members, left_ms) => ends(left_ms) || are_readers(members),
+        Stored::Other(left_ms) => ends(left_ms),
+    }
+}
+
+/// Whether all members of a sorted set are tokens of a shared lock.
+pub(super) fn are_readers(members: &[(Bytes, u64)]) -> bool {
+    members.iter().all(|(member, _)| Token::new(member.clone()).is_ok_and(|token| token.is_shared()))
+}
+
+/// Whether `value` is a token that ends with its [checksum](token_checksum).
+pub(super) fn has_checksum(value: &[u8]) -> bool {
+    let Some(digits) = token_digits(value) else { return false };
+    let nibble = |digit: u8| (digit & 15) + if digit.is_ascii_digit() { 0 } else { 9 };
+    let bytes: [u8; TOKEN_RANDOM_BYTES] =
+        std::array::from_fn(|i| nibble(digits[2 * i]) << 4 | nibble(digits[2 * i + 1]));
+    bytes.ends_with(&token_checksum(&bytes))
+}
+
+/// The hex digits of a value that has the form of a token: alone, or after an owner or an adopted lock's value and a colon.
+fn token_digits(value: &[u8]) -> Option<&[u8; TOKEN_HEX_DIGITS]> {
+    let (signer, digits) = value.split_last_chunk()?;
+    (matches!(signer, [] | [.., b':']) && digits.iter().all(u8::is_ascii_hexdigit)).then_some(digits)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::entropy::{Entropy, SystemEntropy};
+    use crate::lock::Owner;
+
+    const SHA1: &str = "da39a3ee5e6b4b0d3255bfef95601890afd80709";
+
+    fn unproven(found: &[Stored]) -> Option<usize> {
+        RefillScope::Proven.first_unproven(b"job", found, Duration::from_secs(60))
+    }
+
+    fn text(value: impl AsRef<[u8]>, left_ms: u64) -> Stored {
+        Stored::Text(Bytes::copy_from_slice(value.as_ref()), left_ms)
+    }
+
+    #[test]
+    fn data_is_unproven_unless_its_name_is_reserved() {
+        let scores = Stored::Set(vec![("player".into(), 0)], 100);
+        for data in [text("829104", 100), text(SHA1, 100), scores, Stored::Other(100), Stored::Data] {
+            let found = [Stored::Nothing, data];
+            assert_eq!(unproven(&found), Some(1));
+            assert_eq!(RefillScope::Proven.first_unproven(b"redlock-proxy:fence:job", &found, Duration::MAX), None);
+            assert_eq!(RefillScope::Everything.first_unproven(b"job", &found, Duration::MAX), None);
+        }
+    }
+
+    #[test]
+    fn token_without_checksum_needs_two_primaries() {
+        assert_eq!(unproven(&[text(SHA1, 60_000), Stored::Nothing, text(SHA1, 5)]), None);
+        assert_eq!(unproven(&[text(SHA1, 5), text(SHA1, 60_001)]), Some(1), "it outlives a quarantine");
+        assert_eq!(unproven(&[text(SHA1, 5), text(format!("me:{SHA1}"), 5)]), Some(0));
+        assert_eq!(unproven(&[text("a library's", 5), text("a library's", 5)]), Some(0));
+    }
+
+    proptest! {
+        #[test]
+        fn every_new_token_is_proven(name in prop::collection::vec(any::<u8>(), 1..50), left_ms in 0..=RECORD_MS) {
+            for owner in [None, Owner::new(&name).ok(), Owner::of_value(&name, false).ok()] {
+                let token = Token::sign(owner.as_ref(), SystemEntropy.token_bytes());
+                prop_assert_eq!(unproven(&[text(token.as_bytes(), left_ms)]), None);
+                prop_assert_eq!(unproven(&[text(token.as_bytes(), RECORD_MS + 1)]), Some(0));
+            }
+        }
+
+        #[test]
+        fn digests_have_no_checksum(value in "([a-z]{0,5}:)?([0-9a-f]{40}|[0-9A-F]{40}|0{36}[0-9]{4})") {
+            prop_assert!(!has_checksum(value.as_bytes()));
+        }
+    }
+}
