@@ -9,7 +9,8 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, aims, contended, counts, dead, distinct, fan_in, memory, options, overload, peers, relay, trouble,
+    Contestant, Plan, adopted, aims, contended, counts, dead, distinct, fan_in, memory, options, overload, peers,
+    relay, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -50,7 +51,7 @@ struct Arguments {
     /// The proxy's program [default: built for release from these sources]
     #[arg(long)]
     proxy: Option<PathBuf>,
-    /// Another build of the proxy, with which `aims` and `counts` compare it
+    /// Another build of the proxy, with which `aims`, `adopted` and `counts` compare it
     #[arg(long)]
     former: Option<PathBuf>,
     /// A setting of the proxy, such as `links_per_primary=2`
@@ -74,6 +75,8 @@ enum Case {
     Contended,
     /// Locks with FENCE, SHARED and PERMITS
     Options,
+    /// SET … NX and a script that releases, on adopted keys
+    Adopted,
     /// One primary answers nothing
     Dead,
     /// Other clients and the upstream are in trouble
@@ -149,6 +152,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Aims => vec![aims::measure(parts, plan, arguments.former.as_deref())],
         Case::Contended => vec![contended::measure(&stand(), plan, &waiters)],
         Case::Options => vec![options::measure(&stand(), plan)],
+        Case::Adopted => vec![adopted::measure(parts, plan, arguments.former.as_deref())],
         Case::Dead => vec![dead::measure(parts, plan)],
         Case::Trouble => vec![trouble::measure(parts, plan)],
         Case::Overload => vec![overload::measure(parts, plan)],

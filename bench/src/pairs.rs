@@ -15,6 +15,10 @@ pub enum Verb {
     Shared,
     /// RLOCK with PERMITS
     Permits,
+    /// `SET … NX` and a compare-and-delete script, on keys that begin with `lock:`
+    Adopted,
+    /// The same on other keys
+    Relayed,
 }
 
 /// The clients, spread over the lines in turn.
@@ -38,20 +42,27 @@ struct Client {
 const LOCK: u32 = 0;
 const RELEASE: u32 = 1;
 
+/// The value by which lock code holds its lock.
+const VALUE: &[u8] = b"0123456789abcdef0123456789abcdef";
+const COMPARE_AND_DELETE: &[u8] = b"return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
+
 impl Pairs {
     /// So many clients, each with a key of its own.
     pub fn new(clients: usize, verb: Verb, ttl_ms: u32) -> Self {
         let ttl = ttl_ms.to_string();
         let client = |client| {
-            let key = format!("proxy:{client}:0");
-            let options: &[&[u8]] = match verb {
-                Verb::Plain => &[],
-                Verb::Fence => &[b"FENCE"],
-                Verb::Shared => &[b"SHARED"],
-                Verb::Permits => &[b"PERMITS", b"5"],
+            let key = format!("{}:{client}:0", if verb == Verb::Adopted { "lock" } else { "proxy" });
+            let (key, ttl) = (key.as_bytes(), ttl.as_bytes());
+            let rlock = |options: &[&'static [u8]]| ([&[b"RLOCK", key, ttl], options].concat(), vec![b"RUNLOCK", key]);
+            let (lock, release) = match verb {
+                Verb::Plain => rlock(&[]),
+                Verb::Fence => rlock(&[b"FENCE"]),
+                Verb::Shared => rlock(&[b"SHARED"]),
+                Verb::Permits => rlock(&[b"PERMITS", b"5"]),
+                Verb::Adopted | Verb::Relayed => {
+                    (vec![b"SET", key, VALUE, b"NX", b"PX", ttl], vec![b"EVAL", COMPARE_AND_DELETE, b"1", key])
+                }
             };
-            let lock = [&[b"RLOCK", key.as_bytes(), ttl.as_bytes()], options].concat();
-            let release = [b"RUNLOCK", key.as_bytes()];
             let mut command = Vec::new();
             put_command(&mut command, &lock);
             Client { lock: command, release: beginning(release.len() + 1, &release), fence: 0 }
@@ -87,13 +98,18 @@ impl Work for Pairs {
 
     fn answered(&mut self, ask: Ask, reply: Reply<'_>, lines: &mut Lines) -> Progress {
         let Ask { client, step } = ask;
-        match (step, reply.grant()) {
-            (LOCK, Some(grant)) if self.is_good(client, &grant) => {
+        let token = match (step, self.verb) {
+            (RELEASE, _) => None,
+            (_, Verb::Adopted | Verb::Relayed) => (reply == Reply::Status(b"OK")).then_some(VALUE),
+            _ => reply.grant().filter(|grant| self.is_good(client, grant)).map(|grant| grant.token),
+        };
+        match (step, token) {
+            (LOCK, Some(token)) => {
                 let ask = Ask { client, step: RELEASE };
-                lines.send_begun(client % lines.count(), ask, &self.clients[client].release, grant.token);
+                lines.send_begun(client % lines.count(), ask, &self.clients[client].release, token);
                 Progress::Pending
             }
-            (RELEASE, None) if reply == Reply::Integer(1) => Progress::Done,
+            (RELEASE, _) if reply == Reply::Integer(1) => Progress::Done,
             (LOCK, _) => Progress::Failed(format!("a lock is answered {reply:?}")),
             _ => Progress::Failed(format!("a release is answered {reply:?}")),
         }

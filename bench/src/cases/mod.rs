@@ -6,6 +6,7 @@ use crate::connections::Connections;
 use crate::load::{Load, Pace};
 use crate::series::{Run, Series};
 
+pub mod adopted;
 pub mod aims;
 pub mod contended;
 pub mod counts;
