@@ -189,6 +189,17 @@ impl Coordinator {
     ) -> Attempt {
         let (owner, random) = (request.owner.as_ref(), self.entropy.token_bytes());
         let token = if request.shared { Token::sign_shared(owner, random) } else { Token::sign(owner, random) };
+        self.attempt_with(token, request, first, number, asks_ttl)
+    }
+
+    pub(super) fn attempt_with(
+        self: &Arc<Self>,
+        token: Token,
+        request: &AcquireRequest,
+        first: bool,
+        number: Option<FenceNumber>,
+        asks_ttl: bool,
+    ) -> Attempt {
         let (window, quorum) = (self.window(self.clock.now(), request.ttl), self.quorum());
         let of_key = |resource: &Resource| {
             let fence = number.map(|number| Fence::new(quorum, number));
@@ -217,7 +228,11 @@ impl Coordinator {
 
     /// Waits for the attempt's verdict, and the key that has decided it. Takes own records over, or raises a larger number, when
     /// that is what it takes.
-    async fn drive<'a>(&self, attempt: &'a Attempt, client: &ClientPresence) -> (&'a KeyAttempt, AcquireVerdict) {
+    pub(super) async fn drive<'a>(
+        &self,
+        attempt: &'a Attempt,
+        client: &ClientPresence,
+    ) -> (&'a KeyAttempt, AcquireVerdict) {
         let mut raised_anew = false;
         loop {
             let (key, work) = poll_fn(|context| attempt.poll_work(context.waker())).await;
@@ -251,16 +266,10 @@ impl Coordinator {
     fn take_over_records(&self, key: &KeyAttempt, token: &Token, found: Vec<(NodeId, Bytes)>) {
         let (ttl, nodes) = (key.round.window.ttl, found.iter().map(|(id, _)| *id).collect());
         let number = key.round.number_for_take_over(nodes, || self.fence_clock());
-        // Lock code that uses values sets their expiry, and may want it sooner.
-        let shortens = Token::value_in(token.as_bytes()).is_some();
         for (id, found) in found {
             let (resource, token, ticket) = (key.resource.clone(), token.clone(), key.round.take_over_ticket(id));
             let raise = number.map(|number| self.raise(number, true, key.round.raise_ticket(id)));
-            self.submit(
-                id,
-                operation::TakeOver { resource, found: found[..].into(), token, ttl, shortens, raise, ticket },
-                ttl,
-            );
+            self.submit(id, operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket }, ttl);
         }
     }
 
@@ -272,15 +281,7 @@ impl Coordinator {
             let (resource, token, ticket) = (key.resource.clone(), token.clone(), Ticket::new(Arc::new(FollowUp), id));
             self.submit(
                 id,
-                operation::TakeOver {
-                    resource,
-                    found: found[..].into(),
-                    token,
-                    ttl,
-                    shortens: false,
-                    raise: None,
-                    ticket,
-                },
+                operation::TakeOver { resource, found: found[..].into(), token, ttl, raise: None, ticket },
                 ttl,
             );
         }
@@ -319,7 +320,7 @@ impl Coordinator {
     /// Counts how a command has ended, and makes its answer of that.
     pub(super) fn counted(&self, request: &AcquireRequest, decided: Decided) -> Acquired {
         let (counters, several) = (&*self.counters, request.is_several());
-        if let (Decided::Granted(attempt), Some(false)) = (&decided, request.successor().map(Owner::is_value)) {
+        if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
             attempt.keys().for_each(|key| self.follow_up(key, &attempt.token));
         }
         match &decided {

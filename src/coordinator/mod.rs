@@ -32,7 +32,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use self::acquire::{AcquireRequest, Acquired, Grant};
-pub use self::adopted::{AdoptedEnd, AdoptedLock, Committed, Served, Unserved};
+use self::adopted::KeyQueues;
+pub use self::adopted::{AdoptedLock, Served, Unserved};
 pub use self::client_presence::ClientPresence;
 use self::extend::Restoring;
 pub use self::extend::{Extended, ExtendedSeveral, Extension};
@@ -64,6 +65,7 @@ pub struct Coordinator {
     entropy: Arc<dyn Entropy>,
     counters: Arc<Counters>,
     queues: WaitQueues,
+    adopted_queues: KeyQueues,
     gate: Gate,
     leases: Leases,
     restoring: Restoring,
@@ -99,6 +101,7 @@ impl Coordinator {
             entropy,
             counters,
             queues,
+            adopted_queues: KeyQueues::default(),
             gate,
             leases,
             restoring,

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::clock;
 use crate::lock::{
-    Bearer, InspectTally, InspectVote, LockState, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, ReleaseVote,
-    Resource, Token,
+    InspectTally, InspectVote, LockState, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, ReleaseVote, Resource,
+    Token,
 };
 use crate::primary::{Count, NoVoteReasons, Question, operation};
 
@@ -86,10 +86,7 @@ impl Coordinator {
 
     /// Deletes `token`'s records where no lease has to be ended, or that has been done.
     pub(super) async fn release_records(&self, resource: Resource, token: Token) -> Released {
-        let (started, round) =
-            clock::read_once(|| (self.clock.now(), self.submit_release(&resource, &token, None, NodeSet::EMPTY)));
-        let verdict = round.verdict().await;
-        self.log_release(&resource, &token, &round, started, verdict);
+        let (verdict, round) = self.release_round(&resource, &token).await;
         match verdict {
             ReleaseVerdict::Released => Released::Released,
             ReleaseVerdict::NotHeld => Released::NotHeld,
@@ -97,25 +94,29 @@ impl Coordinator {
         }
     }
 
-    /// Has all delete the record. Where the `seen` holder has another one, that is deleted. Some may have `deleted` one already.
-    pub(super) fn submit_release(
+    /// Deletes `token`'s records, and waits for the verdict.
+    pub(super) async fn release_round(
         &self,
         resource: &Resource,
         token: &Token,
-        seen: Option<&Bearer>,
-        deleted: NodeSet,
-    ) -> Arc<Question<ReleaseTally>> {
+    ) -> (ReleaseVerdict, Arc<Question<ReleaseTally>>) {
+        let (started, round) = clock::read_once(|| (self.clock.now(), self.submit_release(resource, token)));
+        let verdict = round.verdict().await;
+        self.log_release(resource, token, &round, started, verdict);
+        (verdict, round)
+    }
+
+    /// Asks all primaries to delete the record.
+    pub(super) fn submit_release(&self, resource: &Resource, token: &Token) -> Arc<Question<ReleaseTally>> {
         self.restoring.forget(resource, token);
         let quorum = self.quorum();
-        let awaited = quorum.nodes().filter(|node| !deleted.contains(*node)).collect();
-        let round = Question::awaiting(awaited, ReleaseTally::going_on(quorum, deleted), quorum);
+        let round = Question::new(ReleaseTally::new(quorum), quorum);
         let now = self.clock.now();
         // By then every record that was asked for until now has expired.
         let until = now.after(self.longest);
         let notice = self.notice_of_release(resource, now);
         for (id, node) in self.nodes(quorum) {
-            let found = seen.and_then(|bearer| Token::of_record(bearer.record_on(id)).ok());
-            let (resource, token, notice) = (resource.clone(), found.unwrap_or_else(|| token.clone()), notice.clone());
+            let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
             let ticket = Some(round.ticket(id));
             let release = operation::Release { resource, token, until, notice, ticket };
             node.submit(release.into(), self.rules.node_timeout);

@@ -238,9 +238,9 @@ impl AcquireRound {
         }
     }
 
-    /// The records of the owner that were found when a quorum was already granted, to be taken over as well.
-    pub(super) fn take_over_rest(&self) -> Vec<(NodeId, Bytes)> {
-        self.state.with(|state| state.core.take_over_rest())
+    /// The record that a quorum has shown in place of this attempt's.
+    pub(super) fn holder(&self) -> Option<Bytes> {
+        self.state.with(|state| state.core.holder())
     }
 
     /// Where the records that were taken over may still lie.

@@ -248,9 +248,14 @@ impl AcquireTally {
         self.take_over_sent
     }
 
-    /// The records of the owner that were found when a quorum was already granted, to be taken over as well.
-    pub fn take_over_rest(&mut self) -> Vec<(NodeId, Bytes)> {
-        self.start_take_over()
+    /// The record that a quorum has shown in place of this attempt's.
+    pub fn holder(&self) -> Option<Bytes> {
+        self.classes().find_map(|class| match class {
+            VoteClass::Held(Holder::Value(value)) if self.count(|other| other == class) >= self.quorum.needed() => {
+                Some(value.clone())
+            }
+            _ => None,
+        })
     }
 
     /// Behind a grant: the records that were taken over, for each other primary on which they may still lie. Not what is found

@@ -5,12 +5,14 @@
 //! production runs.
 
 mod acquire;
+mod adopted_record;
 mod extend;
 mod fence;
 mod forecast;
 mod inspect;
 mod lease;
 mod name;
+mod key_state;
 mod permit;
 mod release;
 mod shared;
@@ -18,10 +20,12 @@ mod tally;
 mod time;
 
 pub use self::acquire::{AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Holder, TakeOverVote};
+pub use self::adopted_record::{AdoptedRecord, FORMAT, Revision, STATE_DIGITS};
 pub use self::extend::{ExtendTally, ExtendVerdict, ExtendVote};
 pub use self::fence::{CounterBefore, Fence, FenceNumber, FenceStep, RaiseVote};
 pub use self::forecast::Forecast;
-pub use self::inspect::{Bearer, InspectTally, InspectVote, LockMode, LockState, Seen};
+pub use self::inspect::{InspectTally, InspectVote, LockMode, LockState};
+pub use self::key_state::{GrantState, KeyState};
 pub use self::lease::{Confirmed, Lease, LeaseRules, LeaseStep};
 pub use self::name::{FENCE_PREFIX, NameError, Owner, Packed, RESERVED_PREFIX, Resource, Token};
 pub use self::permit::{PERMIT_PREFIX, PermitChoice, Permits, PermitsSeen, PermitsVote, record_of};

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::adopted_record::AdoptedRecord;
 use super::shared::without_ending;
 use crate::limits::{
     ADOPTED_VALUE_BYTES, HOLDER_BYTES, OWNER_BYTES, TOKEN_BYTES, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES,
@@ -88,10 +89,8 @@ pub struct Owner {
 enum OwnerKind {
     /// `OWNER name`
     Name,
-    /// A value, which is refused what it holds itself.
+    /// The value of an adopted lock. Rivals may use the same one, so it takes nothing over.
     Value,
-    /// A value that gets anew what it holds itself.
-    ValueAgain,
 }
 
 impl Owner {
@@ -104,11 +103,13 @@ impl Owner {
         }
     }
 
-    /// The value of a lock that was taken by other commands than RLOCK; `again`: it gets what it holds already.
-    pub fn of_value(value: impl AsRef<[u8]>, again: bool) -> Result<Self, NameError> {
+    /// The value of an adopted lock.
+    pub fn of_value(value: impl AsRef<[u8]>) -> Result<Self, NameError> {
         let value = value.as_ref();
-        let kind = if again { OwnerKind::ValueAgain } else { OwnerKind::Value };
-        if value.len() > ADOPTED_VALUE_BYTES { Err(NameError::Value) } else { Ok(Self { name: value.into(), kind }) }
+        if value.len() > ADOPTED_VALUE_BYTES {
+            return Err(NameError::Value);
+        }
+        Ok(Self { name: value.into(), kind: OwnerKind::Value })
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -120,20 +121,10 @@ impl Owner {
         self.kind != OwnerKind::Value
     }
 
-    /// Whether it is a value and no name.
-    pub fn is_value(&self) -> bool {
-        self.kind != OwnerKind::Name
-    }
-
     /// Whether `value` is a record that this owner signed and takes over: the name, a colon and the hex digits, nothing
     /// else.
     pub fn signed(&self, value: &[u8]) -> bool {
-        let signer = match self.kind {
-            OwnerKind::Name => split_signed(value, is_name_digits),
-            OwnerKind::Value => None,
-            OwnerKind::ValueAgain => split_signed(value, is_value_digits),
-        };
-        signer.is_some_and(|signer| signer == self.as_bytes())
+        self.takes_over() && split_signed(value, is_name_digits) == Some(self.as_bytes())
     }
 }
 
@@ -157,7 +148,7 @@ impl fmt::Debug for Owner {
         match self.kind {
             OwnerKind::Name => write!(f, "Owner(\"{}\")", self.name.escape_ascii()),
             // It opens the lock, as a token does.
-            OwnerKind::Value | OwnerKind::ValueAgain => f.write_str("Owner(<redacted>)"),
+            OwnerKind::Value => f.write_str("Owner(<redacted>)"),
         }
     }
 }
@@ -181,7 +172,7 @@ impl Token {
 
     /// The token of a new attempt: 40 hex digits of `random`, behind `name:` when there is an owner.
     pub fn sign(owner: Option<&Owner>, random: [u8; TOKEN_RANDOM_BYTES]) -> Self {
-        let is_value = owner.is_some_and(Owner::is_value);
+        let is_value = owner.is_some_and(|owner| owner.kind == OwnerKind::Value);
         let ten = if is_value { b'A' } else { b'a' };
         let mut digits = [0; TOKEN_HEX_DIGITS];
         for (pair, byte) in digits.chunks_exact_mut(2).zip(random) {
@@ -193,12 +184,18 @@ impl Token {
         if is_value {
             // The first one says by being a letter whose they are.
             digits[0] = ten + (random[0] >> 4) % 6;
+            AdoptedRecord::initialize(&mut digits);
         }
         Self(owner.map_or_else(|| digits.into(), |owner| [owner.as_bytes(), b":", &digits].concat().into()))
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+
+    /// A record that the core has parsed or built, and whose length is therefore known to be in range.
+    pub(super) fn of_known_record(record: &[u8]) -> Self {
+        Self(record.into())
     }
 
     /// The token with something behind it.
@@ -300,29 +297,27 @@ mod tests {
 
     #[test]
     fn a_value_and_a_name_never_sign_for_each_other() {
-        let value = |again| Owner::of_value(Bytes::from_static(b"a"), again).expect("short");
+        let value = Owner::of_value(Bytes::from_static(b"a")).expect("short");
         // The first digit is a letter whatever is drawn; the others, also behind a byte that looks like a colon, are not changed.
         for first in 0..=255 {
             let mut random = [0x3a; 20];
             random[0] = first;
-            let (of_value, of_name) = (Token::sign(Some(&value(true)), random), Token::sign(Some(&owner("a")), random));
-            assert!(value(true).signed(of_value.as_bytes()) && owner("a").signed(of_name.as_bytes()));
-            assert!(!value(true).signed(of_name.as_bytes()) && !owner("a").signed(of_value.as_bytes()));
+            let (of_value, of_name) = (Token::sign(Some(&value), random), Token::sign(Some(&owner("a")), random));
+            assert!(!value.signed(of_value.as_bytes()) && owner("a").signed(of_name.as_bytes()));
+            assert!(!value.signed(of_name.as_bytes()) && !owner("a").signed(of_value.as_bytes()));
             assert_eq!(Token::value_in(of_value.as_bytes()), Some(b"a".as_slice()));
             assert_eq!((Token::value_in(of_name.as_bytes()), Token::owner_in(of_value.as_bytes())), (None, None));
-            assert!(of_value.as_bytes().ends_with(&[b'3', b'A'].repeat(19)));
+            assert_eq!(&of_value.as_bytes()[4..16], b"3A3A3A3A3A3A");
         }
     }
 
     #[test]
-    fn a_value_is_refused_what_it_holds_unless_it_asks_again() {
-        let [plain, again] = [false, true].map(|again| Owner::of_value(Bytes::new(), again).expect("short"));
+    fn a_value_may_be_empty_and_is_never_shown() {
+        let plain = Owner::of_value(Bytes::new()).expect("short");
         let token = Token::sign(Some(&plain), [7; 20]);
-        assert!(!plain.signed(token.as_bytes()) && again.signed(token.as_bytes()));
-        assert_eq!((plain.takes_over(), again.takes_over(), owner("a").takes_over()), (false, true, true));
         assert_eq!(Token::value_in(token.as_bytes()), Some(b"".as_slice()));
-        assert!(Owner::of_value(Bytes::from(vec![b'v'; 4_055]), false).is_ok());
-        assert_eq!(Owner::of_value(Bytes::from(vec![b'v'; 4_056]), false), Err(NameError::Value));
+        assert!(Owner::of_value(Bytes::from(vec![b'v'; 4_055])).is_ok());
+        assert_eq!(Owner::of_value(Bytes::from(vec![b'v'; 4_056])), Err(NameError::Value));
         assert_eq!(format!("{plain:?}"), "Owner(<redacted>)");
     }
 

@@ -58,13 +58,6 @@ impl ReleaseTally {
         }
     }
 
-    /// One that goes on with what a former one began: these primaries have deleted a record of the lock already.
-    pub fn going_on(quorum: Quorum, deleted: NodeSet) -> Self {
-        let mut release = Self::new(quorum);
-        deleted.iter().for_each(|node| release.handle_vote(node, ReleaseVote::Deleted));
-        release
-    }
-
     /// The primaries that have deleted a record.
     pub fn deleted(&self) -> NodeSet {
         self.deleted

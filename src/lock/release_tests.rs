@@ -203,15 +203,3 @@ fn a_primary_outside_of_the_set_has_no_vote() {
     assert_eq!(release.poll(), None);
     assert_eq!(release.answered(), [node(0)].into_iter().collect());
 }
-
-#[test]
-fn a_release_that_goes_on_counts_what_was_deleted_before() {
-    let quorum = Quorum::majority(3).expect("three");
-    let mut release = ReleaseTally::going_on(quorum, [node(0)].into_iter().collect());
-    // It has nothing any more, of course.
-    release.handle_vote(node(0), ReleaseVote::Lacking);
-    assert_eq!(release.poll(), None);
-    release.handle_vote(node(1), ReleaseVote::Deleted);
-    assert_eq!(release.poll(), Some(ReleaseVerdict::Released));
-    assert_eq!(release.deleted(), [node(0), node(1)].into_iter().collect());
-}

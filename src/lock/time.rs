@@ -47,6 +47,11 @@ impl Ttl {
         if millis > RECORD_MS { None } else { NonZeroU64::new(millis).map(Self) }
     }
 
+    /// The nearest ttl that is in range.
+    pub fn clamped(millis: u64) -> Self {
+        Self(NonZeroU64::new(millis.min(RECORD_MS)).unwrap_or(NonZeroU64::MIN))
+    }
+
     pub const fn as_millis(self) -> u64 {
         self.0.get()
     }

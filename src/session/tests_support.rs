@@ -162,7 +162,7 @@ impl Script {
                 ticket.answer(PermitsVote::Holders(holders));
             }
             Operation::InspectReaders(inspect) => inspect.ticket.answer(ReadersVote::Readers(0, Vec::new())),
-            Operation::Announce(_) | Operation::Negotiate(_) => {}
+            Operation::Announce(_) | Operation::Negotiate(_) | Operation::Revise(_) => {}
             Operation::Raise(raise) => answer(raise.raise.ticket, || RaiseVote::Raised(None, true)),
             Operation::Extend(Extend { resource, token, ticket, .. }) => {
                 answer(ticket, || {
@@ -200,6 +200,7 @@ fn describe(operation: &Operation) -> String {
         Operation::Acquire(_) => "acquire",
         Operation::Announce(_) => "announce",
         Operation::TakeOver(_) => "take over",
+        Operation::Revise(_) => "revise",
         Operation::Raise(_) => "raise",
         Operation::Inspect(_) => "inspect",
         Operation::InspectPermits(_) => "inspect permits",

@@ -38,6 +38,7 @@ mod quarantine;
 mod refill;
 mod relay;
 mod reload;
+mod revisions;
 mod rights;
 mod run;
 mod secrecy;

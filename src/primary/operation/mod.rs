@@ -13,6 +13,7 @@ mod inspect_readers;
 mod negotiate;
 mod raise;
 mod release;
+mod revise;
 mod shared;
 mod take_over;
 
@@ -30,6 +31,7 @@ pub use self::negotiate::{KeptVote, Negotiate};
 pub use self::raise::{CounterRaise, Raise};
 pub(super) use self::release::PendingRelease;
 pub use self::release::Release;
+pub use self::revise::Revise;
 pub use self::take_over::TakeOver;
 use crate::lock::Resource;
 
@@ -79,6 +81,8 @@ operations! {
     Acquire,
     /// Replace the record of the same owner's former attempt.
     TakeOver,
+    /// Make a promise or accept a proposal for an adopted lock.
+    Revise,
     /// Raise the fencing counter, where the lock was granted before.
     Raise,
     /// Say who holds the key, and for how long.

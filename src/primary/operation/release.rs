@@ -6,8 +6,9 @@
 use std::sync::{Arc, LazyLock};
 
 use super::exchange::{changed_of, is_script_missing};
+use super::revise::DELETE_GRANT;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Operation, Replies, Script, shared};
-use crate::lock::{Moment, ReleaseVote, Resource, Token};
+use crate::lock::{AdoptedRecord, Moment, ReleaseVote, Resource, Token};
 use crate::primary::control::{DeleteForm, Dialect};
 use crate::primary::{NoVoteReason, Ticket};
 
@@ -41,9 +42,20 @@ pub struct Release {
     pub ticket: Option<Ticket<ReleaseVote>>,
 }
 
+impl Release {
+    /// The script for a token whose release is more than a compare-and-delete.
+    fn special_script(&self) -> Option<&'static Script> {
+        if self.token.is_shared() {
+            Some(&shared::RELEASE)
+        } else {
+            AdoptedRecord::marks_release(self.token.as_bytes()).then(|| &*DELETE_GRANT)
+        }
+    }
+}
+
 impl Exchange for Release {
     fn scripts() -> Vec<&'static Script> {
-        vec![&DELETE, &shared::RELEASE]
+        vec![&DELETE, &DELETE_GRANT, &shared::RELEASE]
     }
 
     fn resource(&self) -> &Resource {
@@ -51,13 +63,12 @@ impl Exchange for Release {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        let is_shared = self.token.is_shared();
-        let form = if is_shared { DeleteForm::Script } else { out.dialect.delete };
+        let special = self.special_script();
+        let form = if special.is_some() { DeleteForm::Script } else { out.dialect.delete };
         match form {
-            DeleteForm::Script if is_shared => out.script(&shared::RELEASE, 1),
             DeleteForm::DelexIfeq => out.literal(b"*4\r\n$5\r\nDELEX\r\n"),
             DeleteForm::Delifeq => out.literal(b"*3\r\n$7\r\nDELIFEQ\r\n"),
-            DeleteForm::Script => out.script(&DELETE, 1),
+            DeleteForm::Script => out.script(special.unwrap_or(&DELETE), 1),
         }
         out.key(&self.resource);
         if form == DeleteForm::DelexIfeq {
@@ -73,8 +84,8 @@ impl Exchange for Release {
         match dialect.delete {
             _ if self.notice.is_some() => None,
             _ if self.token.is_shared() => Some(&shared::RELEASE_MANY),
-            DeleteForm::Script => Some(&DELETE_MANY),
-            DeleteForm::DelexIfeq | DeleteForm::Delifeq => None,
+            DeleteForm::Script if self.special_script().is_none() => Some(&DELETE_MANY),
+            DeleteForm::Script | DeleteForm::DelexIfeq | DeleteForm::Delifeq => None,
         }
     }
 

@@ -11,8 +11,7 @@ use crate::lock::{Resource, TakeOverVote, Token, Ttl};
 use crate::primary::control::Dialect;
 use crate::primary::{NoVoteReason, Ticket};
 
-/// KEYS: the record. ARGV: the value found, the new token, the ttl, and a fourth one if it is to live for no longer. Answers
-/// 1 or 0.
+/// KEYS: the record. ARGV: the value found, the new token, the ttl. Answers 1 or 0.
 ///
 /// The whole value is compared, not its owner's name: a take-over that was delayed must not overwrite the owner's next
 /// grant. A server that is out of memory runs no `SET`, but Redis and Valkey do behind a write that needs none: so the expiry is
@@ -21,22 +20,20 @@ pub(super) static TAKE_OVER: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
          local left = redis.call('pttl', KEYS[1]) \
-         if ARGV[4] or left < tonumber(ARGV[3]) then left = ARGV[3] end \
+         if left < tonumber(ARGV[3]) then left = ARGV[3] end \
          redis.call('pexpire', KEYS[1], left) \
          redis.call('set', KEYS[1], ARGV[2], 'px', left) \
          return 1",
     )
 });
 
-/// If the record's value still is `found`, replace it by `token`, with the longer of its remaining life and `ttl`, or with `ttl`.
+/// If the record's value still is `found`, replace it by `token`, with the longer of its remaining life and `ttl`.
 #[derive(Debug)]
 pub struct TakeOver {
     pub resource: Resource,
     pub found: Arc<[u8]>,
     pub token: Token,
     pub ttl: Ttl,
-    /// It lives for the ttl, also where it had longer to live.
-    pub shortens: bool,
     /// The counter to be raised behind it, when the lock is to have a fencing token.
     pub raise: Option<Box<CounterRaise>>,
     pub ticket: Ticket<TakeOverVote>,
@@ -52,14 +49,11 @@ impl Exchange for TakeOver {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.script(&TAKE_OVER, 3 + u64::from(self.shortens));
+        out.script(&TAKE_OVER, 3);
         out.key(&self.resource);
         out.bulk(&self.found);
         out.bulk(self.token.as_bytes());
         out.integer(self.ttl.as_millis());
-        if self.shortens {
-            out.literal(b"$8\r\nshortens\r\n");
-        }
         if let Some(raise) = &self.raise {
             raise.encode(&self.resource, out);
         }

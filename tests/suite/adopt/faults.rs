@@ -1,9 +1,10 @@
 //! Adopted locks while servers fail.
 
-use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value};
+use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, shared};
+use tokio::process::Command;
 
-use super::{RELEASE, adopting, digest, lock, release, take};
-use crate::common::{PROXY, voters};
+use super::{Front, RELEASE, adopting, answered, digest, lock, release, take};
+use crate::common::{PROXY, former, no_primary_holds, patient, settled, start, voters};
 
 async fn own(kind: Kind) -> (Fleet, Server, Proxy) {
     let (fleet, upstream) = (Fleet::start(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
@@ -79,4 +80,89 @@ async fn adopted_locks_are_had_while_the_upstream_is_away() {
     upstream.kill();
     assert!(take(&proxy, &key, "you").await.is_null());
     assert_eq!(release(&proxy, &key, "me").await, Value::Integer(1));
+}
+
+/// The record of the grant with this number and the value `1`, with these ballots: version, accepted and promised.
+fn record(grant: u8, [version, accepted, promised]: [u32; 3]) -> String {
+    format!("1:A{grant:013X}BA110{version:07X}{accepted:07X}{promised:07X}")
+}
+
+/// A key whose records are as a proxy that died has left them.
+async fn abandoned(fleet: &Fleet, records: [Option<String>; 3]) -> String {
+    let key = lock();
+    for (server, record) in fleet.iter().zip(records) {
+        if let Some(record) = record {
+            server.command(&["SET", &key, &record, "PX", "50000"]).await;
+        }
+    }
+    key
+}
+
+#[tokio::test]
+async fn the_proposal_of_a_dead_proxy_is_finished_or_dropped() {
+    const RELEASED: u32 = 0xfff_ffff;
+    let (promised, renewed, released) = ([0, 1, 2], [2, 2, 2], [RELEASED, 2, 2]);
+    for &kind in Kind::all() {
+        let (upstream, fleet) = (Server::start(kind, ServerOptions::default()).await, shared(kind, 3).await);
+        let proxy = start(adopting(fleet.addresses(), &upstream).set("node_timeout_ms", 500)).await;
+        for (ballots, is_held) in [
+            ([Some(promised), Some(promised), Some(promised)], true),
+            ([Some(renewed), Some(promised), None], true),
+            ([Some(released), Some(promised), None], false),
+            ([Some(released), Some(released), Some(promised)], false),
+        ] {
+            let key = abandoned(fleet, ballots.map(|ballots| Some(record(1, ballots?)))).await;
+            assert_eq!(proxy.command(&["DEL", &key]).await, Value::Integer(is_held.into()), "{kind}: {ballots:?}");
+            no_primary_holds(fleet, &key).await;
+        }
+        let key = abandoned(fleet, [Some(record(1, released)), Some(record(1, released)), None]).await;
+        assert_eq!(take(&proxy, &key, "me").await, Value::ok(), "{kind}: a released grant holds nothing");
+    }
+}
+
+#[tokio::test]
+async fn attempts_with_equal_values_do_not_add_up() {
+    let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
+    let [first, second] = [1, 2].map(|grant| Some(record(grant, [0; 3])));
+    let key = abandoned(primaries, [first.clone(), second.clone(), None]).await;
+    assert!(proxy.command(&["GET", &key]).await.is_null());
+    for command in [&["EXPIRE", &key, "40"][..], &["DEL", &key]] {
+        assert_eq!(proxy.command(command).await, Value::Integer(0), "{command:?}");
+    }
+    assert_eq!(primaries.holding(&key).await, 2);
+
+    // The holder's release leaves the record of a rival, whose attempt may still win.
+    let key = abandoned(primaries, [first.clone(), first, second.clone()]).await;
+    assert_eq!(proxy.command(&["DEL", &key]).await, Value::Integer(1));
+    settled(&proxy).await;
+    assert_eq!(primaries.get(&key).await, [None, None, second]);
+}
+
+/// Version 0.1.0 adopts nothing, and sees these locks only as rivals of RLOCK.
+#[tokio::test]
+async fn adopted_locks_pass_between_the_proxies_of_an_upgrade() {
+    let Front { primaries, upstream, proxy } = Front::start(Kind::any()).await;
+    let check = Command::new(former()).args(["check", "--primary", "localhost:1"]).output().await.expect("it starts");
+    let adopts = String::from_utf8_lossy(&check.stdout).contains("adopt");
+    let options = if adopts { adopting(primaries.addresses(), &upstream) } else { patient(primaries.addresses()) };
+    let older = Proxy::start(former(), options).await;
+    voters(&older, 3).await;
+    let proxies = [&proxy, if adopts { &older } else { &proxy }];
+    // Each bit chooses the proxy of one step.
+    for choice in 0..32 {
+        let ([taker, reader, renewer, again, releaser], key) =
+            ([0, 1, 2, 3, 4].map(|bit| proxies[choice >> bit & 1]), lock());
+        assert_eq!(take(taker, &key, "me").await, Value::ok(), "{choice:05b}");
+        assert_eq!(reader.command(&["GET", &key]).await, Value::bulk("me"), "{choice:05b}");
+        for through in [renewer, again] {
+            let reply = answered(&mut through.connect().await, &["PEXPIRE", &key, "40000"]).await;
+            assert_eq!(reply, Value::Integer(1), "{choice:05b}");
+        }
+        assert!(older.command(&["RLOCK", &key, "50000"]).await.is_null(), "{choice:05b}");
+        for rival in proxies {
+            assert!(take(rival, &key, "me").await.is_null(), "{choice:05b}");
+        }
+        assert_eq!(releaser.command(&["DEL", &key]).await, Value::Integer(1), "{choice:05b}");
+        assert!(reader.command(&["GET", &key]).await.is_null(), "{choice:05b}");
+    }
 }

@@ -343,10 +343,9 @@ impl State {
                 let work = Work::Acquire { key, token, ttl_ms: ttl.as_millis() };
                 (work, raise, Some(Ballot::Acquire(ticket, behind)))
             }
-            Operation::TakeOver(TakeOver { found, token, ttl, shortens, raise, ticket, .. }) => {
+            Operation::TakeOver(TakeOver { found, token, ttl, raise, ticket, .. }) => {
                 let (raise, behind) = behind(&token, raise).unzip();
-                let work =
-                    Work::TakeOver { key, found: found.to_vec().into(), token, ttl_ms: ttl.as_millis(), shortens };
+                let work = Work::TakeOver { key, found: found.to_vec().into(), token, ttl_ms: ttl.as_millis() };
                 (work, raise, Some(Ballot::TakeOver(ticket, behind)))
             }
             Operation::Raise(Raise { token, raise, .. }) => {
@@ -368,7 +367,9 @@ impl State {
             }
             // Nobody listens.
             Operation::Announce(Announce { .. }) => return None,
-            Operation::InspectReaders(_) | Operation::Negotiate(_) => unreachable!("no client here asks for that"),
+            Operation::InspectReaders(_) | Operation::Negotiate(_) | Operation::Revise(_) => {
+                unreachable!("no client here asks for that")
+            }
         })
     }
 

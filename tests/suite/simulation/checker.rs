@@ -268,32 +268,6 @@ impl Checker {
         }
     }
 
-    /// A value has asked for another expiry, which may be sooner than its lock would have ended.
-    pub(super) fn renewal_asked(&mut self, now: Micros, key: usize, client: usize, token: &Token, asked_ms: u64) {
-        self.history.add(now, key, Actor::Client(client), "renewal by value asked, ms:", Some(token), Some(asked_ms));
-        if let Some(grant) = self.tokens.get_mut(token).and_then(|book| book.grant.as_mut()) {
-            grant.until = grant.until.min(now + asked_ms * 1_000);
-        }
-    }
-
-    /// It was granted: the client's lock has another token from now on.
-    pub(super) fn signed_anew(
-        &mut self,
-        now: Micros,
-        key: usize,
-        client: usize,
-        (former, token): (&Token, &Token),
-        validity_ms: u64,
-    ) {
-        self.history.add(now, key, Actor::Client(client), "renewed by value, ms:", Some(token), Some(validity_ms));
-        if let Some(grant) = self.tokens.get_mut(former).and_then(|book| book.grant.as_mut()) {
-            grant.standing = Standing::Ended;
-        }
-        let grant = Grant { client, owner: false, until: 0, standing: Standing::Kept, accompanied: false, releases: 0 };
-        self.tokens.entry(token.clone()).or_default().grant = Some(grant);
-        self.hold(now, key, token, validity_ms);
-    }
-
     pub(super) fn extend_unsettled(&mut self, now: Micros, key: usize, client: usize, token: &Token) {
         self.history.add(now, key, Actor::Client(client), "REXTEND unsettled", Some(token), None);
     }

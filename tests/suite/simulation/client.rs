@@ -21,7 +21,7 @@ use super::order::Asked;
 use super::plan::Pace;
 use super::primary::Micros;
 use super::test_bed::{Guard, TestBed, reply, wait};
-use super::values::{acquire, release_by_value, signers};
+use super::values::{acquire, signers};
 use crate::common::Random;
 
 /// A lock in a client's hands.
@@ -46,7 +46,7 @@ pub(super) struct Client {
     pub(super) number: usize,
     owner: Option<Owner>,
     /// It has one value for all its attempts, as most lock code, and is refused what it holds itself.
-    pub(super) value: Option<Owner>,
+    value: Option<Owner>,
     /// It waits for its locks.
     waits: bool,
     /// It wants every lock alone: a word that somebody else is let in may be lost, and holds back for a while who shares.
@@ -265,11 +265,6 @@ impl Client {
             let longest = if self.random.percent(long_holds) { held.validity_ms * 1_050 } else { hold_us };
             self.rest(0, longest, end).await;
             match self.random.between(0, 99) {
-                0..=34 if Token::value_in(held.token.as_bytes()).is_some() => {
-                    if self.renew(&mut held).await == Some(false) {
-                        return;
-                    }
-                }
                 0..=34 => {
                     let proxy = self.random.below(self.around.proxies.count());
                     let ttl_ms = self.ttl();
@@ -355,11 +350,7 @@ impl Client {
         let (world, key, token, client) = (&self.around.world, held.key, &held.token, self.number);
         let asked = world.with(|state| state.checker.release_asked(state.now, key, client, proxy, token));
         let _guard = Guard::new(world);
-        let coordinator = self.around.proxies.get(proxy);
-        let outcome = match &self.value {
-            Some(value) => release_by_value(coordinator, key, value, token).await,
-            None => coordinator.release(resource_of(key), token.clone()).await,
-        };
+        let outcome = self.around.proxies.get(proxy).release(resource_of(key), token.clone()).await;
         let deleted = match outcome {
             Released::Released => Some(true),
             Released::NotHeld => Some(false),

@@ -5,7 +5,7 @@
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use redlock_proxy::lock::Token;
+use redlock_proxy::lock::{STATE_DIGITS, Token};
 
 use super::primary::Micros;
 
@@ -81,5 +81,7 @@ impl History {
 /// The last digits of a token: enough to distinguish it from the others.
 pub(super) fn label(token: &Token) -> String {
     let digits = token.as_bytes().strip_suffix(b".shared").unwrap_or(token.as_bytes());
+    // An adopted lock's record ends in its ballots.
+    let digits = if Token::value_in(digits).is_some() { &digits[..digits.len() - STATE_DIGITS] } else { digits };
     digits[digits.len().saturating_sub(8)..].escape_ascii().to_string()
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlock_proxy::lock::{Moment, PERMIT_PREFIX, RaiseVote, Resource, Token};
-use redlock_proxy::primary::operation::{Acquire, Announce, CounterRaise, Extend, Inspect, Raise, Release, TakeOver};
+use redlock_proxy::primary::operation::{
+    Acquire, Announce, CounterRaise, Extend, Inspect, Raise, Release, Revise, TakeOver,
+};
 use redlock_proxy::primary::{LockNode, Operation, Ticket, WallClock};
 
 use super::ballot::Ballot;
@@ -69,13 +71,15 @@ impl State {
             Operation::Inspect(Inspect { resource, ticket }) => {
                 (Work::Look { key: key_of(&resource) }, None, Some(Ballot::Look(ticket)))
             }
-            Operation::TakeOver(TakeOver { resource, found, token, ttl, shortens, raise, ticket }) => {
+            Operation::TakeOver(TakeOver { resource, found, token, ttl, raise, ticket }) => {
                 self.checker.take_over_asked(node, &token);
                 let key = key_of(&resource);
                 let (raise, behind) = self.take_apart(key, &token, raise);
-                let work =
-                    Work::TakeOver { key, found: found.to_vec().into(), token, ttl_ms: ttl.as_millis(), shortens };
+                let work = Work::TakeOver { key, found: found.to_vec().into(), token, ttl_ms: ttl.as_millis() };
                 (work, raise, Some(Ballot::TakeOver(ticket, behind)))
+            }
+            Operation::Revise(Revise { resource, revision, ticket }) => {
+                (Work::Revise { key: key_of(&resource), revision }, None, Some(Ballot::TakeOver(ticket, None)))
             }
             Operation::Raise(Raise { resource, token, raise }) => {
                 let CounterRaise { number, reads_record, ticket, .. } = *raise;

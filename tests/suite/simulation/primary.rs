@@ -4,11 +4,12 @@
 //! before its time, as it may on a real server.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_proxy::lock::{
-    AcquireVote, ExtendVote, FenceNumber, Holder, InspectVote, Moment, PermitsVote, RaiseVote, ReleaseVote,
-    TakeOverVote, Token,
+    AcquireVote, AdoptedRecord, ExtendVote, FenceNumber, Holder, InspectVote, Moment, PermitsVote, RaiseVote,
+    ReleaseVote, Revision, TakeOverVote, Token,
 };
 use redlock_proxy::primary::Marker;
 use redlock_proxy::primary::members::Marks;
@@ -41,8 +42,10 @@ pub(super) enum Work {
         found: Bytes,
         token: Token,
         ttl_ms: u64,
-        /// It may end sooner than it would have.
-        shortens: bool,
+    },
+    Revise {
+        key: usize,
+        revision: Box<Revision>,
     },
     Extend {
         key: usize,
@@ -75,6 +78,7 @@ impl Work {
             | Self::Look { key }
             | Self::LookAtPermits { key, .. }
             | Self::TakeOver { key, .. }
+            | Self::Revise { key, .. }
             | Self::Extend { key, .. }
             | Self::Release { key, .. }
             | Self::Raise { key, .. }
@@ -89,13 +93,13 @@ impl Work {
             | Self::Extend { token, .. }
             | Self::Release { token, .. }
             | Self::Raise { token, .. } => Some(token),
-            Self::Look { .. } | Self::LookAtPermits { .. } | Self::Announce { .. } => None,
+            Self::Look { .. } | Self::LookAtPermits { .. } | Self::Revise { .. } | Self::Announce { .. } => None,
         }
     }
 
     /// Whether it needs memory.
     pub(super) fn sets(&self) -> bool {
-        matches!(self, Self::Acquire { .. } | Self::TakeOver { .. } | Self::Raise { .. })
+        matches!(self, Self::Acquire { .. } | Self::TakeOver { .. } | Self::Revise { .. } | Self::Raise { .. })
     }
 
     /// What everybody who listens hears of when it has been run.
@@ -218,7 +222,10 @@ impl Primary {
                 }
             }
             Work::Look { key } => match self.slot(*key, clock_ms).holder() {
-                Some(holder) => (Answer::Look(InspectVote::Held(holder, None)), "GET: held"),
+                Some(holder) => {
+                    let left = Duration::from_millis(self.memory.records[*key].end_ms() - clock_ms);
+                    (Answer::Look(InspectVote::Held(holder, Some(left))), "GET: held")
+                }
                 None => (Answer::Look(InspectVote::Free), "GET: free"),
             },
             Work::LookAtPermits { permits, .. } => {
@@ -230,25 +237,23 @@ impl Primary {
                 (Answer::Permits(PermitsVote::Holders(holders)), "GET of each permit")
             }
             Work::Announce { .. } => (Answer::Published, "a line is announced"),
-            Work::TakeOver { key, found, token, ttl_ms, shortens } => {
+            Work::TakeOver { key, found, token, ttl_ms } => {
                 let by_prefix = self.canary == Some(Canary::SigningByPrefix);
-                let blindly = self.canary == Some(Canary::CommitWithoutComparing);
                 let slot = self.slot(*key, clock_ms);
                 match slot.exclusive() {
                     Some(record)
                         if record.value.as_bytes() == found
-                            || blindly
                             || by_prefix && owner_of(record.value.as_bytes()) == owner_of(found) =>
                     {
                         record.value = token.clone();
-                        let asked = clock_ms + ttl_ms;
-                        record.expires_ms = if *shortens { asked } else { asked.max(record.expires_ms) };
+                        record.expires_ms = record.expires_ms.max(clock_ms + ttl_ms);
                         slot.set_end();
                         (Answer::TakeOver(TakeOverVote::TakenOver), "take-over: done")
                     }
                     _ => (Answer::TakeOver(TakeOverVote::Changed), "take-over: changed"),
                 }
             }
+            Work::Revise { key, revision } => self.revise(*key, revision, clock_ms),
             Work::Extend { key, token, ttl_ms } => {
                 let shortens = self.canary == Some(Canary::ExtendWithoutGreaterThan);
                 let slot = self.slot(*key, clock_ms);
@@ -262,11 +267,43 @@ impl Primary {
                     None => (Answer::Extend(ExtendVote::Lacking), "extension: lacking"),
                 }
             }
-            Work::Release { key, token, .. } if self.slot(*key, clock_ms).remove(token) => {
+            Work::Release { key, token, .. } if self.delete(*key, token, clock_ms) => {
                 (Answer::Release(ReleaseVote::Deleted), "release: deleted")
             }
             Work::Release { .. } => (Answer::Release(ReleaseVote::Lacking), "release: lacking"),
             Work::Raise { key, token, number, looks } => self.raise(*key, looks.then_some(token), *number, clock_ms),
+        }
+    }
+
+    fn revise(&mut self, key: usize, revision: &Revision, clock_ms: u64) -> (Answer, &'static str) {
+        let is_blind = self.canary == Some(Canary::CommitWithoutComparing);
+        let slot = self.slot(key, clock_ms);
+        let revised = slot.exclusive().and_then(|stored| match revision {
+            Revision::Replace { record, .. } if is_blind => Some((record.clone(), stored.expires_ms - clock_ms)),
+            _ => revision.apply(&adopted(&stored.value)?, stored.expires_ms - clock_ms),
+        });
+        let Some((record, left_ms)) = revised else {
+            return (Answer::TakeOver(TakeOverVote::Changed), "revision: rejected");
+        };
+        *slot = Slot::of(record.token(), clock_ms + left_ms);
+        let what = match revision {
+            Revision::Replace { found, record } if found.promised() > record.promised() => "promise: taken back",
+            Revision::Replace { .. } => "promise: made",
+            Revision::Accept { record, .. } if record.is_released() => "release: accepted",
+            Revision::Accept { .. } => "proposal: accepted",
+            Revision::Prolong { .. } => "version: prolonged",
+        };
+        (Answer::TakeOver(TakeOverVote::TakenOver), what)
+    }
+
+    /// Deletes the token's record, or for a released grant any record of that grant.
+    fn delete(&mut self, key: usize, token: &Token, clock_ms: u64) -> bool {
+        let slot = self.slot(key, clock_ms);
+        let released = adopted(token).filter(AdoptedRecord::is_released);
+        let stored = slot.exclusive().and_then(|stored| adopted(&stored.value));
+        match released.zip(stored) {
+            Some((released, stored)) if released.grant() == stored.grant() => slot.remove(&stored.token()),
+            _ => slot.remove(token),
         }
     }
 
@@ -434,6 +471,10 @@ impl Primary {
         slot.sweep(clock_ms);
         slot
     }
+}
+
+fn adopted(token: &Token) -> Option<AdoptedRecord> {
+    AdoptedRecord::parse(&Bytes::copy_from_slice(token.as_bytes()))
 }
 
 /// What stands before the last colon of a token.

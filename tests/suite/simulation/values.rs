@@ -1,19 +1,18 @@
-//! Clients that have one value for all their attempts, as most lock code has.
+//! Clients that take their locks as lock code does, with one value for all attempts, among the clients of RLOCK.
+//!
+//! They extend and release by the token, so that the checker can follow every record. `linearizable` covers the other commands.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
+use redlock_proxy::command::adopt::{Adopt, ScriptTexts};
 use redlock_proxy::coordinator::{
-    AcquireRequest, Acquired, AdoptedLock, ClientPresence, Committed, Coordinator, Grant, Released,
+    AcquireRequest, Acquired, AdoptedLock, ClientPresence, Coordinator, Grant, Served, Unserved,
 };
-use redlock_proxy::lock::{Drift, Moment, Owner, Seen, Token, Ttl, Validity};
+use redlock_proxy::lock::{Drift, Moment, Owner, Ttl, Validity};
 
-use super::client::{Client, Held};
-use super::entropy::Command;
-use super::node::resource_of;
 use super::permits::FIRST_CLIENT;
-use super::test_bed::{Guard, wait};
 
 /// Who a client is to the primaries: an owner, which gets anew what it holds, or a value, which does not. Half of those that are
 /// no owners are nobody, and all that take permits, or show at the end that all is well: a reply to lock code that is late is an
@@ -24,7 +23,7 @@ pub(super) fn signers(number: usize, is_owner: bool) -> (Option<Owner>, Option<O
         return (Some(Owner::new(name).expect("a short name")), None);
     }
     let has_value = number % 2 == 1 && number < FIRST_CLIENT;
-    (None, has_value.then(|| Owner::of_value(name, false).expect("a short name")))
+    (None, has_value.then(|| Owner::of_value(name).expect("a short name")))
 }
 
 /// A lock, and what its client counts on.
@@ -62,125 +61,30 @@ pub(super) async fn acquire(
     client: Arc<ClientPresence>,
 ) -> Acquired<Taken> {
     let is_plain = request.wait.is_zero() && !request.fence && !request.shared;
-    match request.owner.clone().filter(|owner| owner.is_value() && is_plain) {
-        Some(value) => {
-            let longest = Ttl::from_millis(longest_ms).expect("in range");
-            let asked_ms = request.ttl.as_millis().min(coordinator.longest_adopted(longest));
-            let taking = coordinator.acquire_adopted(request.resource().clone(), value, asked_ms, longest, client);
-            with_grant(taking.await, Taken::ByValue)
-        }
-        None => with_grant(coordinator.acquire(request, client).await, Taken::ByToken),
+    let Some(value) = request.owner.clone().filter(|owner| !owner.takes_over() && is_plain) else {
+        return by_token(coordinator.acquire(request, client).await);
+    };
+    let longest = Ttl::from_millis(longest_ms).expect("in range");
+    let asked_ms = request.ttl.as_millis().min(coordinator.longest_adopted(longest)).to_string();
+    let words: [&[u8]; 6] =
+        [b"SET", request.resource().as_bytes(), value.as_bytes(), b"NX", b"PX", asked_ms.as_bytes()];
+    let adopt = Adopt::new(vec!["*".to_owned()], HashMap::new()).expect("a pattern");
+    let code = adopt.read(&words.map(Bytes::copy_from_slice), 64, &ScriptTexts::default()).expect("lock code");
+    match coordinator.serve(&code, longest, &client).await {
+        Ok(Served { lock: Some(lock), .. }) => Acquired::Granted(Taken::ByValue(lock)),
+        Err(Unserved::NoQuorum(reason)) => Acquired::NoQuorum(reason),
+        Ok(_) | Err(_) => Acquired::Refused,
     }
 }
 
-fn with_grant<G>(acquired: Acquired<G>, taken: impl FnOnce(G) -> Taken) -> Acquired<Taken> {
+fn by_token(acquired: Acquired) -> Acquired<Taken> {
     match acquired {
-        Acquired::Granted(grant) => Acquired::Granted(taken(grant)),
+        Acquired::Granted(grant) => Acquired::Granted(Taken::ByToken(grant)),
         Acquired::Refused => Acquired::Refused,
         Acquired::NoQuorum(reason) => Acquired::NoQuorum(reason),
         Acquired::TooManyWaiters => Acquired::TooManyWaiters,
         Acquired::ShuttingDown => Acquired::ShuttingDown,
         Acquired::ClientLeft => Acquired::ClientLeft,
         Acquired::WaitCancelled => Acquired::WaitCancelled,
-    }
-}
-
-/// Releases what the client's value holds; where that cannot be seen the record of this token, which is repeated until it is gone.
-pub(super) async fn release_by_value(
-    coordinator: Arc<Coordinator>,
-    key: usize,
-    value: &Owner,
-    token: &Token,
-) -> Released {
-    match coordinator.see(&resource_of(key)).await {
-        Ok(Seen::Somebody(bearer)) if bearer.value() == Some(value.as_bytes()) => {
-            let client = ClientPresence::default();
-            match coordinator.release_seen(resource_of(key), &bearer, &client).await {
-                Committed::Done(()) => Released::Released,
-                Committed::Changed(_) => Released::NotHeld,
-                Committed::NoQuorum(reason) => Released::NoQuorum(reason),
-            }
-        }
-        Ok(_) => coordinator.release(resource_of(key), token.clone()).await,
-        // The client is told that nothing is known: a renewal that was given up may have put another record in the place of this one.
-        Err(reason) => {
-            coordinator.release(resource_of(key), token.clone()).await;
-            Released::NoQuorum(reason)
-        }
-    }
-}
-
-impl Client {
-    /// Sets the expiry of a lock by the value that holds it, as lock code does. Whether the lock lives on; `None` when that is not
-    /// known.
-    pub(super) async fn renew(&mut self, held: &mut Held) -> Option<bool> {
-        self.commands += 1;
-        let (around, client, key) = (Arc::clone(&self.around), self.number, held.key);
-        let (world, proxy) = (&around.world, self.random.below(around.proxies.count()));
-        let coordinator = around.proxies.get(proxy);
-        let longest = Ttl::from_millis(around.pace.longest_ttl_ms()).expect("in range");
-        let asked_ms = self.ttl().min(coordinator.longest_adopted(longest));
-        world.with(|state| state.checker.renewal_asked(state.now, key, client, &held.token, asked_ms));
-        let caller = Arc::new(ClientPresence::default());
-        let command = Command {
-            number: (client as u64) << 32 | self.commands,
-            attempt: 0,
-            drawn: AtomicU64::new(0),
-            tokens: AtomicU64::new(0),
-            caller: Arc::clone(&caller),
-            world: Arc::clone(world),
-            key,
-        };
-        let reply_delay = self.reply_delay();
-        let value = self.value.as_ref().expect("it has one").as_bytes();
-        let _guard = Guard::new(world);
-        match command.run(renewed(&coordinator, key, value, (asked_ms, longest), &caller)).await {
-            Some(Some(lock)) => {
-                wait(reply_delay).await;
-                if !lock.is_whole(world.clock().now()) {
-                    drop(lock.too_late());
-                    return None;
-                }
-                let grant = lock.into_grant();
-                let token = grant.token().clone();
-                grant.hand_over();
-                world.with(|state| {
-                    state.checker.signed_anew(state.now, key, client, (&held.token, &token), asked_ms);
-                });
-                (held.token, held.proxy, held.validity_ms) = (token, proxy, asked_ms);
-                Some(true)
-            }
-            Some(None) => {
-                world.with(|state| state.checker.extend_lost(state.now, key, &held.token));
-                Some(false)
-            }
-            None => {
-                world.with(|state| state.checker.extend_unsettled(state.now, key, client, &held.token));
-                None
-            }
-        }
-    }
-}
-
-/// The lock with another expiry, or nothing where the value does not hold it; `None` when that is not known.
-async fn renewed(
-    coordinator: &Arc<Coordinator>,
-    key: usize,
-    value: &[u8],
-    (asked_ms, longest): (u64, Ttl),
-    client: &ClientPresence,
-) -> Option<Option<AdoptedLock>> {
-    let mut seen = coordinator.see(&resource_of(key)).await.ok()?;
-    loop {
-        let bearer = match seen {
-            Seen::Somebody(bearer) if bearer.value() == Some(value) => bearer,
-            _ => return Some(None),
-        };
-        let renewing = Arc::clone(coordinator).renew_seen(resource_of(key), &bearer, asked_ms, longest, client);
-        match renewing.await {
-            Committed::Done(lock) => return Some(Some(lock)),
-            Committed::Changed(now) => seen = now,
-            Committed::NoQuorum(_) => return None,
-        }
     }
 }

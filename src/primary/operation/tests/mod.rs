@@ -124,16 +124,8 @@ fn extend(ticket: Ticket<ExtendVote>) -> Operation {
 
 fn take_over(ticket: Ticket<TakeOverVote>) -> Operation {
     let found = Bytes::from_static(b"T0");
-    TakeOver {
-        resource: resource(),
-        found: found[..].into(),
-        token: token("T1"),
-        ttl: ttl(),
-        shortens: false,
-        raise: None,
-        ticket,
-    }
-    .into()
+    TakeOver { resource: resource(), found: found[..].into(), token: token("T1"), ttl: ttl(), raise: None, ticket }
+        .into()
 }
 
 fn release(ticket: Option<Ticket<ReleaseVote>>) -> Operation {

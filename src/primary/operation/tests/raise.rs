@@ -20,16 +20,7 @@ fn fenced_acquire(reads_record: bool, raises: Ticket<RaiseVote>, ticket: Ticket<
 
 fn fenced_take_over(raises: Ticket<RaiseVote>, ticket: Ticket<TakeOverVote>) -> Operation {
     let (found, raise) = (Bytes::from_static(b"T0"), Some(Box::new(raise(true, raises))));
-    TakeOver {
-        resource: resource(),
-        found: found[..].into(),
-        token: token("T1"),
-        ttl: ttl(),
-        shortens: false,
-        raise,
-        ticket,
-    }
-    .into()
+    TakeOver { resource: resource(), found: found[..].into(), token: token("T1"), ttl: ttl(), raise, ticket }.into()
 }
 
 fn raise_alone(ticket: Ticket<RaiseVote>) -> Operation {

@@ -1,0 +1,229 @@
+//! Changes a grant by single-decree Paxos with the primaries as acceptors, as in CASPaxos.
+//!
+//! 1. *Promise*: a compare-and-set writes the ballot into the records that were read. If a quorum applies it, the read was
+//!    current, and no lower ballot can be chosen any more. A proposer that fails here has had no effect, and may retry.
+//! 2. *Accept*: the new record is written wherever no higher ballot was promised. It is chosen once a quorum has it. A proposer
+//!    that fails here cannot know whether a later one will adopt its record, so it answers with an error.
+
+use std::sync::Arc;
+
+use super::expiry::{AdoptedLock, Expiry};
+use crate::clock::Clock;
+use crate::coordinator::inspect::Records;
+use crate::coordinator::retry::Settling;
+use crate::coordinator::{Coordinator, NoQuorum};
+use crate::limits::{DRIFT_MARGIN_MS, ROUND_LONGEST};
+use crate::lock::{
+    AdoptedRecord, GrantState, KeyState, Moment, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, Resource,
+    Revision, TakeOverVote, Ttl,
+};
+use crate::primary::{Count, Question, operation};
+
+/// What to make of the latest version of a grant.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Proposal {
+    /// Keep it, so that replies may depend on it.
+    Confirm,
+    Renew(Expiry),
+    Release,
+}
+
+pub(super) enum Proposed {
+    /// With the lock that a renewal hands to its client.
+    Chosen(Option<AdoptedLock>),
+    /// The proposal had no effect that a client can observe.
+    Lost,
+}
+
+/// The votes on one revision.
+pub(super) struct RevisionTally {
+    pub(super) applied: NodeSet,
+    pub(super) rejected: NodeSet,
+    /// When the first phase began.
+    started: Moment,
+    clock: Clock,
+}
+
+impl Count for RevisionTally {
+    type Vote = TakeOverVote;
+
+    fn count(&mut self, node: NodeId, vote: TakeOverVote, quorum: Quorum) -> bool {
+        match vote {
+            TakeOverVote::TakenOver => self.applied.insert(node),
+            TakeOverVote::Changed => self.rejected.insert(node),
+            TakeOverVote::Silent | TakeOverVote::Unsent => {}
+        }
+        self.applied.len() >= quorum.needed() || self.rejected.len() >= quorum.blocking()
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.clock.now() > self.started.after(ROUND_LONGEST)
+    }
+}
+
+impl Question<RevisionTally> {
+    /// Waits for the verdict. Returns whether a quorum has applied the revision.
+    pub(super) async fn is_applied(&self) -> bool {
+        self.answer(|votes| votes.applied.len() >= self.quorum.needed()).await
+    }
+}
+
+impl Coordinator {
+    /// Proposes a change of the grant whose `state` was the result of `read`.
+    pub(super) async fn propose(
+        self: &Arc<Self>,
+        resource: &Resource,
+        state: &GrantState,
+        read: &Question<Records>,
+        proposal: Proposal,
+    ) -> Result<Proposed, NoQuorum> {
+        let (started, latest) = (self.clock.now(), state.latest());
+        let Some(ballot) = state.next_ballot() else { return Ok(Proposed::Lost) };
+        if !self.promise(resource, state, ballot, started).await? {
+            return Ok(Proposed::Lost);
+        }
+        // A primary rounds the time to live down.
+        let left_ms = u64::try_from(state.left().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let unchanged_ttl = Ttl::clamped(left_ms.saturating_add(DRIFT_MARGIN_MS));
+        // More answers to the read have arrived by now.
+        let is_everywhere = || match read.with(|records| KeyState::of(&records.inspect, read.quorum)) {
+            Some(KeyState::Adopted(state)) => state.is_everywhere(),
+            _ => false,
+        };
+        match proposal {
+            Proposal::Confirm => {
+                let confirmed = self.accept(resource, &latest.confirmed(ballot), unchanged_ttl, started).await;
+                Ok(confirmed.map_or(Proposed::Lost, |()| Proposed::Chosen(None)))
+            }
+            Proposal::Renew(expiry) => {
+                let (record, window) = (latest.renewed(ballot), self.window(self.clock.now(), expiry.ttl));
+                self.accept(resource, &record, expiry.ttl, started).await?;
+                self.lock_of_renewal(resource, &record, window, expiry).await.map(Proposed::Chosen)
+            }
+            Proposal::Release if state.is_idle() && is_everywhere() => {
+                self.delete_promised(resource, latest, ballot).await
+            }
+            Proposal::Release => {
+                let record = latest.released(ballot);
+                self.accept(resource, &record, unchanged_ttl, started).await?;
+                // RLOCK and older proxies take the key for held until the records are gone.
+                self.release_round(resource, &record.token()).await;
+                Ok(Proposed::Chosen(None))
+            }
+        }
+    }
+
+    /// The first phase. Returns whether a quorum has promised the ballot.
+    async fn promise(
+        self: &Arc<Self>,
+        resource: &Resource,
+        state: &GrantState,
+        ballot: u32,
+        started: Moment,
+    ) -> Result<bool, NoQuorum> {
+        let records = |node| (state.expected_on(node).clone(), state.expected_on(node).promising(ballot));
+        let round = self.submit_revision(resource, state.quorum(), started, |node| {
+            let (found, record) = records(node);
+            Some(Revision::Replace { found, record })
+        });
+        if round.is_applied().await {
+            return Ok(true);
+        }
+        // Other proposers wait for a promise that is left behind. Rivals write the same record for the same ballot, so it is taken
+        // back only where it is known to be ours.
+        round.complete().await;
+        let (applied, rejected) = round.with(|votes| (votes.applied, votes.rejected));
+        if !applied.is_empty() {
+            self.submit_revision(resource, state.quorum(), started, |node| {
+                let (record, found) = records(node);
+                applied.contains(node).then_some(Revision::Replace { found, record })
+            });
+            self.delete_if_dead(resource, state.latest());
+        }
+        let reason = self.explain_revision(&round);
+        if applied.union(rejected).len() >= state.quorum().needed() || reason.is_passing() {
+            Ok(false)
+        } else {
+            Err(reason)
+        }
+    }
+
+    /// The second phase. It is idempotent, so it is repeated while the members of the set change.
+    async fn accept(
+        self: &Arc<Self>,
+        resource: &Resource,
+        record: &AdoptedRecord,
+        ttl: Ttl,
+        started: Moment,
+    ) -> Result<(), NoQuorum> {
+        let mut settling = Settling::default();
+        loop {
+            let revision = |_| Some(Revision::Accept { record: record.clone(), ttl });
+            let round = self.submit_revision(resource, self.quorum(), started, revision);
+            if round.is_applied().await {
+                return Ok(());
+            }
+            let reason = self.explain_revision(&round);
+            if !(reason.is_passing() && settling.pause().await) {
+                self.delete_if_dead(resource, record);
+                return Err(reason);
+            }
+        }
+    }
+
+    /// The second phase of a release, in one round trip instead of two: deleting the promised record accepts the release.
+    ///
+    /// This requires that every member has had the grant's record. Otherwise a delete that reaches only some primaries could make
+    /// the key look free, until a delayed `SET` of the take completes a quorum again.
+    async fn delete_promised(
+        &self,
+        resource: &Resource,
+        latest: &AdoptedRecord,
+        ballot: u32,
+    ) -> Result<Proposed, NoQuorum> {
+        let (verdict, round) = self.release_round(resource, &latest.promising(ballot).token()).await;
+        if verdict != ReleaseVerdict::Released {
+            return Err(self.explain(round.report(), false));
+        }
+        // The others may have missed the promise.
+        let deleted = round.with(ReleaseTally::deleted);
+        let others = round.quorum.nodes().filter(|node| !deleted.contains(*node));
+        self.submit_releases(others, resource, &latest.released(ballot).token(), false);
+        Ok(Proposed::Chosen(None))
+    }
+
+    /// Deletes, in the background, what is left of a grant that was on a quorum and no longer is. A failed proposal can leave such
+    /// records: it has kept a withdrawal from matching, or renewed a minority while the rest expired.
+    fn delete_if_dead(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord) {
+        let (coordinator, resource, record) = (Arc::clone(self), resource.clone(), record.clone());
+        tokio::spawn(async move {
+            let read = coordinator.read_key(&resource).await;
+            if read.with(|records| KeyState::rules_out(&records.inspect, read.quorum, &record)) {
+                coordinator.submit_releases(read.quorum.nodes(), &resource, &record.released(0).token(), false);
+            }
+        });
+    }
+
+    /// Sends each member the revision that `revision` returns for it, if any.
+    pub(super) fn submit_revision(
+        &self,
+        resource: &Resource,
+        quorum: Quorum,
+        started: Moment,
+        revision: impl Fn(NodeId) -> Option<Revision>,
+    ) -> Arc<Question<RevisionTally>> {
+        let votes = RevisionTally { applied: NodeSet::EMPTY, rejected: NodeSet::EMPTY, started, clock: self.clock };
+        let round = Question::new(votes, quorum);
+        for (id, node) in self.nodes(quorum) {
+            if let Some(revision) = revision(id).map(Box::new) {
+                let revise = operation::Revise { resource: resource.clone(), revision, ticket: round.ticket(id) };
+                node.submit(revise.into(), self.rules.node_timeout);
+            }
+        }
+        round
+    }
+
+    fn explain_revision(&self, round: &Question<RevisionTally>) -> NoQuorum {
+        self.explain((round.with(|votes| votes.applied.union(votes.rejected)), round.reasons()), false)
+    }
+}

@@ -1,0 +1,230 @@
+//! The record of an adopted lock, and the revisions that a primary makes to it.
+//!
+//! Every grant is a replicated register of its own (CASPaxos), and its record on a primary is that acceptor's state. The record
+//! is the client's value, a colon and 40 upper-case hex digits, which is all that versions 0.2 and 0.3 expect of it:
+//!
+//! | digits | field | |
+//! |---:|---|---|
+//! | 14 | grant | random, drawn by the take and never changed; the first digit is a letter |
+//! | 5 | format | [`FORMAT`] |
+//! | 7 | version | the ballot that last set the expiry; 0: the take; all ones: the grant is released |
+//! | 7 | accepted | the last ballot that the primary accepted; 0: none, and the take may still be withdrawn |
+//! | 7 | promised | the primary accepts no lower ballot |
+//!
+//! A record of 0.2 or 0.3 is random throughout. It is read as a grant whose ballots are all 0.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::name::Token;
+use super::time::Ttl;
+
+/// Distinguishes a record with ballots from an older one.
+pub const FORMAT: &str = "BA110";
+
+const BALLOT_DIGITS: usize = 7;
+
+/// The number of digits after the grant's own.
+pub const STATE_DIGITS: usize = FORMAT.len() + 3 * BALLOT_DIGITS;
+
+/// The version of a released grant. Every ballot is lower.
+const RELEASED: u32 = (1 << (4 * BALLOT_DIGITS)) - 1;
+
+/// One primary's state of one grant.
+#[derive(Clone, PartialEq, Eq)]
+pub struct AdoptedRecord {
+    bytes: Bytes,
+    version: u32,
+    accepted: u32,
+    promised: u32,
+}
+
+impl AdoptedRecord {
+    /// Returns `None` if the bytes are not the record of an adopted lock.
+    pub fn parse(bytes: &Bytes) -> Option<Self> {
+        Token::value_in(bytes)?;
+        let [version, accepted, promised] = ballots_in(bytes).unwrap_or_default();
+        Some(Self { bytes: bytes.clone(), version, accepted, promised })
+    }
+
+    /// Whether `record` is that of a released grant. Releasing it deletes every record of the grant, whatever its ballots are.
+    pub fn marks_release(record: &[u8]) -> bool {
+        ballots_in(record).is_some_and(|[version, ..]| version == RELEASED) && Token::value_in(record).is_some()
+    }
+
+    /// Overwrites the end of a new attempt's random digits with the state of a take.
+    pub(super) fn initialize(digits: &mut [u8]) {
+        let start = digits.len() - STATE_DIGITS;
+        digits[start..].fill(b'0');
+        digits[start..start + FORMAT.len()].copy_from_slice(FORMAT.as_bytes());
+    }
+
+    /// The client's value.
+    pub fn value(&self) -> &[u8] {
+        Token::value_in(&self.bytes).unwrap_or_default()
+    }
+
+    /// The part that all records of one grant share: the value and the random digits.
+    pub fn grant(&self) -> &[u8] {
+        &self.bytes[..self.bytes.len() - STATE_DIGITS]
+    }
+
+    /// Identifies the grant and its expiry. It changes whenever a watched key would count as modified.
+    pub fn version_id(&self) -> Bytes {
+        [self.grant(), &self.version.to_be_bytes()].concat().into()
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub fn token(&self) -> Token {
+        Token::of_known_record(&self.bytes)
+    }
+
+    pub const fn version(&self) -> u32 {
+        self.version
+    }
+
+    pub const fn accepted(&self) -> u32 {
+        self.accepted
+    }
+
+    pub const fn promised(&self) -> u32 {
+        self.promised
+    }
+
+    pub const fn is_released(&self) -> bool {
+        self.version == RELEASED
+    }
+
+    /// Whether it was written by version 0.2 or 0.3, which draw new digits for every renewal.
+    pub fn is_legacy(&self) -> bool {
+        ballots_in(&self.bytes).is_none()
+    }
+
+    /// The lowest ballot that the primary can still promise; `None` when all 2^28 are used up.
+    pub fn next_ballot(&self) -> Option<u32> {
+        Some(self.promised + 1).filter(|ballot| *ballot < RELEASED)
+    }
+
+    /// The record once the primary has promised `ballot`.
+    #[must_use]
+    pub fn promising(&self, ballot: u32) -> Self {
+        self.with_ballots(self.version, self.accepted, ballot)
+    }
+
+    /// The proposal to keep this version.
+    #[must_use]
+    pub fn confirmed(&self, ballot: u32) -> Self {
+        self.with_ballots(self.version, ballot, ballot)
+    }
+
+    /// The proposal of a new expiry.
+    #[must_use]
+    pub fn renewed(&self, ballot: u32) -> Self {
+        self.with_ballots(ballot, ballot, ballot)
+    }
+
+    /// The proposal to end the grant.
+    #[must_use]
+    pub fn released(&self, ballot: u32) -> Self {
+        self.with_ballots(RELEASED, ballot, ballot)
+    }
+
+    fn with_ballots(&self, version: u32, accepted: u32, promised: u32) -> Self {
+        let state = format!("{FORMAT}{version:07X}{accepted:07X}{promised:07X}");
+        Self { bytes: [self.grant(), state.as_bytes()].concat().into(), version, accepted, promised }
+    }
+}
+
+/// The version, the accepted and the promised ballot at the end of a record.
+fn ballots_in(record: &[u8]) -> Option<[u32; 3]> {
+    let digits = record.last_chunk::<STATE_DIGITS>()?.strip_prefix(FORMAT.as_bytes())?;
+    let mut ballots = digits.chunks(BALLOT_DIGITS).map(|part| u32::from_str_radix(str::from_utf8(part).ok()?, 16).ok());
+    Some([ballots.next()??, ballots.next()??, ballots.next()??])
+}
+
+impl fmt::Debug for AdoptedRecord {
+    /// Omits the value, which opens the lock as a token does.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { version, accepted, promised, .. } = self;
+        write!(f, "AdoptedRecord(version {version}, accepted {accepted}, promised {promised})")
+    }
+}
+
+/// A conditional write to the record of an adopted lock. None creates a record, so a deleted grant stays deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Revision {
+    /// Compare-and-set that keeps the expiry: makes a promise, or takes back one that will not be used.
+    Replace { found: AdoptedRecord, record: AdoptedRecord },
+    /// Accepts a proposal, unless a higher ballot was promised.
+    ///
+    /// A primary that already has the proposal's version never shortens it: the version may have been prolonged since the
+    /// proposer read its expiry.
+    Accept { record: AdoptedRecord, ttl: Ttl },
+    /// Makes this version live for at least `ttl`, whatever its ballots are by now.
+    Prolong { record: AdoptedRecord, ttl: Ttl },
+}
+
+impl Revision {
+    /// The record and its time to live afterwards, on a primary that has `stored` for another `left_ms`; `None` if the primary
+    /// rejects the revision. This is the specification of the scripts that servers run.
+    pub fn apply(&self, stored: &AdoptedRecord, left_ms: u64) -> Option<(AdoptedRecord, u64)> {
+        match self {
+            Self::Replace { found, record } => (stored == found).then(|| (record.clone(), left_ms.max(1))),
+            Self::Accept { record, .. } | Self::Prolong { record, .. } if record.grant() != stored.grant() => None,
+            Self::Accept { record, ttl } => {
+                let at_least_ms = if stored.version == record.version { left_ms } else { 0 };
+                (stored.promised <= record.promised).then(|| (record.clone(), ttl.as_millis().max(at_least_ms)))
+            }
+            Self::Prolong { record, ttl } => {
+                (stored.version == record.version).then(|| (stored.clone(), ttl.as_millis().max(left_ms)))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::name::Owner;
+    use super::*;
+
+    fn taken(value: &[u8], random: [u8; 20]) -> AdoptedRecord {
+        let token = Token::sign(Some(&Owner::of_value(value).expect("short")), random);
+        AdoptedRecord::parse(&Bytes::copy_from_slice(token.as_bytes())).expect("a value's record")
+    }
+
+    proptest! {
+        #[test]
+        fn every_record_of_a_grant_keeps_the_released_format(value: Vec<u8>, random: [u8; 20], ballot in 1..RELEASED) {
+            let take = taken(&value, random);
+            prop_assert_eq!((take.version, take.accepted, take.promised, take.is_legacy()), (0, 0, 0, false));
+            for record in [take.promising(ballot), take.confirmed(ballot), take.renewed(ballot), take.released(ballot)] {
+                prop_assert_eq!(Token::value_in(&record.bytes), Some(&value[..]));
+                prop_assert_eq!(record.grant(), take.grant());
+                prop_assert_eq!(AdoptedRecord::marks_release(&record.bytes), record == take.released(ballot));
+                prop_assert_eq!(AdoptedRecord::parse(&record.bytes), Some(record));
+            }
+        }
+    }
+
+    #[test]
+    fn a_record_of_an_older_version_is_an_unconfirmed_grant() {
+        let record = AdoptedRecord::parse(&"me:C0FFEE0123456789ABCDEF0123456789ABCDEF01".into()).expect("a record");
+        assert!(record.is_legacy() && record.accepted() == 0 && record.value() == b"me");
+        assert_eq!(record.confirmed(1).bytes, "me:C0FFEE01234567BA110000000000000010000001");
+        assert_eq!(record.confirmed(1).version_id(), record.version_id());
+        assert_ne!(record.renewed(1).version_id(), record.version_id());
+    }
+
+    #[test]
+    fn no_ballot_is_mistaken_for_a_release() {
+        let record = taken(b"me", [1; 20]);
+        assert_eq!(record.renewed(RELEASED - 2).next_ballot(), Some(RELEASED - 1));
+        assert_eq!(record.renewed(RELEASED - 1).next_ballot(), None);
+    }
+}

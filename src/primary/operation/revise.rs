@@ -1,0 +1,106 @@
+//! *Revise*: one [`Revision`] of the record of an adopted lock.
+//!
+//! A revision that is given up after it was sent may still be applied. That is safe at any time: it is conditional on the grant
+//! and its ballots.
+
+use std::sync::LazyLock;
+
+use super::exchange::{changed, is_script_missing};
+use super::take_over::TAKE_OVER;
+use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
+use crate::lock::{FORMAT, Resource, Revision, STATE_DIGITS, TakeOverVote};
+use crate::primary::control::Dialect;
+use crate::primary::{NoVoteReason, Ticket};
+
+/// Lua that returns 0 unless the record under `KEYS[1]` belongs to the same grant as the one in `ARGV[1]`.
+fn require_same_grant() -> String {
+    format!(
+        "local found, record = redis.call('get', KEYS[1]), ARGV[1] \
+         if not found or found:sub(1, -{STATE_DIGITS} - 1) ~= record:sub(1, -{STATE_DIGITS} - 1) then return 0 end"
+    )
+}
+
+/// KEYS: the record. ARGV: the proposed record, the ttl, and a third one to prolong only. Answers 1 or 0.
+///
+/// The expiry is set before the value for the same reason as in [`TAKE_OVER`].
+static ACCEPT: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(&format!(
+        "{} \
+         local ballots = found:sub(-{STATE_DIGITS}, -22) == '{FORMAT}' and found:sub(-21) or string.rep('0', 21) \
+         local is_same_version, left = ballots:sub(1, 7) == record:sub(-21, -15), ARGV[2] \
+         if ARGV[3] then if not is_same_version then return 0 end record = found \
+         elseif tonumber(ballots:sub(-7), 16) > tonumber(record:sub(-7), 16) then return 0 end \
+         if is_same_version then left = math.max(redis.call('pttl', KEYS[1]), tonumber(left)) end \
+         redis.call('pexpire', KEYS[1], left) \
+         redis.call('set', KEYS[1], record, 'px', left) \
+         return 1",
+        require_same_grant()
+    ))
+});
+
+/// KEYS: the record. ARGV: any record of the grant. Deletes the grant's record whatever its ballots are; answers 1 or 0.
+pub(super) static DELETE_GRANT: LazyLock<Script> =
+    LazyLock::new(|| Script::new(&format!("{} return redis.call('del', KEYS[1])", require_same_grant())));
+
+/// Apply the revision if its condition holds.
+#[derive(Debug)]
+pub struct Revise {
+    pub resource: Resource,
+    /// Boxed, to keep every queued operation small.
+    pub revision: Box<Revision>,
+    pub ticket: Ticket<TakeOverVote>,
+}
+
+impl Exchange for Revise {
+    fn scripts() -> Vec<&'static Script> {
+        vec![&ACCEPT]
+    }
+
+    fn resource(&self) -> &Resource {
+        &self.resource
+    }
+
+    fn encode(&self, out: &mut Encoder<'_>) {
+        match &*self.revision {
+            Revision::Replace { found, record } => {
+                out.script(&TAKE_OVER, 3);
+                out.key(&self.resource);
+                out.bulk(found.as_bytes());
+                out.bulk(record.as_bytes());
+                // The script keeps the longer of the two expiries.
+                out.integer(1);
+            }
+            Revision::Accept { record, ttl } | Revision::Prolong { record, ttl } => {
+                let prolongs = matches!(*self.revision, Revision::Prolong { .. });
+                out.script(&ACCEPT, 2 + u64::from(prolongs));
+                out.key(&self.resource);
+                out.bulk(record.as_bytes());
+                out.integer(ttl.as_millis());
+                if prolongs {
+                    out.bulk(b"prolong");
+                }
+            }
+        }
+    }
+
+    fn reply_count(&self, _dialect: Dialect) -> usize {
+        1
+    }
+
+    fn goes_first(&self) -> bool {
+        true
+    }
+
+    fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
+        let reply = replies.next();
+        if is_script_missing(&reply) {
+            return Completion::SendSource;
+        }
+        replies.cast(&mut self.ticket, changed(&reply, TakeOverVote::TakenOver, TakeOverVote::Changed));
+        Completion::Done
+    }
+
+    fn cancel(&mut self, cancelled: Cancelled, reason: NoVoteReason) -> bool {
+        self.ticket.cancel(cancelled, reason)
+    }
+}
