@@ -184,10 +184,19 @@ pub enum CommandError {
     #[error("ERR NOTIFY needs RESP3: say HELLO 3 first")]
     NotifyWithoutPushes,
     /// The upstream refuses the write by which WAIT covers what went over other connections.
-    #[error(
-        "NOPERM with upstream_sharing, WAIT and WAITAOF need the right to PUBLISH on the channel redlock-proxy:mark"
-    )]
+    #[error("NOPERM with upstream_sharing, WAIT needs the right to PUBLISH on the channel redlock-proxy:mark")]
     WaitWithoutPublish,
+    /// The same for WAITAOF, which needs a write that reaches the append-only file.
+    #[error("NOPERM with upstream_sharing, WAITAOF must SET the key redlock-proxy:mark, and the upstream refused that")]
+    WaitAofWithoutSet,
+    /// That write cannot be made inside a transaction.
+    #[error(
+        "ERR with upstream_sharing, WAIT and WAITAOF inside a transaction would miss earlier writes: send them after EXEC"
+    )]
+    WaitInTransaction,
+    /// Its reply could be mistaken for that of an earlier command.
+    #[error("ERR with upstream_sharing, WAIT and WAITAOF cannot follow a command whose reply is skipped or uncounted")]
+    WaitAfterUnanswered,
     /// A lock command to a proxy that only relays.
     #[error("ERR locks need `primaries`, and this proxy has none: name three independent servers in its configuration")]
     NoPrimaries,

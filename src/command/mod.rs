@@ -31,7 +31,7 @@ use self::adopt::Adopted;
 pub use self::error::CommandError;
 pub(crate) use self::error::printable;
 pub use self::rbreak::Rbreak;
-pub use self::relayed::{Class, Effect, LeftState, Relayed, Topic};
+pub use self::relayed::{Class, Durability, Effect, LeftState, Relayed, Topic};
 pub use self::rextend::{Rextend, Rmextend};
 pub use self::rinspect::{FoundLock, Rinspect, fingerprint};
 pub use self::rlock::{Binding, Options, Rlock, Rmlock};

@@ -48,10 +48,19 @@ pub enum Topic {
     Watch,
     /// `UNWATCH`, and those that end a transaction: no key is watched behind them.
     Unwatch,
-    /// `WAIT`, `WAITAOF`: what was written over the same connection.
-    OwnWrites,
+    /// `WAIT`, `WAITAOF`: how durable the writes of the same connection are.
+    OwnWrites(Durability),
     /// A search, which runs beside other clients' commands for as long as it takes.
     Search,
+}
+
+/// Where a client waits for its writes to arrive. A write that reaches the append-only file also reaches the replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Durability {
+    /// `WAIT`
+    Replicas,
+    /// `WAITAOF`
+    AppendOnlyFile,
 }
 
 impl Relayed {
@@ -387,8 +396,8 @@ impl KnownCommand {
                 Self::plain(Places::One(1))
             }
             b"memory" | b"object" | b"xgroup" | b"xinfo" => Self::plain(Places::One(2)),
-            b"copy" | b"geosearchstore" | b"lcs" | b"lmove" | b"rename" | b"renamenx" | b"rpoplpush" | b"smove"
-            | b"zrangestore" => Self::plain(Places::Two),
+            b"copy" | b"geosearchstore" | b"lcs" | b"lmove" | b"lmovem" | b"rename" | b"renamenx" | b"rpoplpush"
+            | b"smove" | b"zrangestore" => Self::plain(Places::Two),
             b"del" | b"exists" | b"mget" | b"pfcount" | b"pfmerge" | b"sdiff" | b"sdiffstore" | b"sinter"
             | b"sinterstore" | b"sunion" | b"sunionstore" | b"touch" | b"unlink" => Self::plain(Places::From(1)),
             b"bitop" => Self::plain(Places::From(2)),
@@ -406,26 +415,61 @@ impl KnownCommand {
             b"migrate" => Self::plain(Places::Migrate),
             // They may wait for ever.
             b"blpop" | b"brpop" | b"bzpopmax" | b"bzpopmin" => Self::blocking(Places::AllButLast),
-            b"blmove" | b"brpoplpush" => Self::blocking(Places::Two),
+            b"blmove" | b"blmovem" | b"brpoplpush" => Self::blocking(Places::Two),
+            b"ts.read" => Self::blocking(Places::One(1)),
             b"blmpop" | b"bzmpop" => Self::blocking(Places::Counted(2)),
             b"xread" | b"xreadgroup" => Self::blocking(Places::Streams),
-            b"wait" | b"waitaof" => Self::blocking(Places::Nowhere).about(Topic::OwnWrites),
+            b"wait" => Self::blocking(Places::Nowhere).about(Topic::OwnWrites(Durability::Replicas)),
+            b"waitaof" => Self::blocking(Places::Nowhere).about(Topic::OwnWrites(Durability::AppendOnlyFile)),
             // On the server as a whole.
             b"acl" | b"bgrewriteaof" | b"bgsave" | b"command" | b"commandlog" | b"config" | b"dbsize" | b"echo"
             | b"flushall" | b"flushdb" | b"info" | b"keys" | b"lastsave" | b"latency" | b"lolwut" | b"ping"
             | b"publish" | b"pubsub" | b"randomkey" | b"role" | b"save" | b"scan" | b"slowlog" | b"spublish"
             | b"swapdb" | b"time" => Self::plain(Places::Nowhere),
             name if name.starts_with(b"ft.") => Self::plain(Places::One(1)).about(Topic::Search),
-            name if is_of_a_module(name) => Self::plain(Places::One(1)),
+            name if is_plain_module_command(name) => Self::plain(Places::One(1)),
             _ => Self { keys: Places::One(1), ..Self::leaving(ONE_REPLY) },
         }
     }
 }
 
-/// Whether this is a command of the modules that are in common use, each of which begins with the module's name.
-fn is_of_a_module(name: &[u8]) -> bool {
-    let modules: [&[u8]; 8] = [b"json.", b"bf.", b"cf.", b"cms.", b"topk.", b"tdigest.", b"ts.", b"cl."];
-    modules.iter().any(|module| name.starts_with(module))
+/// Whether this is a command of a common module that replies immediately and leaves no state. The module's prefix alone proves
+/// nothing: `TS.READ` blocks.
+#[rustfmt::skip]
+fn is_plain_module_command(name: &[u8]) -> bool {
+    let mut parts = name.splitn(2, |byte| *byte == b'.');
+    let (Some(module), Some(command)) = (parts.next(), parts.next()) else { return false };
+    let commands: &[&[u8]] = match module {
+        b"json" => &[
+            b"arrappend", b"arrindex", b"arrinsert", b"arrlen", b"arrpop", b"arrtrim", b"clear", b"debug", b"del",
+            b"forget", b"get", b"merge", b"mget", b"mset", b"numincrby", b"nummultby", b"numpowby", b"objkeys",
+            b"objlen", b"resp", b"set", b"strappend", b"strlen", b"toggle", b"type",
+        ],
+        b"bf" => &[
+            b"add", b"card", b"exists", b"info", b"insert", b"loadchunk", b"madd", b"mexists", b"reserve", b"scandump",
+        ],
+        b"cf" => &[
+            b"add", b"addnx", b"compact", b"count", b"del", b"exists", b"info", b"insert", b"insertnx", b"loadchunk",
+            b"mexists", b"reserve", b"scandump",
+        ],
+        b"cms" => &[
+            b"incrby", b"info", b"initbydim", b"initbyprob", b"merge", b"query",
+        ],
+        b"topk" => &[
+            b"add", b"count", b"incrby", b"info", b"list", b"query", b"reserve",
+        ],
+        b"tdigest" => &[
+            b"add", b"byrank", b"cdf", b"create", b"info", b"max", b"merge", b"min", b"quantile", b"rank", b"reset",
+            b"revrank",
+        ],
+        b"ts" => &[
+            b"add", b"alter", b"create", b"createrule", b"decrby", b"del", b"deleterule", b"get", b"incrby", b"info",
+            b"madd", b"mget", b"mrange", b"mrevrange", b"queryindex", b"range", b"revrange",
+        ],
+        b"cl" => &[b"throttle"],
+        _ => &[],
+    };
+    commands.contains(&command)
 }
 
 #[cfg(test)]
@@ -457,6 +501,8 @@ mod tests {
             ("CLIENT REPLY skip", Effect::SkipNext),
             ("CLIENT REPLY ON", Effect::RepliesOn),
             ("BLPOP a 0", Effect::Blocks),
+            ("BLMOVEM a b LEFT LEFT 0", Effect::Blocks),
+            ("TS.READ a 0 BLOCK 0 1", Effect::Blocks),
             ("PSYNC ? -1", Effect::Replicate),
             ("REPLCONF ACK 1", Effect::Unanswered),
             ("replconf getack *", Effect::Unanswered),
@@ -531,7 +577,9 @@ mod tests {
 
     #[test]
     fn what_is_not_known_counts_as_leaving_a_state() {
-        for line in ["DEBUG SLEEP 0", "NEWCOMMAND a", "CLIENT NEWSUBCOMMAND", "ATTACH.SESSION 1", "GETX", ""] {
+        for line in
+            ["DEBUG SLEEP 0", "NEWCOMMAND a", "CLIENT NEWSUBCOMMAND", "ATTACH.SESSION 1", "JSON.NEW a", "GETX", ""]
+        {
             assert_eq!(left(&format!("{line} x")), LeftState::Connection, "{line}");
         }
     }

@@ -19,7 +19,7 @@ use super::monitors::{MonitorFilter, note_own};
 use super::moves::Precedence;
 use super::reserve::Login;
 use super::{Attachment, ConnectOptions, ConnectionShare, Credentials, OpenError, Opened, Upstreams};
-use crate::command::{Effect, LeftState, Relayed, Topic};
+use crate::command::{Durability, Effect, LeftState, Relayed, Topic};
 use crate::limits::{GREETING_BYTES, GREETING_REST, OWN_CONNECTION_REST, SHARED_LARGE_BYTES};
 use crate::net::{Socket, Transport};
 use crate::protocol::{Extent, Head};
@@ -219,9 +219,12 @@ impl Lines {
         self.sharing.is_some() && command.is_unknown() && !name.is_empty() && upstreams.learned.is_plain(name).is_none()
     }
 
-    /// Whether this command looks back at writes that may have gone over another line.
-    pub fn needs_mark(&self, command: Relayed) -> bool {
-        command.topic == Topic::OwnWrites && self.sharing.is_some()
+    /// What this command waits for, if it refers to writes that may have gone over another line.
+    pub fn needs_mark(&self, command: Relayed) -> Option<Durability> {
+        match command.topic {
+            Topic::OwnWrites(durability) if self.sharing.is_some() => Some(durability),
+            _ => None,
+        }
     }
 
     /// What stands between the client and a `MONITOR` that it is about to send.

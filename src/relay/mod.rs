@@ -532,8 +532,9 @@ impl UpstreamHealth {
 
 /// No server has so many commands that we do not know.
 const MOST: usize = 1_000;
-/// A command of these categories, or with these flags, is about more than data, or may wait.
-const APART: [&[u8]; 10] = [
+/// A command of these categories, or with these flags, is about more than data, or may wait. A module's command can block
+/// without declaring it.
+const APART: [&[u8]; 11] = [
     b"@admin",
     b"@blocking",
     b"@connection",
@@ -541,6 +542,7 @@ const APART: [&[u8]; 10] = [
     b"@transaction",
     b"admin",
     b"blocking",
+    b"module",
     b"no_multi",
     b"noscript",
     b"pubsub",
@@ -608,6 +610,7 @@ mod learned_tests {
         assert!(!is_plain(described(0, "readonly", "@read")), "it has no keys");
         assert!(!is_plain(described(1, "blocking", "@read")));
         assert!(!is_plain(described(1, "blocking", "@read").replace("+blocking", "$8\r\nblocking")));
+        assert!(!is_plain(described(1, "module", "@read")), "it may block without the flag");
         assert!(!is_plain(described(1, "readonly", "@transaction")), "as WATCH");
         for nothing in ["*1\r\n*-1\r\n", "*1\r\n$-1\r\n", "*0\r\n", "-NOPERM no\r\n", ""] {
             assert!(!is_plain(nothing.to_owned()), "{nothing:?}");

@@ -17,6 +17,7 @@ use tokio::io::Interest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::gate::ClientId;
+use super::moving::WaitMark;
 use super::{
     Consent, LastBarrier, LastRequest, OwnQuestion, RelayEvent, RequestGate, SessionView, UpstreamConnection,
     UpstreamRelay,
@@ -62,6 +63,7 @@ impl UpstreamRelay {
         self.own_requests.clear();
         self.asides.clear();
         self.client_id = ClientId::Unknown;
+        self.mark = WaitMark::Missing;
         (self.deadline, self.keep_alive) = (None, None);
         self.recheck_gate = true;
         None

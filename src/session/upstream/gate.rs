@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::moving::{MARK_CHANNEL, WaitMark};
+use super::moving::WaitMark;
 use super::requests::RelayStep;
 use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::adopt::Publication;
 use crate::command::table::{self, LocalCommand};
-use crate::command::{CommandError, Effect, LeftState, Relayed, Topic};
+use crate::command::{CommandError, Durability, Effect, LeftState, Relayed, Topic};
 use crate::config::UpstreamDown;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{UNPUBLISHED, UPSTREAM_KEEPALIVE};
@@ -590,7 +590,7 @@ impl UpstreamRelay {
                     self.client_id = ClientId::Known(id);
                 }
             }
-            Aside::Mark => self.mark = if answer.starts_with(b":") { WaitMark::Set } else { WaitMark::Refused },
+            Aside::Mark => self.mark.answered(answer),
             Aside::Command(name) => self.upstreams.learned().learn(name, answer),
             Aside::Barrier(_) | Aside::KeepAlive => {}
         }
@@ -606,11 +606,11 @@ impl UpstreamRelay {
         true
     }
 
-    /// Writes something that replicas get and nobody reads. Returns whether it could.
-    pub(super) fn ask_for_mark(&mut self) -> bool {
+    /// Writes a [`WaitMark`]. Returns whether it could.
+    pub(super) fn ask_for_mark(&mut self, durability: Durability) -> bool {
         let may_ask = self.may_ask_aside();
         if may_ask {
-            self.ask_aside(&[b"PUBLISH", MARK_CHANNEL, b""], Aside::Mark);
+            self.ask_aside(WaitMark::command(durability), Aside::Mark);
         }
         may_ask
     }

@@ -194,7 +194,7 @@ impl UpstreamRelay {
             keep_alive: None,
             unblocking: None,
             last_barrier: LastBarrier::NotNeeded,
-            mark: WaitMark::Missing,
+            mark: WaitMark::Unneeded,
             monitor_filter: None,
             leaving: None,
         })

@@ -6,26 +6,50 @@ use bytes::BytesMut;
 use super::gate::ClientId;
 use super::requests::RelayStep;
 use super::{ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
-use crate::command::{CommandError, Relayed, Topic};
+use crate::command::{CommandError, Durability, Relayed, Topic};
 use crate::protocol::{Head, RequestDecoder, parse_integer};
 use crate::relay::{ConnectOptions, Credentials, LineChoice, ReplyBacklog, Upcoming};
 use crate::router::SessionMode;
 use crate::session::client::ClientStream;
 use crate::session::mode::{ClientIdentity, ConnectionState};
 
-/// Nobody listens to it.
-pub(super) const MARK_CHANNEL: &[u8] = b"redlock-proxy:mark";
+/// The channel or key of a mark. Nothing reads it.
+const MARK: &[u8] = b"redlock-proxy:mark";
 
-/// Whether WAIT, which looks back at what was written over its own connection, would see what this client has written.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// WAIT and WAITAOF cover only the writes of their own connection, and with sharing the client may have written over others. A
+/// mark is a later write over the current connection: when it is durable, so are all earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitMark {
-    /// It wrote over others, or may have.
-    #[default]
+    /// The client has used no other connection.
+    Unneeded,
     Missing,
-    Asked,
-    /// A later write than all of those has gone over this connection.
-    Set,
+    Asked(Durability),
+    /// It holds until the client changes connections, so that polling does not chase ever newer marks.
+    Set(Durability),
     Refused,
+}
+
+impl WaitMark {
+    /// The command that writes a mark.
+    pub(super) fn command(durability: Durability) -> &'static [&'static [u8]] {
+        match durability {
+            Durability::Replicas => &[b"PUBLISH", MARK, b""],
+            // PUBLISH is replicated, but never appended to the file.
+            Durability::AppendOnlyFile => &[b"SET", MARK, b"", b"PX", b"1"],
+        }
+    }
+
+    fn covers(self, durability: Durability) -> bool {
+        self == Self::Unneeded || matches!(self, Self::Set(marked) if marked >= durability)
+    }
+
+    /// Records the upstream's reply to that command.
+    pub(super) fn answered(&mut self, reply: &[u8]) {
+        *self = match *self {
+            Self::Asked(durability) if !reply.starts_with(b"-") => Self::Set(durability),
+            _ => Self::Refused,
+        };
+    }
 }
 
 impl UpstreamRelay {
@@ -106,29 +130,38 @@ impl UpstreamRelay {
 
     /// Sees to it that WAIT and WAITAOF cover what the client has written over any connection. `Some`: not yet, or it cannot be.
     pub(super) fn cover_writes(&mut self, command: Relayed) -> Option<RelayStep> {
-        // In a transaction it does not wait, and where replies cannot be counted there is no telling the write's.
-        if !self.lines.needs_mark(command) || !self.mode.is_in_step() {
-            return None;
+        let durability = self.lines.needs_mark(command).filter(|&durability| !self.mark.covers(durability))?;
+        // Only the replies to a pipelined MULTI or EXEC show whether this command is inside a transaction.
+        if !self.is_settled() {
+            self.limit_patience();
+            return Some(RelayStep::Wait);
         }
-        match self.mark {
-            WaitMark::Set => {
-                self.mark = WaitMark::Missing;
-                return None;
+        let error = match (self.mode.state(), self.mark) {
+            // A mark would be queued, and the server accounts for a transaction's writes only when it ends.
+            (ConnectionState::Transaction, _) => {
+                self.mode.poison();
+                CommandError::WaitInTransaction
             }
-            WaitMark::Refused => {
+            // The server refuses the command, or its reply is switched off.
+            (state, _) if state != ConnectionState::Normal => return None,
+            (_, WaitMark::Asked(_)) => return Some(RelayStep::Wait),
+            (_, WaitMark::Refused) => {
                 self.mark = WaitMark::Missing;
-                self.gate = RequestGate::Skipping;
-                return Some(RelayStep::Do(RelayEvent::refuse(CommandError::WaitWithoutPublish)));
-            }
-            WaitMark::Missing => {
-                if self.ask_for_mark() {
-                    self.mark = WaitMark::Asked;
+                match durability {
+                    Durability::Replicas => CommandError::WaitWithoutPublish,
+                    Durability::AppendOnlyFile => CommandError::WaitAofWithoutSet,
                 }
             }
-            WaitMark::Asked => {}
-        }
-        self.limit_patience();
-        Some(RelayStep::Wait)
+            _ if !self.mode.is_in_step() => CommandError::WaitAfterUnanswered,
+            _ => {
+                if self.ask_for_mark(durability) {
+                    self.mark = WaitMark::Asked(durability);
+                }
+                return Some(RelayStep::Wait);
+            }
+        };
+        self.gate = RequestGate::Skipping;
+        Some(RelayStep::Do(RelayEvent::refuse(error)))
     }
 
     fn backlog(&self, buffer_bytes: usize) -> ReplyBacklog {

@@ -100,8 +100,10 @@ async fn a_client_has_its_own_connection_as_long_as_something_lives_there() {
 #[tokio::test]
 async fn what_a_command_is_that_the_proxy_does_not_know_says_the_upstream() {
     for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
-        let renamed = ["--rename-command", "GET", "FETCH", "--rename-command", "BLPOP", "TAKE"];
-        let arguments = renamed.map(str::to_owned).to_vec();
+        // Names that the table lacks, one of them with a known module's prefix, and a module's command that blocks.
+        let renamed = [["GET", "FETCH"], ["BLPOP", "TAKE"], ["BRPOP", "JSON.TAKE"], ["BZPOPMIN", "TS.READ"]];
+        let arguments = renamed.iter().flat_map(|[old, new]| ["--rename-command", old, new]);
+        let arguments = arguments.map(str::to_owned).collect();
         let upstream = Server::start(kind, ServerOptions { arguments, ..ServerOptions::default() }).await;
         let options = options(shared(kind, 3).await.addresses(), &upstream.address()).set("upstream_sharing", true);
         let proxy = Proxy::start(PROXY, options).await;
@@ -111,11 +113,17 @@ async fn what_a_command_is_that_the_proxy_does_not_know_says_the_upstream() {
         }
         let count = connections(&upstream).await;
         assert!(count <= 8, "{count} connections for 50 clients");
-        let (mut waiting, mut other) = (clients.remove(0), clients.remove(0));
-        waiting.send(&["TAKE", "list", "0"]).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        assert_eq!(other.call(&["RPUSH", "list", "job"]).await, Value::Integer(1), "nobody waits behind it");
-        assert_eq!(waiting.read_reply().await.items()[1], Value::bulk("job"));
+        let (push, add) = (&["RPUSH", "jobs", "job"][..], &["ZADD", "jobs", "1", "job"][..]);
+        for (blocking, wake) in [("TAKE", push), ("JSON.TAKE", push), ("TS.READ", add)] {
+            let mut waiting = clients.remove(0);
+            waiting.send(&[blocking, "jobs", "0"]).await;
+            eventually(async || upstream.info("blocked_clients").await.as_deref() == Some("1"), "it to block").await;
+            for other in &mut clients {
+                assert!(other.call(&["FETCH", "a"]).await.is_null(), "no client waits behind {blocking}");
+            }
+            upstream.command(wake).await;
+            assert_eq!(waiting.read_reply().await.items()[1], Value::bulk("job"));
+        }
     }
 }
 
@@ -308,10 +316,79 @@ async fn wait_covers_what_was_written_over_any_connection() {
             assert_eq!(client.call(&["WAIT", "1", "60000"]).await, Value::Integer(1));
         }
         upstream.command(&["ACL", "SETUSER", "writer", "on", ">secret", "~*", "+@all", "-publish"]).await;
+        let mut client = proxy.connect().await;
+        client.call(&["GET", "a"]).await;
         client.call(&["AUTH", "writer", "secret"]).await;
         let refused = client.call(&["WAIT", "1", "60000"]).await;
         assert!(refused.is_error_with("NOPERM "), "{refused:?}");
         assert_eq!(client.call(&["GET", "a"]).await, Value::bulk("2"));
+    }
+}
+
+#[tokio::test]
+async fn wait_never_counts_a_replica_that_lacks_the_write() {
+    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+        let (upstream, proxy) = front(kind).await;
+        let mut replica = Server::start(kind, ServerOptions::default()).await;
+        replica.replicate(&upstream).await;
+        // Each of them writes over a shared connection, and then moves to one that has written nothing.
+        let mut clients = clients(&proxy, 4).await;
+        replica.pause();
+        for client in &mut clients {
+            client.call(&["SET", "a", "1"]).await;
+        }
+        let wait = ["WAIT", "1", "10"].as_slice();
+
+        clients[0].send_raw(pipeline(&[&["MULTI"], &["INCR", "a"], wait, &["EXEC"], &["GET", "a"]])).await;
+        let replies = clients[0].read_replies(5).await;
+        assert!(replies[2].is_error_with("ERR with upstream_sharing, WAIT"), "{replies:?}");
+        assert!(replies[3].is_error_with("EXECABORT ") && replies[4] == Value::bulk("1"), "{replies:?}");
+
+        clients[1].call(&["MULTI"]).await;
+        clients[1].send_raw(pipeline(&[&["EXEC"], wait])).await;
+        assert_eq!(clients[1].read_replies(2).await[1], Value::Integer(0), "it follows the transaction");
+
+        clients[2].send_raw(pipeline(&[&["CLIENT", "REPLY", "OFF"], &["CLIENT", "REPLY", "ON"], wait])).await;
+        assert_eq!(clients[2].read_replies(2).await[1], Value::Integer(0));
+
+        clients[3].send_raw(pipeline(&[&["CLIENT", "REPLY", "SKIP"], &["PING"], wait])).await;
+        let reply = clients[3].read_reply().await;
+        assert!(reply.is_error_with("ERR with upstream_sharing, WAIT"), "{reply:?}");
+
+        // A client that has only ever had one connection needs no mark.
+        let mut client = proxy.connect().await;
+        client.send_raw(pipeline(&[&["WATCH", "b"], &["SET", "a", "1"], &["MULTI"], wait, &["EXEC"]])).await;
+        assert_eq!(client.read_replies(5).await[4], Value::Array(vec![Value::Integer(0)]));
+        replica.resume();
+    }
+}
+
+#[tokio::test]
+async fn waitaof_covers_what_was_written_over_any_connection() {
+    // Redis 7.0 and Dragonfly have no WAITAOF.
+    for &kind in Kind::all().iter().filter(|&&kind| kind == Kind::Valkey) {
+        let arguments = ["--appendonly", "yes", "--appendfsync", "no"].map(str::to_owned).to_vec();
+        let upstream = Server::start(kind, ServerOptions { arguments, ..ServerOptions::default() }).await;
+        let options = options(shared(kind, 3).await.addresses(), &upstream.address()).set("upstream_sharing", true);
+        let proxy = Proxy::start(PROXY, options).await;
+        let synced = |count| Value::Array(vec![Value::Integer(count), Value::Integer(0)]);
+        let mut client = proxy.connect().await;
+        client.call(&["SET", "a", "1"]).await;
+        // The mark that is enough for WAIT is not enough for WAITAOF.
+        assert_eq!(client.call(&["WAIT", "0", "0"]).await, Value::Integer(0));
+        assert_eq!(client.call(&["WAITAOF", "1", "0", "10"]).await, synced(0), "the server never syncs");
+        upstream.command(&["CONFIG", "SET", "appendfsync", "everysec"]).await;
+        eventually(async || client.call(&["WAITAOF", "0", "0", "0"]).await == synced(1), "polling to see the sync")
+            .await;
+        assert_eq!(client.call(&["KEYS", "*"]).await, Value::Array(vec![Value::bulk("a")]));
+
+        upstream.command(&["ACL", "SETUSER", "app", "on", ">secret", "~a*", "&*", "+@all"]).await;
+        let mut client = proxy.connect().await;
+        client.call(&["GET", "a"]).await;
+        client.call(&["AUTH", "app", "secret"]).await;
+        let refused = client.call(&["WAITAOF", "1", "0", "60000"]).await;
+        assert!(refused.is_error_with("NOPERM with upstream_sharing, WAITAOF"), "{refused:?}");
+        assert_eq!(client.call(&["GET", "a"]).await, Value::bulk("1"));
     }
 }
 
