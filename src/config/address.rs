@@ -2,8 +2,8 @@
 //! `rediss://host/?ca_file=/path`.
 //!
 //! Two spellings of one address are one address (hosts in lower case, IPv6 in its canonical form), since a primary
-//! that is named twice must not vote twice. Names are not resolved here. Errors quote nothing that may be a password,
-//! and in `redis://user:password`, its host forgotten, that is what stands where the port should.
+//! that is named twice must not vote twice. Names are not resolved here. Errors never quote the text, since any
+//! part of it may be a password: the port of `redis://user:password`, or a whole entry where a comma in a password split a list.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -101,6 +101,14 @@ impl Address {
 pub struct Secret(Arc<RwLock<Arc<str>>>);
 
 impl Secret {
+    /// What is shown in place of a secret.
+    pub const REDACTED: &'static str = "<redacted>";
+
+    /// Rejected input as an error may quote it: hidden if it has the punctuation of a URL or a connection string.
+    pub fn redact(text: &str) -> &str {
+        if text.contains([':', '@', '=', ';', ',', '?', '&']) { Self::REDACTED } else { text }
+    }
+
     /// Hides the text where it is printed.
     pub fn new(secret: String) -> Self {
         Self(Arc::new(RwLock::new(secret.into())))
@@ -128,13 +136,13 @@ impl Eq for Secret {}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("<redacted>")
+        f.write_str(Self::REDACTED)
     }
 }
 
 impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("<redacted>")
+        f.write_str(Self::REDACTED)
     }
 }
 
@@ -188,6 +196,9 @@ impl WrittenAddress {
         if text.is_empty() {
             return refuse("an empty address; write `host:port`");
         }
+        if has_password_option(text) {
+            return refuse(CONNECTION_STRING);
+        }
         if let Some(path) = text.strip_prefix("unix:") {
             return plain(unix(path)?);
         }
@@ -203,33 +214,51 @@ impl WrittenAddress {
                 Ok(Self { options: Some(options.collect::<Result<_, _>>()?), endpoint: url(rest, "rediss")? })
             }
             Some((scheme, _)) if scheme.bytes().all(|b| b.is_ascii_alphanumeric()) => {
-                refuse(format!("`{scheme}://` is not known; write `host:port`, `redis://host:port` or `unix:/path`"))
+                refuse("the scheme is not known; write `host:port`, `redis://host:port` or `unix:/path`")
             }
             Some(_) | None if text.contains('@') => {
                 refuse("a user or a password needs the form `redis://user:password@host:port`")
             }
+            Some(_) | None if text.contains('=') => refuse(CONNECTION_STRING),
             Some(_) | None => plain(host_and_port(text, None)?),
         }
     }
 }
 
+const CONNECTION_STRING: &str = "options of a connection string, such as `password=` and `ssl=`, are not supported; write \
+                                 `redis://:password@host:port`, or `rediss://:password@host:port` for TLS";
+
+/// Whether the text has a password as other clients take it: `host:port,password=…`, `Password=…;`, `?auth=…`. With an `@` in
+/// the password, or after `unix:`, the rest would pass for an address, which is logged.
+fn has_password_option(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    text.split([',', ';', '?', '&', '#', ' ']).filter_map(|option| option.split_once('=')).any(|(name, _)| {
+        let name = name.split('[').next().unwrap_or(name);
+        ["password", "passwd", "pass", "pwd", "auth"].contains(&name)
+    })
+}
+
 /// `/run/redis.sock`, or `///run/redis.sock` of a URL.
 fn unix(path: &str) -> Result<Address, AddressError> {
+    let has_credentials = path.strip_prefix("//").is_some_and(|rest| !rest.starts_with('/') && rest.contains('@'));
+    if has_credentials || (path.contains('?') && path.contains('=')) {
+        return refuse("`unix:` takes only a path; write `{address: unix:/path, password: …}` for a password");
+    }
     if !path.starts_with('/') {
-        return refuse(format!("`unix:{path}` is not absolute; write `unix:/path`"));
+        return refuse("the socket's path is not absolute; write `unix:/path`");
     }
     let path = format!("/{}", path.trim_start_matches('/'));
     match UnixAddress::from_pathname(&path) {
         Ok(_) if path.len() > 1 => Ok(Address::Unix(path.into())),
         Ok(_) => refuse("`unix:/` names no socket; write `unix:/path`"),
-        Err(error) => refuse(format!("`unix:{path}` is not a socket's path: {error}")),
+        Err(error) => refuse(format!("what follows `unix:` is not a socket's path: {error}")),
     }
 }
 
 /// One of the options behind a `?`: `name=value`.
 fn option(text: &str) -> Result<(String, String), AddressError> {
     match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), decode(value, name)?.unwrap_or_default())),
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), decode(value, "option")?.unwrap_or_default())),
         _ => refuse("an option behind the `?` is `name=value`, as in `rediss://host:port/?ca_file=/path`"),
     }
 }
@@ -275,18 +304,16 @@ fn decode(text: &str, what: &str) -> Result<Option<String>, AddressError> {
 fn host_and_port(text: &str, default_port: Option<u16>) -> Result<Address, AddressError> {
     let (host, port) = if let Some(inside) = text.strip_prefix('[') {
         let Some((host, after)) = inside.split_once(']') else {
-            return refuse(format!("`{text}` opens a bracket that is not closed; write `[::1]:6379`"));
+            return refuse("the address opens a bracket that is not closed; write `[::1]:6379`");
         };
         let address = host.split('%').next().unwrap_or(host).parse::<Ipv6Addr>();
         let Ok(address) = address else {
-            return refuse(format!(
-                "`{host}` is not an IPv6 address; only those stand in brackets, as in `[::1]:6379`"
-            ));
+            return refuse("the host is not an IPv6 address; only those stand in brackets, as in `[::1]:6379`");
         };
         let zone = host.split_once('%').map(|(_, zone)| format!("%{zone}")).unwrap_or_default();
         let port = match after.strip_prefix(':') {
             None if !after.is_empty() => {
-                return refuse(format!("`{after}` behind the bracket; write `[{host}]:6379`"));
+                return refuse("no colon after the bracket; write `[::1]:6379`");
             }
             port => port,
         };
@@ -305,12 +332,9 @@ fn host_and_port(text: &str, default_port: Option<u16>) -> Result<Address, Addre
         (Some(_), _) => return refuse("the port is not a number; write 1 to 65535"),
         (None, Some(port)) => port,
         (None, None) if host.bytes().all(|b| b.is_ascii_digit()) => {
-            return refuse(format!("`{host}` has no host; write `127.0.0.1:{host}`"));
+            return refuse("the address has no host; write `host:port`, as in `127.0.0.1:6379`");
         }
-        (None, None) => {
-            let host = if host.contains(':') { format!("[{host}]") } else { host };
-            return refuse(format!("`{host}` has no port; write `{host}:6379`"));
-        }
+        (None, None) => return refuse("the address has no port; write `host:port`, as in `127.0.0.1:6379`"),
     };
     Ok(Address::Tcp { host, port })
 }
@@ -323,7 +347,7 @@ fn host_name(host: &str) -> Result<String, AddressError> {
         }
         "*" => refuse("`*` is not a host; write `0.0.0.0:6379`, or `[::]:6379`"),
         host if host.bytes().all(fits) => Ok(host.to_ascii_lowercase()),
-        host => refuse(format!("`{host}` is not a host's name; letters, digits, `-`, `.` and `_` are")),
+        _ => refuse("the host's name has a wrong character; only letters, digits, `-`, `.` and `_` are allowed"),
     }
 }
 

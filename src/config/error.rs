@@ -6,7 +6,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::address::Secret;
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
+use super::raw::Raw;
 
 /// Where a value came from, as errors, warnings and `check` name it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +104,14 @@ impl fmt::Display for Problems {
 impl std::error::Error for Problems {}
 
 // Names that nobody knows, and what was probably meant.
+
+/// The name of a key with this `value`, as an error may show it. A password ends up in a key where the space after the colon is
+/// missing, and where a comma splits it in `{password: ab,cd}`; such a key has no value.
+pub(super) fn redact_key<'a>(name: &'a str, value: &Raw) -> &'a str {
+    let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.') || !c.is_ascii());
+    let is_known = matches!(name, "address" | "user" | "name" | "service") || nearest(name).is_some();
+    if is_word && (is_known || *value != Raw::Nothing) { name } else { Secret::REDACTED }
+}
 
 /// What to say about a key that does not exist.
 pub(super) fn unknown_key(name: &str) -> String {

@@ -78,17 +78,39 @@ pub(super) struct SyntaxError {
 
 /// Reads a YAML document.
 pub(super) fn parse(text: &str) -> Result<Raw, SyntaxError> {
-    Raw::deserialize(Deserializer::from_str(text)).map_err(|error| SyntaxError {
-        line: error.location().map(|location| location.line()),
-        reason: error.to_string(),
+    Raw::deserialize(Deserializer::from_str(text)).map_err(|error| {
+        let mut reason = error.to_string();
+        // The only messages of the parser that quote a value, as for `!!int Xy7k2`.
+        if reason.contains("invalid value: ") || reason.contains("invalid type: byte") {
+            "a value does not fit its tag".clone_into(&mut reason);
+        }
+        SyntaxError { line: error.location().map(|location| location.line()), reason }
     })
 }
 
 /// The line, from 1, on which the value at `path` stands, or its nearest parent that exists.
 pub(super) fn line(text: &str, path: &[PathStep]) -> Option<usize> {
+    locate(text, path).map(|location| location.line())
+}
+
+/// The source text from the start of the value at `path`, with its anchor, tag and comment. That of a key's value ends before the
+/// next line that is not indented below the key.
+pub(super) fn spelling<'a>(text: &'a str, path: &[PathStep]) -> Option<&'a str> {
+    let location = locate(text, path)?;
+    let rest = text.get(location.index()..)?;
+    let Some(PathStep::Key(name, _)) = path.last() else { return Some(rest) };
+    // The location is the key's. Where the key is not there it is a parent's.
+    let (_, value) = rest.split_once(':').filter(|(key, _)| key.contains(name.as_str()))?;
+    let is_below = |line: &str| line.trim().is_empty() || line.len() - line.trim_start().len() >= location.column();
+    let mut lines = value.split_inclusive('\n');
+    let first = lines.next().unwrap_or_default().len();
+    value.get(..first + lines.take_while(|line| is_below(line)).map(str::len).sum::<usize>())
+}
+
+fn locate(text: &str, path: &[PathStep]) -> Option<serde_yaml::Location> {
     match (Locate { path }).deserialize(Deserializer::from_str(text)) {
         Ok(never) => match never {},
-        Err(found) => found.location().map(|location| location.line()),
+        Err(found) => found.location(),
     }
 }
 
@@ -304,6 +326,14 @@ pub(super) fn odd_space(text: &str, tabs: bool) -> Option<(usize, &'static str)>
     })
 }
 
+/// Control and format characters, and every space but the ordinary one.
+pub(super) fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || (c.is_whitespace() && c != ' ')
+        || matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
+        || matches!(c, '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{e0000}'..='\u{e0fff}')
+}
+
 // `${NAME}` in the configuration file: a value from the environment, so that a secret need not stand in the file.
 
 /// Replaces `${NAME}` and `${NAME:-default}` by what `lookup` gives, and `$$` by `$`.
@@ -347,7 +377,9 @@ fn value(inside: &str, lookup: impl Fn(&str) -> Result<Option<String>, String>) 
     };
     let fits = |(index, c): (usize, char)| c == '_' || c.is_ascii_alphabetic() || (index > 0 && c.is_ascii_digit());
     if name.is_empty() || !name.chars().enumerate().all(fits) {
-        return Err(format!("`${{{inside}}}` names no variable; write `${{NAME}}` or `${{NAME:-default}}`"));
+        return Err(
+            "a `${…}` that names no variable; write `${NAME}`, `${NAME:-default}`, or `$$` for a dollar".to_owned()
+        );
     }
     match (lookup(name)?, default) {
         (Some(value), None) => Ok(value),

@@ -7,12 +7,14 @@
 //! Each entry of a list has a place of its own, and one that is wrong does not keep the others from being read. What the
 //! entries are is the matter of `listen.rs`, `servers.rs` and `adopt.rs`.
 
+mod spelling;
+
 use std::cmp::Ordering;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::address::Secret;
-use super::error::{Finding, Location};
+use super::error::{Finding, Location, redact_key};
 use super::keys;
 use super::keys::{Boolean, Choice, Integer, Key, Typed, share};
 use super::raw::{PathStep, Raw};
@@ -34,7 +36,9 @@ pub(super) struct Values {
 
 impl Values {
     pub(super) fn new(settings: GivenValues, problems: Vec<Finding>) -> Self {
-        Self { settings, problems, warnings: Vec::new(), shown: Vec::new() }
+        let mut values = Self { settings, problems, warnings: Vec::new(), shown: Vec::new() };
+        values.check_spelling();
+        values
     }
 
     /// Reports that the key's value is wrong.
@@ -167,8 +171,12 @@ impl Values {
         let key = &keys::LOG_LEVEL;
         let value = self.value(key, |raw| {
             let filter = word(raw)?.trim();
-            telemetry::check_filter(filter)
-                .map_err(|reason| not_quite(raw, "is not a filter", &format!("{} ({reason})", key.range())))?;
+            telemetry::check_filter(filter).map_err(|reason| {
+                // The reason may quote a part of the filter.
+                let is_safe = !reason.contains('`') || quotable(raw).is_some_and(|shown| shown.trim() == filter);
+                let reason = if is_safe { format!(" ({reason})") } else { String::new() };
+                not_quite(raw, "is not a filter", &format!("{}{reason}", key.range()))
+            })?;
             Ok(filter.to_owned())
         });
         let value = value.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned());
@@ -215,7 +223,10 @@ impl Values {
         let text = match read_text(Path::new(path)) {
             Ok(text) => text,
             Err((_, reason)) => {
-                wrong(format!("{} {reason}; it must be a readable file whose first line is the password", quote(path)));
+                // What does not look like a path may be the password itself, given to the wrong key.
+                let is_path = path.starts_with(['/', '.']) && !path.contains('+');
+                let shown = quote(if is_path { Secret::redact(path) } else { Secret::REDACTED });
+                wrong(format!("{shown} {reason}; it must be a readable file whose first line is the password"));
                 return None;
             }
         };
@@ -255,7 +266,8 @@ impl Values {
             };
             if let Err(text) = result {
                 let part = [entry.part.as_slice(), &[PathStep::Key(name.clone(), earlier)]].concat();
-                self.problems.push(Finding::new(entry.origin.place(&part), named(entry.key.path, &part), text));
+                let shown = format!("{}.{}", named(entry.key.path, &entry.part), redact_key(name, raw));
+                self.problems.push(Finding::new(entry.origin.place(&part), shown, text));
             }
         }
     }
@@ -350,13 +362,19 @@ pub(super) fn mapping(value: Raw) -> Raw {
     }
 }
 
-/// A value that is text but not the right one; quotes it as it was written.
-fn not_quite(raw: &Raw, what: &str, right: &str) -> String {
+/// Text as an error may quote it: as it was written, unless it may hold a password.
+pub(super) fn quotable(raw: &Raw) -> Option<&str> {
     match raw {
-        Raw::Text(text) | Raw::Loose { quotable: text, .. } => {
-            format!("`{}` {what}; right is: {right}", text.escape_debug())
-        }
-        other => wrong_kind(other, "text", right),
+        Raw::Text(text) | Raw::Loose { quotable: text, .. } => Some(Secret::redact(text)),
+        _ => None,
+    }
+}
+
+/// A value that is text but not the right one.
+fn not_quite(raw: &Raw, what: &str, right: &str) -> String {
+    match quotable(raw) {
+        Some(text) => format!("`{}` {what}; right is: {right}", text.escape_debug()),
+        None => wrong_kind(raw, "text", right),
     }
 }
 
@@ -422,10 +440,7 @@ pub(super) fn text(raw: &Raw) -> Result<&str, String> {
     match raw {
         Raw::Text(text) | Raw::Loose { text, .. } => Ok(text),
         Raw::Nothing => Err("has no value; write text".to_owned()),
-        Raw::Boolean(_) | Raw::Integer(_) | Raw::Number(_) => {
-            Err(format!("is {}, not text; put it in quotes", raw.describe()))
-        }
-        other => Err(format!("is {}, not text", other.describe())),
+        other => Err(format!("is {}, not text; put it in quotes", other.describe())),
     }
 }
 

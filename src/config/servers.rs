@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::address::{Address, AddressError, Endpoint, Secret};
 use super::error::Finding;
 use super::raw::{PathStep, Raw};
-use super::read::{ListEntry, Values, boolean, integer, listed, mapping, secret, text};
+use super::read::{ListEntry, Values, boolean, integer, listed, mapping, quotable, secret, text};
 use super::settings::{Given, Shown, named, quote};
 use super::{Key, Listen, SentinelService, Upstream, keys};
 use crate::limits::{LISTEN_DEFAULT, LISTENERS, MEMBER_NAME_BYTES, PRIMARIES, UPSTREAM_SERVERS};
@@ -155,6 +155,7 @@ impl Values {
             "name" if is_primary => {
                 let name = text(raw)?;
                 if !is_member_name(name) {
+                    let name = quotable(raw).unwrap_or_default();
                     return Err(format!("`{name}` is no name; it is one word, without `+` or `=` in front"));
                 }
                 fields.name = Some(name.to_owned());
@@ -418,7 +419,9 @@ fn group_number(raw: &Raw) -> Result<u32, String> {
     let (name, groups) = (text(raw)?.trim(), std::fs::read_to_string("/etc/group").unwrap_or_default());
     let number =
         groups.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1)?.parse().ok());
-    number.ok_or_else(|| format!("{} is not in /etc/group; write a name from there, or a number", quote(name)))
+    number.ok_or_else(|| {
+        format!("{} is not in /etc/group; write a name from there, or a number", quote(Secret::redact(name)))
+    })
 }
 
 /// The lines of one entry: an address alone where there is nothing else to say.
@@ -531,7 +534,12 @@ impl TlsFields {
 }
 
 fn path(raw: &Raw) -> Result<Option<PathBuf>, String> {
-    Ok(Some(text(raw)?).filter(|path| !path.is_empty()).map(PathBuf::from))
+    let path = text(raw)?;
+    // Later errors quote the path. The second form is the first in Base64, as in a Kubernetes secret.
+    if path.contains("-----BEGIN") || path.starts_with("LS0tLS1CRUdJT") {
+        return Err("is the content of a PEM file; write the file's path".to_owned());
+    }
+    Ok(Some(path).filter(|path| !path.is_empty()).map(PathBuf::from))
 }
 
 /// What stands behind the `?` of the address of a server.
@@ -551,7 +559,7 @@ fn read_options(
     let mut fields = TlsFields::default();
     for (name, value) in options {
         let set = set(&mut fields, name, &Raw::loose(value.clone()));
-        set.map_err(|text| AddressError::of(format!("`{name}` behind the `?` {text}")))?;
+        set.map_err(|text| AddressError::of(format!("an option behind the `?`: {text}")))?;
     }
     Ok(fields)
 }

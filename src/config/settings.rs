@@ -11,11 +11,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::address::{Address, Endpoint};
-use super::error::{Finding, Location, one_line, unknown_key, unknown_variable};
+use super::address::{Address, Endpoint, Secret};
+use super::error::{Finding, Location, one_line, redact_key, unknown_key, unknown_variable};
 use super::keys::{KEYS, Key, URL_VARIABLE, VARIABLE_PREFIX};
 use super::raw;
-use super::raw::{PathStep, Raw, decode, odd_space, substitute};
+use super::raw::{PathStep, Raw, decode, is_invisible, odd_space, substitute};
 use super::servers::client_lines;
 use crate::limits::CONFIG_FILE_BYTES;
 
@@ -74,6 +74,14 @@ impl Origin {
         }
     }
 
+    /// The text of the file and the value's path in it, if it came from there.
+    pub(super) fn source(&self) -> Option<(&str, &[PathStep])> {
+        match self {
+            Self::File { document, path } => Some((&document.text, path)),
+            Self::Variable(_) | Self::Flag(_) => None,
+        }
+    }
+
     /// Flags are stronger than variables, and those than the file.
     pub(super) fn strength(&self) -> u8 {
         match self {
@@ -120,6 +128,13 @@ impl GivenValues {
         self.given.get(key.path)
     }
 
+    /// Marks the key's value as wrong and already reported.
+    pub(super) fn refuse(&mut self, key: &Key) {
+        if let Some(given) = self.given.get_mut(key.path) {
+            given.value = Raw::Refused;
+        }
+    }
+
     /// What to say of a character that looks like a space and is none: nobody can see the mistake.
     pub(super) fn odd_space(&self) -> Option<Finding> {
         let (place, what) = self.odd_space.as_ref()?;
@@ -161,13 +176,17 @@ impl SourceReader<'_> {
         self.settings.file = Some(name.clone());
         let text = match read_text(path) {
             Ok(text) => text,
-            Err((line, reason)) => return self.unreadable(Location::File(name, line), reason),
+            // It may be an address that was given to the wrong flag.
+            Err((line, reason)) => return self.unreadable(Location::File(Secret::redact(&name).into(), line), reason),
         };
         let root = match raw::parse(&text) {
             Ok(root) => root,
             Err(error) => {
                 let odd = odd_space(&text, true);
                 let hint = odd.map(|(line, what)| format!("; in line {line} there is {what}: write ordinary spaces"));
+                let line = error.line.and_then(|line| text.lines().nth(line.saturating_sub(1))).unwrap_or_default();
+                let hint = hint
+                    .or_else(|| line.contains("password").then(|| "; if it is a password, put it in quotes".into()));
                 let text = format!("is not YAML: {}{}", error.reason, hint.unwrap_or_default());
                 return self.unreadable(Location::File(name, error.line), text);
             }
@@ -229,7 +248,9 @@ impl SourceReader<'_> {
                     Some((section, name)) => format!("write `{section}:` and `{name}:` indented below it"),
                     None => unknown_key(&full),
                 };
-                self.wrong(origin.place(&[]), full, text);
+                let shown = redact_key(&name, &value);
+                let shown = if section.is_empty() { shown.to_owned() } else { format!("{section}.{shown}") };
+                self.wrong(origin.place(&[]), shown, text);
             }
         }
     }
@@ -310,8 +331,8 @@ impl SourceReader<'_> {
         for flag in flags {
             let place = Location::Flag(flag.name.clone());
             let Some(key) = KEYS.iter().find(|key| key.path == flag.key) else {
-                let text = unknown_key(&flag.key);
-                self.wrong(place, flag.key.clone(), text);
+                let shown = redact_key(&flag.key, &Raw::loose(""));
+                self.wrong(Location::Flag(flag.name.replace(&flag.key, shown)), shown, unknown_key(&flag.key));
                 continue;
             };
             let value = Raw::loose(flag.value.clone());
@@ -423,7 +444,7 @@ pub(super) fn quote(text: &str) -> String {
             '$' => quoted.push_str("$$"),
             '\n' => quoted.push_str("\\n"),
             '\t' => quoted.push_str("\\t"),
-            c if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}') => {
+            c if is_invisible(c) => {
                 let _ = write!(quoted, "\\U{:08X}", u32::from(c));
             }
             c => quoted.push(c),

@@ -2,11 +2,14 @@
 //! line of the log, however talkative it is, not in INFO, not in CLIENT LIST, in no error.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
 
 use support::{Action, ByteClient, Proxy, ScriptedNode, Value, unique_key};
+use tempfile::TempDir;
 
 use crate::auth::fleet_with_password;
-use crate::common::{granted, patient, start};
+use crate::common::{PROXY, granted, patient, start};
 
 /// Every token that the nodes were ever sent, those of attempts that failed too.
 fn tokens(nodes: &[ScriptedNode]) -> BTreeSet<String> {
@@ -185,4 +188,51 @@ async fn passwords_appear_in_no_log_line_and_no_state() {
             assert_eq!(line, None, "{place} shows {secret}");
         }
     }
+}
+
+/// Connection strings of other clients, none of which is an address. The second is split at its commas.
+const CONNECTION_STRINGS: [&str; 5] = [
+    "127.0.0.1:1,password=Xy7k=,ssl=True",
+    "redis://127.0.0.1:1,Xy7k,Xy7k@127.0.0.1:port",
+    "Server=127.0.0.1;Password=Xy7k;",
+    "redis://127.0.0.1:1?password=a@Xy7k:port",
+    "unix:///nowhere/redis.sock?password=Xy7k",
+];
+
+#[test]
+fn no_subcommand_quotes_a_refused_connection_string() {
+    for text in CONNECTION_STRINGS {
+        for line in [
+            &["--primary", text][..],
+            &["check", "--upstream", text],
+            &["ping"],
+            &["ping", text],
+            &["locks", "--via", text],
+            &["run", "job", "--", "true"],
+            &["run", "--via", text, "job", "--", "true"],
+            &["run", "--primary", text, "job", "--", "true"],
+        ] {
+            let output = Command::new(PROXY).args(line).env_clear().env("REDLOCK_PROXY_URL", text).output();
+            let output = output.expect("the program starts");
+            let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).to_lowercase();
+            assert!(matches!(output.status.code(), Some(64 | 78)), "{line:?}: {:?}: {shown}", output.status);
+            assert!(shown.contains("; write ") && !shown.contains("xy7k"), "{line:?}: {shown}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_reload_neither_drops_nor_logs_a_mistyped_password() {
+    let (node, folder) = (ScriptedNode::start(), TempDir::new().expect("a folder"));
+    let file = folder.path().join("redlock.yaml");
+    fs::write(&file, "auth:\n  password: first\n").expect("written");
+    let options = patient([node.address()]).argument("--config").argument(file.display().to_string());
+    let proxy = Proxy::start(PROXY, options.known_password("first")).await;
+    fs::write(&file, format!("auth:\n  password: #Xy7k\nupstream: {}\n", CONNECTION_STRINGS[2])).expect("written");
+    proxy.hang_up();
+    proxy.wait_for_log("put it in quotes").await;
+    assert!(ByteClient::connect(proxy.address()).await.call(&["PING"]).await.is_error_with("NOAUTH"));
+    proxy.terminate();
+    proxy.wait_exit().await;
+    assert!(proxy.log().contains("connection string") && !proxy.log().contains("Xy7k"), "{}", proxy.log());
 }

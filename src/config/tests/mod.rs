@@ -1,8 +1,10 @@
 //! Every key in every source, and what the errors say. Files are real ones, in a folder of the test's own.
 
+mod secrets;
 mod servers;
 mod shown;
 mod sources;
+mod spelling;
 mod tls;
 mod values;
 

@@ -28,7 +28,10 @@ fn listen_takes_addresses_and_nothing_that_belongs_to_a_primary() {
         ("listen: [a:1,\n  redis://u:hidden@b:2]\n", "redlock.yaml:2: listen[1]: an address to listen on has no user"),
         ("listen: ['redis://a:1/3']\n", "redlock.yaml:1: listen[0]: an address to listen on has no database"),
         ("listen:\n  - A:1\n  - a:1\n", "redlock.yaml:3: listen[1]: a:1 is listed twice; keep one"),
-        ("listen:\n  - host\n", "redlock.yaml:2: listen[0]: `host` has no port; write `host:6379`"),
+        (
+            "listen:\n  - host\n",
+            "redlock.yaml:2: listen[0]: the address has no port; write `host:port`, as in `127.0.0.1:6379`",
+        ),
         ("listen:\n  - 6379\n", "redlock.yaml:2: listen[0]: is an integer, not text; put it in quotes"),
         ("listen: []\n", "redlock.yaml:1: listen: has 0 entries; right is: addresses, 1 to 16 of them"),
         ("listen:\n", "redlock.yaml:1: listen: is nothing; it must be a list"),
@@ -60,7 +63,7 @@ fn an_address_may_serve_locks_only() {
     for (text, expected) in [
         ("- {locks_only: true}\n", "2: listen[0]: has no address; write `address: host:port`"),
         ("- address: a:1\n  locks_only: 1\n", "3: listen[0].locks_only: is an integer, not a boolean"),
-        ("- address: a\n", "2: listen[0].address: `a` has no port; write `a:6379`"),
+        ("- address: a\n", "2: listen[0].address: the address has no port; write `host:port`, as in `127.0.0.1:6379`"),
         (
             "- address: a:1\n  upstream: b:1\n",
             "3: listen[0].upstream: is not known here; `address`, `locks_only`, `replicas`, `mode`, `group` and `tls`",
@@ -149,7 +152,7 @@ fn a_wrong_primary_is_named_with_its_line() {
     assert_eq!(refusal, "REDLOCK_PROXY_PRIMARIES: primaries: has 10 entries; right is: addresses, 1 to 9 of them");
     assert_eq!(nothing().variable("REDLOCK_PROXY_PRIMARIES", &ten[..9].join(",")).config().primaries.len(), 9);
     let refusal = nothing().entry("--primary", "primaries", "a:1").entry("--primary", "primaries", "b").refusal();
-    assert_eq!(refusal, "--primary: primaries[1]: `b` has no port; write `b:6379`");
+    assert_eq!(refusal, "--primary: primaries[1]: the address has no port; write `host:port`, as in `127.0.0.1:6379`");
 }
 
 #[test]
@@ -216,7 +219,7 @@ fn the_upstream_is_one_server_written_like_a_primary_or_none() {
         );
         let unix = Endpoint::from_str("unix:/run/u.sock").expect("an address");
         assert_eq!(with("unix:/run/u.sock").config().upstream, Some(Upstream::Server(unix)));
-        assert!(with("u").refusal().starts_with(&format!("{}`u` has no port", source.place(key))));
+        assert!(with("u").refusal().starts_with(&format!("{}the address has no port", source.place(key))));
         assert!(with("u:0").refusal().contains("the port is 0"));
         let itself = format!("{}is one of the primaries: ", source.place(key));
         let warnings = with("b:2").warnings();
@@ -272,7 +275,7 @@ fn the_upstream_may_be_several_servers() {
     for (text, expected) in [
         ("[u:1, U:1]", "1: upstream[1]: u:1 is listed twice; keep one"),
         ("[]", "1: upstream: has 0 entries; right is:"),
-        ("[u:1, v]", "1: upstream[1]: `v` has no port"),
+        ("[u:1, v]", "1: upstream[1]: the address has no port"),
     ] {
         let refusal = three_primaries().file(format!("upstream: {text}\n")).refusal();
         assert!(refusal.starts_with(&format!("redlock.yaml:{expected}")), "{refusal}");
@@ -304,7 +307,7 @@ fn the_upstream_may_be_a_service_that_sentinel_watches() {
         ("{sentinels: ['s:1']}", "1: upstream: needs both; write `sentinels: ["),
         ("{sentinels: 7, service: main}", "1: upstream.sentinels: is an integer; it must be a list"),
         ("{sentinels: [], service: main}", "1: upstream.sentinels: has 0 entries"),
-        ("{sentinels: [s], service: main}", "1: upstream.sentinels[0]: `s` has no port"),
+        ("{sentinels: [s], service: main}", "1: upstream.sentinels[0]: the address has no port"),
         ("{sentinels: ['s:1'], service: main, address: 'a:1'}", "1: upstream.address: is not known here; `sentinels`"),
         ("{sentinels: ['s:1'], service: main, user: me}", "1: upstream: has a user but no password"),
         ("{sentinels: ['s:1'], service: main, database: -1}", "1: upstream.database: -1 is out of range"),
@@ -325,7 +328,7 @@ fn what_an_entry_or_a_mapping_cannot_be_is_refused() {
         ("listen", "{address: '127.0.0.1:1', replicas: true}", "name all servers in `upstream`, or sentinels"),
         ("listen", "{address: '127.0.0.1:1', replicas: true, locks_only: true}", "has `locks_only` and `replicas`"),
         ("upstream", "{sentinels: ['a:1'], password: hidden", "is no mapping"),
-        ("upstream", "{sentinels: ['a:1'], service: s, address_map: {b: 'c:1'}}", "`b` has no port"),
+        ("upstream", "{sentinels: ['a:1'], service: s, address_map: {b: 'c:1'}}", "the address has no port"),
         ("auth.second_password", "hidden", "stands alone"),
     ] {
         let refusal = three_primaries().flag(key, value).refusal();

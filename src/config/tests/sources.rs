@@ -30,7 +30,10 @@ fn names_that_are_no_keys_are_refused_with_the_nearest() {
         ("limits.connections: 5\n", "1: limits.connections: write `limits:` and `connections:` indented below it"),
         ("limits: 5\n", "1: limits: is an integer; it is a section, its keys stand indented below it"),
         ("'': {attempts: 1}\n", "1: is not a key; `redlock-proxy check --primary localhost:6379` shows all there are"),
-        ("\"a\\nb\": 1\n", "1: a?b: is not a key; `redlock-proxy check --primary localhost:6379` shows all there are"),
+        (
+            "\"a\\nb\": 1\n",
+            "1: <redacted>: is not a key; `redlock-proxy check --primary localhost:6379` shows all there are",
+        ),
         ("upstreams: a:1\n", "1: upstreams: is not a key; did you mean `upstream`?"),
         ("attempts: 1\nattempts: 2\n", "2: attempts: stands here a second time; keep one of the two"),
         ("limits:\n  key_bytes: 1\ntcp:\nlimits:\n", "4: limits: stands here a second time; keep one of the two"),
@@ -83,7 +86,8 @@ fn a_space_that_is_none_is_named_with_its_line() {
     assert!(refusal.contains("is not a key"), "{refusal}");
     let expected = "redlock.yaml:2: there is a no-break space (U+00A0) in this line; write ordinary spaces";
     assert!(refusal.lines().any(|line| line == expected), "{refusal}");
-    assert_eq!(three_primaries().file("key_prefix: a\u{a0}\n").warnings(), [expected.replace(":2:", ":1:")]);
+    let warnings = three_primaries().file("upstream: {address: u:1, user: a\u{a0}, password: b}\n").warnings();
+    assert_eq!(warnings, [expected.replace(":2:", ":1:")]);
 }
 
 #[test]
@@ -101,7 +105,7 @@ quorum: 9
     let refusal = nothing().file(text).variable("REDLOCK_PROXY_LOG__FORMAT", "xml").flag("max_ttl_ms", "1").refusal();
     let expected = "\
 redlock.yaml:1: attempts: 0 is out of range; right is: attempts, 1 to 100
-redlock.yaml:3: primaries[0]: `nowhere` has no port; write `nowhere:6379`
+redlock.yaml:3: primaries[0]: the address has no port; write `host:port`, as in `127.0.0.1:6379`
 redlock.yaml:6: limits.connections: `none` is not an integer; right is: clients, 1 to 1000000
 redlock.yaml:7: lissten: is not a key; did you mean `listen`?
 REDLOCK_PROXY_LOG__FORMAT: log.format: `xml` is not known; right is: text or json

@@ -1,0 +1,195 @@
+//! Values that parse, but probably not to what their author meant.
+//!
+//! YAML reads an unquoted `#Xy7k2` as a comment and `&Xy7k2` as an anchor, so that such a password is null and authentication is
+//! off. The parsed value does not show this; its source text does.
+//!
+//! An invisible character in a name that all proxies must agree on, such as the carriage return of a variables file saved on
+//! Windows, splits them into two groups that grant the same lock. It is refused rather than trimmed: running proxies may already
+//! use the name with that character, and a proxy that trimmed it would cause the same split.
+
+use super::{Values, listed};
+use crate::config::error::Finding;
+use crate::config::keys::{self, KEYS, Key};
+use crate::config::raw::{self, PathStep, Raw, is_invisible};
+use crate::config::settings::{Given, named};
+
+/// Fields whose null switches authentication off.
+const PASSWORDS: [&str; 4] = ["password", "password_file", "second_password", "second_password_file"];
+/// Fields that are compared byte for byte: among proxies, with clients' keys, or by sentinels.
+const NAMES: [&str; 4] = ["key_prefix", "adopt", "name", "service"];
+
+/// What is the matter with one value.
+#[derive(Debug)]
+enum Verdict {
+    Refuse(String),
+    /// It may be intended, and earlier versions accepted it.
+    Warn(String),
+}
+
+/// The YAML text that a value was parsed from, and the value's path in it.
+#[derive(Debug, Clone)]
+struct YamlSource<'a> {
+    text: &'a str,
+    path: Vec<PathStep>,
+}
+
+impl Values {
+    /// Checks every given value. A key with a refused part counts as reported, and is not read any further.
+    pub(super) fn check_spelling(&mut self) {
+        for key in KEYS {
+            let Some(Given { value, origin }) = self.settings.given(key).cloned() else { continue };
+            let source = origin.source().map(|(text, path)| YamlSource { text, path: path.to_vec() });
+            let mut verdicts = Vec::new();
+            visit(key.section_and_name().1, &as_read(key, value), source.as_ref(), &[], &mut verdicts);
+            for (part, verdict) in verdicts {
+                let finding = |text| Finding::new(origin.place(&part), named(key.path, &part), text);
+                match verdict {
+                    Verdict::Warn(text) => self.warnings.push(finding(text)),
+                    Verdict::Refuse(text) => {
+                        self.problems.push(finding(text));
+                        self.settings.refuse(key);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Splits `adopt` as its reader does, which trims the entries of a comma-separated list.
+fn as_read(key: &Key, value: Raw) -> Raw {
+    if key.path == keys::ADOPT.path { listed(value).map_or_else(|other| other, Raw::List) } else { value }
+}
+
+/// Collects the verdicts on `value`, which belongs to `field` and is this `part` of its key, and on all values within it.
+fn visit(
+    field: &str,
+    value: &Raw,
+    source: Option<&YamlSource<'_>>,
+    part: &[PathStep],
+    verdicts: &mut Vec<(Vec<PathStep>, Verdict)>,
+) {
+    let mut descend = |field: &str, value: &Raw, step: PathStep| {
+        let append = |path: &[PathStep]| [path, std::slice::from_ref(&step)].concat();
+        let source = source.map(|source| YamlSource { text: source.text, path: append(&source.path) });
+        visit(field, value, source.as_ref(), &append(part), verdicts);
+    };
+    match value {
+        _ if PASSWORDS.contains(&field) => {
+            verdicts.extend(password(value, source).map(|verdict| (part.to_vec(), verdict)));
+        }
+        Raw::Text(text) | Raw::Loose { text, .. } if NAMES.contains(&field) => {
+            let source = source.filter(|_| !comes_from_variable(value));
+            verdicts.extend(name(text, source).map(|verdict| (part.to_vec(), verdict)));
+        }
+        Raw::List(items) => {
+            for (index, item) in items.iter().enumerate() {
+                descend(field, item, PathStep::Item(index));
+            }
+        }
+        Raw::Map(entries) => {
+            for (name, entry) in entries {
+                descend(name, entry, PathStep::Key(name.clone(), 0));
+            }
+        }
+        // A flag or a variable may hold YAML on one line.
+        Raw::Loose { text, .. } if text.trim_start().starts_with(['[', '{']) => {
+            if let Ok(inline) = raw::parse(text) {
+                visit(field, &inline, Some(&YamlSource { text, path: Vec::new() }), part, verdicts);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Whether the value is from a flag, a variable or a `${NAME}`. A `$$` in the file also makes a value loose.
+fn comes_from_variable(value: &Raw) -> bool {
+    matches!(value, Raw::Loose { text, quotable } if quotable.replace("$$", "$") != *text || quotable == text)
+}
+
+fn password(value: &Raw, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
+    let (literal, text) = match value {
+        Raw::Nothing => ("", ""),
+        Raw::Text(text) => (text.as_str(), text.as_str()),
+        Raw::Loose { text, quotable } => (quotable.as_str(), text.as_str()),
+        // Its reader refuses it.
+        _ => return None,
+    };
+    let misread = source.and_then(|source| misread(raw::spelling(source.text, &source.path)?, literal, source.text));
+    misread.or_else(|| {
+        let found = text.chars().find(|&c| is_invisible(c))?;
+        Some(Verdict::Warn(format!("contains {}, which counts as part of it", describe(found))))
+    })
+}
+
+/// Whether YAML has taken some or all of a password for its own syntax; `value` is what remains.
+fn misread(spelling: &str, value: &str, document: &str) -> Option<Verdict> {
+    let refuse = |what| Some(Verdict::Refuse(format!("is read by YAML as {what}, not as text; put it in quotes")));
+    let warn = |what| Some(Verdict::Warn(format!("loses {what}; put it in quotes")));
+    let mut rest = spelling.trim_start();
+    if let Some(anchor) = rest.strip_prefix('&') {
+        let (name, after) = anchor.split_at(anchor.find(|c| !is_anchor_character(c)).unwrap_or(anchor.len()));
+        rest = after.trim_start();
+        let mut aliases = document.split('*').skip(1).filter_map(|alias| alias.strip_prefix(name));
+        let is_used = aliases.any(|after| !after.starts_with(is_anchor_character));
+        let is_separate = after.starts_with(char::is_whitespace);
+        let is_explicit = rest.starts_with(['"', '\'', '~', '$']) || rest.to_lowercase().starts_with("null");
+        if !(is_used || (is_separate && is_explicit)) {
+            return if is_separate && !value.is_empty() {
+                warn("its first word, which YAML reads as an anchor")
+            } else {
+                refuse("an anchor (`&`)")
+            };
+        }
+    }
+    if rest.starts_with('!') {
+        let (tag, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+        if !matches!(tag, "!!str" | "!!null") {
+            return refuse("a tag (`!`)");
+        }
+        rest = after.trim_start();
+    }
+    let after_quotes = ['"', '\''].iter().find_map(|&c| rest.strip_prefix(c)?.strip_prefix(value)?.strip_prefix(c));
+    let is_cut = match after_quotes {
+        Some(after) => after.starts_with('#'),
+        None => rest.strip_prefix(value).is_some_and(|after| may_be_text(after.trim_start_matches([' ', '\t']))),
+    };
+    match value {
+        "" if is_cut => refuse("a comment (`#`)"),
+        "" if rest.starts_with(['|', '>']) => refuse("an empty block (`|`, `>`)"),
+        _ if is_cut && !value.starts_with("${") => warn("its end, which YAML reads as a comment (`#`)"),
+        _ => None,
+    }
+}
+
+fn is_anchor_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '-' | '_')
+}
+
+/// Whether this begins with a comment that looks like a value: no space follows its `#`.
+fn may_be_text(text: &str) -> bool {
+    text.starts_with('#') && text.trim_start_matches('#').starts_with(|c: char| !c.is_whitespace())
+}
+
+fn name(text: &str, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
+    let outer_space = (text.starts_with(' ') || text.ends_with(' ')).then(|| "a space at its start or end".to_owned());
+    let found = text.chars().find(|&c| is_invisible(c)).map(describe).or(outer_space)?;
+    // In quotes a space can be seen, and so can an escape sequence.
+    let is_visible = source.and_then(|source| raw::spelling(source.text, &source.path)).is_some_and(|spelling| {
+        let written = spelling.trim_start().lines().next().unwrap_or_default();
+        written.starts_with(['"', '\'']) && !written.contains(|c| is_invisible(c) && text.contains(c))
+    });
+    Some(if is_visible {
+        Verdict::Warn(format!("contains {found}; every proxy of the set must have exactly the same"))
+    } else {
+        let remedy = "if running proxies already use it, write it in the file in double quotes, as in \"name\\r\"";
+        Verdict::Refuse(format!("contains {found}; remove it, or, {remedy}"))
+    })
+}
+
+fn describe(invisible: char) -> String {
+    match invisible {
+        '\r' => "a carriage return (a line end from Windows?)".to_owned(),
+        '\n' => "a line end".to_owned(),
+        other => format!("an invisible character (U+{:04X})", u32::from(other)),
+    }
+}
