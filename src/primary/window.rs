@@ -9,6 +9,9 @@
 //! clock when the batch was written, is the longer the longer the queue is. So a proxy that has too much to do, and reads
 //! late, does not take that for the primary's queue. Where the clock is not asked, the round trip has to do.
 //!
+//! The two clocks drift apart, which would look like a queue that grows or shrinks. Round trips are measured on our clock alone,
+//! and bound how much of a change can be queueing; the rest is drift, and moves the baseline ([`Baseline`]).
+//!
 //! Under lasting load nobody sees the empty way, since queues are in all that is measured: one's own, and those of other
 //! proxies. So all let their links run nearly empty now and then, for some milliseconds, and in the same moment: when the
 //! primary's clock shows a whole multiple of the interval. With that a proxy that began under load, and took the others'
@@ -60,8 +63,8 @@ pub struct Window {
     most: u64,
     /// For how long somebody waits at the least, of those who asked of late and of those before.
     shortest: (Duration, Duration),
-    /// What is measured of an empty way, in microseconds; `None` until something was.
-    base: Option<i64>,
+    /// `None` until the first batch has been answered.
+    base: Option<Baseline>,
     /// The part of the last round trips that was no queue.
     way: Duration,
     round: Round,
@@ -108,8 +111,36 @@ struct Look {
     /// What is written from then on finds the primary idle.
     empty_from: Instant,
     /// What was measured of that.
-    measured: Vec<i64>,
+    measured: Vec<Sample>,
     is_common: bool,
+}
+
+/// The timing of one batch, in microseconds. Ordered by delay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Sample {
+    /// The one-way delay plus the unknown offset between the clocks, or the RTT where the primary's clock is not read.
+    delay: i64,
+    rtt: i64,
+}
+
+/// What a batch measures when nothing is queued (compare LEDBAT's base delay).
+#[derive(Debug, Clone, Copy)]
+struct Baseline {
+    typical: Sample,
+    /// The shortest RTT since the path was last measured empty.
+    min_rtt: i64,
+}
+
+impl Baseline {
+    /// Moves the base delay by as much as this sample proves the clocks to have drifted, and no further.
+    fn follow_drift(&mut self, sample: Sample) {
+        self.min_rtt = self.min_rtt.min(sample.rtt);
+        // The batch cannot have queued for longer than its RTT exceeds the shortest.
+        let lowest = sample.delay.saturating_sub(sample.rtt - self.min_rtt);
+        // Nor can it have beaten the typical batch by more than the fastest one did.
+        let highest = sample.delay.saturating_add(self.typical.rtt - self.min_rtt);
+        self.typical.delay = self.typical.delay.min(highest).max(lowest);
+    }
 }
 
 impl Round {
@@ -174,11 +205,15 @@ impl Window {
     pub fn answered(&mut self, batch: Answered, now: Instant) {
         let Answered { written, under_way, reached } = batch;
         let took = now.duration_since(written).max(Duration::from_micros(1));
-        let measured = reached.unwrap_or_else(|| i64::try_from(micros(took)).unwrap_or(i64::MAX));
+        let rtt = i64::try_from(micros(took)).unwrap_or(i64::MAX);
+        let sample = Sample { delay: reached.unwrap_or(rtt), rtt };
+        let base = self.base.get_or_insert(Baseline { typical: sample, min_rtt: rtt });
+        base.follow_drift(sample);
+        let queued = sample.delay.saturating_sub(base.typical.delay);
         if let Some(look) = &mut self.look {
             if written >= look.empty_from {
                 if look.measured.len() < LOOKS {
-                    look.measured.push(measured);
+                    look.measured.push(sample);
                 }
                 // Who was ready earlier would be in the others' way.
                 if now >= look.empty_from + LOOKING {
@@ -187,8 +222,7 @@ impl Window {
             }
             return;
         }
-        let base = *self.base.get_or_insert(measured);
-        let queued = Duration::from_micros(u64::try_from(measured.saturating_sub(base)).unwrap_or(0)).min(took);
+        let queued = Duration::from_micros(u64::try_from(queued).unwrap_or(0)).min(took);
         let way = took.saturating_sub(queued);
         let right = in_thousandths(under_way).saturating_mul(micros(way + self.queue())) / micros(took);
         let round = &mut self.round;
@@ -244,12 +278,16 @@ impl Window {
     fn end_look(&mut self, now: Instant) {
         let Some(Look { mut measured, is_common, .. }) = self.look.take() else { return };
         measured.sort_unstable();
-        let Some(median) = measured.get(measured.len() / 2).copied() else { return };
-        let before = self.base.unwrap_or(median);
+        let (Some(&median), Some(before)) = (measured.get(measured.len() / 2), self.base) else { return };
         // Alone one sees the others' queue, and learns only that the way is shorter.
-        let base = if is_common { median } else { median.min(before) };
-        let longer = Duration::from_micros(u64::try_from(base.saturating_sub(before)).unwrap_or(0));
-        let shorter = Duration::from_micros(u64::try_from(before.saturating_sub(base)).unwrap_or(0));
+        let base = if is_common {
+            Baseline { typical: median, min_rtt: measured.iter().map(|sample| sample.rtt).fold(median.rtt, i64::min) }
+        } else {
+            Baseline { typical: median.min(before.typical), ..before }
+        };
+        let change = base.typical.delay.saturating_sub(before.typical.delay);
+        let longer = Duration::from_micros(change.max(0).unsigned_abs());
+        let shorter = Duration::from_micros(change.min(0).unsigned_abs());
         // On another way the window was much too small.
         self.is_starting |= longer > 2 * self.aim();
         // What is under way on the way itself is kept. For their places in the queue all begin anew, and equal.

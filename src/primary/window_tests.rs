@@ -21,6 +21,10 @@ struct Load {
     late: u64,
     /// Whether it asks for the primary's clock.
     has_clock: bool,
+    /// How far the primary's clock has drifted from its own at a time.
+    drift: fn(u64) -> i64,
+    /// Until then it has only one client.
+    quiet_until: u64,
 }
 
 /// What a proxy was served in each second, and its longest round trip in it.
@@ -72,8 +76,9 @@ fn serve_within(
                     continue;
                 }
                 window.awaited_for(timeout);
+                let clients = if now < proxies[of].quiet_until { 1 } else { proxies[of].clients };
                 loop {
-                    let written = window.allowed(proxies[of].clients - *unanswered, *unanswered, at(now));
+                    let written = window.allowed(clients - *unanswered, *unanswered, at(now));
                     if written == 0 {
                         break;
                     }
@@ -92,7 +97,8 @@ fn serve_within(
             Event::Answer(of, count, written, under_way, clock) => {
                 let (window, unanswered) = &mut windows[of];
                 *unanswered -= count;
-                let reached = proxies[of].has_clock.then(|| i64::try_from(7_000 + clock - written).expect("small"));
+                let delay = i64::try_from(7_000 + clock - written).expect("small");
+                let reached = proxies[of].has_clock.then(|| delay + (proxies[of].drift)(clock));
                 window.answered(Answered { written: at(written), under_way, reached }, at(now));
                 window.clock(1_700_000_000 * SECOND + now, at(now));
                 let served = &mut all[of];
@@ -107,7 +113,7 @@ fn serve_within(
 
 /// One proxy near the primary.
 fn near(clients: usize) -> Load {
-    Load { way: 100, clients, from: 0, late: 0, has_clock: true }
+    Load { way: 100, clients, from: 0, late: 0, has_clock: true, drift: |_| 0, quiet_until: 0 }
 }
 
 fn same(value: u64) -> impl Fn(u64) -> u64 {
@@ -225,6 +231,38 @@ fn a_slower_primary_is_asked_for_less_at_once() {
     let [served] = &serve(&[near(3_000)], 10, cost, same(0))[..] else { panic!("one proxy") };
     assert!(served.longest[5] < 200_000, "{:?}", served.longest);
     assert!(served.operations[7..].iter().all(|count| *count > 45_000), "{:?}", served.operations);
+}
+
+/// What a clock gains in the first ten seconds at 1 %.
+fn early_gain(now: u64) -> i64 {
+    i64::try_from(now.min(10 * SECOND) / 100).expect("small")
+}
+
+#[test]
+fn clock_drift_before_a_burst_changes_nothing() {
+    for (way, cost) in [(100, 20), (100, 400), (40_000, 20), (40_000, 400)] {
+        let burst = |drift| {
+            let proxy = Load { way, drift, quiet_until: 10 * SECOND + 100_000, ..near(3_000) };
+            let served = serve(&[proxy], 12, same(cost), same(0)).remove(0);
+            (served.operations[10..].iter().sum::<usize>(), served.longest[10].max(served.longest[11]))
+        };
+        let (operations, longest) = burst(|_| 0);
+        for drifted in [burst(early_gain), burst(|now| -early_gain(now))] {
+            let is_same = drifted.0 > operations * 9 / 10 && drifted.1 < longest * 11 / 10;
+            assert!(is_same, "{way}, {cost}: {drifted:?} instead of {:?}", (operations, longest));
+        }
+    }
+}
+
+#[test]
+fn clock_drift_under_load_leaves_the_primary_busy() {
+    for way in [100, 40_000] {
+        for drift in [early_gain, |now| -early_gain(now)] {
+            let served = serve(&[Load { way, drift, ..near(6_000) }], 10, same(20), same(0)).remove(0);
+            assert!(served.operations[3..].iter().all(|count| *count > 40_000), "{way}: {:?}", served.operations);
+            assert!(served.longest[3..].iter().all(|micros| *micros < way + 100_000), "{way}: {:?}", served.longest);
+        }
+    }
 }
 
 proptest! {
