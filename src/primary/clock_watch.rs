@@ -1,9 +1,11 @@
-//! A primary's clock against the proxy's: has it stepped? Pure.
+//! Detects a primary's clock that gains on the proxy's by more than the drift allowance, at once or gradually. Pure.
 //!
-//! Records end by the primary's clock. One that jumps forward ends them before their time, which is a loss of memory
-//! like any other. The proxy knows how far that clock is ahead of its own only as exactly as a round trip shows it:
-//! somewhere between two bounds. They are kept as narrow as the best of all looks has made them, widened by what clocks
-//! may drift meanwhile; a look whose *least* possible lead is beyond the *greatest* that was possible shows a step.
+//! Records expire by the primary's clock. One that jumps forward or runs fast expires them early, which is a loss of memory
+//! like any other. A reading bounds that clock's offset from ours only to within a round trip. Each reading's *lower* bound is
+//! compared with the tightest *upper* bound of all earlier readings, widened by the drift allowed since (a one-sided CUSUM).
+//!
+//! The difference is the largest excess over the allowance in any interval that ends now, so it bounds how early a lock
+//! of any ttl has expired. Drift within the allowance never adds to it, and a clock that was slow earns no credit.
 
 use std::time::Duration;
 
@@ -23,40 +25,48 @@ pub struct ClockReading {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct ClockWatch {
     drift: Drift,
-    lead: Option<Lead>,
+    ceiling: Option<Ceiling>,
 }
 
-/// How many microseconds the server's clock is ahead of the proxy's: at least, at most, and as of which moment at the
-/// earliest.
+/// An upper bound on how far the server's clock is ahead of the proxy's, from a single reading.
+///
+/// It is kept as it was read. Widening it at every reading would grant the allowance several times for overlapping round
+/// trips, and round it up each time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Lead {
-    least: i128,
-    most: i128,
+struct Ceiling {
+    offset_micros: i128,
     since: Moment,
+}
+
+impl Ceiling {
+    /// The largest offset that drift can explain at this moment.
+    fn at(self, moment: Moment, drift: Drift) -> i128 {
+        self.offset_micros + micros(drift.during(moment.since(self.since)))
+    }
 }
 
 impl ClockWatch {
     pub(super) fn new(drift: Drift) -> Self {
-        Self { drift, lead: None }
+        Self { drift, ceiling: None }
     }
 
-    /// A further look. `Some`: the clock has stepped forward since the one before, by so much at least. Whatever it
-    /// shows is what the next look is compared with; a step backward only does that.
+    /// Takes a reading. `Some`: the clock has gained at least this much beyond the allowance, which counts as a step. The
+    /// excess then accumulates from zero again.
     pub(super) fn look(&mut self, reading: ClockReading) -> Option<Duration> {
-        let least = i128::from(reading.micros) - i128::from(reading.answered.as_micros());
-        let most = i128::from(reading.micros) - i128::from(reading.asked.as_micros());
-        let fresh = Lead { least, most, since: reading.asked };
-        let before = self.lead.replace(fresh)?;
-        let drifted = i128::try_from(self.drift.during(reading.answered.since(before.since)).as_micros()).unwrap_or(0);
-        let (lowest, highest) = (before.least - drifted, before.most + drifted);
-        if least <= highest && most >= lowest {
-            // No step, as far as can be seen: both looks hold.
-            self.lead = Some(Lead { least: least.max(lowest), most: most.min(highest), since: reading.asked });
+        let offset = |moment: Moment| i128::from(reading.micros) - i128::from(moment.as_micros());
+        let fresh = Ceiling { offset_micros: offset(reading.asked), since: reading.asked };
+        let ceiling = *self.ceiling.get_or_insert(fresh);
+        let excess = offset(reading.answered) - ceiling.at(reading.answered, self.drift);
+        let has_stepped = excess > micros(CLOCK_STEP);
+        if has_stepped || fresh.offset_micros < ceiling.at(reading.asked, self.drift) {
+            self.ceiling = Some(fresh);
         }
-        let stepped = least - highest;
-        let limit = i128::try_from(CLOCK_STEP.as_micros()).unwrap_or(i128::MAX);
-        (stepped > limit).then(|| Duration::from_micros(u64::try_from(stepped).unwrap_or(u64::MAX)))
+        has_stepped.then(|| Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX)))
     }
+}
+
+fn micros(duration: Duration) -> i128 {
+    i128::try_from(duration.as_micros()).unwrap_or(i128::MAX)
 }
 
 #[cfg(test)]
@@ -102,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn each_clock_reading_is_compared_with_the_previous() {
+    fn each_clock_step_is_reported_once() {
         let mut watch = watch();
         assert!(watch.look(reading(2_000, 0, 3_600_000)).is_some());
         assert_eq!(watch.look(reading(3_000, 0, 3_600_000)), None, "it has stepped once");
@@ -110,7 +120,48 @@ mod tests {
         assert!(watch.look(reading(5_000, 0, 3_600_000)).is_some(), "and again from where it went back to");
     }
 
+    #[test]
+    fn drift_at_the_allowance_is_no_step_in_a_month() {
+        let mut watch = watch();
+        for minute in 1..45_000 {
+            let ahead = i64::try_from(minute * 600).expect("small");
+            assert_eq!(watch.look(reading(1_000 + minute * 60_000, minute % 7, ahead)), None, "minute {minute}");
+        }
+    }
+
     proptest! {
+        /// Readings may be so frequent that their round trips overlap.
+        #[test]
+        fn slew_is_a_step_once_its_excess_reaches_the_limit(
+            ppm in 20_000_u64..200_000, interval in 50_u64..100_000, half_trip in 0_u64..20_000, slow_hours in 0_u64..100,
+        ) {
+            let mut watch = ClockWatch::new(DRIFT);
+            let mut read = |at: u64, micros| {
+                let (asked, answered) = (Moment::from_micros(at - half_trip), Moment::from_micros(at + half_trip));
+                watch.look(ClockReading { micros, asked, answered })
+            };
+            // The time before, in which the clock was slow, earns it no credit.
+            let start = 1_000_000 + slow_hours * 3_600_000_000;
+            read(1_000_000, EPOCH);
+            let shown = EPOCH + (start - 1_000_000) / 100 * 99;
+            let mut since = 0;
+            let mut steps = 0;
+            for passed in (0..).map(|count| count * interval) {
+                let excess = (passed - since) * (ppm - 10_000) / 1_000_000;
+                if read(start + passed, shown + passed + passed * ppm / 1_000_000).is_some() {
+                    prop_assert!(excess >= 49_999, "reported at an excess of {excess} µs");
+                    since = passed;
+                    steps += 1;
+                } else {
+                    prop_assert!(excess <= 50_010 + half_trip * 202 / 100, "not reported at an excess of {excess} µs");
+                }
+                // It is reported again for as long as the slew lasts.
+                if steps == 2 {
+                    break;
+                }
+            }
+        }
+
         #[test]
         fn a_clock_that_only_drifts_never_steps(
             looks in prop::collection::vec((1_u64..5_000_000, 0_u64..2_000_000, 0_u64..2_000_000, -10_000_i64..10_000), 1..50),

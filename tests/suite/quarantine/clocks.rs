@@ -1,4 +1,4 @@
-//! Clocks that step: a record whose primary's clock jumps forward ends before its time.
+//! Clocks that step or are slewed: a record whose primary's clock gains time expires early.
 //!
 //! On Valkey under libfaketime, under which Redis hangs.
 
@@ -39,6 +39,23 @@ async fn clock_step_on_one_primary_grants_no_second_holder() {
             assert_eq!((state(&rival, 0).await.as_str(), state(&rival, 1).await.as_str()), ("quarantined", "up"));
         }
     }
+}
+
+#[tokio::test]
+async fn clock_that_gains_gradually_counts_as_stepped() {
+    let clock = WallClock::new();
+    let (gaining, others) = (shown(&clock).await, Fleet::start(Kind::Valkey, 2).await);
+    let proxy = start(Quarantine::Auto.options([gaining.address(), others[0].address(), others[1].address()])).await;
+    // Each gain is far below the limit for a step, and the proxy reads the clock before the next.
+    for gains in 1..=30 {
+        clock.shift(&format!("+0.{:03}", gains * 10));
+        let key = unique_key("clock");
+        granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
+        eventually(async || gaining.exists(&key).await || state(&proxy, 0).await != "up", "the clock to be read").await;
+    }
+    let marked = async || gaining.get(MARKER).await.is_some_and(|marker| marker.ends_with(" forgot"));
+    eventually(marked, "it to be marked").await;
+    assert_eq!((state(&proxy, 0).await.as_str(), state(&proxy, 1).await.as_str()), ("quarantined", "up"));
 }
 
 #[tokio::test]
