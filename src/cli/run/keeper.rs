@@ -32,7 +32,7 @@ use super::client::{Embedded, Granted, LockClient, Meaning, ProxyAnswer, granted
 use super::command::CommandPlace;
 use super::job::{Job, KeptLock};
 use super::options::{RunArgs, Source, Times};
-use super::renewal::{Phase, Renewal};
+use super::renewal::{LockPurpose, Renewer};
 use super::signals::outlive;
 use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
@@ -118,8 +118,8 @@ impl Keeper {
         let mut variables = vec![("REDLOCK_KEY", self.run.key.clone()), ("REDLOCK_TOKEN", lock.token.clone())];
         variables.extend(lock.fence.map(|fence| ("REDLOCK_FENCE", fence.to_string())));
         let (kept, lock_now) = watch::channel(KeptLock { until: lock.until, is_lost: false, why: None });
-        let (phase, phase_now) = watch::channel(Phase::Job);
-        let renewal = Renewal {
+        let (purpose, purpose_now) = watch::channel(LockPurpose::Job);
+        let renewer = Renewer {
             client,
             key: self.run.key.clone(),
             token: lock.token,
@@ -127,14 +127,14 @@ impl Keeper {
             kept,
             reports: self.reports.clone(),
         };
-        let renewing = tokio::spawn(renewal.run(phase_now, terminate));
+        let renewing = tokio::spawn(renewer.run(purpose_now, terminate));
         if self.work(streams, variables, lock_now).await {
-            phase.send_replace(Phase::Hold { until: hold_until });
+            purpose.send_replace(LockPurpose::Hold { until: hold_until });
         }
         // `run` may want to keep the lock for longer than the command.
         while !matches!(self.orders.recv().await, Some(Order::Release) | None) {}
         // The task that renews the lock also releases it, so that no renewal follows the release.
-        drop(phase);
+        drop(purpose);
         let _ = renewing.await;
         if let Some(embedded) = embedded {
             embedded.stop().await;

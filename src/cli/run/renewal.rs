@@ -17,7 +17,7 @@ use crate::lock::Moment;
 
 /// What the lock is needed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum LockPurpose {
     /// The command, which is running or about to start.
     Job,
     /// The command has ended, and other hosts are kept out until then.
@@ -25,7 +25,7 @@ pub(super) enum Phase {
 }
 
 /// A lock that is held, and the client that renews it.
-pub(super) struct Renewal {
+pub(super) struct Renewer {
     pub(super) client: LockClient,
     pub(super) key: String,
     pub(super) token: String,
@@ -34,34 +34,34 @@ pub(super) struct Renewal {
     pub(super) reports: mpsc::UnboundedSender<Report>,
 }
 
-impl Renewal {
-    /// Renews the lock until the sender of `phase` is dropped, then gives it up. `terminate` receives this process's SIGTERM.
-    pub(super) async fn run(mut self, mut phase: watch::Receiver<Phase>, terminate: Option<Listener>) {
-        let current = phase.clone();
+impl Renewer {
+    /// Renews the lock until the sender of `purpose` is dropped, then gives it up. `terminate` receives this process's SIGTERM.
+    pub(super) async fn run(mut self, mut purpose: watch::Receiver<LockPurpose>, terminate: Option<Listener>) {
+        let current = purpose.clone();
         tokio::select! {
-            () = async { while phase.changed().await.is_ok() {} } => {}
+            () = async { while purpose.changed().await.is_ok() {} } => {}
             () = self.renew(&current) => {}
         }
-        let last = *phase.borrow();
+        let last = *purpose.borrow();
         match last {
-            Phase::Hold { until } if self.client.now() < until && !self.kept.borrow().is_lost => {
+            LockPurpose::Hold { until } if self.client.now() < until && !self.kept.borrow().is_lost => {
                 self.leave_until(until, terminate).await;
             }
-            Phase::Hold { .. } | Phase::Job => self.release().await,
+            LockPurpose::Hold { .. } | LockPurpose::Job => self.release().await,
         }
     }
 
     /// Never returns.
-    async fn renew(&mut self, phase: &watch::Receiver<Phase>) {
+    async fn renew(&mut self, purpose: &watch::Receiver<LockPurpose>) {
         let mut backoff = Backoff::new(RUN_RETRY_FIRST);
         let mut pause = self.ttl / RENEWAL_FRACTION;
         loop {
             sleep(pause).await;
             let asked = self.client.now();
-            let ttl = match *phase.borrow() {
-                Phase::Job => self.ttl,
+            let ttl = match *purpose.borrow() {
+                LockPurpose::Job => self.ttl,
                 // An extension cannot be taken back, so it reaches only slightly beyond the hold.
-                Phase::Hold { until } => self.ttl.min(until.since(asked).saturating_add(RUN_SHORTEST_TTL)),
+                LockPurpose::Hold { until } => self.ttl.min(until.since(asked).saturating_add(RUN_SHORTEST_TTL)),
             };
             let why = match self.client.ask(&rextend(&self.key, &self.token, ttl), self.ttl / 6).await {
                 ProxyAnswer::Value(Value::Int(validity)) => {
