@@ -251,8 +251,12 @@ impl Window {
             let since = *self.slow_since.get_or_insert(round.began);
             // Else it is a machine that was busy for a moment.
             if now.duration_since(since) >= PATIENCE * queue {
-                self.is_starting = false;
-                self.size = self.size.min(round.right.max(self.size / 2));
+                // A nearly idle link has not caused the delay, and its few samples say nothing about the primary's capacity. It
+                // falls back no further than to the size of a new link (compare TCP's restart window).
+                let is_quiet = !round.is_limited && in_thousandths(round.most) <= self.least();
+                let target = if is_quiet { in_thousandths(FIRST) } else { round.right };
+                self.is_starting &= is_quiet;
+                self.size = self.size.min(target.max(self.size / 2));
             }
         } else {
             self.slow_since = None;

@@ -255,6 +255,17 @@ fn clock_drift_before_a_burst_changes_nothing() {
 }
 
 #[test]
+fn late_answers_to_a_quiet_link_leave_room_for_a_burst() {
+    let mut now = Instant::now();
+    let mut window = Window::new(65_536, now);
+    for took in [1, 100, 100, 1, 100, 100, 100].map(Duration::from_millis) {
+        window.answered(Answered { written: now, under_way: 1, reached: None }, now + took);
+        now += took;
+    }
+    assert_eq!(window.size(), FIRST);
+}
+
+#[test]
 fn clock_drift_under_load_leaves_the_primary_busy() {
     for way in [100, 40_000] {
         for drift in [early_gain, |now| -early_gain(now)] {
