@@ -1,24 +1,25 @@
-//! What a primary answers on the proxy's own link, which speaks RESP2.
+//! Decoder for the RESP2 replies that a primary sends on the proxy's link.
 //!
-//! Nearly all of it is `+OK`, `$-1`, `:1` or a token of some forty bytes. Those are read where they lie, without taking
-//! memory: `+OK` is a constant, a bulk string is a slice of the read buffer. A reply that has not come whole is left to a
-//! [`ReplyScanner`], which looks at each byte once; when it has found the end, an array is known to be of bounded
-//! size and depth, and is taken apart.
+//! Nearly all replies are `+OK`, `$-1`, `:1` or a token of about forty bytes. These are parsed in place without
+//! allocating: `+OK` is a constant, and a bulk string is a slice of the read buffer. An incomplete reply goes through a
+//! [`ReplyScanner`], which visits each byte once. When the scanner has found the end, the size and depth of an array
+//! are known to be within the limits, and it is decoded.
 //!
-//! A reply above the maximum is skipped as it comes in and answered as [`Answer::Oversized`]: a foreign value under a
-//! lock's key may have any size, and the link, with every operation on it, must outlive it.
+//! A reply that exceeds the size limit is discarded as it arrives and reported as [`Answer::Oversized`]. Another
+//! application may have stored a value of any size under a lock's key, and that must not break the link or the other
+//! operations on it.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::boundary::{ReplyError, ReplyScanner};
 use super::integer::{parse_integer, short_header};
 
-/// One reply of a primary.
+/// A decoded reply from a primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// `+OK`
     Status(Bytes),
-    /// `-ERR …`, without the minus sign; any bytes.
+    /// `-ERR …`, without the minus sign. May contain arbitrary bytes.
     Error(Bytes),
     /// `:1`
     Integer(i64),
@@ -28,35 +29,34 @@ pub enum Answer {
     Null,
     /// `*2`
     Array(Vec<Answer>),
-    /// A reply above the maximum, whatever it was; never in an array.
+    /// A reply of any type that exceeded the size limit. Never an array element.
     Oversized,
 }
 
-/// Takes answers off a link's bytes; keeps its place between reads.
+/// Incremental decoder for the replies on a link.
 ///
-/// The buffer handed to [`decode`](Self::decode) belongs to the reader until the link ends: append to it only.
+/// The buffer passed to [`decode`](Self::decode) belongs to the reader until the link closes: only append to it.
 #[derive(Debug)]
 pub struct AnswerReader {
     scanner: ReplyScanner,
-    /// How much of the buffer's front the scanner has seen of a reply that has not ended.
+    /// Number of bytes of an incomplete reply, at the front of the buffer, that have already been scanned.
     scanned: usize,
-    /// Whether the front of that reply was too much and has been dropped.
+    /// Whether the current reply exceeds the size limit and is being discarded.
     skipping: bool,
     longest: usize,
-    /// Whether the limit on nesting is of no concern to an array of scalars.
+    /// Whether the nesting limit allows an array of scalars, so that the fast path need not check it.
     takes_arrays: bool,
 }
 
 impl AnswerReader {
-    /// A reader at the beginning of a stream, for replies of at most `longest` bytes, their headers among them,
-    /// and at most `deepest` levels.
+    /// Creates a reader for replies of at most `longest` bytes, including headers, and `deepest` levels of nesting.
     pub fn new(longest: usize, deepest: usize) -> Self {
         Self { scanner: ReplyScanner::new(deepest), scanned: 0, skipping: false, longest, takes_arrays: deepest > 1 }
     }
 
-    /// The next whole answer, taken off the front of `buffer`; `None` when more bytes are needed.
+    /// Removes the next complete reply from the front of `buffer`. Returns `None` if more bytes are needed.
     ///
-    /// An error means that the link has lost its place, or that its peer is no primary: drop it.
+    /// An error means that the stream is out of sync or that the peer is not a primary. The caller must close the link.
     #[inline]
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, ReplyError> {
         let Some((answer, end)) = usual(buffer) else { return self.decode_any(buffer) };
@@ -96,7 +96,7 @@ impl AnswerReader {
     }
 }
 
-/// What a lock and a release are answered, and its length, where that is at the front of `bytes`.
+/// Fast path: if `bytes` starts with the usual reply to an acquire or a release, returns it and its encoded length.
 #[inline]
 fn usual(bytes: &[u8]) -> Option<(Answer, usize)> {
     match bytes {
@@ -106,14 +106,15 @@ fn usual(bytes: &[u8]) -> Option<(Answer, usize)> {
     }
 }
 
-/// Where an array of scalars ends that has come whole, as the clock behind every batch has.
+/// Returns the end offset of the array at the front of `bytes`, if it is complete and contains only scalars, like the
+/// clock reading that follows every batch.
 fn flat_array_end(bytes: &[u8]) -> Option<usize> {
     let (count, header) = short_header(b'*', bytes).filter(|(_, header)| bytes.get(*header) == Some(&b'\n'))?;
     let length = |rest| usual(rest).map(|(_, length)| length).or_else(|| Some(Scalar::at_front(rest)?.end));
     (0..count).try_fold(header + 1, |end, _| Some(end + length(bytes.get(end..)?)?))
 }
 
-/// Takes an answer off whose end has been found. Recursion ends where the limit on nesting does.
+/// Decodes and removes a reply that is known to be complete. The nesting limit bounds the recursion.
 fn whole(buffer: &mut BytesMut) -> Option<Answer> {
     let Some((count, header)) = short_header(b'*', buffer) else { return Some(Scalar::at_front(buffer)?.take(buffer)) };
     buffer.advance(buffer.len().min(header + 1));
@@ -129,10 +130,10 @@ fn whole(buffer: &mut BytesMut) -> Option<Answer> {
     Some(Answer::Array(elements))
 }
 
-/// A whole reply that is no array, where it lies.
+/// A complete non-array reply at the front of a buffer.
 struct Scalar {
     kind: ScalarKind,
-    /// Behind the reply's last byte.
+    /// Offset just past the reply's last byte.
     end: usize,
 }
 
@@ -148,8 +149,8 @@ enum ScalarKind {
 }
 
 impl Scalar {
-    /// The reply at the front of `bytes`, if it is a scalar and whole. What is malformed is not found here: the scanner
-    /// says what is wrong with it.
+    /// Parses the reply at the front of `bytes` if it is a complete scalar. Also returns `None` for malformed input,
+    /// which is left for the scanner to diagnose.
     fn at_front(bytes: &[u8]) -> Option<Self> {
         let (kind, rest) = bytes.split_first()?;
         if !matches!(kind, b'+' | b'-' | b':' | b'$' | b'*') {
@@ -174,7 +175,7 @@ impl Scalar {
         }
     }
 
-    /// Takes the reply off the front of the buffer in which it was found.
+    /// Removes the reply from the front of the buffer in which it was found.
     fn take(self, buffer: &mut BytesMut) -> Answer {
         match self.kind {
             ScalarKind::Status if buffer.starts_with(b"+OK\r\n") => {
@@ -196,7 +197,7 @@ impl Scalar {
     }
 }
 
-/// Takes a reply off the front of `buffer` that ends at `end`; what is between `start` and its line end.
+/// Removes the first `end` bytes of `buffer`, and returns those between `start` and the trailing CRLF.
 fn take_text(buffer: &mut BytesMut, start: usize, end: usize) -> Bytes {
     let mut text = buffer.split_to(end).freeze();
     text.truncate(end - 2);

@@ -1,14 +1,15 @@
-//! What primaries answer, whole, in pieces and too large.
+//! Tests of the decoder for primaries' replies, with complete, chunked and oversized input.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::limits::PRIMARY_REPLY_BYTES;
 
-/// Levels that the readers of these tests allow.
+/// Nesting limit used in these tests.
 const DEEPEST: usize = 32;
 
-/// Every answer in `input`, up to the first error; the most the buffer ever held between two reads.
+/// Decodes `input` in chunks of `piece` bytes. Returns the replies, the first error, and the peak number of bytes
+/// buffered between two reads.
 fn read(input: &[u8], piece: usize, longest: usize) -> (Vec<Answer>, Option<ReplyError>, usize) {
     let mut reader = AnswerReader::new(longest, DEEPEST);
     let mut buffer = BytesMut::new();
@@ -64,7 +65,7 @@ fn answers_are_read_whole_and_in_pieces() {
 }
 
 #[test]
-fn what_is_too_large_is_skipped_without_being_held() {
+fn oversized_replies_are_skipped_without_buffering() {
     let large = PRIMARY_REPLY_BYTES * 8;
     let bulk = format!("${large}\r\n{}\r\n", "\r\n".repeat(large / 2));
     let array = format!("*100000\r\n{}", "$10\r\n0123456789\r\n".repeat(100_000));
@@ -80,7 +81,7 @@ fn what_is_too_large_is_skipped_without_being_held() {
 }
 
 #[test]
-fn the_maximum_is_exact_in_any_pieces() {
+fn size_limit_is_exact_for_any_chunking() {
     for (length, fits) in [(84, true), (85, false)] {
         let input = format!("${length}\r\n{}\r\n+OK\r\n", "x".repeat(length));
         for piece in 1..=input.len() {
@@ -132,7 +133,7 @@ fn errors_may_hold_any_bytes() {
 }
 
 #[test]
-fn the_common_answers_take_no_memory() {
+fn common_replies_do_not_allocate() {
     let mut buffer = BytesMut::from(&b"+OK\r\n:1\r\n$-1\r\n$5\r\ntoken\r\n"[..]);
     let token_place = buffer[b"+OK\r\n:1\r\n$-1\r\n$5\r\n".len()..].as_ptr();
     let mut reader = AnswerReader::new(1_024, DEEPEST);
@@ -176,7 +177,7 @@ fn answers() -> impl Strategy<Value = Answer> {
 
 proptest! {
     #[test]
-    fn what_primaries_send_is_read_back(sent in proptest::collection::vec(answers(), 0..6), piece in 1_usize..40) {
+    fn replies_round_trip(sent in proptest::collection::vec(answers(), 0..6), piece in 1_usize..40) {
         let mut input = Vec::new();
         for answer in &sent {
             encode(answer, &mut input);
@@ -186,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_in_any_pieces_are_read_alike_and_within_bounds(
+    fn decoding_is_bounded_and_independent_of_chunking(
         input in proptest::collection::vec(
             prop_oneof![
                 5 => proptest::sample::select(b"+-:$*%0123\r\n\r\n\r\n\r\n".to_vec()),

@@ -1,29 +1,29 @@
-//! Where a reply ends.
+//! Reply framing: finds where each reply ends.
 //!
-//! A [`ReplyScanner`] is shown a server's bytes in whatever pieces they come and finds where each reply ends, in RESP2
-//! and RESP3, attributes, pushes, streamed strings and streamed aggregates among them. It decodes nothing and keeps
-//! nothing but its place: a type byte, a header of at most twenty digits, the bytes left of a body, and one entry per
-//! open aggregate. So a reply of any size may pass through, and bytes can be handed on as they come.
+//! A [`ReplyScanner`] accepts a server's bytes in chunks of any size. It supports RESP2 and RESP3, including
+//! attributes, pushes, streamed strings and streamed aggregates. It decodes nothing and stores only its parse state: a
+//! type byte, a header of at most twenty characters, the remaining length of a body, and one entry per open aggregate.
+//! Replies of any size can therefore be forwarded as they arrive.
 //!
-//! It is a loop over a stack of its own, with a limit on its depth: a decoder that recurses lets a server, or anybody
-//! who sits in its place, end the process with some kilobytes of `*1`.
+//! The scanner uses an explicit stack with a depth limit. With a recursive decoder, a server or an impostor could
+//! overflow the call stack and abort the process with a few kilobytes of `*1`.
 //!
-//! What is checked is what the place depends on: types, lengths, line ends. Whether a number is one, or a boolean `t`
-//! or `f`, is left to who reads the reply.
+//! Only what affects framing is validated: types, lengths and line endings. Checking that a number is valid, or that a
+//! boolean is `t` or `f`, is left to the consumer of the reply.
 
 use super::integer::parse_integer;
 use super::request::Visible;
 
-/// Digits and sign of the longest length.
+/// Maximum number of characters in a length, including its sign.
 const LONGEST_LENGTH: usize = 20;
 
-/// A server's bytes that are no reply, or none that can be used. The connection has lost its place: drop it.
+/// A malformed or unsupported reply. The stream is out of sync, so the connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// This byte stands where a reply begins, and is no type.
+    /// This byte was found where a type byte was expected.
     #[error("a reply begins with '{}'", Visible(*.0))]
     Type(u8),
-    /// The text in a header is no length.
+    /// A header does not contain a valid length.
     #[error("a reply has an invalid length")]
     Length,
     /// A line or a body is not followed by `\r\n`.
@@ -32,70 +32,71 @@ pub enum ReplyError {
     /// A streamed map ends between a key and its value.
     #[error("a reply has a key without a value")]
     Unpaired,
-    /// More aggregates in each other than this limit.
+    /// Aggregates are nested deeper than this limit.
     #[error("a reply is nested deeper than {0} levels")]
     Nesting(usize),
-    /// A reply that is well delimited, but not one that RESP2 has.
+    /// The reply is correctly framed, but is not valid RESP2.
     #[error("a reply is not valid in RESP2")]
     NotResp2,
 }
 
-/// How far [`ReplyScanner::scan`] came.
+/// The result of a call to [`ReplyScanner::scan`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scan {
-    /// Bytes that belong to the reply, from the front: all of them when it has not ended.
+    /// Number of leading input bytes that belong to the reply. Covers the whole input if the reply is incomplete.
     pub consumed: usize,
-    /// When the reply ended: its type, which is its first byte, or the first one behind its attributes.
+    /// The reply's type byte (the first byte after any attributes) if the reply is complete, otherwise `None`.
     pub ended: Option<u8>,
 }
 
-/// Finds where replies end; keeps its place between calls.
+/// Incremental scanner that finds the end of each reply in a byte stream.
 #[derive(Debug)]
 pub struct ReplyScanner {
     state: ScannerState,
-    /// Whether a reply has begun that has not ended.
+    /// Whether the scanner is in the middle of a reply.
     begun: bool,
     /// The type of the outermost value.
     kind: u8,
-    /// What has come of a header, behind its type byte.
+    /// The part of the current header received so far, without its type byte.
     header: [u8; LONGEST_LENGTH],
     header_length: usize,
-    /// The aggregates that the next value is in, outermost first.
+    /// Stack of the aggregates that enclose the next value, outermost first.
     open: Vec<Open>,
     nesting: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum ScannerState {
-    /// A value begins.
+    /// Expecting the type byte of a value.
     Value,
-    /// In a value that is one line; whether its last byte so far was `\r`.
+    /// Inside a single-line value. `returned` is set if the previous byte was `\r`.
     Line { returned: bool },
-    /// In a line that announces how much follows.
+    /// Inside a header line, which gives a length or an element count.
     Header { kind: u8 },
-    /// Behind that line's `\r`.
+    /// After the header's `\r`, expecting `\n`.
     HeaderEnd { kind: u8 },
-    /// In a body of which so many bytes are left, its line end among them.
+    /// Inside a body with `left` bytes remaining, including the trailing CRLF.
     Body { left: u64, chunk: bool },
-    /// A streamed string goes on or ends.
+    /// Inside a streamed string, expecting the next chunk or the terminator.
     Chunk,
-    /// The bytes were no reply.
+    /// The input was malformed.
     Failed(ReplyError),
 }
 
-/// An aggregate whose end has not come.
+/// An aggregate that is not yet complete.
 #[derive(Debug, Clone, Copy)]
 enum Open {
-    /// So many values are left, at least one.
+    /// An aggregate of known length with `left` values remaining (at least one).
     Counted { left: u64 },
-    /// So many values are left, at least one; the value they describe follows them.
+    /// An attribute with `left` values remaining (at least one). The value that it annotates follows them.
     Attribute { left: u64 },
-    /// Values until the end mark; of keys and values, whether a key waits for its value.
+    /// A streamed aggregate, which runs until its terminator. `pairs` is set for a map, and `odd` while a key still
+    /// lacks its value.
     Streamed { pairs: bool, odd: bool },
 }
 
 impl ReplyScanner {
-    /// A scanner at the beginning of a reply, for replies of at most `nesting` aggregates in each other.
+    /// Creates a scanner that accepts at most `nesting` levels of nested aggregates.
     pub fn new(nesting: usize) -> Self {
         Self {
             state: ScannerState::Value,
@@ -108,8 +109,8 @@ impl ReplyScanner {
         }
     }
 
-    /// Looks at the next bytes of the stream, up to the end of the reply that they begin or continue. What lies behind
-    /// that end is for the next call. After an error, every call gives the same error.
+    /// Scans `bytes` up to the end of the current reply. The caller must pass any remaining bytes to the next call.
+    /// After an error, every call returns the same error.
     pub fn scan(&mut self, bytes: &[u8]) -> Result<Scan, ReplyError> {
         let mut consumed = 0;
         loop {
@@ -137,7 +138,8 @@ impl ReplyScanner {
         !self.begun
     }
 
-    /// Takes at least one byte off `rest`, which has one; returns how many, and whether the reply ended with them.
+    /// Consumes at least one byte of `rest`, which must not be empty. Returns the number of bytes consumed and whether
+    /// they completed the reply.
     fn step(&mut self, rest: &[u8]) -> Result<(usize, bool), ReplyError> {
         match self.state {
             // The type byte → Line or Header.
@@ -153,7 +155,7 @@ impl ReplyScanner {
             },
             // The last byte → Value, or Chunk in a streamed string.
             ScannerState::Body { left, chunk } => self.body(rest, left, chunk),
-            // The chunk's mark → Header.
+            // The chunk's `;` → Header.
             ScannerState::Chunk => match rest.first() {
                 Some(b';') => Ok((self.expect_header(b';'), false)),
                 other => Err(ReplyError::Type(other.copied().unwrap_or_default())),
@@ -175,13 +177,13 @@ impl ReplyScanner {
         }
         self.begun = true;
         if self.open.is_empty() {
-            // An attribute is replaced by the value that it describes.
+            // After an attribute, this is overwritten with the type of the annotated value.
             self.kind = kind;
         }
         Ok(())
     }
 
-    /// The length of the type byte behind which a header is now expected.
+    /// Starts reading a header. Returns the number of bytes consumed, which is 1 for the type byte.
     fn expect_header(&mut self, kind: u8) -> usize {
         self.header_length = 0;
         self.state = ScannerState::Header { kind };
@@ -229,7 +231,7 @@ impl ReplyScanner {
         Ok((length, ended))
     }
 
-    /// A header is whole: what it announces is awaited, or has come with it. Returns whether the reply ended.
+    /// Handles a complete header and moves to the state that it calls for. Returns whether the reply is complete.
     fn announced(&mut self, kind: u8) -> Result<bool, ReplyError> {
         let header = self.header.get(..self.header_length).unwrap_or_default();
         match (kind, header) {
@@ -243,7 +245,7 @@ impl ReplyScanner {
         }
         let length = parse_integer(header).ok_or(ReplyError::Length)?;
         let Ok(length) = u64::try_from(length) else {
-            // Nulls: RESP2 has those of strings and arrays, and clients take the others for the same.
+            // RESP2 defines null strings and null arrays. Clients also treat -1 as null for the other types here.
             let nullable = matches!(kind, b'$' | b'=' | b'!' | b'*' | b'~' | b'%');
             return if length == -1 && nullable { Ok(self.complete()) } else { Err(ReplyError::Length) };
         };
@@ -258,7 +260,7 @@ impl ReplyScanner {
                 self.state = ScannerState::Value;
                 Ok(false)
             }
-            // Only the end mark is left, and nothing follows it on its line.
+            // Only the `.` terminator gets here, and it must be alone on its line.
             _ => Err(ReplyError::Length),
         }
     }
@@ -285,7 +287,8 @@ impl ReplyScanner {
         }
     }
 
-    /// A value has ended, and with it every aggregate whose last one it was. Returns whether the reply ended.
+    /// Completes the current value, and every aggregate that it was the last element of. Returns whether the reply is
+    /// complete.
     fn complete(&mut self) -> bool {
         self.state = ScannerState::Value;
         while let Some(aggregate) = self.open.last_mut() {
@@ -312,7 +315,7 @@ impl ReplyScanner {
     }
 }
 
-/// The values in so many pairs.
+/// Returns the number of values in `count` key-value pairs.
 fn pairs(count: u64) -> Result<u64, ReplyError> {
     count.checked_mul(2).ok_or(ReplyError::Length)
 }

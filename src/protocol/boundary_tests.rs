@@ -1,4 +1,4 @@
-//! Where replies end: tables, then generated replies in any pieces.
+//! Tests of reply framing: tables, then generated replies with arbitrary chunking.
 
 use proptest::prelude::*;
 
@@ -6,8 +6,8 @@ use super::*;
 
 const NESTING: usize = 16;
 
-/// Where each reply in `input` ends and what its type is, up to the first error; the input comes in pieces of the given
-/// lengths, the rest in one.
+/// Returns the end offset and type of each reply in `input`, up to the first error. The input is fed in chunks of the
+/// given lengths and the remainder in one chunk.
 fn scan_in_pieces(input: &[u8], pieces: &[usize]) -> (Vec<(usize, u8)>, Option<ReplyError>) {
     let mut scanner = ReplyScanner::new(NESTING);
     let mut ends = Vec::new();
@@ -81,7 +81,7 @@ fn each_of_these_is_one_reply() {
 }
 
 #[test]
-fn an_attribute_belongs_to_the_value_behind_it() {
+fn an_attribute_belongs_to_the_following_value() {
     for (reply, kind) in [
         ("|1\r\n+ttl\r\n:3600\r\n:5\r\n", b':'),
         ("|0\r\n+OK\r\n", b'+'),
@@ -94,7 +94,7 @@ fn an_attribute_belongs_to_the_value_behind_it() {
 }
 
 #[test]
-fn what_is_no_reply_is_an_error() {
+fn malformed_replies_are_errors() {
     for (input, expected) in [
         ("OK\r\n", ReplyError::Type(b'O')),
         ("\r\n", ReplyError::Type(b'\r')),
@@ -211,7 +211,7 @@ fn replies() -> impl Strategy<Value = Encoded> {
 
 proptest! {
     #[test]
-    fn replies_end_where_they_were_written_to_end(
+    fn scanner_finds_the_end_of_each_generated_reply(
         stream in proptest::collection::vec(replies(), 1..5),
         pieces in proptest::collection::vec(1_usize..20, 0..60),
     ) {

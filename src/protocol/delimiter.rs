@@ -1,13 +1,12 @@
-//! Where a request ends that is passed on, and what it is called.
+//! Request framing for the relay: finds the command name and the end of a request without decoding it.
 //!
-//! A [`RequestDelimiter`] decodes nothing: at the beginning of a request it looks at the first words, as many as its
-//! caller needs to know whose the request is; the rest of it streams by, counted down. So a value of 500 MB is never in
-//! the proxy at once, and no byte is copied. [`Words`] are all that a request says, as far as it has come: so it is found out
-//! which keys it names.
+//! A [`RequestDelimiter`] reads only as many leading words as the caller needs to route the request. The rest is
+//! streamed through while its length is counted down, so a 500 MB value is never fully buffered in the proxy and no
+//! bytes are copied. [`Words`] iterates over the arguments received so far, which is how a request's keys are found.
 //!
-//! The rules are those of [`RequestDecoder`](super::RequestDecoder), which are Redis': a different measure here
-//! than the server behind would take an argument for a command. Input that is no request is not refused: its bytes go
-//! on as they are, and the server's error says what is wrong with them.
+//! The framing rules are those of [`RequestDecoder`](super::RequestDecoder), and thus of Redis. If the proxy framed a
+//! request differently from the upstream, one of them would mistake an argument for a command. Malformed input is not
+//! rejected here: it is forwarded unchanged, so that the client gets the server's own error.
 
 use std::borrow::Cow;
 
@@ -17,18 +16,18 @@ use super::integer::{SHORT_DIGITS, parse_integer, short_header};
 use super::{RequestLimits, request};
 use crate::limits::{LINE_BYTES, PROTOCOL_BULK_BYTES, PROTOCOL_ELEMENTS};
 
-/// Type byte, sign and digits of the longest header; a longer one announces nothing.
+/// Maximum length of a valid header: type byte, sign and digits.
 const LONGEST_HEADER: usize = 21;
-/// The longest word that is reported; a longer one is no command's name.
+/// Maximum length of a reported word. No command name is longer.
 const WORD_BYTES: usize = 16;
-/// Most words of a request that are reported.
+/// Maximum number of leading words reported for a request.
 const WORDS: usize = 3;
 
 /// One of the first words of a request, in lower case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Word {
     bytes: [u8; WORD_BYTES],
-    /// `None` for a word that is too long to be reported.
+    /// `None` if the word is too long to be reported.
     length: Option<u8>,
 }
 
@@ -42,58 +41,59 @@ impl Word {
         word
     }
 
-    /// The word; empty when it is longer than any name.
+    /// Returns the word, or an empty slice if it is longer than any command name.
     pub fn as_bytes(&self) -> &[u8] {
         self.length.and_then(|length| self.bytes.get(..length.into())).unwrap_or_default()
     }
 }
 
-/// The beginning of a request.
+/// The word count and the leading words of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Head {
-    /// How many words the request has, its name included; at least one.
+    /// Number of words in the request, including the command name. At least one.
     pub words: u64,
     words_read: [Word; WORDS],
 }
 
 impl Head {
-    /// The word at `index`, in lower case; empty where it was not asked for, is not there or is longer than any name.
+    /// Returns the word at `index` in lower case. The result is empty if the word was not requested, does not exist or
+    /// is longer than any command name.
     pub fn word(&self, index: usize) -> &[u8] {
         self.words_read.get(index).map(Word::as_bytes).unwrap_or_default()
     }
 }
 
-/// What begins where a request may begin.
+/// Classification of the input at a request boundary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beginning {
     /// More bytes are needed to decide.
     Starved,
-    /// So many bytes that make no request, and get no reply: a blank line, `*0`.
+    /// This many bytes form an empty request, such as a blank line or `*0`, which gets no reply.
     Blank(usize),
     /// A request.
     Request(Head),
-    /// No request. A server's answer to it is an error, and the end of the connection.
+    /// Malformed input. A server replies with an error and closes the connection.
     Malformed,
 }
 
-/// How far [`RequestDelimiter::advance`] came.
+/// The result of a call to [`RequestDelimiter::advance`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Advance {
-    /// All bytes belong to the request, and more of it is to come.
+    /// All of the input belongs to the request, which is still incomplete.
     Inside,
-    /// The request ends with so many of the bytes.
+    /// The request ends after this many bytes of the input.
     Ended(usize),
-    /// The bytes are no request any more.
+    /// The input violates the protocol.
     Malformed,
-    /// An argument is longer than may be passed on.
+    /// An argument exceeds the size limit for relayed requests.
     TooLong,
 }
 
-/// Finds where requests begin and end; keeps its place between calls.
+/// Incremental scanner that finds request boundaries in a byte stream.
 #[derive(Debug)]
 pub struct RequestDelimiter {
     state: DelimiterState,
-    /// What has come of a header line that did not come whole.
+    /// The part of a header line received so far, if the line is split across reads.
     header: [u8; LONGEST_HEADER],
     header_length: usize,
     longest_bulk: u64,
@@ -101,23 +101,24 @@ pub struct RequestDelimiter {
 
 #[derive(Debug, Clone, Copy)]
 enum DelimiterState {
-    /// A request begins.
+    /// At a request boundary.
     Start,
     /// In an inline command.
     Inline,
-    /// In the `*N` line, behind its type byte or in front of it.
+    /// At or inside the `*N` line.
     Count,
-    /// In a `$N` line; so many arguments are to come.
+    /// Inside a `$N` line, with `left` arguments remaining, including this one.
     Length { left: u64 },
-    /// So many bytes are to come of which nothing need be known, and so many arguments behind them: the byte behind a
-    /// header's `\r`, whichever it is, and an argument with its line end.
+    /// Skipping `count` bytes, after which `left` arguments remain. The skipped bytes are the one after a header's
+    /// `\r`, whatever its value, and the argument with its line ending, if the header announced one.
     Bytes { count: u64, left: u64 },
 }
 
 impl RequestDelimiter {
-    /// A delimiter between requests, for arguments of at most so many bytes. With as many as the protocol allows there
-    /// is no limit here: a server may be configured to take more, and one that does not says so and ends the
-    /// connection.
+    /// Creates a delimiter that accepts arguments of at most `longest_bulk` bytes.
+    ///
+    /// A value at or above the protocol's maximum disables the limit. A server may be configured to accept more, and
+    /// one that is not replies with an error and closes the connection.
     pub fn new(longest_bulk: usize) -> Self {
         let longest_bulk = longest_bulk as u64;
         let is_limited = longest_bulk < PROTOCOL_BULK_BYTES.unsigned_abs();
@@ -130,10 +131,10 @@ impl RequestDelimiter {
         matches!(self.state, DelimiterState::Start)
     }
 
-    /// What begins with `bytes`, when a request may begin there; nothing is taken. `wanted` says whether another word
-    /// is needed behind those of the head.
+    /// Peeks at the request at the front of `bytes`, which must start at a request boundary. `wanted` receives the
+    /// words read so far and returns whether another one is needed.
     ///
-    /// An inline command is recognised when its whole line is there.
+    /// An inline command is recognized only once its whole line has arrived.
     pub fn beginning(bytes: &[u8], wanted: impl Fn(&Head) -> bool) -> Beginning {
         match bytes.first() {
             None => Beginning::Starved,
@@ -142,7 +143,7 @@ impl RequestDelimiter {
         }
     }
 
-    /// Looks at the next bytes of a request, up to its end.
+    /// Scans `bytes` up to the end of the current request.
     pub fn advance(&mut self, bytes: &[u8]) -> Advance {
         let mut at = 0;
         while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
@@ -158,12 +159,12 @@ impl RequestDelimiter {
                     Some(end) => return self.end(at + end + 1),
                     None => rest.len(),
                 },
-                // The line's `\r` is there → Bytes.
+                // The line's `\r` has arrived → Bytes.
                 DelimiterState::Count | DelimiterState::Length { .. } => match self.header(rest) {
                     Ok(taken) => taken,
                     Err(stop) => return stop,
                 },
-                // The bytes are there → Length, or Start behind the last argument.
+                // All bytes have arrived → Length, or Start after the last argument.
                 DelimiterState::Bytes { count, left } => {
                     match usize::try_from(count).ok().filter(|count| *count <= rest.len()) {
                         Some(count) if left == 0 => return self.end(at + count),
@@ -187,7 +188,8 @@ impl RequestDelimiter {
         Advance::Ended(length)
     }
 
-    /// Takes what is there of a header line, its `\r` included.
+    /// Consumes the available part of a header line, up to and including its `\r`. Returns the number of bytes
+    /// consumed.
     fn header(&mut self, rest: &[u8]) -> Result<usize, Advance> {
         let kind = if matches!(self.state, DelimiterState::Count) { b'*' } else { b'$' };
         if self.header_length == 0
@@ -209,7 +211,7 @@ impl RequestDelimiter {
         Ok(rest.len())
     }
 
-    /// A header is whole.
+    /// Handles a complete header that contains `number`.
     fn announced(&mut self, number: i64) -> Result<(), Advance> {
         self.state = match self.state {
             DelimiterState::Length { left } => {
@@ -225,23 +227,24 @@ impl RequestDelimiter {
     }
 }
 
-/// How many arguments are announced; none by 0 and less.
+/// Converts the number in a `*N` header to an argument count. Negative numbers count as zero. Returns `None` above the
+/// protocol's maximum.
 fn count(number: i64) -> Option<u64> {
     (number <= PROTOCOL_ELEMENTS).then(|| u64::try_from(number).unwrap_or(0))
 }
 
-/// How many bytes are announced.
+/// Converts the number in a `$N` header to a length. Returns `None` if it is negative.
 fn length(number: i64) -> Option<u64> {
     u64::try_from(number).ok()
 }
 
-/// The number in a header line, which is without its line end.
+/// Parses the number in a header line, given without its line ending.
 fn number(kind: u8, header: &[u8]) -> Option<i64> {
     header.strip_prefix(&[kind]).and_then(parse_integer)
 }
 
-/// The number in the header line at the front of `bytes`, and what is behind the line; else what that says of the
-/// request.
+/// Parses the header line at the front of `bytes`, and returns its number and the bytes after the line. Fails with
+/// `Starved` or `Malformed`.
 fn header_line(kind: u8, bytes: &[u8]) -> Result<(i64, &[u8]), Beginning> {
     if let Some((number, taken)) = short_header(kind, bytes) {
         return bytes.get(taken + 1..).map(|behind| (number, behind)).ok_or(Beginning::Starved);
@@ -257,7 +260,7 @@ fn header_line(kind: u8, bytes: &[u8]) -> Result<(i64, &[u8]), Beginning> {
     }
 }
 
-/// A request in the form of an array.
+/// Peeks at a request in array form.
 fn array(bytes: &[u8], wanted: impl Fn(&Head) -> bool) -> Beginning {
     array_or_else(bytes, wanted).unwrap_or_else(|other| other)
 }
@@ -276,7 +279,7 @@ fn array_or_else(bytes: &[u8], wanted: impl Fn(&Head) -> bool) -> Result<Beginni
         let (number, behind) = header_line(b'$', rest)?;
         let length = length(number).ok_or(Beginning::Malformed)?;
         let Some(length) = usize::try_from(length).ok().filter(|length| *length <= WORD_BYTES) else {
-            // Too long to be reported, and to be followed by a word that matters.
+            // The word is too long to be reported, so no later word can affect routing.
             break;
         };
         let (word, behind) = behind.get(..length).zip(behind.get(length + 2..)).ok_or(Beginning::Starved)?;
@@ -286,7 +289,7 @@ fn array_or_else(bytes: &[u8], wanted: impl Fn(&Head) -> bool) -> Result<Beginni
     Ok(Beginning::Request(head))
 }
 
-/// A request in the form of a line.
+/// Peeks at an inline request.
 fn line(bytes: &[u8]) -> Beginning {
     let looked_at = bytes.get(..=LINE_BYTES).unwrap_or(bytes);
     let Some(end) = looked_at.iter().position(|byte| *byte == b'\n') else {
@@ -294,7 +297,7 @@ fn line(bytes: &[u8]) -> Beginning {
     };
     let line = looked_at.get(..end).unwrap_or_default();
     if line.contains(&0) {
-        // A server written in C looks for the line's end no further than this, and never answers.
+        // A server written in C stops searching for the line ending at a NUL byte, and would never reply.
         return Beginning::Malformed;
     }
     let line = Bytes::copy_from_slice(line.strip_suffix(b"\r").unwrap_or(line));
@@ -323,14 +326,13 @@ impl Head {
     }
 }
 
-/// The words of a request that lies in a read buffer, one after the other, as far as it has come. Nothing is taken off the
-/// buffer.
+/// A cursor over the words of a possibly incomplete request in a read buffer. It does not consume the buffer.
 #[derive(Debug)]
 pub struct Words<'a>(WordSource<'a>);
 
 #[derive(Debug)]
 enum WordSource<'a> {
-    /// So many words are to come, and so many bytes of the former one before them.
+    /// `left` words remain. The first `skipped` bytes of `rest` still belong to the previous word.
     Array {
         rest: &'a [u8],
         left: u64,
@@ -339,20 +341,21 @@ enum WordSource<'a> {
     Line(std::vec::IntoIter<Bytes>),
 }
 
-/// What there is of the next word.
+/// The result of reading the next word of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum NextWord<'a> {
     Word(Cow<'a, [u8]>),
-    /// One that is longer than was asked for.
+    /// The word is longer than the caller's limit.
     Long,
-    /// It has not come yet, or not whole.
+    /// The word has not fully arrived yet.
     Starved,
-    /// There is none, or what comes is no request.
+    /// There are no more words, or the input is malformed.
     End,
 }
 
 impl<'a> Words<'a> {
-    /// The words of the request with which `bytes` begin; none where they begin with something else.
+    /// Returns the words of the request at the front of `bytes`. There are none if `bytes` does not start with a
+    /// request.
     pub fn of(bytes: &'a [u8]) -> Self {
         if bytes.first() != Some(&b'*') {
             let line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -369,7 +372,7 @@ impl<'a> Words<'a> {
         Self(WordSource::Array { rest, left: u64::try_from(number).unwrap_or(0), skipped: 0 })
     }
 
-    /// The next word, if it has at most so many bytes.
+    /// Returns the next word, or `Long` if it has more than `longest` bytes.
     pub fn next(&mut self, longest: usize) -> NextWord<'a> {
         match &mut self.0 {
             WordSource::Line(words) => match words.next() {
@@ -402,24 +405,22 @@ impl<'a> Words<'a> {
     }
 }
 
-// Requests that every server reads alike: arrays, to the letter.
-//
-// Some servers look at each line end and others at none, so a request that is written carelessly is answered by the one and
-// ends the connection to the other. Where several clients share a connection, only what is exact may go over it.
-
-/// How a request lies at the front of some bytes.
+/// Whether a buffer starts with a strictly well-formed RESP array, which every server parses the same way.
+///
+/// Some servers validate every line ending and others none, so a sloppy request gets a reply from one server and makes
+/// another close the connection. Only strictly well-formed requests may therefore be sent over a shared connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// It has so many bytes.
+    /// The request is complete and has this many bytes.
     Whole(usize),
-    /// The rest is to come; what is there is exact.
+    /// The request is incomplete, but well-formed so far.
     Partial,
-    /// It is not exact, or longer than what was asked for.
+    /// The request is not strictly well-formed, or exceeds the caller's size limit.
     Other,
 }
 
 impl Extent {
-    /// Of a request of at most so many bytes.
+    /// Classifies the request at the front of `bytes`, with a size limit of `longest` bytes.
     pub fn of(bytes: &[u8], longest: usize) -> Self {
         match behind_request(bytes, longest) {
             Ok(rest) if bytes.len() - rest.len() <= longest => Self::Whole(bytes.len() - rest.len()),
@@ -445,7 +446,7 @@ fn behind_request(bytes: &[u8], longest: usize) -> Result<&[u8], Extent> {
     Ok(rest)
 }
 
-/// The number in a header line, and what is behind the line.
+/// Parses a header line strictly, and returns its number and the bytes after the line.
 fn header(kind: u8, bytes: &[u8]) -> Result<(usize, &[u8]), Extent> {
     let Some((number, taken)) = short_header(kind, bytes) else {
         let is_begun = match bytes {
@@ -482,7 +483,7 @@ mod exact_tests {
     const LONG: usize = 1_000;
 
     #[test]
-    fn a_request_is_whole_partial_or_written_otherwise() {
+    fn extent_tells_complete_partial_and_sloppy_requests_apart() {
         let get = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n";
         assert_eq!(Extent::of(get, LONG), Extent::Whole(get.len()));
         assert_eq!(Extent::of(&[get, &get[..5]].concat(), LONG), Extent::Whole(get.len()));
@@ -513,7 +514,7 @@ mod exact_tests {
 
     proptest! {
         #[test]
-        fn what_is_exact_ends_where_the_relay_ends_it(
+        fn extent_and_delimiter_agree_on_where_a_request_ends(
             words in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..6),
             cut in 0_usize..100,
             change in prop::option::of((0_usize..200, any::<u8>())),

@@ -1,4 +1,4 @@
-//! The delimiter agrees with the decoder about every request, in whatever pieces it comes.
+//! Tests that the delimiter and the decoder agree on every request, however the input is chunked.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ fn a_word_that_is_longer_than_any_name_is_not_waited_for() {
 }
 
 #[test]
-fn inline_commands_are_told_by_their_whole_line_quotes_and_all() {
+fn inline_commands_need_a_whole_line_and_are_unquoted() {
     let read = head(b"  \"SUB\\x53cribe\" a 'b c'\r\nnext");
     assert_eq!((read.words, read.word(0), read.word(1)), (3, &b"subscribe"[..], &b"a"[..]));
     assert_eq!(beginning(b"PING"), Beginning::Starved);
@@ -65,7 +65,7 @@ fn nul_is_refused_inline_and_accepted_in_arguments() {
 }
 
 #[test]
-fn what_gets_no_reply_is_blank() {
+fn empty_requests_are_blank() {
     for (bytes, length) in [(&b"\r\nPING"[..], 2), (b"\n", 1), (b" \t\r\n", 4), (b"*0\r\n*1", 4), (b"*-10\r\n", 6)] {
         assert_eq!(beginning(bytes), Beginning::Blank(length));
         assert_eq!(delimiter().advance(bytes), Advance::Ended(length));
@@ -73,7 +73,7 @@ fn what_gets_no_reply_is_blank() {
 }
 
 #[test]
-fn what_redis_takes_for_no_request_is_malformed() {
+fn requests_that_redis_rejects_are_malformed() {
     for bytes in [
         "*x\r\n",
         "*01\r\n",
@@ -114,7 +114,7 @@ fn long_arguments_pass_where_the_proxy_sets_no_limit() {
     assert_eq!(delimiter.advance(b"\r\n*1\r\n"), Advance::Ended(2));
 }
 
-/// Where each request of `stream` ends, when it is shown in pieces of these lengths.
+/// Returns the end offset of each request in `stream`, which is fed in chunks of the given lengths.
 fn ends(stream: &[u8], pieces: &[usize]) -> Vec<usize> {
     let mut delimiter = delimiter();
     let (mut ends, mut at, mut pieces) = (Vec::new(), 0, pieces.iter().cycle());
@@ -159,7 +159,8 @@ proptest! {
         pieces in prop::collection::vec(1_usize..50, 1..8),
     ) {
         let limits = RequestLimits { elements: 100, bulk_bytes: 1_000, request_bytes: 10_000, unauthenticated: false };
-        // The decoder skips what is blank; the delimiter ends it. So they are compared by what is left behind requests.
+        // The decoder skips empty requests, while the delimiter reports their ends. So compare only the end offsets of
+        // real requests.
         let (mut decoder, mut buffer, mut decoded) = (RequestDecoder::default(), BytesMut::from(&stream[..]), Vec::new());
         while let Some(request) = decoder.decode(&mut buffer, &limits).expect("requests") {
             decoded.push((stream.len() - buffer.len(), request.arguments));
@@ -188,7 +189,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_never_a_panic_and_always_the_same(bytes in prop::collection::vec(
+    fn garbage_never_panics_and_scans_consistently(bytes in prop::collection::vec(
         prop_oneof![any::<u8>(), prop::sample::select(b"*$0123-\r\n aGET\"'\\".to_vec())], 0..200,
     )) {
         beginning(&bytes);
@@ -222,7 +223,7 @@ fn words(bytes: &[u8], longest: usize) -> String {
 }
 
 #[test]
-fn words_are_read_as_far_as_they_have_come() {
+fn words_can_be_read_from_an_incomplete_request() {
     let request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$11\r\nhello world\r\n*1\r\n";
     assert_eq!(words(request, 99), "SET k hello world");
     assert_eq!(words(request, 3), "SET k (long)");
@@ -230,7 +231,7 @@ fn words_are_read_as_far_as_they_have_come() {
     for (length, seen) in [(0, ""), (5, " …"), (10, " …"), (11, "SET …"), (18, "SET k …"), (30, "SET k …")] {
         assert_eq!(words(&request[..length], 99), seen, "{length} bytes");
     }
-    // A long word need not be there to be seen as one, but the word behind it does.
+    // A word is reported as long from its header alone, but reading the next word requires all of it.
     assert_eq!(words(&request[..29], 3), "SET k (long)");
     assert_eq!(words(b"*3\r\n$9\r\nabc", 3), "(long) …");
     assert_eq!(words(b"*2\r\n$x\r\n", 3), "");

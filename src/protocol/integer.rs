@@ -1,17 +1,17 @@
-//! Integers as Redis writes and reads them.
+//! Parsing and formatting of integers, compatible with Redis.
 //!
-//! Redis takes one spelling per number: no plus sign, no leading zero, no space, no `-0`. Rust's `parse` is more
-//! generous, and a length which we read and the next hop refuses would let the two disagree about where a request
-//! ends. Lengths, counts and the integers in arguments all go through here.
+//! Redis accepts only the canonical form of a number: no plus sign, leading zero, space or `-0`. Rust's `parse` is more
+//! lenient, and if the proxy accepted a length that the upstream rejects, the two would disagree about where a request
+//! ends. All lengths, counts and integer arguments are parsed here.
 
 use bytes::BytesMut;
 
-/// Digits of the longest 64-bit integer.
+/// Maximum number of digits in an `i64`.
 const LONGEST_DIGITS: usize = 19;
-/// Digits of nearly every number in a header.
+/// Maximum number of digits that the fast path for headers handles. Nearly every header fits.
 pub(super) const SHORT_DIGITS: usize = 9;
 
-/// The integer that `text` spells, or nothing when it is not the one spelling of a 64-bit integer.
+/// Parses `text`. Returns `None` unless it is the canonical decimal form of an `i64`.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -22,7 +22,7 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= LONGEST_DIGITS => {}
         _ => return None,
     }
-    // Nineteen digits fit, whichever they are.
+    // Nineteen digits cannot overflow a `u64`.
     let value = digits.iter().try_fold(0_u64, |value, digit| {
         let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
         Some(value * 10 + digit)
@@ -30,8 +30,8 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     if negative { 0_i64.checked_sub_unsigned(value) } else { i64::try_from(value).ok() }
 }
 
-/// What the header line at the front of `bytes` announces, and its length up to its `\r` and with it; nothing for a line that
-/// is not there whole, or longer or otherwise written than the usual ones: it is read with more care.
+/// Fast path for the header line at the front of `bytes`. Returns its number and its length up to and including the
+/// `\r`. Returns `None` if the line is incomplete, long or unusual, in which case the caller uses the general parser.
 pub(super) fn short_header(kind: u8, bytes: &[u8]) -> Option<(i64, usize)> {
     let digits = bytes.strip_prefix(&[kind])?;
     let mut number = 0;
@@ -53,7 +53,8 @@ pub(super) fn write_line(kind: u8, value: i64, out: &mut BytesMut) {
     }
 }
 
-/// Appends a line of one type byte and one count: `*2`, `$40`. A copy of a fixed length needs no call, and most are short.
+/// Appends a line of one type byte and one count: `*2`, `$40`. Most counts have one or two digits, and are written with
+/// a fixed-size copy, which needs no function call.
 #[expect(clippy::inline_always, reason = "the call costs more than the work, 25 times for a lock")]
 #[inline(always)]
 pub fn write_header(kind: u8, count: u64, out: &mut BytesMut) {
@@ -71,7 +72,7 @@ fn write_long_line(kind: u8, value: impl itoa::Integer, out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends one bulk string made of these parts.
+/// Appends the concatenation of `parts` as one bulk string.
 #[inline]
 pub fn write_bulk<const N: usize>(parts: [&[u8]; N], out: &mut BytesMut) {
     write_header(b'$', parts.iter().map(|part| part.len() as u64).sum(), out);
@@ -83,7 +84,7 @@ pub fn write_bulk<const N: usize>(parts: [&[u8]; N], out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// A length as the wire counts it. Memory ends long before `i64` does.
+/// Converts a length to the protocol's integer type. No length in memory comes close to `i64::MAX`.
 pub(super) fn wire_length(length: usize) -> i64 {
     i64::try_from(length).unwrap_or(i64::MAX)
 }
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn one_spelling_per_number() {
+    fn only_the_canonical_form_of_a_number_parses() {
         for (text, value) in [
             ("0", Some(0)),
             ("7", Some(7)),
@@ -144,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(value: i64) {
+        fn integers_round_trip(value: i64) {
             prop_assert_eq!(written(value), value.to_string());
             prop_assert_eq!(parse_integer(written(value).as_bytes()), Some(value));
         }
@@ -156,7 +157,7 @@ mod tests {
         }
 
         #[test]
-        fn a_short_header_is_read_as_any_other(text in "[$*]?[-0-9]{0,12}[\r]?[\n0-9]{0,2}") {
+        fn short_header_agrees_with_parse_integer(text in "[$*]?[-0-9]{0,12}[\r]?[\n0-9]{0,2}") {
             if let Some((number, taken)) = short_header(b'$', text.as_bytes()) {
                 prop_assert_eq!(text.find('\r'), Some(taken - 1));
                 prop_assert_eq!(parse_integer(&text.as_bytes()[1..taken - 1]), Some(number));
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn extremes_are_written_whole() {
+    fn extreme_values_are_written_correctly() {
         for value in [i64::MIN, i64::MIN + 1, -1, 0, 1, 9, 10, i64::MAX - 1, i64::MAX] {
             assert_eq!(written(value), value.to_string());
         }

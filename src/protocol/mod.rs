@@ -1,16 +1,18 @@
-//! RESP on the client's side and on the primaries': requests in, replies out, where a reply ends.
+//! RESP parsing and encoding, for client connections and for links to primaries.
 //!
-//! Everything here is a function of bytes: no sockets, no clock, no tasks. What comes from a socket is taken in any
-//! pieces, measured against a limit before memory is set aside for it, and looked at once, however slowly it drips in.
+//! This module is sans-I/O: it uses no sockets, clocks or tasks. Input may arrive in chunks of any size. Lengths are
+//! checked against limits before memory is reserved, and each byte is scanned once, however slowly the input arrives.
 //!
-//! - [`RequestDecoder`] takes whole requests off a client's read buffer, [`Reply`] writes what the proxy answers itself.
-//! - [`RequestDelimiter`] finds where a request ends that is passed on, and what it is called, without decoding it; [`Words`] are
-//!   what it says, as far as it has come.
-//! - [`Extent`] tells requests that every server reads alike, which alone may go over a connection that clients share.
-//! - [`ReplyScanner`] finds where a reply ends without decoding it; [`AnswerReader`] decodes the small ones that
+//! - [`RequestDecoder`] decodes complete requests from a client's read buffer. [`Reply`] encodes the proxy's own
+//!   replies.
+//! - [`RequestDelimiter`] finds the command name and the end of a relayed request without decoding it. [`Words`]
+//!   iterates over the arguments received so far.
+//! - [`Extent`] recognizes strictly well-formed requests, which every server parses the same way. Only those may be
+//!   sent over a connection that clients share.
+//! - [`ReplyScanner`] finds the end of a reply without decoding it. [`AnswerReader`] decodes the small replies that
 //!   primaries send to the proxy.
 //!
-//! The `redis-protocol` crate is named in this module only, and is given only frames of our own making.
+//! Only this module uses the `redis-protocol` crate, and only to encode frames that the proxy builds itself.
 
 mod answer;
 mod boundary;

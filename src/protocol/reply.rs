@@ -1,15 +1,15 @@
-//! The replies that the proxy makes itself.
+//! Encoding of the replies that the proxy generates itself.
 //!
-//! A [`Reply`] says what is meant; [`Reply::encode`] writes it in the words of the connection's protocol version. The
-//! strings, errors and nulls are written by `redis-protocol`'s encoders for borrowed frames, which take no memory besides
-//! the output. Three things are written by hand:
+//! A [`Reply`] is independent of the protocol version, and [`Reply::encode`] writes it as RESP2 or RESP3. Strings,
+//! errors and nulls use the borrowed-frame encoders of `redis-protocol`, which allocate nothing but the output. Three
+//! things are encoded by hand:
 //!
-//! - Arrays, maps and sets: the crate wants their elements as frames of its own, a tree built only to be dropped, and
-//!   its maps and sets are hashed, which loses the order.
-//! - Integers: the crate counts digits in floating point, and a number near 10¹⁸ gets a stray NUL byte behind it.
-//! - RESP2's null array: the crate has one null, `$-1`.
+//! - Arrays, maps and sets: the crate needs a temporary tree of its own frame type, and it hashes maps and sets, which
+//!   loses their order.
+//! - Integers: the crate counts digits in floating point, and appends a stray NUL byte to numbers near 10¹⁸.
+//! - The RESP2 null array: the crate's only null is `$-1`.
 //!
-//! Replies are of our own making and shallow, so writing them may recurse.
+//! The proxy builds these replies itself and they are shallow, so recursion is safe here.
 
 use std::borrow::Cow;
 
@@ -22,13 +22,13 @@ use redis_protocol::resp3::types::{BorrowedFrame as Resp3, VerbatimStringFormat}
 use super::integer::{wire_length, write_bulk, write_header, write_line};
 use crate::lock::{Token, Validity};
 
-/// Which protocol a connection speaks; `HELLO` changes it.
+/// The protocol version of a connection, selected with `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Version {
-    /// What every connection begins with.
+    /// The initial version of every connection.
     #[default]
     Resp2,
-    /// Maps, sets, verbatim strings and one null.
+    /// Adds maps, sets, verbatim strings and a single null type.
     Resp3,
 }
 
@@ -55,9 +55,10 @@ pub enum Reply {
     Null,
     /// `_` in RESP3, `*-1` in RESP2.
     NullArray,
-    /// An array of a bulk and one or two integers. It is the most frequent reply, and so takes no memory.
+    /// A lock grant: an array of a bulk string and one or two integers. It is the most frequent reply, so it has a
+    /// variant that does not allocate.
     Grant { token: Token, validity: Validity, fence: Option<u64> },
-    /// One whole reply of the upstream, as it came, among ours in the reply to EXEC.
+    /// A complete upstream reply, passed through unchanged as an element of the reply to `EXEC`.
     Relayed(Bytes),
 }
 
@@ -104,7 +105,7 @@ impl Reply {
     }
 }
 
-/// Appends `>3`, the header of a push: no reply, but a message that was not asked for. RESP3 only.
+/// Appends a push (`>`), an out-of-band message that is not a reply to any request. RESP3 only.
 pub fn encode_push(elements: &[Reply], out: &mut BytesMut) {
     encode_all(b'>', elements, Version::Resp3, out);
 }
@@ -124,11 +125,11 @@ fn encode_resp3(frame: &Resp3<'_>, out: &mut BytesMut) {
     resp3::extend_encode_borrowed(out, frame, false).expect(ROOM);
 }
 
-/// Why encoding cannot fail, whatever the frame holds: too little room is its only error.
+/// Why encoding cannot fail for any frame: the encoder's only error is a buffer that is too small.
 const ROOM: &str = "the encoder extends the buffer by the frame's own length before it writes";
 
-/// A text that stays on one line: what an error quotes may come from a client or a primary, and a line end in it would
-/// begin another reply.
+/// Replaces control characters with spaces. An error may quote text from a client or a primary, and a line ending in
+/// that text would inject another reply.
 fn one_line(text: &str) -> Cow<'_, str> {
     let is_control = |symbol: char| symbol.is_ascii_control();
     if text.bytes().any(|byte| byte.is_ascii_control()) { text.replace(is_control, " ").into() } else { text.into() }

@@ -1,4 +1,4 @@
-//! The bytes of each reply, and that another decoder reads them back.
+//! Tests of the encoding of each reply, including round trips through an independent decoder.
 
 use proptest::prelude::*;
 use redis_protocol::resp2::decode::decode as decode_resp2;
@@ -20,7 +20,7 @@ fn bulk(text: &'static str) -> Reply {
 }
 
 #[test]
-fn each_reply_has_its_bytes_in_both_versions() {
+fn each_reply_encodes_correctly_in_both_versions() {
     let table: &[(Reply, &str, &str)] = &[
         (Reply::OK, "+OK\r\n", "+OK\r\n"),
         (Reply::Error("ERR no".into()), "-ERR no\r\n", "-ERR no\r\n"),
@@ -57,7 +57,7 @@ fn a_text_with_line_ends_stays_one_reply() {
 }
 
 #[test]
-fn a_push_is_told_from_a_reply_by_its_first_byte() {
+fn a_push_has_its_own_type_byte() {
     let mut out = BytesMut::new();
     encode_push(&[Reply::Bulk("rlock-lost".into()), Reply::Bulk("job".into())], &mut out);
     assert_eq!(&out[..], b">2\r\n$10\r\nrlock-lost\r\n$3\r\njob\r\n");
@@ -83,7 +83,7 @@ fn replies() -> impl Strategy<Value = Reply> {
     })
 }
 
-/// What a RESP2 decoder must make of the reply.
+/// Returns the frame that a RESP2 decoder must produce for the reply.
 fn as_resp2(reply: &Reply) -> Frame2 {
     match reply {
         Reply::Status(text) => Frame2::SimpleString(one_line(text).as_bytes().to_vec()),
@@ -99,8 +99,8 @@ fn as_resp2(reply: &Reply) -> Frame2 {
     }
 }
 
-/// Whether a RESP3 decoder made the reply's frame of it. Maps and sets are compared by what the decoder keeps of them:
-/// it drops what is there twice.
+/// Whether `frame`, produced by a RESP3 decoder, matches the reply. The comparison of maps and sets allows for the
+/// decoder dropping duplicates.
 fn is_resp3(reply: &Reply, frame: &Frame3) -> bool {
     match (reply, frame) {
         (Reply::Status(text), Frame3::SimpleString { data, .. }) => one_line(text).as_bytes() == data,

@@ -1,16 +1,17 @@
-//! Requests as they come from clients: incremental, bounded, inline too.
+//! Incremental, bounded decoder for client requests, including inline commands.
 //!
-//! The rules are Redis' own (`processMultibulkBuffer` and `processInlineBuffer` in its `networking.c`), down to what
-//! it lets pass: blank lines, `*0` and `*-10` are skipped without a reply, a header ends at `\r` whatever byte follows,
-//! and the two bytes behind a bulk string are not looked at. A request that this decoder and a server behind the proxy
-//! measured differently would shift every request after it.
+//! It follows Redis (`processMultibulkBuffer` and `processInlineBuffer` in `networking.c`), including its leniencies:
+//! blank lines, `*0` and `*-10` are skipped without a reply, a header ends at `\r` whatever byte follows, and the two
+//! bytes after a bulk string are not checked. If this decoder and the upstream framed one request differently, they
+//! would disagree about every request after it.
 //!
-//! A request stays in the read buffer until its last byte is there. It is then split off once, and its arguments are
-//! slices of it. In between, the decoder keeps its place, so that slow input costs no more than fast. Lengths are checked against
-//! [`RequestLimits`] as their headers are read; memory is set aside only for what has come, and a small step ahead.
+//! A request stays in the read buffer until it is complete. It is then split off once, and its arguments are slices of
+//! it. The decoder keeps its position between reads, so slow input costs no more than fast input. Lengths are checked
+//! against [`RequestLimits`] as their headers are read, and memory is reserved only in proportion to the bytes
+//! received, plus a small read-ahead.
 //!
-//! `redis-protocol` does not serve here: it parses a growing frame again from its start, knows neither limits nor
-//! inline commands.
+//! `redis-protocol` is not suitable here: it reparses an incomplete frame from the start, has no limits, and does not
+//! support inline commands.
 
 use std::ops::Range;
 
@@ -19,31 +20,31 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::integer::{parse_integer, short_header, write_bulk, write_header};
 use crate::limits::{LINE_BYTES, PROTOCOL_BULK_BYTES, PROTOCOL_ELEMENTS, READ_AHEAD_BYTES, RETAINED_BUFFER_BYTES};
 
-/// Places of arguments that are kept from one request to the next; a longer list is given back.
+/// Maximum capacity of the list of argument ranges that is reused between requests. A larger list is freed.
 const RETAINED_ARGUMENTS: usize = 64;
 
-/// One command with its arguments, at least one; slices of the read buffer.
+/// A decoded request: at least one argument, each a slice of the read buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The command's name and what follows it. Keeping any of them keeps the memory of the whole request.
+    /// The command name followed by its arguments. Holding any of them keeps the whole request's memory alive.
     pub arguments: Vec<Bytes>,
 }
 
-/// What a request may measure at most.
+/// Size limits for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestLimits {
-    /// Elements of one request.
+    /// Maximum number of elements in a request.
     pub elements: usize,
-    /// Length of one bulk string, in bytes.
+    /// Maximum length of a bulk string, in bytes.
     pub bulk_bytes: usize,
-    /// All arguments of one request together, in bytes.
+    /// Maximum total length of a request's arguments, in bytes.
     pub request_bytes: usize,
-    /// Whether the connection has yet to authenticate: the error texts say so.
+    /// Whether the connection has yet to authenticate. Selects the error that is returned when a limit is exceeded.
     pub unauthenticated: bool,
 }
 
 impl RequestLimits {
-    /// Whether a request may have this many elements.
+    /// Checks that a request may have this many elements.
     pub(super) fn check_elements(&self, elements: usize) -> Result<(), ProtocolError> {
         match elements <= self.elements {
             true => Ok(()),
@@ -52,7 +53,7 @@ impl RequestLimits {
         }
     }
 
-    /// Whether an argument of `length` bytes may follow arguments of `before` bytes in all.
+    /// Checks that an argument of `length` bytes may follow arguments that total `before` bytes.
     pub(super) fn check_bulk(&self, length: usize, before: usize) -> Result<(), ProtocolError> {
         match length <= self.bulk_bytes && length <= self.request_bytes.saturating_sub(before) {
             true => Ok(()),
@@ -62,14 +63,14 @@ impl RequestLimits {
     }
 }
 
-/// Input that is no request. The connection gets `-ERR `, this error's text, and is closed: what follows cannot be
-/// distinguished from the rest of the bad request. The texts are those of Redis.
+/// A malformed request. The client receives `-ERR ` with this error's text and is disconnected, because the start of
+/// its next request cannot be found. The texts match those of Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// `*N` is no number, or more elements than allowed.
+    /// `*N` is not a number, or exceeds the element limit.
     #[error("Protocol error: invalid multibulk length")]
     MultibulkLength,
-    /// `$N` is no number, negative, or more bytes than allowed.
+    /// `$N` is not a number, is negative, or exceeds a size limit.
     #[error("Protocol error: invalid bulk length")]
     BulkLength,
     /// More elements than a connection may send before it authenticates.
@@ -78,24 +79,24 @@ pub enum ProtocolError {
     /// More bytes than a connection may send before it authenticates.
     #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedBulkLength,
-    /// This byte stands where a bulk string's `$` belongs.
+    /// This byte was found where the `$` of a bulk string was expected.
     #[error("Protocol error: expected '$', got '{}'", Visible(*.0))]
     ExpectedBulk(u8),
-    /// `*` with no line end in [`LINE_BYTES`].
+    /// A `*` header has no line ending within [`LINE_BYTES`].
     #[error("Protocol error: too big mbulk count string")]
     MultibulkLine,
-    /// `$` with no line end in [`LINE_BYTES`].
+    /// A `$` header has no line ending within [`LINE_BYTES`].
     #[error("Protocol error: too big bulk count string")]
     BulkLine,
-    /// An inline command with no line end in [`LINE_BYTES`].
+    /// An inline command has no line ending within [`LINE_BYTES`].
     #[error("Protocol error: too big inline request")]
     InlineLine,
-    /// An inline command whose quotes do not close, or close inside of a word.
+    /// An inline command has an unclosed quote, or a closing quote in the middle of a word.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
 }
 
-/// A byte as it may stand in an error line: itself when it prints, else escaped.
+/// Displays a byte in an error message, escaped unless it is printable.
 pub(super) struct Visible(pub(super) u8);
 
 impl std::fmt::Display for Visible {
@@ -107,23 +108,23 @@ impl std::fmt::Display for Visible {
     }
 }
 
-/// Finds requests in a connection's bytes; keeps its place between reads.
+/// Incremental decoder for the requests on a connection.
 ///
-/// The buffer handed to [`decode`](Self::decode) belongs to the decoder until the connection ends: append to it only.
+/// The buffer passed to [`decode`](Self::decode) belongs to the decoder until the connection closes: only append to it.
 #[derive(Debug, Default)]
 pub struct RequestDecoder {
     state: DecoderState,
-    /// Where the next line or bulk string begins, counted from the buffer's front, which is where the request begins.
+    /// Offset of the next line or bulk string. The current request always starts at the front of the buffer.
     position: usize,
-    /// How many bytes from `position` on are known not to end the line.
+    /// Number of bytes from `position` that have already been searched for the line ending.
     searched: usize,
-    /// Where the arguments are that have come whole.
+    /// Buffer ranges of the arguments that are complete.
     arguments: Vec<Range<usize>>,
-    /// How long they are, all together.
+    /// Total length of the arguments whose headers have been read.
     argument_bytes: usize,
     /// Whether the buffer has grown beyond what an idle connection may keep.
     grown: bool,
-    /// Bytes searched and steps taken, for tests to see that slow input costs no more than fast.
+    /// Bytes searched plus steps taken. Lets tests check that slow input costs no more than fast input.
     #[cfg(test)]
     work: usize,
 }
@@ -137,11 +138,11 @@ enum DecoderState {
     Inline,
     /// In a `*N` line.
     Count,
-    /// In a `$N` line; so many bulk strings are to come.
+    /// In a `$N` line, with `left` bulk strings remaining, including this one.
     Length { left: usize },
-    /// In a bulk string of `length` bytes, the first of `left` to come.
+    /// In a bulk string of `length` bytes, with `left` bulk strings remaining, including this one.
     Bulk { left: usize, length: usize },
-    /// The input was no request.
+    /// The input was malformed.
     Failed(ProtocolError),
 }
 
@@ -152,10 +153,10 @@ enum DecoderStep {
 }
 
 impl RequestDecoder {
-    /// The next whole request, taken off the front of `buffer`; `None` when more bytes are needed.
+    /// Removes the next complete request from the front of `buffer`. Returns `None` if more bytes are needed.
     ///
-    /// `limits` may differ from call to call and hold for the headers read in that call. After an error, every call
-    /// gives the same error.
+    /// `limits` may change between calls, and applies to the headers read during this call. After an error, every call
+    /// returns the same error.
     pub fn decode(&mut self, buffer: &mut BytesMut, limits: &RequestLimits) -> Result<Option<Request>, ProtocolError> {
         self.grown |= buffer.capacity() > RETAINED_BUFFER_BYTES;
         loop {
@@ -174,7 +175,7 @@ impl RequestDecoder {
         }
     }
 
-    /// Whether no request has begun: what a decode left unfinished counts, bytes not yet decoded do not.
+    /// Returns `true` unless a request is partially decoded. Buffered bytes that `decode` has not seen do not count.
     pub fn is_between_requests(&self) -> bool {
         matches!(self.state, DecoderState::Start)
     }
@@ -198,13 +199,13 @@ impl RequestDecoder {
                 };
                 Ok(DecoderStep::Onward)
             }
-            // The line is there → Start.
+            // The line is complete → Start.
             DecoderState::Inline => self.inline(buffer, limits),
-            // The line is there → Length, or Start when nothing is announced.
+            // The line is complete → Length, or Start if the count is not positive.
             DecoderState::Count => self.count(buffer, limits),
-            // The line is there → Bulk.
+            // The line is complete → Bulk.
             DecoderState::Length { left } => self.length(buffer, limits, left),
-            // The bytes are there → Length, or Start behind the last one.
+            // The string is complete → Length, or Start after the last one.
             DecoderState::Bulk { left, length } => Ok(self.bulk(buffer, left, length)),
             DecoderState::Failed(error) => Err(error),
         }
@@ -247,7 +248,7 @@ impl RequestDecoder {
         let digits = match line {
             [b'$', digits @ ..] => digits,
             [other, ..] => return Err(ProtocolError::ExpectedBulk(*other)),
-            // The line is empty: what stands in the place of the `$` is its end.
+            // The line is empty, so its `\r` is where the `$` should be.
             [] => return Err(ProtocolError::ExpectedBulk(b'\r')),
         };
         let length = parse_integer(digits)
@@ -262,11 +263,11 @@ impl RequestDecoder {
 
     fn bulk(&mut self, buffer: &mut BytesMut, left: usize, length: usize) -> DecoderStep {
         let end = self.position + length;
-        // Behind the bulk string come two bytes that nobody looks at.
+        // The two bytes after the bulk string are skipped without being checked.
         let next = end + 2;
         if buffer.len() < next {
-            // Room for what was announced, but no more than has come already: an announcement alone costs its sender
-            // nothing and must cost us next to nothing, and a doubling buffer is copied a bounded number of times.
+            // Reserve space for the announced length, but at most double the buffer. A header alone costs the sender
+            // nothing, so it must not trigger a large allocation, and doubling bounds the number of copies.
             let missing = next - buffer.len();
             buffer.reserve(missing.min(buffer.len().max(READ_AHEAD_BYTES)));
             return DecoderStep::Starved;
@@ -279,8 +280,8 @@ impl RequestDecoder {
         self.take(buffer, next)
     }
 
-    /// Finds the arguments and the end of a request that has come in one piece and is written as libraries write it. All else,
-    /// and every error, is left to the states.
+    /// Fast path for a complete request in the form that client libraries send: records its arguments and returns its
+    /// end offset. Returns `None` for anything else, including errors, which the state machine then handles.
     fn measure_whole(&mut self, buffer: &[u8], limits: &RequestLimits) -> Option<usize> {
         let header = |kind, at: usize, most| {
             let (number, length) = short_header(kind, buffer.get(at..)?).filter(|(number, _)| *number <= most)?;
@@ -298,7 +299,7 @@ impl RequestDecoder {
         (count > 0 && end <= buffer.len()).then_some(end)
     }
 
-    /// Splits the request off, whose arguments all lie before `end`.
+    /// Splits off the request that occupies the first `end` bytes of `buffer`.
     fn take(&mut self, buffer: &mut BytesMut, end: usize) -> DecoderStep {
         let whole = buffer.split_to(end).freeze();
         let arguments = self.arguments.iter().map(|range| whole.slice(range.clone())).collect();
@@ -306,8 +307,8 @@ impl RequestDecoder {
         DecoderStep::Whole(arguments)
     }
 
-    /// The header line at `position` up to its `\r`, and where what follows it begins. The byte behind the `\r` must be
-    /// there, but may be any.
+    /// Returns the header line at `position`, without its `\r`, and the offset just past the line. The byte after the
+    /// `\r` must have arrived, but may have any value.
     fn header<'a>(
         &mut self,
         buffer: &'a [u8],
@@ -318,8 +319,8 @@ impl RequestDecoder {
         Ok(buffer.get(self.position..end).filter(|_| next <= buffer.len()).map(|line| (line, next)))
     }
 
-    /// Where `ending` is in the line at `position`. A line of [`LINE_BYTES`] may be followed by its end, no longer one,
-    /// in however many pieces it comes.
+    /// Returns the offset of `ending` in the line at `position`. Fails with `too_long` if more than [`LINE_BYTES`]
+    /// bytes precede it, regardless of how the input is split across reads.
     fn find(&mut self, ending: u8, buffer: &[u8], too_long: ProtocolError) -> Result<Option<usize>, ProtocolError> {
         let from = self.position + self.searched;
         let until = buffer.len().min(self.position + LINE_BYTES + 1);
@@ -338,14 +339,14 @@ impl RequestDecoder {
         }
     }
 
-    /// The next part of the same request begins at `position`.
+    /// Moves on to the next part of the current request, which starts at `position`.
     fn go_on(&mut self, state: DecoderState, position: usize) {
         self.state = state;
         self.position = position;
         self.searched = 0;
     }
 
-    /// The next request begins at the buffer's front.
+    /// Resets the decoder for the next request, which starts at the front of the buffer.
     fn restart(&mut self) {
         self.go_on(DecoderState::Start, 0);
         self.argument_bytes = 0;
@@ -356,9 +357,9 @@ impl RequestDecoder {
         }
     }
 
-    /// Leaves the memory of a large request to that request: a buffer that has grown would otherwise stay with the
-    /// connection, idle or not. What little has come behind the request is copied into a buffer of its own, at most
-    /// once for each time that the buffer has grown.
+    /// Replaces a buffer that has grown, so that its memory is freed with the large request instead of staying with a
+    /// possibly idle connection. The few bytes that follow the request are copied to the new buffer, at most once for
+    /// each time the buffer has grown.
     fn shrink(&mut self, buffer: &mut BytesMut) {
         if self.grown && buffer.len() <= RETAINED_BUFFER_BYTES {
             *buffer = BytesMut::from(&buffer[..]);
@@ -375,15 +376,16 @@ pub fn encode_request(arguments: &[&[u8]], out: &mut BytesMut) {
     }
 }
 
-// Inline commands: a line typed by hand into `nc`, split into arguments.
-//
-// The quoting is that of Redis (`sdssplitargs`): words apart by white space; `"…"` with `\n`, `\r`, `\t`, `\b`, `\a`,
-// `\xHH` and `\` before any other byte standing for that byte; `'…'` with `\'` only. A quote may open in the middle of
-// a word, but a closing quote ends the word and white space or the line's end must follow. A NUL byte, behind which
-// servers written in C find no line end, is a byte like any other here; for those the
-// [delimiter](super::RequestDelimiter) takes such a line for no request.
-
-/// The arguments on `line`, which is without its line end; none when it is blank. Words without quotes are slices.
+/// Splits an inline command, such as one typed into `nc`, into arguments. `line` excludes the line ending. A blank line
+/// has no arguments. Unquoted words are slices of `line`.
+///
+/// Quoting follows `sdssplitargs` in Redis. Words are separated by whitespace. `"…"` supports `\n`, `\r`, `\t`, `\b`,
+/// `\a` and `\xHH`, and a backslash before any other byte yields that byte. `'…'` supports only `\'`. A quote may open
+/// in the middle of a word, but a closing quote ends the word and must be followed by whitespace or the end of the
+/// line.
+///
+/// NUL is an ordinary byte here. Servers written in C cannot find a line ending after it, so the
+/// [delimiter](super::RequestDelimiter) treats such a line as malformed.
 pub(super) fn split(line: &Bytes, limits: &RequestLimits) -> Result<Vec<Bytes>, ProtocolError> {
     let mut arguments = Vec::new();
     let mut argument_bytes = 0;
@@ -403,7 +405,7 @@ pub(super) fn split(line: &Bytes, limits: &RequestLimits) -> Result<Vec<Bytes>, 
     }
 }
 
-/// The word that begins at `start`, and where it ends.
+/// Returns the word that starts at `start`, and its end offset.
 fn word(line: &Bytes, start: usize) -> Result<(Bytes, usize), ProtocolError> {
     let rest = line.get(start..).unwrap_or_default();
     let plain = rest.iter().take_while(|byte| !is_separator(**byte) && !matches!(byte, b'"' | b'\'')).count();
@@ -415,7 +417,7 @@ fn word(line: &Bytes, start: usize) -> Result<(Bytes, usize), ProtocolError> {
     }
 }
 
-/// A word that has quotes in it, unquoted into a buffer.
+/// Unquotes the word that starts at `start` into a new buffer. Returns it and its end offset.
 fn quoted_word(line: &[u8], start: usize) -> Result<(Bytes, usize), ProtocolError> {
     let mut word = Vec::new();
     let mut quote = None;
@@ -460,12 +462,12 @@ fn quoted_word(line: &[u8], start: usize) -> Result<(Bytes, usize), ProtocolErro
     }
 }
 
-/// What may stand between words, as C's `isspace` has it.
+/// Whether `byte` is skipped between words. Matches `isspace` in C.
 fn is_space(byte: u8) -> bool {
     is_separator(byte) || matches!(byte, 0x0b | 0x0c)
 }
 
-/// What ends a word: vertical tab and form feed do not.
+/// Whether `byte` ends an unquoted word. Vertical tab and form feed do not.
 fn is_separator(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
@@ -481,7 +483,7 @@ fn escape(byte: u8) -> u8 {
     }
 }
 
-/// The value of an ASCII hex digit; of anything else, zero.
+/// Returns the value of an ASCII hex digit, or zero for any other byte.
 fn hex_digit(digit: u8) -> u8 {
     match digit {
         b'0'..=b'9' => digit - b'0',
@@ -549,7 +551,7 @@ mod inline_tests {
     }
 
     #[test]
-    fn limits_hold_for_words() {
+    fn limits_apply_to_inline_arguments() {
         assert_eq!(words(b"a b c d").map(|words| words.len()), Ok(4));
         assert_eq!(words(b"a b c d e"), Err(ProtocolError::MultibulkLength));
         assert_eq!(words(b"12345678 1234567 1").map(|words| words.len()), Ok(3));
@@ -562,7 +564,7 @@ mod inline_tests {
     }
 
     #[test]
-    fn plain_words_share_the_line() {
+    fn unquoted_words_are_slices_of_the_line() {
         let line = Bytes::from(b"GET key".to_vec());
         let words = split(&line, &LIMITS).expect("two words");
         assert_eq!(words[1].as_ptr(), line[4..].as_ptr());

@@ -1,4 +1,4 @@
-//! Requests: the rules as tables, then any bytes in any pieces.
+//! Tests of the request decoder: tables for the rules, then property tests with arbitrary bytes and chunking.
 
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ const STRANGER: RequestLimits =
 
 type Outcome = (Vec<Vec<Bytes>>, Option<ProtocolError>);
 
-/// Every request in `input`, which comes in pieces of the given lengths (and the rest in one), up to the first error.
+/// Decodes `input` up to the first error, feeding it in chunks of the given lengths and the remainder in one chunk.
 fn decode_in_pieces(input: &[u8], pieces: &[usize], limits: &RequestLimits) -> Outcome {
     let mut decoder = RequestDecoder::default();
     let mut buffer = BytesMut::new();
@@ -57,7 +57,7 @@ fn requests_are_found_as_redis_finds_them() {
         ("*0\r\n*-1\r\n*-10\r\nPING\r\n", &[&["PING"]]),
         ("*0\r\n", &[]),
         ("SET k 'a b'\r\n*1\r\n$4\r\nPING\r\nECHO \"\\x41\"\n", &[&["SET", "k", "a b"], &["PING"], &["ECHO", "A"]]),
-        // The byte behind a header's \r, and the two behind a bulk string, may be any.
+        // The byte after a header's \r and the two bytes after a bulk string may have any value.
         ("*1\rx$4\ryPING??*1\r\n$1\r\na\r\n", &[&["PING"], &["a"]]),
         ("$4\r\n", &[&["$4"]]),
         ("*1\r\n$4\r\nPING\r", &[]),
@@ -70,7 +70,7 @@ fn requests_are_found_as_redis_finds_them() {
 }
 
 #[test]
-fn bad_framing_has_the_words_of_redis() {
+fn framing_errors_match_the_messages_of_redis() {
     let line = |length: usize| "x".repeat(length);
     let table: &[(String, &str)] = &[
         ("*x\r\n".into(), "invalid multibulk length"),
@@ -117,7 +117,7 @@ fn error_lines_are_free_of_control_bytes() {
 }
 
 #[test]
-fn lines_end_within_their_limit_in_any_pieces() {
+fn line_limit_is_independent_of_chunking() {
     let longest = "x".repeat(LINE_BYTES);
     let limits = RequestLimits { bulk_bytes: LINE_BYTES, ..LIMITS };
     for pieces in [&[][..], &[LINE_BYTES], &[LINE_BYTES + 1], &[1, 70_000]] {
@@ -129,7 +129,7 @@ fn lines_end_within_their_limit_in_any_pieces() {
 }
 
 #[test]
-fn strangers_are_told_why_their_limits_are_low() {
+fn unauthenticated_limits_have_their_own_errors() {
     let table: &[(&str, ProtocolError)] = &[
         ("*11\r\n", ProtocolError::UnauthenticatedMultibulkLength),
         ("*2147483648\r\n", ProtocolError::MultibulkLength),
@@ -145,7 +145,7 @@ fn strangers_are_told_why_their_limits_are_low() {
 }
 
 #[test]
-fn limits_hold_for_the_headers_read_under_them() {
+fn limits_apply_when_a_header_is_read() {
     let mut decoder = RequestDecoder::default();
     let mut buffer = BytesMut::from(&b"*2\r\n$4\r\nAUTH\r\n"[..]);
     assert_eq!(decoder.decode(&mut buffer, &STRANGER), Ok(None));
@@ -159,7 +159,7 @@ fn limits_hold_for_the_headers_read_under_them() {
 }
 
 #[test]
-fn each_request_has_the_whole_limit_to_itself() {
+fn size_limit_applies_to_each_request_separately() {
     let limits = RequestLimits { bulk_bytes: 8, request_bytes: 10, ..LIMITS };
     let mut full = BytesMut::new();
     encode_request(&[b"12345678", b"12"], &mut full);
@@ -181,7 +181,7 @@ fn the_protocol_has_limits_of_its_own() {
 }
 
 #[test]
-fn an_announcement_reserves_only_a_small_step() {
+fn a_header_alone_reserves_little_memory() {
     let limits = RequestLimits { elements: 1 << 20, bulk_bytes: 1 << 29, request_bytes: 1 << 29, ..LIMITS };
     for announcement in ["*1\r\n$536870912\r\n", "*1048576\r\n$1\r\n", "*1048576\r\n"] {
         let mut decoder = RequestDecoder::default();
@@ -229,7 +229,7 @@ fn a_megabyte_byte_by_byte_costs_linear_work() {
 }
 
 #[test]
-fn a_connection_gives_back_what_a_large_request_took() {
+fn buffers_shrink_after_a_large_request() {
     let mut decoder = RequestDecoder::default();
     let mut buffer = BytesMut::new();
     encode_request(&[b"SET", &vec![b'x'; 1_000_000]], &mut buffer);
@@ -248,7 +248,7 @@ fn a_connection_gives_back_what_a_large_request_took() {
     assert!(buffer.capacity() <= RETAINED_BUFFER_BYTES, "{} bytes kept", buffer.capacity());
 }
 
-/// A request, and its bytes on the wire: an array, or inline where that can be distinguished.
+/// Generates a request and its encoding: an array, an inline command, or an empty request that is skipped.
 fn requests() -> impl Strategy<Value = (Vec<Bytes>, Vec<u8>)> {
     let argument = proptest::collection::vec(any::<u8>(), 0..12).prop_map(Bytes::from);
     let array = proptest::collection::vec(argument, 1..6).prop_map(|arguments| {
@@ -317,7 +317,7 @@ proptest! {
         ),
     ) {
         let limits = RequestLimits { elements: 20, bulk_bytes: 2_000, request_bytes: 5_000, unauthenticated: false };
-        // A request, a line that has no end, and what one read brought.
+        // Upper bound: one request, one unterminated line and one read.
         let largest = limits.request_bytes + 32 * limits.elements + LINE_BYTES + 512;
         let mut decoder = RequestDecoder::default();
         let mut buffer = BytesMut::new();
