@@ -1,12 +1,12 @@
-//! Stream sockets, TCP or Unix, behind one type.
+//! A single stream socket type for TCP, Unix and TLS connections.
 //!
-//! The two differ in how they are opened and in nothing after that, so the session sees one [`Socket`] with tokio's
-//! readiness interface: ask what is ready, try, and get `WouldBlock` when the system is not. Every option that matters is set
-//! here, none is inherited: no delay for small replies, keep-alive and the limit on unacknowledged data, by which a
-//! peer that vanished without a word is found out.
+//! They differ only in how they are opened, so a session sees one [`Socket`] with tokio's readiness interface: wait for
+//! readiness, try the operation, and handle `WouldBlock`. Every socket option that matters is set explicitly here:
+//! `TCP_NODELAY` for small replies, and keep-alive and `TCP_USER_TIMEOUT` to detect a peer that vanished without
+//! closing the connection.
 //!
-//! Listening sockets are in `listener`, with those that a service manager has bound for us, and TLS, which a
-//! socket speaks from its first byte or never, in `encrypted`.
+//! `listener` has the listening sockets, including those inherited from a service manager. `encrypted` has TLS, which a
+//! socket uses either from its first byte or not at all.
 
 mod connect;
 mod encrypted;
@@ -35,25 +35,25 @@ use crate::tls::ServerTls;
 /// A connected stream.
 #[derive(Debug)]
 pub enum Socket {
-    /// Over IP.
+    /// A TCP connection.
     Tcp(TcpStream),
-    /// Over a file's name.
+    /// A Unix domain socket connection.
     Unix(UnixStream),
-    /// Over IP, by TLS.
+    /// A TLS connection over TCP.
     Encrypted(Box<EncryptedStream>),
 }
 
-/// Who is at the other end, as logs and CLIENT LIST name it.
+/// The address of a peer, as shown in logs and in `CLIENT LIST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
     /// The peer's address and port.
     Tcp(SocketAddr),
-    /// A Unix peer has no name: this is the file that it came through.
+    /// The path of the socket that the peer connected to. Unix peers have no address of their own.
     Unix(PathBuf),
 }
 
 impl fmt::Display for Peer {
-    /// `10.0.0.7:51234`, `[::1]:51234`, and, as Redis has it, `/run/proxy.sock:0`.
+    /// Formats as `10.0.0.7:51234` or `[::1]:51234`. Unix sockets follow Redis: `/run/proxy.sock:0`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => address.fmt(f),
@@ -62,7 +62,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// One call on whichever stream a socket has; on the one below where there is TLS.
+/// Evaluates an expression on the socket's underlying stream. With TLS, that is the raw TCP stream.
 macro_rules! on_stream {
     ($socket:expr, $stream:ident => $call:expr) => {
         match $socket {
@@ -77,22 +77,22 @@ macro_rules! on_stream {
 }
 
 impl Socket {
-    /// Begins TLS with a client that has connected, as the configuration says. On a Unix socket there is none.
+    /// Performs the server side of the TLS handshake with a newly accepted client. Returns a Unix socket unchanged.
     pub async fn accept_tls(self, tls: &ServerTls) -> io::Result<Self> {
         let Self::Tcp(stream) = self else { return Ok(self) };
         let config = tls.parts().map_err(io::Error::other)?;
         Ok(Self::Encrypted(Box::new(EncryptedStream::accept(stream, config).await?)))
     }
 
-    /// Whether what it writes is encrypted before it leaves, and cannot be taken back then.
+    /// Whether the socket uses TLS, in which case bytes cannot be retracted once they have been encrypted.
     pub fn is_encrypted(&self) -> bool {
         matches!(self, Self::Encrypted(_))
     }
 
-    /// Waits until the socket is ready for any of `interest`, or has failed. One task waits at a time.
+    /// Waits until the socket is ready for any of `interest`, or has failed. Only one task may wait at a time.
     ///
-    /// A socket has a place for who reads and one for who writes, which costs less than to stand in tokio's line of those
-    /// who wait for anything, as one has to for a failure alone.
+    /// Read and write readiness use tokio's single waker slot per direction, which is cheaper than joining its list of
+    /// waiters. Waiting for `Interest::ERROR` has to use that list.
     pub async fn ready(&self, interest: Interest) -> io::Result<()> {
         if interest.is_error() {
             return on_stream!(self, stream => stream.ready(interest).await.map(drop));
@@ -100,7 +100,7 @@ impl Socket {
         poll_fn(|context| self.poll_ready(context, interest)).await
     }
 
-    /// Whether the socket is ready for any of `interest`, which is no failure alone; if not, the task is woken when it is.
+    /// Polls for the read or write readiness in `interest`. `Interest::ERROR` is not supported.
     pub fn poll_ready(&self, context: &mut Context<'_>, interest: Interest) -> Poll<io::Result<()>> {
         if interest.is_readable() && self.has_news() {
             return Poll::Ready(Ok(()));
@@ -113,11 +113,10 @@ impl Socket {
         })
     }
 
-    /// Appends what has come to `buffer`, as far as it has room, and makes some where there is none; 0 at the stream's
-    /// end.
+    /// Reads available data into the spare capacity of `buffer`, growing it first if it is full. Returns 0 at EOF.
     ///
-    /// By way of tokio's polling read, which knows that a read that fills less than the room has emptied the socket: the
-    /// next wait then needs no second system call to find that out.
+    /// This goes through tokio's `poll_read`, which clears the readiness flag after a short read. That saves the second
+    /// system call otherwise needed to learn that the socket is drained.
     pub fn try_read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         let read = match self {
             Self::Tcp(stream) => stream.read_buf(buffer).now_or_never(),
@@ -133,7 +132,7 @@ impl Socket {
         read.unwrap_or_else(|| Err(ErrorKind::WouldBlock.into()))
     }
 
-    /// Whether something may have come: what the system has said so far, without asking it.
+    /// Whether a read may succeed, according to cached readiness. Makes no system call.
     pub fn is_readable(&self) -> bool {
         self.has_news() || on_stream!(self, stream => stream.try_io(Interest::READABLE, || Ok(())).is_ok())
     }
@@ -142,7 +141,8 @@ impl Socket {
         matches!(self, Self::Encrypted(stream) if stream.has_news())
     }
 
-    /// Writes as much as the system takes. What it has not taken must be offered again before anything else.
+    /// Writes as many bytes as the kernel accepts. The caller must retry with the remainder before it writes anything
+    /// else.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.try_write(bytes),
@@ -151,8 +151,8 @@ impl Socket {
         }
     }
 
-    /// Writes the last bytes and the end of the stream in one packet, so that the peer does not find the one without the other.
-    /// The stream has ended when all were taken.
+    /// Writes the final bytes and the FIN in one packet, so that the peer cannot see the data without the EOF. The
+    /// write side is shut down only if all bytes were written.
     pub fn write_and_end(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.hold_back(true)?;
         let written = self.try_write(bytes);
@@ -163,7 +163,7 @@ impl Socket {
         written
     }
 
-    /// Whether the system is to wait for more before it sends a packet that is not full.
+    /// Sets or clears `TCP_CORK`, which makes the kernel delay partial packets. Does nothing except for TCP on Linux.
     fn hold_back(&self, hold: bool) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(stream) = self.tcp() {
@@ -180,12 +180,12 @@ impl Socket {
         }
     }
 
-    /// Writes without asking the runtime first, which may not know yet that a fresh socket has room.
+    /// Writes without checking tokio's readiness, which may not yet show that a new socket is writable.
     pub fn write_first(&self, bytes: &[u8]) -> io::Result<usize> {
         on_stream!(self, stream => SockRef::from(stream).send(bytes))
     }
 
-    /// Tells the peer that nothing more comes. What was written before still arrives.
+    /// Shuts down the write side. Data that was already written is still delivered.
     pub fn shutdown_write(&mut self) -> io::Result<()> {
         if let Self::Encrypted(stream) = self {
             stream.say_goodbye();
@@ -193,12 +193,12 @@ impl Socket {
         on_stream!(&*self, stream => SockRef::from(stream).shutdown(Shutdown::Write))
     }
 
-    /// Ends the connection in both directions, at once: every task that waits on it wakes.
+    /// Shuts down both directions immediately, which wakes every task that waits on the socket.
     pub fn shutdown(&self) -> io::Result<()> {
         on_stream!(self, stream => SockRef::from(stream).shutdown(Shutdown::Both))
     }
 
-    /// The address that the client connected to, as CLIENT LIST names it.
+    /// Returns the address that the client connected to, as shown in `CLIENT LIST`.
     pub fn local_address(&self) -> io::Result<Peer> {
         match self {
             Self::Tcp(stream) => Ok(Peer::Tcp(stream.local_addr()?)),
@@ -209,18 +209,18 @@ impl Socket {
         }
     }
 
-    /// The address of the other end; a Unix socket has none.
+    /// Returns the peer's address, or `None` for a Unix socket.
     pub fn peer_address(&self) -> Option<SocketAddr> {
         self.tcp()?.peer_addr().ok()
     }
 
-    /// What has gone wrong with the connection since the last call, for instance that the peer has reset it. A reading
-    /// socket does not report once its stream has ended.
+    /// Returns and clears the socket's pending error, such as a reset by the peer. Reads no longer report errors after
+    /// EOF.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         on_stream!(self, stream => stream.take_error())
     }
 
-    /// Sends every write at once, and finds out about a peer that vanished. Unix sockets need neither.
+    /// Enables `TCP_NODELAY`, and keep-alive to detect a dead peer. Does nothing on a Unix socket.
     pub fn configure(&self, tcp: &Tcp) -> io::Result<()> {
         let Some(stream) = self.tcp() else { return Ok(()) };
         stream.set_nodelay(true)?;
@@ -231,8 +231,8 @@ impl Socket {
         SockRef::from(stream).set_tcp_keepalive(&keepalive)
     }
 
-    /// Ends the connection when the peer acknowledges nothing for some time. To the system a peer that is there and does
-    /// not read is one of these, so this is not for clients that may take their time.
+    /// Sets `TCP_USER_TIMEOUT`, which drops the connection if sent data stays unacknowledged for too long. The timeout
+    /// also applies to a live peer that has stopped reading, so do not use it for clients that may read slowly.
     pub fn limit_unacknowledged(&self, tcp: &Tcp) -> io::Result<()> {
         #[cfg(any(target_os = "linux", target_os = "android"))]
         if let (Some(stream), Some(timeout)) = (self.tcp(), tcp.user_timeout) {
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reset_behind_the_streams_end_shows_as_an_error() {
+    async fn a_reset_after_eof_is_reported_by_take_error() {
         let listener = Listener::bind(&anywhere(), false).await.expect("a free port");
         let (mut socket, client) = connected(&listener).await;
         drop(client);

@@ -1,5 +1,4 @@
-//! Opening connections, and the conversation with a Redis server: written once, for primaries, the upstream, sentinels and
-//! the command line.
+//! Outbound connections and a minimal Redis client, used for primaries, the upstream, sentinels and the command line.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -21,8 +20,8 @@ use crate::limits::{NEXT_ADDRESS_AFTER, PRIMARY_REPLY_BYTES, READ_AHEAD_BYTES};
 use crate::protocol::{Answer, AnswerReader, ReplyScanner, encode_request};
 use crate::tls::{ClientTls, Failure};
 
-/// Connects to a server, whose name is resolved each time, and sets the socket's options; `None` leaves the system's own,
-/// for a connection of a moment. Takes at most `limit`: an error of the kind `TimedOut` says that it was over.
+/// Connects to a server, resolving its name on every call, and applies the options in `tcp`. Short-lived connections
+/// pass `None` to keep the system defaults. Fails with `TimedOut` after at most `limit`.
 pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) -> io::Result<Socket> {
     let began = Instant::now();
     let opened = timeout(limit, open(&endpoint.address)).await;
@@ -32,19 +31,20 @@ pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) ->
         socket.limit_unacknowledged(tcp)?;
     }
     let (Socket::Tcp(_), Some(tls)) = (&socket, &endpoint.tls) else { return Ok(socket) };
-    // A little less than is left: who called may give up at the same moment, and would not learn why.
+    // Use slightly less than the remaining time. The caller may have the same deadline, and would otherwise time out
+    // first and miss the more specific error.
     let left = limit.saturating_sub(began.elapsed()) * 9 / 10;
     let encrypted = timeout(left, encrypt(socket, &endpoint.address, tls)).await;
     encrypted.unwrap_or_else(|_| Err(Failure::Silence.into()))
 }
 
-/// Begins TLS with a server, which must show a certificate for its name.
+/// Performs the TLS handshake with a server, which must present a certificate for its name.
 async fn encrypt(socket: Socket, address: &Address, tls: &ClientTls) -> io::Result<Socket> {
     let (Socket::Tcp(stream), Address::Tcp { host, .. }) = (socket, address) else {
         return Err(io::Error::new(ErrorKind::Unsupported, "there is no TLS on a Unix socket"));
     };
     let config = tls.parts().map_err(io::Error::other)?;
-    // An address with a zone is one without it to everybody else.
+    // Strip an IPv6 zone ID: it only has meaning on this host.
     let name = tls.files().server_name.as_deref().unwrap_or_else(|| host.split('%').next().unwrap_or(host));
     let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     Ok(Socket::Encrypted(Box::new(EncryptedStream::connect(stream, config, name).await?)))
@@ -59,8 +59,8 @@ async fn open(address: &Address) -> io::Result<Socket> {
     }
 }
 
-/// Connects to whichever address of a server answers first. As RFC 8305 has it, the next one is tried when the one before
-/// has failed or has taken a while, and the families take turns: a name whose first address is dead costs a moment only.
+/// Happy Eyeballs (RFC 8305): returns the first connection that succeeds. The next address is tried as soon as an
+/// attempt fails or after a short delay, and address families alternate, so a dead first address costs little time.
 async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut untried = alternating(addresses).into_iter();
     let mut attempts = FuturesUnordered::new();
@@ -78,7 +78,7 @@ async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-/// The addresses in the resolver's order, but IPv4 and IPv6 in turns.
+/// Interleaves IPv4 and IPv6 addresses, keeping the resolver's order within each family.
 fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_ipv6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address.is_ipv6() == is_ipv6);
@@ -91,13 +91,13 @@ fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     all
 }
 
-/// What a [`Conversation`] goes over: ask what is ready, try, and get `WouldBlock` when it is not.
+/// The non-blocking byte stream under a [`Conversation`]. Reads and writes fail with `WouldBlock` if it is not ready.
 pub trait Transport {
-    /// Waits until it is ready for any of `interest`, or has failed.
+    /// Waits until the stream is ready for any of `interest`, or has failed.
     fn ready(&self, interest: Interest) -> impl Future<Output = io::Result<()>> + Send;
-    /// Appends what has come to `buffer`; 0 at the stream's end.
+    /// Appends available data to `buffer`. Returns 0 at EOF.
     fn try_read(&mut self, buffer: &mut BytesMut) -> io::Result<usize>;
-    /// Sends as much as is taken.
+    /// Writes as many bytes as possible without blocking.
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize>;
 }
 
@@ -115,14 +115,16 @@ impl Transport for Socket {
     }
 }
 
-/// Commands of the proxy's own to a Redis server, and their answers. It has no time-outs: who asks knows how long to wait.
+/// A minimal pipelining client for the commands that the proxy itself sends to a Redis server. It has no timeouts:
+/// callers apply their own.
 ///
-/// An error of the kind `Other` says that what came is no reply. An error reply is an answer like any other.
+/// An I/O error of kind `Other` means that the server sent a malformed reply. Error replies are returned like any other
+/// reply.
 #[derive(Debug)]
 pub struct Conversation<T = Socket> {
-    /// What it goes over; may be taken for other use when all has been answered.
+    /// The underlying stream. May be taken for other uses once every request has been answered.
     pub transport: T,
-    /// Requests that have not been sent.
+    /// Encoded requests that have not been sent yet.
     pub output: BytesMut,
     input: BytesMut,
     reader: AnswerReader,
@@ -130,7 +132,7 @@ pub struct Conversation<T = Socket> {
 }
 
 impl<T: Transport> Conversation<T> {
-    /// A conversation in which answers have at most `longest` bytes and `deepest` levels.
+    /// Creates a conversation that accepts replies of at most `longest` bytes and `deepest` levels of nesting.
     pub fn new(transport: T, longest: usize, deepest: usize) -> Self {
         Self {
             transport,
@@ -141,17 +143,17 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
-    /// From here on answers have at most `longest` bytes. All before must have been read.
+    /// Limits later replies to `longest` bytes. All earlier replies must have been read.
     pub fn limit_answers(&mut self, longest: usize) {
         self.reader = AnswerReader::new(longest, self.deepest);
     }
 
-    /// Shows the endpoint's password, if it has one. Returns the server's error where it is refused.
+    /// Sends `AUTH` if the endpoint has a password. Returns the server's error if authentication fails.
     pub async fn log_in(&mut self, endpoint: &Endpoint) -> io::Result<Option<Bytes>> {
         self.set_up(auth_command(endpoint).as_slice()).await
     }
 
-    /// Sends these commands at once, and reads their replies in any version of the protocol. Returns the first that is an error.
+    /// Pipelines `commands` and reads their replies, in RESP2 or RESP3. Stops at the first error reply and returns it.
     pub async fn set_up(&mut self, commands: &[Vec<Vec<u8>>]) -> io::Result<Option<Bytes>> {
         for words in commands {
             encode_request(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut self.output);
@@ -164,13 +166,13 @@ impl<T: Transport> Conversation<T> {
         Ok(None)
     }
 
-    /// Sends one command and waits for its reply as it is written, in any version of the protocol.
+    /// Sends one command and returns its undecoded reply, in RESP2 or RESP3.
     pub async fn ask_raw(&mut self, words: &[&[u8]]) -> io::Result<BytesMut> {
         encode_request(words, &mut self.output);
         self.next_reply().await
     }
 
-    /// Waits for the next reply, as it is written.
+    /// Waits for the next reply and returns it undecoded.
     pub async fn next_reply(&mut self) -> io::Result<BytesMut> {
         loop {
             if let Some(reply) = self.raw_reply()? {
@@ -180,7 +182,7 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
-    /// The next whole reply of what has been read, as it is written. Pushes are passed over.
+    /// Returns the next complete reply in the input buffer, undecoded. Skips pushes.
     pub fn raw_reply(&mut self) -> io::Result<Option<BytesMut>> {
         loop {
             let scan = ReplyScanner::new(self.deepest).scan(&self.input).map_err(io::Error::other)?;
@@ -195,7 +197,7 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
-    /// Sends one command and waits for its answer, in RESP2.
+    /// Sends one command and returns its decoded reply. RESP2 only.
     pub async fn ask(&mut self, words: &[&[u8]]) -> io::Result<Answer> {
         encode_request(words, &mut self.output);
         Ok(match self.next_answer().await? {
@@ -204,7 +206,7 @@ impl<T: Transport> Conversation<T> {
         })
     }
 
-    /// Sends what is in `output`, until the next answer is whole.
+    /// Waits for the next reply and decodes it, writing `output` in the meantime.
     pub async fn next_answer(&mut self) -> io::Result<Answer> {
         self.write()?;
         loop {
@@ -215,7 +217,7 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
-    /// Sends one command, and lets `take` decide what its reply is: for a peer that may be no Redis server at all.
+    /// Sends one command and parses the reply with `take`. For peers that may not be Redis servers.
     pub async fn ask_with<R>(
         &mut self,
         words: &[&[u8]],
@@ -230,7 +232,7 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
-    /// Writes, waits and reads, once.
+    /// Performs one I/O step: writes, waits for readiness, then reads.
     async fn advance(&mut self) -> io::Result<()> {
         self.write()?;
         let wanted = if self.output.is_empty() { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
@@ -238,7 +240,7 @@ impl<T: Transport> Conversation<T> {
         self.read(READ_AHEAD_BYTES).map(drop)
     }
 
-    /// Writes as much of `output` as is taken now.
+    /// Writes as much of `output` as possible without blocking.
     pub fn write(&mut self) -> io::Result<()> {
         while !self.output.is_empty() {
             match self.transport.try_write(&self.output) {
@@ -251,7 +253,7 @@ impl<T: Transport> Conversation<T> {
         Ok(())
     }
 
-    /// Reads what has arrived, with room for so many `bytes`; true when there was something.
+    /// Reserves `bytes` of buffer space and reads without blocking. Returns whether any data was read.
     pub fn read(&mut self, bytes: usize) -> io::Result<bool> {
         self.input.reserve(bytes);
         match self.transport.try_read(&mut self.input) {
@@ -262,21 +264,23 @@ impl<T: Transport> Conversation<T> {
         }
     }
 
-    /// The next whole answer of what has been read.
+    /// Decodes the next complete reply in the input buffer, if there is one.
     #[inline]
     pub fn answer(&mut self) -> io::Result<Option<Answer>> {
         self.reader.decode(&mut self.input).map_err(io::Error::other)
     }
 }
 
-/// The command by which a connection shows the endpoint's password. Without a user it has the form that servers without ACLs take.
+/// Builds the `AUTH` command for the endpoint, if it has a password. Without a user name it uses the one-argument form,
+/// which servers without ACLs also accept.
 pub fn auth_command(endpoint: &Endpoint) -> Option<Vec<Vec<u8>>> {
     let password = endpoint.password.as_ref()?.expose();
     let words = ["AUTH"].into_iter().chain(endpoint.user.as_deref()).chain([&*password]);
     Some(words.map(|word| word.as_bytes().to_vec()).collect())
 }
 
-/// A server's `error` to the command of these `words`. Dragonfly's `NOPERM` does not say which right is missing: this does.
+/// Returns `error`, the reply to the command in `words`, with the command's name appended if it is a `NOPERM` error
+/// that lacks it. Dragonfly does not say which permission is missing.
 pub fn naming_command(error: &[u8], words: &[impl AsRef<[u8]>]) -> Bytes {
     match words.first() {
         Some(name) if error.starts_with(b"NOPERM") && !error.ends_with(b"command") => {
@@ -286,12 +290,12 @@ pub fn naming_command(error: &[u8], words: &[impl AsRef<[u8]>]) -> Bytes {
     }
 }
 
-/// Whether a socket only has nothing to say or no room at the moment.
+/// Whether `error` only means that the operation should be retried.
 pub fn is_temporary(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
-/// For the `redis` crate, which drives a connection itself.
+/// Needed by the `redis` crate, which drives the connection itself.
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
@@ -311,7 +315,7 @@ impl AsyncWrite for Socket {
         }
     }
 
-    /// What was taken is with the system.
+    /// Does nothing: bytes reported as written are already in the kernel.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -329,7 +333,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// A port whose queue of connections is full: the system leaves a further one without an answer.
+    /// Returns a listener with a full accept queue, so that the kernel ignores further connection attempts.
     fn silent_listener() -> (socket2::Socket, std::net::TcpStream, SocketAddr) {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).expect("a free port");
@@ -340,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn address_families_take_turns() {
+    fn address_families_are_interleaved() {
         let (four, six) = ((Ipv4Addr::LOCALHOST, 1).into(), (Ipv6Addr::LOCALHOST, 1).into());
         let other = (Ipv4Addr::LOCALHOST, 2).into();
         assert_eq!(alternating(vec![four, other, six]), [four, six, other]);
@@ -359,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connecting_ends_with_its_time_out() {
+    async fn connect_times_out() {
         let (_listener, _first, silent) = silent_listener();
         let address = Address::Tcp { host: silent.ip().to_string(), port: silent.port() };
         let error = connect(&Endpoint::at(address), None, Duration::from_millis(20)).await.expect_err("nobody answers");
@@ -367,7 +371,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_the_last_addresses_error() {
+    async fn connect_fails_with_the_error_of_the_last_address() {
         let closed = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let closed = closed.expect("a free port");
         let error = connect_first(vec![closed, closed]).await.expect_err("nobody listens");

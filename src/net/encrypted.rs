@@ -1,10 +1,12 @@
-//! TLS over TCP, with the calls that a plain socket has: ask what is ready, and try.
+//! TLS over TCP, with the same readiness interface as a plain socket.
 //!
-//! What a plain socket says it has taken is the system's. Here bytes are encrypted first, and what is encrypted cannot be
-//! taken back; if the system has room for a part of it only, the rest waits in this process. The caller must be able
-//! to see that, since a lock's validity is made when its reply leaves. So the last byte of a write is reported as taken only
-//! when all of its ciphertext is with the system, and nothing else is encrypted before. To the caller this looks like any
-//! write that was cut short: it offers the rest, one byte, again. And nothing is encrypted before the system has room for it.
+//! On a plain socket, bytes reported as written are in the kernel. With TLS they are encrypted first, which cannot be
+//! undone, and any ciphertext that the kernel does not accept stays buffered in this process. The caller must be able
+//! to detect that, because a lock's validity is computed at the moment its reply is sent.
+//!
+//! The last byte of a write is therefore reported as written only once all of the ciphertext is in the kernel, and
+//! nothing else is encrypted until then. The caller sees an ordinary short write and retries with the remaining byte.
+//! In addition, nothing is encrypted unless the socket is writable.
 
 use std::io::{self, BufRead as _, ErrorKind, Read, Write};
 use std::pin::Pin;
@@ -20,25 +22,25 @@ use tokio::net::TcpStream;
 
 use crate::tls::{Failure, Side};
 
-/// What a client gets that begins without TLS, in words that it can read.
+/// The plaintext error sent to a client that connects without TLS.
 const NO_TLS: &[u8] = b"-ERR TLS is spoken here: connect to rediss://, or with redis-cli --tls\r\n";
 
-/// A TCP connection that speaks TLS.
+/// A TLS connection over TCP.
 #[derive(Debug)]
 pub struct EncryptedStream {
     tcp: TcpStream,
     connection: Connection,
     side: Side,
-    /// Bytes that have been decrypted and not read.
+    /// Number of bytes that have been decrypted but not yet read.
     decrypted: usize,
-    /// The other end has said that nothing more comes, which it may do long before it ends the connection.
+    /// Whether the peer has sent `close_notify`, which it may do long before it closes the TCP connection.
     has_ended: bool,
-    /// The last byte of what was encrypted has not been reported as taken.
+    /// Whether the last encrypted byte has yet to be reported as written.
     holds_back: bool,
 }
 
 impl EncryptedStream {
-    /// Begins as the one who has connected; returns when the other end is who it should be.
+    /// Performs the client side of the handshake, including verification of the server.
     pub(super) async fn connect(
         tcp: TcpStream,
         config: Arc<ClientConfig>,
@@ -48,7 +50,7 @@ impl EncryptedStream {
         Self::begin(tcp, connection.into(), Side::Server).await
     }
 
-    /// Begins as the one who was connected to.
+    /// Performs the server side of the handshake.
     pub(super) async fn accept(tcp: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
         let connection = ServerConnection::new(config).map_err(|error| Failure::Protocol(Side::Client, error))?;
         Self::begin(tcp, connection.into(), Side::Client).await
@@ -73,26 +75,27 @@ impl EncryptedStream {
         }
     }
 
-    /// The socket below.
+    /// Returns the underlying TCP stream.
     pub(super) fn tcp(&self) -> &TcpStream {
         &self.tcp
     }
 
-    /// Whether there is something to read that the system knows nothing of: bytes, or the stream's end.
+    /// Whether a read would return something that socket readiness does not show: buffered plaintext or a TLS-level
+    /// EOF.
     pub(super) fn has_news(&self) -> bool {
         self.decrypted > 0 || self.has_ended
     }
 
-    /// Puts into `buffer` what has come, up to `room` bytes; 0 at the stream's end.
+    /// Reads up to `room` bytes of plaintext into `buffer`. Returns 0 at EOF.
     ///
-    /// A peer that ends its stream without saying so in TLS has ended it all the same, as most clients of Redis do. Nothing
-    /// is run that has not come whole.
+    /// A close without `close_notify` counts as a normal EOF, because most Redis clients close that way. Truncation is
+    /// harmless: an incomplete request is never executed.
     pub(super) fn try_read(&mut self, buffer: &mut impl BufMut, room: usize) -> io::Result<usize> {
         while self.decrypted == 0 {
             if self.receive()? == 0 {
                 return Ok(0);
             }
-            // TLS may have something to say for itself. If it does not leave now, it does with what is written next.
+            // TLS may have queued records of its own. If they cannot be sent now, they go out with the next write.
             let _ = self.flush();
         }
         let mut taken = 0;
@@ -123,13 +126,13 @@ impl EncryptedStream {
         let count = before + self.connection.writer().write(rest)?;
         if is_blocked(self.flush())? {
             self.holds_back = true;
-            // Nothing at all would be taken for the end.
+            // Returning `Ok(0)` would be mistaken for a closed connection.
             return if count > 1 { Ok(count - 1) } else { Err(ErrorKind::WouldBlock.into()) };
         }
         Ok(count)
     }
 
-    /// [`try_read`](Self::try_read) for who is woken when there is something.
+    /// Like [`try_read`](Self::try_read), but registers the task's waker if no data is available.
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             let room = buffer.remaining();
@@ -140,7 +143,7 @@ impl EncryptedStream {
         }
     }
 
-    /// Waits until [`try_write`](Self::try_write) takes something, or fails.
+    /// Polls until [`try_write`](Self::try_write) makes progress or fails.
     pub(super) fn poll_write(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             match self.try_write(bytes) {
@@ -150,15 +153,16 @@ impl EncryptedStream {
         }
     }
 
-    /// Sends the end of the stream. The other end need not hear of it: the stream's end says the same.
+    /// Sends `close_notify`. This is best effort, since the TCP FIN that follows also signals EOF.
     pub(super) fn say_goodbye(&mut self) {
         self.connection.send_close_notify();
         let _ = self.flush();
     }
 
-    /// An error of the kind `WouldBlock` unless the system has room for some kilobytes.
+    /// Fails with `WouldBlock` unless the kernel's send buffer has a few kilobytes free.
     ///
-    /// Its own word on the last write does not show it: that may have been taken whole and have filled the last of the room.
+    /// This needs a `poll` call. The result of the previous write is not enough: it may have succeeded in full and
+    /// still have filled the buffer.
     fn has_room(&self) -> io::Result<()> {
         self.tcp.try_io(Interest::WRITABLE, || {
             let ready = poll(&mut [PollFd::new(&self.tcp, PollFlags::OUT)], Some(&Timespec::default()))?;
@@ -166,7 +170,7 @@ impl EncryptedStream {
         })
     }
 
-    /// Writes what is encrypted; an error of the kind `WouldBlock` when something is left.
+    /// Writes the buffered ciphertext. Fails with `WouldBlock` if some of it remains.
     fn flush(&mut self) -> io::Result<()> {
         while self.connection.wants_write() {
             if self.connection.write_tls(&mut TlsWire(&mut self.tcp))? == 0 {
@@ -176,7 +180,7 @@ impl EncryptedStream {
         Ok(())
     }
 
-    /// Reads from the system and decrypts; 0 at the stream's end.
+    /// Reads from the socket and decrypts. Returns the number of ciphertext bytes read, or 0 at EOF.
     fn receive(&mut self) -> io::Result<usize> {
         let count = self.connection.read_tls(&mut TlsWire(&mut self.tcp))?;
         match self.connection.process_new_packets() {
@@ -186,7 +190,7 @@ impl EncryptedStream {
             }
             Err(error) => {
                 let failure = Failure::Protocol(self.side, error);
-                // So that the other end learns what is wrong; if it is gone, nobody does.
+                // Best effort: tell the peer what went wrong, in plaintext or with a TLS alert.
                 let _ = if self.side == Side::Client && self.connection.is_handshaking() && failure.is_plain() {
                     self.tcp.try_write(NO_TLS).map(drop)
                 } else {
@@ -199,7 +203,7 @@ impl EncryptedStream {
     }
 }
 
-/// Whether the system only had no room, or nothing to read.
+/// Maps `WouldBlock` and `Interrupted` to `Ok(true)`, and success to `Ok(false)`.
 fn is_blocked(done: io::Result<()>) -> io::Result<bool> {
     match done {
         Ok(()) => Ok(false),
@@ -208,11 +212,11 @@ fn is_blocked(done: io::Result<()>) -> io::Result<bool> {
     }
 }
 
-/// The socket as rustls wants it.
+/// Adapts a `TcpStream` to the `Read` and `Write` traits that rustls needs.
 struct TlsWire<'a>(&'a mut TcpStream);
 
 impl Read for TlsWire<'_> {
-    /// By way of tokio's polling read, which knows that a read that fills less than the room has emptied the socket.
+    /// Uses tokio's `poll_read`, which clears the readiness flag after a short read and so saves a system call.
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(room);
         match Pin::new(&mut *self.0).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer) {

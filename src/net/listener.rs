@@ -1,12 +1,13 @@
-//! Where connections come in, and how a listening socket is given up without losing one.
+//! Listening sockets, socket activation, and closing a listener without losing connections.
 //!
-//! A connection exists before it is accepted: the system answers for us and puts it in a queue, and closing the socket
-//! resets what is in there. So a socket that is to close lets nobody new in first ([`Listener::stop_new_connections`]), and is closed
-//! when all who had begun to connect by then have been accepted. A newcomer meanwhile is not refused: over TCP its first
-//! packet is dropped, which its system sends again a second later, by when another proxy may listen here.
+//! The kernel completes handshakes and queues connections before they are accepted, and closing the listener resets the
+//! queued ones. So a listener first blocks new handshakes ([`Listener::stop_new_connections`]), and is closed only
+//! after every connection that was in progress has been accepted. A TCP client that connects in the meantime is not
+//! refused: its SYN is dropped and retransmitted a second later, when another proxy may be listening on the address.
 //!
-//! A Unix socket's file outlives a process that was killed. It is taken over when nobody answers behind it, and never
-//! when somebody does, unless both are to share the address; at the end it is removed if it is still ours.
+//! A killed process leaves its Unix socket file behind. The file is replaced if no process is listening on it. A file
+//! that is in use is replaced only if the address is configured as shared. On close, the file is removed unless another
+//! socket has replaced it.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -22,11 +23,11 @@ use super::{Peer, Socket};
 use crate::config::{Address, Listen};
 use crate::limits::ACCEPT_BACKLOG;
 
-/// Where connections come in.
+/// A TCP or Unix listening socket.
 #[derive(Debug)]
 pub struct Listener {
     socket: ListeningSocket,
-    /// Somebody else has the same socket, and keeps it when we are gone.
+    /// Whether the socket came from a service manager, which keeps it open after this process exits.
     is_inherited: bool,
 }
 
@@ -36,11 +37,11 @@ enum ListeningSocket {
     Unix(UnixListener, SocketFile),
 }
 
-/// A Unix socket's file; removed when dropped, unless another socket has taken its place since.
+/// The file of a Unix socket. Removed on drop, unless another socket has replaced it.
 #[derive(Debug)]
 struct SocketFile {
     path: PathBuf,
-    /// Device and inode; `None`: it is not ours to remove.
+    /// Device and inode numbers, or `None` if this process does not own the file and must not remove it.
     identity: Option<(u64, u64)>,
 }
 
@@ -53,7 +54,7 @@ impl SocketFile {
     fn remove(&self) {
         let found = fs::metadata(&self.path).map(|file| (file.dev(), file.ino()));
         if self.identity.is_some() && found.ok() == self.identity {
-            // Nothing depends on it: the next one to listen here takes a leftover file over.
+            // Failure is harmless: the next listener on this path replaces a stale file.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -66,14 +67,14 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    /// Listens on `address`; of a name's several addresses, on the first that can be bound. Where it is `shared`, others
-    /// that share it as well may listen there already.
+    /// Listens on `address`. If a host name has several addresses, uses the first that can be bound. With `shared`,
+    /// other listeners that also set it may already be bound to the address.
     pub async fn bind(address: &Address, shared: bool) -> io::Result<Self> {
         Self::bind_beside(&address.clone().into(), shared, false).await
     }
 
-    /// Listens on an entry of `listen`, as [`bind`](Self::bind) does, beside others: where IPv4 is served `apart`, a socket of `[::]` leaves
-    /// it alone, and else serves it as well.
+    /// Like [`bind`](Self::bind), for an entry of the `listen` configuration. Set `apart` if IPv4 has a listener of its
+    /// own: a socket on `[::]` is then IPv6-only instead of dual-stack.
     pub async fn bind_beside(listen: &Listen, shared: bool, apart: bool) -> io::Result<Self> {
         let socket = match &listen.address {
             Address::Tcp { host, port } => {
@@ -91,13 +92,13 @@ impl Listener {
         Ok(Self { socket, is_inherited: false })
     }
 
-    /// A TCP socket that somebody else has bound, and keeps.
+    /// Wraps a TCP listener that another process has bound and keeps open.
     pub fn inherit_tcp(socket: std::net::TcpListener) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         Ok(Self { socket: ListeningSocket::Tcp(TcpListener::from_std(socket)?), is_inherited: true })
     }
 
-    /// A Unix socket that somebody else has bound, and keeps.
+    /// Wraps a Unix listener that another process has bound and keeps open.
     pub fn inherit_unix(socket: std::os::unix::net::UnixListener) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let path = socket.local_addr()?.as_pathname().map(Path::to_owned).unwrap_or_default();
@@ -105,7 +106,7 @@ impl Listener {
         Ok(Self { socket: ListeningSocket::Unix(socket, SocketFile { path, identity: None }), is_inherited: true })
     }
 
-    /// The address that was bound: with the port that the system chose, when 0 was asked for.
+    /// Returns the bound address, with the port that the kernel chose if port 0 was requested.
     pub fn local_address(&self) -> io::Result<Address> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
@@ -116,7 +117,7 @@ impl Listener {
         }
     }
 
-    /// The next client. Safe to cancel.
+    /// Accepts the next connection. Cancel safe.
     pub async fn accept(&self) -> io::Result<(Socket, Peer)> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
@@ -130,8 +131,8 @@ impl Listener {
         }
     }
 
-    /// The next client that has connected already; an error of the kind `WouldBlock` when there is none. It asks the
-    /// system itself: the runtime may not have heard of the last ones yet.
+    /// Accepts a connection that is already queued, or fails with `WouldBlock`. Calls the kernel directly, because
+    /// tokio's readiness may not reflect the most recent connections yet.
     pub fn accept_waiting(&self) -> io::Result<(Socket, Peer)> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
@@ -148,8 +149,10 @@ impl Listener {
         }
     }
 
-    /// Lets no new client begin to connect; those that have begun still arrive. False when another process keeps the socket: then
-    /// nothing is to be done, and what waits in its queue is for the next process that accepts from it.
+    /// Blocks new connection attempts. Those already in progress still complete.
+    ///
+    /// Does nothing and returns `false` for an inherited socket: it stays open, and the next process to accept from it
+    /// gets the queued connections.
     pub fn stop_new_connections(&self) -> bool {
         if self.is_inherited {
             return false;
@@ -162,7 +165,7 @@ impl Listener {
     }
 }
 
-/// Has the system drop every packet that begins a connection. Those that end a handshake pass.
+/// Attaches a BPF filter that drops SYN packets. The packets that complete a handshake still pass.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn drop_first_packets(listener: &TcpListener) {
     use socket2::SockFilter;
@@ -190,7 +193,7 @@ fn drop_first_packets(_: &TcpListener) {}
 
 fn bind_tcp(address: SocketAddr, shared: bool, apart: bool) -> io::Result<TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // So that a restart need not wait for the last connections of the process before to be forgotten.
+    // Lets a restarted proxy bind while connections of the previous process are still in TIME_WAIT.
     socket.set_reuse_address(true)?;
     if shared {
         socket.set_reuse_port(true)?;
@@ -218,7 +221,7 @@ fn bind_unix(path: &Path, listen: &Listen, shared: bool) -> io::Result<Listening
     Ok(ListeningSocket::Unix(listener, file))
 }
 
-/// Nobody can connect before the file has its group and mode.
+/// Binds a Unix socket, and sets the file's group and mode before listening so that no client can connect earlier.
 fn listen_unix(path: &Path, listen: &Listen) -> io::Result<UnixListener> {
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
@@ -231,13 +234,14 @@ fn listen_unix(path: &Path, listen: &Listen) -> io::Result<UnixListener> {
     if let Some(mode) = listen.mode {
         fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     }
-    // As long a queue as the system allows: where it is full, a client is refused and does not try again.
+    // Use the largest backlog that the kernel allows. If the queue is full, a Unix client is refused and does not
+    // retry.
     socket.listen(i32::MAX)?;
     UnixListener::from_std(socket.into())
 }
 
-/// Listens under another name and puts that file in the place of the one that is there: nobody finds none in between, and
-/// who connected to the former socket is still accepted by its owner.
+/// Listens on a temporary path and atomically renames it over the existing socket file, so the path always exists.
+/// Clients that connected to the previous socket are still accepted by its owner.
 fn replace_socket_file(path: &Path, listen: &Listen) -> io::Result<(UnixListener, SocketFile)> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{}", std::process::id()));
@@ -251,24 +255,22 @@ fn is_socket(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
 }
 
-/// Whether this is a socket behind which nobody listens.
+/// Whether `path` is a stale socket file, on which no process is listening.
 fn is_abandoned(path: &Path) -> bool {
-    // A Unix connect does not wait for the network: it is refused, or in the listener's queue, or the queue is full.
+    // A Unix connect involves no network wait: it is refused, is queued, or finds the queue full.
     is_socket(path)
         && std::os::unix::net::UnixStream::connect(path)
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-// Listening sockets that the parent process has bound for this one: socket activation, as systemd does it.
-//
-// The sockets stay open in the service manager while one proxy ends and the next begins. Clients that connect in between wait in
-// their queue, and nobody is refused.
-
-/// The sockets that were handed over, as long as nobody has taken them.
+/// Listening sockets passed in by systemd-style socket activation that have not been claimed yet.
+///
+/// The service manager keeps the sockets open while the proxy restarts. Clients that connect in the meantime wait in
+/// the accept queue instead of being refused.
 #[derive(Debug, Default)]
 pub struct Inherited(Vec<InheritedSocket>);
 
-/// One of them.
+/// A listening socket passed in by socket activation.
 #[derive(Debug)]
 pub struct InheritedSocket {
     name: String,
@@ -281,7 +283,7 @@ enum StandardListener {
     Unix(std::os::unix::net::UnixListener),
 }
 
-/// A descriptor that was handed over and cannot be listened on.
+/// An inherited file descriptor is not a listening stream socket.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{name}, handed over by LISTEN_FDS, is no listening TCP or Unix stream socket; with systemd: Accept=no, ListenStream="
@@ -291,14 +293,14 @@ pub struct InheritError {
 }
 
 impl Inherited {
-    /// Takes what `LISTEN_FDS`, `LISTEN_PID` and `LISTEN_FDNAMES` describe. To be called once, before there are threads:
-    /// it removes the first two, so that no child takes them for its own.
+    /// Takes the sockets described by `LISTEN_FDS`, `LISTEN_PID` and `LISTEN_FDNAMES`. Call this once, before any
+    /// thread is spawned: it unsets the first two variables so that child processes do not claim the sockets.
     pub fn from_environment() -> Result<Self, InheritError> {
         let names = env::var("LISTEN_FDNAMES").unwrap_or_default();
         let mut descriptors = ListenFd::from_env();
         let mut sockets = Vec::new();
         for (index, name) in (0..descriptors.len()).zip(names.split(':').chain(std::iter::repeat(""))) {
-            // What systemd calls a socket to which nobody gave a name.
+            // This is systemd's name for an unnamed socket.
             let name = if name.is_empty() { "unknown" } else { name };
             let name = format!("socket {} ({name})", index + 1);
             let socket = match descriptors.take_tcp_listener(index) {
@@ -325,19 +327,19 @@ impl Inherited {
         found.map(|index| self.0.remove(index).listen()).transpose()
     }
 
-    /// Whether there is none left.
+    /// Whether all sockets have been taken.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Takes the next one, whatever its address.
+    /// Takes the next socket, regardless of its address.
     pub fn take_any(&mut self) -> Option<InheritedSocket> {
         if self.0.is_empty() { None } else { Some(self.0.remove(0)) }
     }
 }
 
 impl InheritedSocket {
-    /// Listens on it. Within a runtime.
+    /// Converts the socket into a listener. Must be called within a tokio runtime.
     pub fn listen(self) -> io::Result<Listener> {
         match self.socket {
             StandardListener::Tcp(socket) => Listener::inherit_tcp(socket),
@@ -353,7 +355,7 @@ impl InheritedSocket {
                     return Ok(false);
                 }
                 let mut wanted = tokio::net::lookup_host((host.as_str(), *port)).await?;
-                // `ListenStream=6379` is all of IPv6 and, with it, all of IPv4.
+                // `ListenStream=6379` binds `[::]` in dual-stack mode, so it also matches `0.0.0.0`.
                 Ok(wanted.any(|wanted| {
                     wanted.ip() == bound.ip().to_canonical()
                         || (bound.is_ipv6() && bound.ip().is_unspecified() && wanted.ip().is_unspecified())
@@ -368,7 +370,7 @@ impl InheritedSocket {
 }
 
 impl fmt::Display for InheritedSocket {
-    /// `socket 1 (redlock-proxy.socket)`, as errors name it.
+    /// Formats as `socket 1 (redlock-proxy.socket)`, for error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
     }

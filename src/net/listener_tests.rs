@@ -1,4 +1,4 @@
-//! Taking an address over, and leaving it.
+//! Tests of taking over a listening address and handing it to a successor.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ fn anywhere() -> Address {
 }
 
 #[tokio::test]
-async fn a_leftover_socket_file_is_taken_over_and_a_living_one_is_not() {
+async fn a_stale_socket_file_is_replaced_but_a_live_one_is_not() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("proxy.sock");
     let address = Address::Unix(path.clone());
-    // Closing a listening socket leaves its file, which is what a killed process does.
+    // Closing a listener leaves its file behind, just as a killed process does.
     drop(std::os::unix::net::UnixListener::bind(&path).expect("a fresh name"));
 
     let first = Listener::bind(&address, false).await.expect("nobody listens there");
@@ -29,7 +29,7 @@ async fn a_leftover_socket_file_is_taken_over_and_a_living_one_is_not() {
 }
 
 #[tokio::test]
-async fn file_that_is_no_socket_is_never_removed() {
+async fn a_regular_file_is_never_removed() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("notes.txt");
     fs::write(&path, "important").expect("a writable folder");
@@ -38,7 +38,7 @@ async fn file_that_is_no_socket_is_never_removed() {
 }
 
 #[tokio::test]
-async fn the_file_of_a_successor_stays() {
+async fn drop_keeps_the_socket_file_of_a_successor() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("proxy.sock");
     let first = Listener::bind(&Address::Unix(path.clone()), false).await.expect("a fresh name");
@@ -88,7 +88,7 @@ async fn pending_connections_are_accepted_after_a_listener_stops() {
     let client = TcpStream::connect((host.as_str(), port)).await.expect("somebody listens");
     assert!(former.stop_new_connections());
     let newcomer = tokio::spawn(async move { TcpStream::connect((host.as_str(), port)).await });
-    // Neither refused nor let in.
+    // The new connection is neither refused nor established.
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!newcomer.is_finished());
 

@@ -1,10 +1,11 @@
-//! What TLS needs besides a socket: certificates, keys and whom to trust, read from files.
+//! TLS configuration: certificates, keys and trust roots loaded from files, and actionable messages for TLS failures.
 //!
-//! A [`Tls`] holds what its files said last. Certificates are renewed while the proxy runs, so the files are looked at
-//! again and again ([`renewing`]), and what has changed holds for the next connection; those that are open go on as
-//! they are. Files that do not fit together change nothing: a renewal writes one after the other.
+//! A [`Tls`] caches the configuration that was last loaded from its files. Certificates are renewed while the proxy
+//! runs, so [`renewing`] polls the files for changes. A reload applies to new connections and leaves open ones alone.
+//! If the files do not match each other, the previous configuration stays in use, because a renewal writes them one at
+//! a time.
 //!
-//! Here is no I/O but that of files. The stream is in `net`.
+//! This module does only file I/O. The TLS stream is in `net`.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -28,65 +29,65 @@ use tokio::time::sleep;
 
 use crate::limits::TLS_FILES_LOOK;
 
-/// What TLS is made of where the proxy connects to a server.
+/// TLS configuration for connections from the proxy to a server.
 pub type ClientTls = Tls<ClientFiles>;
-/// What TLS is made of where clients connect to the proxy.
+/// TLS configuration for connections from clients to the proxy.
 pub type ServerTls = Tls<ServerFiles>;
 
-/// The files of one side, and what becomes of them.
+/// The files from which a client or server TLS configuration is built.
 pub trait Files: fmt::Debug + Send + Sync {
-    /// What connections are made with.
+    /// The rustls configuration built from the files.
     type Parts: Send + Sync;
 
-    /// All that are named.
+    /// Returns the paths of all configured files.
     fn paths(&self) -> Vec<&Path>;
 
-    /// Reads them.
+    /// Reads the files and builds the configuration.
     fn read(&self) -> Result<Self::Parts, FileError>;
 }
 
-/// What is wrong with one of the files; `Display` says also what would be right.
+/// A certificate or key file cannot be used. `Display` also says what is expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct FileError {
-    /// The field of the configuration that names it: `ca_file`.
+    /// The configuration key that names the file, such as `ca_file`.
     pub field: &'static str,
     text: String,
 }
 
-/// The files of one side of TLS, and what they said last.
+/// A reloadable TLS configuration: a set of files and the configuration last loaded from them.
 pub struct Tls<F: Files> {
     files: F,
     last: Mutex<Last<F::Parts>>,
 }
 
-/// What the files said last.
+/// The most recent configuration that loaded successfully, and the state of the files.
 struct Last<P> {
     parts: Option<Arc<P>>,
-    /// Which files that were, also where they could not be used.
+    /// The files' stamps at the last load attempt, even if it failed.
     stamps: Vec<Option<Stamp>>,
 }
 
-/// By which a file is told from the one that has taken its place: device, inode, length, and the times of its change in
-/// seconds and nanoseconds.
+/// The metadata used to detect that a file has changed: device, inode, length, and mtime and ctime in seconds and
+/// nanoseconds.
 type Stamp = (u64, u64, u64, [i64; 4]);
 
 impl<F: Files> Tls<F> {
-    /// Nothing is read before it is needed.
+    /// Creates a configuration that reads `files` on first use.
     pub fn new(files: F) -> Self {
         Self { files, last: Mutex::new(Last { parts: None, stamps: Vec::new() }) }
     }
 
-    /// Where it comes from.
+    /// Returns the files that the configuration is loaded from.
     pub fn files(&self) -> &F {
         &self.files
     }
 
-    /// What the next connection is made with. Reads the files if that has not been done.
+    /// Returns the configuration for a new connection, loading it if necessary.
     ///
     /// # Errors
     ///
-    /// They were never of use.
+    /// Fails if the files cannot be loaded and have never been loaded successfully.
     pub fn parts(&self) -> Result<Arc<F::Parts>, FileError> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         match &last.parts {
@@ -95,13 +96,13 @@ impl<F: Files> Tls<F> {
         }
     }
 
-    /// Reads the files again if they have changed since, or if it `must`. Returns whether it did.
+    /// Reloads the files if they have changed, or unconditionally if `must` is set. Returns whether it reloaded them.
     ///
     /// # Errors
     ///
-    /// They cannot be used; what they said before goes on to hold.
+    /// Fails if the files cannot be used. The previous configuration then stays in effect.
     pub fn renew(&self, must: bool) -> Result<bool, FileError> {
-        // Not under the lock: a file system can be slow.
+        // Stat the files before taking the lock, because a file system can be slow.
         let stamps = self.stamps();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if !must && last.stamps == stamps {
@@ -111,7 +112,7 @@ impl<F: Files> Tls<F> {
     }
 
     fn read(&self, last: &mut Last<F::Parts>) -> Result<Arc<F::Parts>, FileError> {
-        // Before the files: one that changes meanwhile is read again.
+        // Take the stamps first, so that a file that changes during the read is reloaded again.
         last.stamps = self.stamps();
         let parts = Arc::new(self.files.read()?);
         last.parts = Some(Arc::clone(&parts));
@@ -127,7 +128,7 @@ impl<F: Files> Tls<F> {
     }
 }
 
-/// By their files: two servers that are named alike are one.
+/// Two configurations are equal if they name the same files and settings.
 impl<F: Files + PartialEq> PartialEq for Tls<F> {
     fn eq(&self, other: &Self) -> bool {
         self.files == other.files
@@ -142,16 +143,16 @@ impl<F: Files> fmt::Debug for Tls<F> {
     }
 }
 
-/// Files of either side.
+/// A type-erased client or server TLS configuration that can be reloaded.
 pub trait Renewable: fmt::Debug + Send + Sync {
     /// See [`Tls::renew`].
     ///
     /// # Errors
     ///
-    /// What they said before goes on to hold.
+    /// Fails if the files cannot be used. The previous configuration then stays in effect.
     fn renew(&self, must: bool) -> Result<bool, FileError>;
 
-    /// Their names, for the log.
+    /// Returns the file names, for logging.
     fn names(&self) -> String;
 }
 
@@ -166,7 +167,7 @@ impl<F: Files> Renewable for Tls<F> {
     }
 }
 
-/// Reads the files again, for ever: those that have changed soon after, all of them when `asked`.
+/// Runs forever, polling the files and reloading those that have changed. Reloads all of them when `asked` is notified.
 pub async fn renewing(all: Vec<Arc<dyn Renewable>>, asked: Arc<Notify>) {
     loop {
         let must = tokio::select! {
@@ -175,7 +176,7 @@ pub async fn renewing(all: Vec<Arc<dyn Renewable>>, asked: Arc<Notify>) {
         };
         for one in &all {
             let one = Arc::clone(one);
-            // A file system may be slow, and the proxy must not be for that. It fails when the runtime ends.
+            // A slow file system must not stall the runtime. The join fails when the runtime shuts down.
             let _ = spawn_blocking(move || look(&*one, must)).await;
         }
     }
@@ -189,25 +190,25 @@ fn look(one: &dyn Renewable, must: bool) {
     }
 }
 
-/// Where the proxy connects to a server.
+/// TLS files and settings for connections from the proxy to a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientFiles {
-    /// `ca_file`: the authorities whose certificates are believed; the system's where there is none.
+    /// `ca_file`: the trusted CA certificates. Defaults to the system's trust store.
     pub ca: Option<PathBuf>,
-    /// `cert_file` and `key_file`: who the proxy is, for servers that ask.
+    /// `cert_file` and `key_file`: the proxy's client certificate, for servers that require one.
     pub identity: Option<IdentityFiles>,
-    /// `server_name`: what the certificate has to be for, where that is not the address.
+    /// `server_name`: the name to verify the server's certificate against, if it differs from the host in the address.
     pub server_name: Option<String>,
-    /// `insecure_skip_verify`: anybody may answer.
+    /// `insecure_skip_verify`: accept any server certificate.
     pub insecure: bool,
 }
 
-/// Where clients connect to the proxy.
+/// TLS files for connections from clients to the proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// `cert_file` and `key_file`: who the proxy is.
+    /// `cert_file` and `key_file`: the proxy's server certificate and its key.
     pub identity: IdentityFiles,
-    /// `client_ca_file`: clients must have a certificate of one of these authorities.
+    /// `client_ca_file`: if set, clients must present a certificate issued by one of these CAs.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -267,8 +268,8 @@ impl Files for ServerFiles {
         let (chain, secret) = identity(certificate, key)?;
         let mut config =
             builder.with_single_cert(chain, secret).map_err(|error| not_a_pair(certificate, key, &error))?;
-        // Nothing is kept for clients that come back but what they bring themselves; and what they bring is worth nothing
-        // once the files have changed, or a client whose authority is no longer trusted would go on to be let in.
+        // Resume TLS sessions only from stateless tickets, with a new ticket key for each reload. Otherwise a client
+        // whose CA is no longer trusted could keep connecting by resuming a session.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         if let Ok(ticketer) = rustls::crypto::ring::Ticketer::new() {
             config.ticketer = ticketer;
@@ -277,7 +278,7 @@ impl Files for ServerFiles {
     }
 }
 
-/// Certificates of a file in PEM form.
+/// Reads the certificates in a PEM file.
 fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(field, path)?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
@@ -305,7 +306,7 @@ fn authorities(field: &'static str, path: &Path) -> Result<RootCertStore, FileEr
 fn authorities_of_the_system() -> Result<RootCertStore, FileError> {
     let found = rustls_native_certs::load_native_certs();
     let mut store = RootCertStore::empty();
-    // There is always one among the hundreds that nobody can read any more.
+    // Among the hundreds of system roots there is always one that no longer parses, so skip those.
     store.add_parsable_certificates(found.certs);
     if store.is_empty() {
         let text = "this system trusts no certificate authority; name one by `ca_file`, or install ca-certificates";
@@ -314,7 +315,7 @@ fn authorities_of_the_system() -> Result<RootCertStore, FileError> {
     Ok(store)
 }
 
-/// A certificate with those behind it, and its key.
+/// Reads a certificate chain and its private key.
 fn identity(
     certificate: &Path,
     key: &Path,
@@ -337,7 +338,7 @@ fn not_a_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> FileErro
     }
 }
 
-/// Believes every server that has the key of the certificate which it shows, whoever it is.
+/// Verifier for `insecure_skip_verify`: accepts any certificate, and only checks that the server holds its key.
 #[derive(Debug)]
 struct Anybody(Arc<rustls::crypto::CryptoProvider>);
 
@@ -378,7 +379,8 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// The key of such a certificate cannot be read. Nothing is lost without its proof: anybody could show a certificate of his own.
+/// Skips the signature check for an X.509 version 1 certificate, whose key rustls cannot parse. This loses no security,
+/// because without verification an attacker could present a certificate of their own anyway.
 fn unless_version_1(error: Error) -> Result<HandshakeSignatureValid, Error> {
     match error {
         Error::InvalidCertificate(error) if is_version_1(&error) => Ok(HandshakeSignatureValid::assertion()),
@@ -386,26 +388,27 @@ fn unless_version_1(error: Error) -> Result<HandshakeSignatureValid, Error> {
     }
 }
 
-/// What `openssl x509 -req` makes without extensions.
+/// Error text for a version 1 certificate, which `openssl x509 -req` produces when given no extensions.
 const VERSION_1: &str = "is X.509 version 1: sign it again with a subjectAltName (openssl x509 -req -extfile)";
 
 fn is_version_1(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion"))
 }
 
-/// What may help where a connection without TLS has failed for this `reason`. A server that wants TLS hangs up, or sends an alert.
+/// Returns a hint to use TLS if the `reason` for which a plaintext connection failed suggests that the server requires
+/// it. Such a server closes the connection or sends an alert.
 pub fn plain_hint(reason: &str) -> Option<&'static str> {
     let signs = ["connection lost", "connection closed", "reset by peer", "a reply begins with"];
     signs.iter().any(|sign| reason.contains(sign)).then_some("if it speaks TLS, write rediss://")
 }
 
-/// The cryptography that is used everywhere.
+/// Returns the crypto provider used for all connections.
 #[expect(deprecated, reason = "it has no post-quantum key exchange; what does takes longer to build than all the rest")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A path as errors quote it.
+/// Quotes a path for an error message.
 fn quoted(path: &Path) -> String {
     format!("`{}`", path.display())
 }
@@ -414,12 +417,10 @@ fn file_error(field: &'static str, path: &Path, text: impl fmt::Display) -> File
     FileError { field, text: format!("{} {text}", quoted(path)) }
 }
 
-/// A certificate's file and its key's.
+/// The paths of a certificate and its private key.
 type IdentityFiles = (PathBuf, PathBuf);
 
-// What went wrong with TLS, in words that say what to do.
-
-/// Who is at the other end.
+/// The role of the peer in a TLS connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// A server that the proxy connects to.
@@ -428,23 +429,23 @@ pub enum Side {
     Client,
 }
 
-/// Why there is no TLS connection, or none any more. `Display` is a line for an operator, without the `; ` that stands between
-/// the reasons of several primaries.
+/// The reason why a TLS handshake or connection failed. `Display` gives one line that tells an operator what to do. It
+/// never contains `; `, which separates the reasons when those of several primaries are listed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Failure {
-    /// The protocol's own.
+    /// An error reported by rustls.
     Protocol(Side, Error),
-    /// The server has said nothing to the beginning.
+    /// The server did not complete the handshake in time.
     Silence,
 }
 
 impl Failure {
-    /// The failure behind an error of a socket, if it is one.
+    /// Returns the TLS failure wrapped in `error`, if there is one.
     pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
 
-    /// Whether the other end speaks, but not TLS.
+    /// Whether the peer sent data that is not TLS.
     pub fn is_plain(&self) -> bool {
         matches!(self, Self::Protocol(_, Error::InvalidMessage(what)) if !matches!(what, InvalidMessage::MessageTooLarge))
     }
@@ -521,13 +522,13 @@ fn certificate(f: &mut fmt::Formatter<'_>, error: &CertificateError) -> fmt::Res
     }
 }
 
-/// The other end has said why it ends the connection.
+/// Describes a fatal alert received from the peer.
 fn refused(f: &mut fmt::Formatter<'_>, side: Side, alert: AlertDescription) -> fmt::Result {
     match (side, alert) {
         (Side::Server, AlertDescription::CertificateRequired) => {
             f.write_str("wants a certificate: name one by cert_file and key_file")
         }
-        // Servers of TLS 1.2 say it so.
+        // TLS 1.2 servers report a missing client certificate this way.
         (Side::Server, AlertDescription::HandshakeFailure) => {
             f.write_str("refuses the TLS connection, perhaps for want of a certificate: see cert_file and key_file")
         }
@@ -545,7 +546,7 @@ fn refused(f: &mut fmt::Formatter<'_>, side: Side, alert: AlertDescription) -> f
     }
 }
 
-/// Days, or less where there are none.
+/// Formats a duration in the largest unit that fits, from seconds to days.
 fn span(seconds: u64) -> String {
     let (number, unit) = match seconds {
         86_400.. => (seconds / 86_400, "day"),

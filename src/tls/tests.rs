@@ -1,4 +1,4 @@
-//! Files that are renewed while they are in use.
+//! Tests of reloading certificate files while they are in use.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ fn server(authority: &Authority) -> ServerTls {
 }
 
 #[test]
-fn renewed_files_hold_for_what_comes_next() {
+fn renewed_files_apply_to_new_connections() {
     let authority = Authority::new();
     let tls = server(&authority);
     let first = tls.parts().expect("they fit");
@@ -26,7 +26,7 @@ fn renewed_files_hold_for_what_comes_next() {
 }
 
 #[test]
-fn a_renewal_half_done_changes_nothing() {
+fn a_partial_renewal_keeps_the_previous_config() {
     let authority = Authority::new();
     let tls = server(&authority);
     let first = tls.parts().expect("they fit");
@@ -35,7 +35,7 @@ fn a_renewal_half_done_changes_nothing() {
     fs::copy(&next.cert_file, &own).expect("copied");
     let error = tls.renew(false).expect_err("the key is the former one's");
     assert_eq!(error.field, "key_file");
-    // Told once.
+    // The error is reported only once.
     assert_eq!(tls.renew(false), Ok(false));
     assert!(Arc::ptr_eq(&first, &tls.parts().expect("as before")));
     fs::copy(&next.key_file, own.with_extension("key")).expect("copied");
@@ -43,7 +43,7 @@ fn a_renewal_half_done_changes_nothing() {
 }
 
 #[test]
-fn a_file_that_was_never_of_use_is_an_error_each_time() {
+fn a_file_that_never_loaded_fails_every_time() {
     let missing = PathBuf::from("/nowhere/ca.pem");
     let tls = ClientTls::new(ClientFiles { ca: Some(missing), ..ClientFiles::default() });
     for _ in 0..2 {
