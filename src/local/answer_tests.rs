@@ -1,4 +1,4 @@
-//! The smallest commands, and what holds for every answer.
+//! Tests of the simple local commands, and of properties that hold for every local reply.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -10,7 +10,7 @@ use crate::protocol::Version;
 use crate::router::SessionMode;
 
 #[test]
-fn ping_and_echo_answer_what_they_are_told() {
+fn ping_and_echo_return_their_argument() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.reply("PING"), Reply::Status("PONG".into()));
     assert_eq!(fixture.reply("ping hello"), bulk("hello"));
@@ -20,7 +20,7 @@ fn ping_and_echo_answer_what_they_are_told() {
 }
 
 #[test]
-fn there_is_one_database() {
+fn select_accepts_only_database_zero() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.reply("SELECT 0"), Reply::OK);
     for index in ["1", "-1", "16"] {
@@ -32,7 +32,7 @@ fn there_is_one_database() {
 }
 
 #[test]
-fn quit_is_answered_and_nothing_else_closes() {
+fn only_quit_closes_the_connection() {
     let mut fixture = Fixture::with_password("secret");
     for line in ["QUIT", "quit now"] {
         assert_eq!(fixture.answer(line), LocalAnswer { reply: Reply::OK, close: true });
@@ -43,7 +43,7 @@ fn quit_is_answered_and_nothing_else_closes() {
 }
 
 #[test]
-fn reset_takes_the_connection_back_to_how_it_began() {
+fn reset_restores_the_initial_state() {
     let mut fixture = Fixture::with_password("secret");
     fixture.reply("HELLO 3 AUTH default secret SETNAME me");
     fixture.reply("CLIENT SETINFO LIB-NAME mine");
@@ -62,7 +62,7 @@ fn reset_takes_the_connection_back_to_how_it_began() {
 }
 
 #[test]
-fn mistakes_are_counted_by_their_kind() {
+fn errors_are_counted_by_kind() {
     let mut fixture = Fixture::with_password("secret");
     for line in ["NOPE", "AUTH wrong", "PING", "AUTH secret", "HELLO 9", "CLIENT NO-EVICT x", "RLOCK redlock-proxy: 1"]
     {
@@ -77,7 +77,7 @@ fn mistakes_are_counted_by_their_kind() {
 }
 
 #[test]
-fn what_stands_for_the_connection_is_in_memory_of_its_own() {
+fn client_name_is_copied_out_of_the_read_buffer() {
     let mut fixture = Fixture::new();
     let buffer = Bytes::from_static(b"CLIENTSETNAMEworker");
     let words = vec![buffer.slice(..6), buffer.slice(6..13), buffer.slice(13..)];
@@ -89,7 +89,7 @@ fn what_stands_for_the_connection_is_in_memory_of_its_own() {
 
 proptest! {
     #[test]
-    fn whatever_is_sent_gets_an_answer_of_whole_lines(
+    fn errors_are_single_lines_with_a_known_prefix(
         requests in prop::collection::vec(
             (
                 prop::sample::select(

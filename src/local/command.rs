@@ -1,8 +1,12 @@
-//! `COMMAND …`: the table of commands in Redis' own shapes.
+//! The `COMMAND` family, which describes the command table in the reply formats of Redis.
 //!
-//! Clients route by COMMAND INFO and COMMAND GETKEYS, redis-cli makes its hints and its help from COMMAND DOCS. Where
-//! Redis has sets and maps in RESP3 these are sets and maps, to the level of a key specification; the empty list of
-//! subcommands is a set and a filled one an array, as there.
+//! Clients route requests with `COMMAND INFO` and `COMMAND GETKEYS`, and redis-cli builds its hints and help from
+//! `COMMAND DOCS`. The replies use RESP3 sets and maps wherever Redis does, down to key specifications. As in Redis, an
+//! empty list of subcommands is a set and a non-empty one is an array.
+//!
+//! With an upstream, a reply covers the commands of both. The upstream is queried first, and its reply is not decoded:
+//! its header is rewritten with a larger count, and the proxy's entries are added. The boundaries of the upstream's
+//! entries are needed only when `COMMAND INFO` names commands of both.
 
 use bytes::{Bytes, BytesMut};
 
@@ -19,11 +23,11 @@ pub(super) fn all() -> Reply {
 
 /// `COMMAND COUNT`
 pub(super) fn count() -> Reply {
-    // A static table of a handful of rows.
+    // The table is small, so the conversion cannot fail.
     Reply::Integer(i64::try_from(COMMANDS.len()).unwrap_or(i64::MAX))
 }
 
-/// `COMMAND INFO [command-name …]`: null for each name that is none.
+/// `COMMAND INFO [command-name …]`. Returns null for each unknown name.
 pub(super) fn info(names: &[Bytes]) -> Reply {
     if names.is_empty() {
         return all();
@@ -31,7 +35,7 @@ pub(super) fn info(names: &[Bytes]) -> Reply {
     Reply::Array(names.iter().map(|name| table::find_by_name(name).map_or(Reply::Null, details)).collect())
 }
 
-/// `COMMAND DOCS [command-name …]`: names that are none are left out.
+/// `COMMAND DOCS [command-name …]`. Omits unknown names.
 pub(super) fn docs(names: &[Bytes]) -> Reply {
     if names.is_empty() {
         Reply::Map(COMMANDS.iter().copied().map(documented).collect())
@@ -40,17 +44,17 @@ pub(super) fn docs(names: &[Bytes]) -> Reply {
     }
 }
 
-/// A command's name and its documentation.
+/// Returns a command's entry in the `COMMAND DOCS` map.
 pub(super) fn documented(entry: &'static Entry) -> (Reply, Reply) {
     (bulk(entry.name), documentation(entry))
 }
 
-/// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: names, those of subcommands too.
+/// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`. Includes the names of subcommands.
 pub(super) fn list(arguments: &[Bytes]) -> Result<Reply, Refusal> {
     list_of(arguments, table::all())
 }
 
-/// `COMMAND LIST` over these commands only.
+/// `COMMAND LIST`, restricted to `entries`.
 pub(super) fn list_of(arguments: &[Bytes], entries: impl Iterator<Item = &'static Entry>) -> Result<Reply, Refusal> {
     let names = |wanted: &dyn Fn(&Entry) -> bool| {
         Ok(Reply::Array(entries.filter(|entry| wanted(entry)).map(|entry| bulk(entry.name)).collect()))
@@ -61,7 +65,7 @@ pub(super) fn list_of(arguments: &[Bytes], entries: impl Iterator<Item = &'stati
             if filter.eq_ignore_ascii_case(b"MODULE") {
                 names(&|_| false)
             } else if filter.eq_ignore_ascii_case(b"ACLCAT") {
-                // Given without the @ that it has elsewhere.
+                // The filter names a category without its leading `@`.
                 let is_wanted = |category: &str| {
                     category.strip_prefix('@').is_some_and(|name| value.eq_ignore_ascii_case(name.as_bytes()))
                 };
@@ -76,7 +80,7 @@ pub(super) fn list_of(arguments: &[Bytes], entries: impl Iterator<Item = &'stati
     }
 }
 
-/// `COMMAND GETKEYS command [argument …]` and, with how the command uses each key, `COMMAND GETKEYSANDFLAGS`.
+/// `COMMAND GETKEYS command [argument …]`, or `COMMAND GETKEYSANDFLAGS` if `with_flags` is set.
 pub(super) fn keys(words: &[Bytes], with_flags: bool) -> Result<Reply, Refusal> {
     let entry = table::find(words).map_err(|_| Refusal::syntax("ERR Invalid command specified"))?;
     let (flags, first, count) = match entry.keys {
@@ -94,7 +98,7 @@ pub(super) fn keys(words: &[Bytes], with_flags: bool) -> Result<Reply, Refusal> 
     Ok(Reply::Array(keys.iter().map(shown).collect()))
 }
 
-/// `… HELP` of a container: how its subcommands are written and what they do.
+/// The `HELP` subcommand of a container command such as `CLIENT`: the syntax and summary of each subcommand.
 pub(super) fn help(container: &'static str) -> Reply {
     let mut lines =
         vec![format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", container.to_uppercase())];
@@ -105,7 +109,7 @@ pub(super) fn help(container: &'static str) -> Reply {
     Reply::Array(lines.into_iter().map(|line| Reply::Status(line.into())).collect())
 }
 
-/// The ten parts by which COMMAND INFO describes a command.
+/// Returns the ten-element array that describes a command in `COMMAND INFO`.
 pub(super) fn details(entry: &Entry) -> Reply {
     let (first, last, step) = entry.keys.positions();
     let subcommands = if entry.subcommands.is_empty() {
@@ -127,7 +131,7 @@ pub(super) fn details(entry: &Entry) -> Reply {
     ])
 }
 
-/// Where the keys are, in the words of Redis 7: one key behind the command's name, or a number and so many keys.
+/// Returns the Redis 7 key specification: either one key after the command name, or a count followed by that many keys.
 fn key_specification(keys: Keys) -> Option<Reply> {
     let (flags, find, places) = match keys {
         Keys::None => return None,
@@ -181,12 +185,12 @@ fn argument(argument: &Argument) -> Reply {
     Reply::Map(fields)
 }
 
-/// Flags and categories: a set of status words.
+/// Encodes flags or categories as a set of simple strings.
 fn words_of(words: &[&'static str]) -> Reply {
     Reply::Set(words.iter().map(|&word| Reply::Status(word.into())).collect())
 }
 
-/// The arguments as one writes them, each with a space in front.
+/// Formats the usage syntax of `arguments`, each preceded by a space.
 fn syntax_of(arguments: &[Argument]) -> String {
     arguments.iter().flat_map(|argument| [" ".to_owned(), syntax(argument)]).collect()
 }
@@ -209,48 +213,44 @@ fn syntax(argument: &Argument) -> String {
     if argument.flags.contains(&"optional") { format!("[{written}]") } else { written }
 }
 
-// `COMMAND …` where there is an upstream: its commands and the proxy's, in one answer.
-//
-// The upstream is asked first, and what it says is not decoded: its header is written again, with a larger count, and
-// the proxy's entries follow. Only a question for commands of both, by name, needs the places of the upstream's entries.
-
-/// Levels of aggregates in an entry about one command: far more than there are.
+/// Nesting limit for the upstream's entry about one command. Real entries are far shallower.
 const ENTRY_NESTING: usize = 64;
 
-/// What is done with a question about commands.
+/// How to answer a request of the `COMMAND` family when there is an upstream.
 #[derive(Debug)]
 pub enum CommandQuery {
-    /// The proxy knows the answer.
+    /// The proxy can reply without the upstream.
     Known(Reply),
-    /// The upstream is asked first.
+    /// The upstream must be queried first.
     Ask(Merge),
 }
 
-/// A question for the upstream, and what to do with its answer.
+/// A query for the upstream, and the entries to merge into its reply.
 #[derive(Debug)]
 pub struct Merge {
     words: Vec<Bytes>,
     part: OwnPart,
-    /// Whether the proxy's part was asked for by name: then it is an answer without the upstream's as well.
+    /// Whether the client named a lock command. If so, the proxy's entries can form a valid reply without the
+    /// upstream's.
     is_named: bool,
 }
 
-/// What the proxy adds.
+/// The proxy's contribution to a merged reply.
 #[derive(Debug)]
 enum OwnPart {
-    /// Nothing.
+    /// The upstream's reply is passed on unchanged.
     Nothing,
-    /// To a number.
+    /// The number of lock commands is added to the upstream's count.
     Count,
-    /// Elements, in front of the upstream's.
+    /// Elements to insert before the upstream's.
     Elements(Vec<Reply>),
-    /// Pairs, behind the upstream's.
+    /// Map entries to append after the upstream's.
     Pairs(Vec<(Reply, Reply)>),
-    /// Elements in the places where there is one; the upstream's fill the others.
+    /// One slot per requested name. The upstream's elements fill the `None` slots in order.
     Places(Vec<Option<Reply>>),
 }
 
-/// The lock commands: all others are the upstream's.
+/// Looks up a lock command. All other commands are described by the upstream.
 fn own(name: &[u8]) -> Option<&'static Entry> {
     table::find_by_name(name).filter(|entry| matches!(entry.action, Action::Lock(_)))
 }
@@ -260,7 +260,7 @@ fn all_own() -> impl Iterator<Item = &'static Entry> {
 }
 
 impl CommandQuery {
-    /// The question that this request asks, if it is one of the COMMAND family.
+    /// Plans the reply to `request`. Fails if it is not in the `COMMAND` family.
     pub fn of(request: &LocalRequest) -> Result<Self, CommandError> {
         use LocalCommand as C;
         let names = &request.arguments;
@@ -279,7 +279,7 @@ impl CommandQuery {
             C::CommandCount => ask(Some("COUNT"), &mut [].iter(), OwnPart::Count),
             C::CommandList => {
                 let Ok(Reply::Array(listed)) = list_of(names, all_own()) else {
-                    // The upstream says what is wrong with it.
+                    // Let the upstream report the syntax error.
                     return Ok(ask(Some("LIST"), &mut names.iter(), OwnPart::Nothing));
                 };
                 ask(Some("LIST"), &mut names.iter(), OwnPart::Elements(listed))
@@ -318,26 +318,27 @@ impl CommandQuery {
 }
 
 impl Merge {
-    /// The question as the upstream is asked it.
+    /// Appends the request for the upstream to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         let words: Vec<&[u8]> = self.words.iter().map(AsRef::as_ref).collect();
         encode_request(&words, out);
     }
 
-    /// What there is to say without the upstream.
+    /// Returns a reply made of the proxy's entries alone, if that is a valid reply without the upstream's.
     pub fn alone(self) -> Option<Reply> {
         match self.part {
-            // A map leaves out the names that are no command's.
+            // `COMMAND DOCS` omits unknown names anyway, so a partial map is valid.
             OwnPart::Pairs(pairs) if self.is_named => Some(Reply::Map(pairs)),
-            // A list of all commands that has the proxy's alone would say that there are no others.
+            // A full listing with only the proxy's commands would imply that no others exist.
             _ => None,
         }
     }
 
-    /// The upstream's answer with the proxy's part; the answer as it is where they do not fit together.
+    /// Merges the proxy's entries into the upstream's reply. Returns the reply unchanged if it has an unexpected shape.
     ///
-    /// Dragonfly knows few of these questions. Its error to one about all commands is the answer: redis-cli then takes
-    /// its hints and its help from a table of its own, and from `COMMAND` what that lacks, the lock commands among it.
+    /// Dragonfly supports few of these subcommands. Its error for a query about all commands is passed on: redis-cli
+    /// then falls back to its built-in hints and help, and gets the commands missing there, including the lock
+    /// commands, from `COMMAND`.
     pub fn merge(self, answer: &[u8], version: Version) -> BytesMut {
         let is_at_a_loss = answer.first() == Some(&b'-')
             && ![&b"-NOAUTH"[..], b"-NOPERM"].iter().any(|prefix| answer.starts_with(prefix));
@@ -366,7 +367,8 @@ fn merged(part: OwnPart, answer: &[u8], version: Version) -> Option<BytesMut> {
         }
         (OwnPart::Elements(elements), b'*' | b'~') => {
             out.extend_from_slice(line(count.checked_add(i64::try_from(elements.len()).ok()?)?).as_bytes());
-            // redis-cli reads COMMAND's list up to the first entry that it does not expect, which Dragonfly's all are.
+            // The proxy's entries go first: redis-cli stops reading the `COMMAND` list at the first entry with an
+            // unexpected format, and all of Dragonfly's have one.
             for element in elements {
                 element.encode(version, &mut out);
             }

@@ -1,4 +1,4 @@
-//! The COMMAND family, compared with the shapes that a Redis server gives for its own commands.
+//! Tests of the `COMMAND` family against the reply formats that Redis uses for its own commands.
 
 use super::*;
 use crate::local::tests_support::{Fixture, error};
@@ -17,7 +17,7 @@ fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
 
 #[test]
 fn command_info_has_the_shape_of_redis() {
-    // Redis 7.0.15 says of `blpop` over RESP3: *10 $name :arity ~flags :1 :-2 :1 ~categories ~tips ~1 %3 … ~0
+    // Redis 7.0.15 describes `blpop` in RESP3 as: *10 $name :arity ~flags :1 :-2 :1 ~categories ~tips ~1 %3 … ~0
     let index = map([("type", bulk("index")), ("spec", map([("index", Reply::Integer(1))]))]);
     let range = map([
         ("type", bulk("range")),
@@ -44,7 +44,7 @@ fn command_info_has_the_shape_of_redis() {
 
 #[test]
 fn command_info_agrees_with_redis_on_its_own_commands() {
-    // As Redis 7.0.15 answers.
+    // The reply of Redis 7.0.15.
     let subcommand = Reply::Array(vec![
         bulk("config|get"),
         Reply::Integer(-3),
@@ -136,7 +136,7 @@ fn command_docs_give_redis_cli_its_hints() {
 }
 
 #[test]
-fn docs_of_a_container_hold_those_of_its_subcommands() {
+fn docs_of_a_container_include_its_subcommands() {
     let Reply::Map(documented) = Fixture::new().reply("COMMAND DOCS config") else { panic!("no map") };
     let [(_, Reply::Map(fields))] = documented.as_slice() else { panic!("{documented:?}") };
     let Some((name, Reply::Map(subcommands))) = fields.last() else { panic!("{fields:?}") };
@@ -165,7 +165,7 @@ fn command_list_filters() {
 }
 
 #[test]
-fn keys_are_found_as_the_client_wrote_them() {
+fn getkeys_returns_the_keys_as_the_client_sent_them() {
     let mut fixture = Fixture::new();
     for line in ["RLOCK job 1000 OWNER a", "runlock job t", "REXTEND job t nope"] {
         assert_eq!(fixture.reply(&format!("COMMAND GETKEYS {line}")), strings(&["job"]), "{line}");
@@ -193,7 +193,7 @@ fn keys_are_found_as_the_client_wrote_them() {
 }
 
 #[test]
-fn help_tells_how_every_subcommand_is_written() {
+fn help_shows_the_syntax_of_every_subcommand() {
     let mut fixture = Fixture::new();
     let lines = |reply: Reply| match reply {
         Reply::Array(lines) => lines

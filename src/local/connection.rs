@@ -1,4 +1,5 @@
-//! What the proxy remembers of one connection, and the smallest commands about it.
+//! Per-connection state, and the commands that read or change it: `HELLO`, `AUTH`, `CLIENT`, `RESET`, `SELECT`, `PING`
+//! and `ECHO`.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -13,7 +14,7 @@ use crate::lock::Moment;
 use crate::protocol::{Reply, Version};
 use crate::router::SessionMode;
 
-/// One client connection: who it is, how it speaks, whether it may.
+/// The state of a client connection: its identity, protocol version and authentication status.
 #[derive(Debug)]
 pub struct Connection {
     registration: Registration,
@@ -23,22 +24,22 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A connection as it begins: RESP2, without a name, authenticated only where no password is asked for.
+    /// Creates a connection in its initial state: RESP2, unnamed, and authenticated only if no password is required.
     pub fn new(registration: Registration, password_required: bool) -> Self {
         Self { registration, version: Version::default(), password_required, authenticated: !password_required }
     }
 
-    /// Its place in the registry of clients.
+    /// Returns the connection's entry in the client registry.
     pub fn client(&self) -> &Client {
         &self.registration
     }
 
-    /// The protocol that replies are written in.
+    /// Returns the protocol version used for replies.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// What it may do.
+    /// Returns the session mode, which depends on whether the client has authenticated.
     pub fn mode(&self) -> SessionMode {
         if self.authenticated { SessionMode::Open } else { SessionMode::Unauthenticated }
     }
@@ -47,19 +48,19 @@ impl Connection {
         self.authenticated = true;
     }
 
-    /// The protocol has changed.
+    /// Switches the connection to `version`.
     pub fn speak(&mut self, version: Version) {
         self.version = version;
         self.registration.update(|details| details.version = version);
     }
 
     pub(super) fn name(&self, name: &Bytes) {
-        // A copy: a slice would keep the whole read buffer for as long as the name stands.
+        // Copy the name: a slice would keep the whole read buffer alive for as long as the name is set.
         let name = Bytes::copy_from_slice(name);
         self.registration.update(|details| details.name = name);
     }
 
-    /// `RESET`: as the connection began. What the client said about its library still holds, and stays.
+    /// `RESET`: restores the initial state. The library name and version are kept, since they remain true.
     pub fn reset(&mut self) -> Reply {
         self.authenticated = !self.password_required;
         self.name(&Bytes::new());
@@ -85,7 +86,7 @@ pub(super) fn echo(arguments: &[Bytes]) -> Result<Reply, Refusal> {
     }
 }
 
-/// `SELECT index`: there is one database, and locks are not in it.
+/// `SELECT index`. Only database 0 is accepted; locks do not belong to a database.
 pub(super) fn select(arguments: &[Bytes]) -> Result<Reply, Refusal> {
     let [index] = arguments else { return Err(CommandError::Arity("select").into()) };
     match integer(index).and_then(|index| i32::try_from(index).ok()) {
@@ -95,11 +96,9 @@ pub(super) fn select(arguments: &[Bytes]) -> Result<Reply, Refusal> {
     }
 }
 
-// `HELLO [protover [AUTH username password] [SETNAME clientname]]`: the greeting of newer clients.
-
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 ///
-/// Everything is checked before anything changes. The reply is in the protocol that was asked for.
+/// All options are validated before any takes effect. The reply uses the requested protocol version.
 pub(super) fn hello(arguments: &[Bytes], connection: &mut Connection, view: &ServerView<'_>) -> Result<Reply, Refusal> {
     let wishes = Wishes::parse(arguments)?;
     if let Some((user, password)) = wishes.credentials {
@@ -121,7 +120,7 @@ pub(super) fn hello(arguments: &[Bytes], connection: &mut Connection, view: &Ser
     Ok(greeting(connection))
 }
 
-/// What a client asks for; every part of it possible.
+/// The parsed and validated options of `HELLO`.
 #[derive(Debug, Default)]
 struct Wishes<'a> {
     version: Option<Version>,
@@ -164,7 +163,7 @@ fn parse_version(text: &[u8]) -> Result<Version, Refusal> {
     }
 }
 
-/// Redis' greeting, and who answers in its place.
+/// Builds the `HELLO` reply: the fields that Redis sends, plus the proxy's version.
 fn greeting(connection: &Connection) -> Reply {
     Reply::Map(vec![
         (bulk("server"), bulk("redis")),
@@ -178,9 +177,7 @@ fn greeting(connection: &Connection) -> Reply {
     ])
 }
 
-// `AUTH [username] password`: for the one user that Redis calls `default`.
-
-/// The only user.
+/// The only user, named as in Redis.
 const USER: &[u8] = b"default";
 
 /// `AUTH [username] password`. A failure leaves the connection as it was, authenticated or not.
@@ -200,7 +197,7 @@ pub(super) fn auth(arguments: &[Bytes], connection: &mut Connection, passwords: 
     Ok(Reply::OK)
 }
 
-/// Whether this user with this password may come in. Without a configured password the user may, with any.
+/// Checks a user name and password. If no password is configured, the default user may log in with any password.
 pub(super) fn check(user: &[u8], given: &[u8], passwords: &[Secret]) -> Result<(), Refusal> {
     let is_right = passwords.iter().fold(passwords.is_empty(), |any, one| any | same(given, one.expose().as_bytes()));
     if is_right && user == USER {
@@ -210,8 +207,8 @@ pub(super) fn check(user: &[u8], given: &[u8], passwords: &[Secret]) -> Result<(
     }
 }
 
-/// Equality in a time that depends on the client's text alone: neither where the two differ nor how long the password
-/// is can be learnt from it.
+/// Constant-time comparison. The running time depends only on the client's input, so it reveals neither where the two
+/// differ nor the password's length.
 fn same(given: &[u8], password: &[u8]) -> bool {
     let mut difference = u8::from(given.len() != password.len());
     for (given, right) in given.iter().zip(password.iter().cycle()) {
@@ -220,9 +217,7 @@ fn same(given: &[u8], password: &[u8]) -> bool {
     black_box(difference) == 0
 }
 
-// `CLIENT …`: what connections are called, and who else is there.
-
-/// How much of an unknown word is shown, in bytes.
+/// Maximum number of bytes of an unknown word that an error message quotes.
 const SHOWN_BYTES: usize = 128;
 
 /// `CLIENT GETNAME`
@@ -231,7 +226,7 @@ pub(super) fn name(connection: &Connection) -> Reply {
     if name.is_empty() { Reply::Null } else { Reply::Bulk(name) }
 }
 
-/// `CLIENT SETNAME connection-name`; an empty name takes it away.
+/// `CLIENT SETNAME connection-name`. An empty name clears it.
 pub(super) fn set_name(arguments: &[Bytes], connection: &Connection) -> Result<Reply, Refusal> {
     let [name] = arguments else { return Err(CommandError::Arity("client|setname").into()) };
     check_name(name)?;
@@ -239,7 +234,7 @@ pub(super) fn set_name(arguments: &[Bytes], connection: &Connection) -> Result<R
     Ok(Reply::OK)
 }
 
-/// Whether a connection may be called so: it has to stay one word of a line.
+/// Checks that a connection name is a single printable word, so that it cannot break a `CLIENT LIST` line.
 pub(super) fn check_name(name: &[u8]) -> Result<(), Refusal> {
     if is_word(name) {
         Ok(())
@@ -269,7 +264,7 @@ pub(super) fn set_info(arguments: &[Bytes], connection: &Connection) -> Result<R
 
 /// `CLIENT ID`
 pub(super) fn id(connection: &Connection) -> Reply {
-    // Ids are counted up from 1, one for each connection.
+    // IDs count up from 1, so they never reach `i64::MAX`.
     Reply::Integer(i64::try_from(connection.client().id()).unwrap_or(i64::MAX))
 }
 
@@ -302,7 +297,8 @@ pub(super) fn list(arguments: &[Bytes], view: &ServerView<'_>) -> Result<Reply, 
     Ok(lines(clients.iter().map(AsRef::as_ref), view.now))
 }
 
-/// `CLIENT NO-EVICT ON | OFF`, `CLIENT NO-TOUCH ON | OFF`: nothing is evicted here, and no key has an age.
+/// `CLIENT NO-EVICT ON | OFF` and `CLIENT NO-TOUCH ON | OFF`. Both are no-ops: the proxy evicts nothing and keeps no
+/// access times for keys.
 pub(super) fn switch(arguments: &[Bytes]) -> Result<Reply, Refusal> {
     match arguments {
         [word] if word.eq_ignore_ascii_case(b"ON") || word.eq_ignore_ascii_case(b"OFF") => Ok(Reply::OK),
@@ -319,7 +315,7 @@ fn is_type(word: &[u8], types: &[&str]) -> bool {
     types.iter().any(|kind| word.eq_ignore_ascii_case(kind.as_bytes()))
 }
 
-/// Printable ASCII without spaces.
+/// Whether `bytes` is printable ASCII without spaces.
 fn is_word(bytes: &[u8]) -> bool {
     bytes.iter().all(u8::is_ascii_graphic)
 }
@@ -343,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_agrees_on_the_protocol_and_alone_tells_the_one_spoken() {
+    fn hello_sets_the_protocol_and_bare_hello_reports_it() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.reply("HELLO"), greeting_in(2));
         assert_eq!(fixture.reply("hello 3"), greeting_in(3));
@@ -354,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_with_a_mistake_changes_nothing() {
+    fn an_invalid_hello_changes_nothing() {
         let mistakes = [
             ("HELLO 4", "NOPROTO unsupported protocol version"),
             ("HELLO 1", "NOPROTO unsupported protocol version"),
@@ -387,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_authenticates_and_names_at_once() {
+    fn hello_can_authenticate_and_set_the_name() {
         let mut fixture = Fixture::with_password("secret");
         assert_eq!(fixture.reply("HELLO 3 setname me auth default secret"), greeting_in(3));
         assert_eq!(fixture.reply("CLIENT GETNAME"), bulk("me"));
@@ -404,7 +400,7 @@ mod auth_tests {
     const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
     #[test]
-    fn the_password_opens_the_connection_with_or_without_the_user() {
+    fn auth_works_with_or_without_the_user_name() {
         for line in ["AUTH secret", "AUTH default secret"] {
             let mut fixture = Fixture::with_password("secret");
             assert_eq!(fixture.reply("RLOCK job 1000"), error("NOAUTH Authentication required."));
@@ -429,7 +425,7 @@ mod auth_tests {
     }
 
     #[test]
-    fn without_a_password_auth_says_so() {
+    fn auth_reports_that_no_password_is_configured() {
         let mut fixture = Fixture::new();
         let unset = "ERR AUTH <password> called without any password configured for the default user. \
                      Are you sure your configuration is correct?";
@@ -440,7 +436,7 @@ mod auth_tests {
 
     proptest! {
         #[test]
-        fn only_equal_bytes_are_the_same(a in prop::collection::vec(0_u8..3, 0..6), b in prop::collection::vec(0_u8..3, 0..6)) {
+        fn constant_time_comparison_matches_equality(a in prop::collection::vec(0_u8..3, 0..6), b in prop::collection::vec(0_u8..3, 0..6)) {
             prop_assert_eq!(same(&a, &b), a == b);
         }
     }
@@ -462,7 +458,7 @@ mod client_tests {
     }
 
     #[test]
-    fn a_name_is_one_word_and_an_empty_one_takes_it_away() {
+    fn setname_takes_one_word_and_an_empty_name_clears_it() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.reply("CLIENT GETNAME"), Reply::Null);
         assert_eq!(fixture.reply("CLIENT SETNAME worker-7"), Reply::OK);
@@ -475,7 +471,7 @@ mod client_tests {
     }
 
     #[test]
-    fn libraries_tell_their_name_and_version() {
+    fn setinfo_stores_the_library_name_and_version() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.reply("CLIENT SETINFO lib-name redis-py"), Reply::OK);
         assert_eq!(fixture.reply("CLIENT SETINFO LIB-VER 5.0.1"), Reply::OK);
@@ -510,7 +506,7 @@ mod client_tests {
     }
 
     #[test]
-    fn switches_are_on_or_off() {
+    fn no_evict_and_no_touch_accept_only_on_or_off() {
         let mut fixture = Fixture::new();
         for line in ["CLIENT NO-EVICT on", "CLIENT NO-TOUCH OFF"] {
             assert_eq!(fixture.reply(line), Reply::OK);

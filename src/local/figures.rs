@@ -1,24 +1,23 @@
-//! The proxy's state as a table: INFO and the metrics read names, meanings and values here.
+//! Tables of the values that `INFO` and the metrics endpoint compute on demand, with their names and help texts.
 //!
-//! What is counted as it happens stands in [`Counters::TABLE`](crate::counters::Counters::TABLE). This is the rest: what is
-//! looked up when somebody asks.
+//! Values that are counted as events happen are in [`Counters::TABLE`](crate::counters::Counters::TABLE) instead.
 
 use super::{PROXY_VERSION, ServerView, Snapshot};
 use crate::counters::MetricKind;
 use crate::primary::PrimarySnapshot;
 use crate::relay::UpstreamState;
 
-/// A value of the proxy as a whole.
+/// A proxy-wide value that is computed on demand.
 #[derive(Clone, Copy)]
 pub struct Figure {
-    /// As INFO names it.
+    /// The field name in `INFO`.
     pub name: &'static str,
-    /// What a number means; a word has no place among metrics.
+    /// The metric's help text. Empty for text values, which are not exported as metrics.
     pub help: &'static str,
     read: fn(&ServerView<'_>, &Snapshot) -> Value,
 }
 
-/// What INFO shows.
+/// The value of an `INFO` field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
     Number(u64),
@@ -39,7 +38,7 @@ fn number(number: usize) -> Value {
     Value::Number(number as u64)
 }
 
-/// What INFO begins with, in its order.
+/// The leading fields of `INFO`, in output order.
 pub const FIGURES: &[Figure] = &[
     Figure::word("version", |_, _| Value::Word(PROXY_VERSION.to_owned())),
     Figure::word("run_id", |view, _| Value::Word(view.run_id.to_owned())),
@@ -83,24 +82,24 @@ pub const FIGURES: &[Figure] = &[
     Figure {
         name: "waiting_clients",
         help: "Clients that wait for a lock.",
-        // A client waits with one command at a time, and nothing behind it runs.
+        // A waiting command blocks the rest of its pipeline, so each client has at most one waiter.
         read: |view, _| Value::Number(view.counters.waiters.value()),
     },
 ];
 
-/// Stands among the counters.
+/// The file descriptor limit. Reported among the counters rather than the leading fields.
 pub const DESCRIPTOR_LIMIT: Figure = Figure {
     name: "descriptor_limit",
     help: "Open files and connections that the system allows this process.",
     read: |view, _| Value::Number(view.descriptor_limit),
 };
 
-/// Whether every command is answered, or only those for locks.
+/// Returns `relay` if the proxy has an upstream, or `lock_only` if it has none.
 pub fn mode(view: &ServerView<'_>) -> &'static str {
     if view.upstream.is_some() { "relay" } else { "lock_only" }
 }
 
-/// How the upstream is, in a word.
+/// Returns the state of the upstream as one word.
 pub fn upstream(view: &ServerView<'_>) -> &'static str {
     match view.upstream {
         None => "none",
@@ -110,17 +109,17 @@ pub fn upstream(view: &ServerView<'_>) -> &'static str {
     }
 }
 
-/// A number of one primary.
+/// A per-primary counter or gauge.
 #[derive(Clone, Copy)]
 pub struct PrimaryFigure {
-    /// As INFO names it.
+    /// The field name in `INFO`.
     pub name: &'static str,
     pub kind: MetricKind,
     pub help: &'static str,
     pub value: fn(&PrimarySnapshot) -> u64,
 }
 
-/// What INFO says of each primary behind its address and state, in its order.
+/// The fields that follow each primary's address and state in `INFO`, in output order.
 pub const PRIMARY_FIGURES: &[PrimaryFigure] = &[
     PrimaryFigure {
         name: "rtt_us",

@@ -34,7 +34,7 @@ fn command_query_about_the_upstream_is_passed_unchanged() {
 }
 
 #[test]
-fn what_concerns_lock_commands_alone_is_known() {
+fn queries_about_only_lock_commands_skip_the_upstream() {
     for line in
         ["COMMAND INFO rlock RUNLOCK", "COMMAND DOCS rextend", "COMMAND GETKEYS rlock a 100", "COMMAND GETKEYS rlock"]
     {
@@ -89,13 +89,13 @@ fn lock_commands_are_documented_by_name_without_the_upstream() {
     let documented = merge("COMMAND DOCS get rlock", "-ERR syntax error\r\n", Version::Resp3);
     assert!(documented.starts_with("%1\r\n$5\r\nrlock\r\n"), "{documented}");
     assert!(asked("COMMAND DOCS get rlock").1.alone().is_some());
-    // Unless nobody may ask.
+    // An authentication error is passed on instead.
     let refused = "-NOAUTH Authentication required.\r\n";
     assert_eq!(merge("COMMAND DOCS get rlock", refused, Version::Resp2), refused);
 }
 
 #[test]
-fn an_answer_that_does_not_fit_is_left_as_it_is() {
+fn a_reply_of_unexpected_shape_is_passed_unchanged() {
     for answer in ["+OK\r\n", "*x\r\n", "$3\r\nabc\r\n", "*2\r\n*1\r\n$3\r\nget\r\n", ""] {
         assert_eq!(merge("COMMAND INFO get rlock nope", answer, Version::Resp2), answer);
     }

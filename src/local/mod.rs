@@ -1,9 +1,9 @@
-//! What the proxy answers itself, from what it knows: greetings, its own state, the COMMAND family.
+//! Commands that the proxy answers itself: the connection handshake, `CLIENT`, `INFO`, `CONFIG` and `COMMAND`.
 //!
-//! These are the commands by which clients open and inspect a connection; a client library finds here what it says on
-//! connecting to any Redis server. Each answer is a function of the arguments, the [`Connection`] and the
-//! [`ServerView`]: nothing here reads a clock, waits or sends. Errors are in Redis' words, and nothing changes unless
-//! the whole command is in order.
+//! Clients use these to set up and inspect a connection, and they cover what client libraries send when they connect to
+//! any Redis server. Each reply is a function of the arguments, the [`Connection`] and the [`ServerView`]: nothing here
+//! reads a clock, waits or does I/O. Error texts match those of Redis, and a command has no effect unless all of it is
+//! valid.
 
 mod command;
 mod connection;
@@ -30,21 +30,21 @@ use crate::protocol::Reply;
 use crate::relay::UpstreamState;
 use crate::router::LocalRequest;
 
-/// The version of Redis whose behaviour these answers follow; HELLO and INFO report it.
+/// The Redis version that these replies emulate, as reported by `HELLO` and `INFO`.
 const REDIS_VERSION: &str = "7.2.0";
 /// The proxy's own version.
 const PROXY_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A reply, to be written in the protocol version that the connection has after it.
+/// The result of a local command. Encode it in the protocol version that the connection has after the command ran.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LocalAnswer {
-    /// What is said.
+    /// The reply to send.
     pub reply: Reply,
-    /// Whether the connection is closed when it has been said.
+    /// Whether to close the connection after sending the reply.
     pub close: bool,
 }
 
-/// Answers a routed request, and counts the error where that is the answer.
+/// Executes a local command. If it fails, increments the counter for that kind of error.
 pub fn answer(request: &LocalRequest, connection: &mut Connection, view: &ServerView<'_>) -> LocalAnswer {
     let reply = reply(request.command, &request.arguments, connection, view).unwrap_or_else(|refusal| {
         view.counters.count_error(refusal.kind);
@@ -90,65 +90,64 @@ fn reply(
     }
 }
 
-/// A text of ours as a bulk string.
+/// Wraps a static string in a bulk string reply.
 fn bulk(text: &'static str) -> Reply {
     Reply::Bulk(Bytes::from_static(text.as_bytes()))
 }
 
-// What answers may contain beside the connection's own state: the proxy around it.
-
-/// The proxy as it stands at the moment of one answer. Made for each one, from references.
+/// A borrowed view of the proxy's state, built for each reply that may report it.
 pub struct ServerView<'a> {
-    /// The present.
+    /// The current time.
     pub now: Moment,
     /// When the proxy started.
     pub started: Moment,
-    /// Random for every start, in hex digits.
+    /// A random hex ID, generated at each start.
     pub run_id: &'a str,
-    /// The operating system's number of this process.
+    /// The operating system's process ID.
     pub process_id: u32,
-    /// The first TCP port that is listened on; 0 when there is none.
+    /// The first TCP listening port, or 0 if there is none.
     pub tcp_port: u16,
-    /// Most clients at a time, as the descriptor limit allows.
+    /// Maximum number of concurrent clients, capped by the file descriptor limit.
     pub max_clients: usize,
-    /// Most descriptors that the operating system allows this process.
+    /// Maximum number of file descriptors that the process may open.
     pub descriptor_limit: u64,
     /// The configured limits.
     pub limits: &'a Limits,
-    /// The passwords of which clients have to send one.
+    /// The accepted client passwords. Empty if no authentication is required.
     pub passwords: &'a [Secret],
-    /// What was counted.
+    /// The proxy's counters.
     pub counters: &'a Counters,
-    /// Who is connected.
+    /// The registry of connected clients.
     pub clients: &'a Clients,
-    /// How long recent grants took.
+    /// Latency of recent grants.
     pub latency: &'a Latency,
-    /// Whether the upstream can be reached; `None` when there is none.
+    /// The state of the upstream, or `None` if no upstream is configured.
     pub upstream: Option<UpstreamState>,
-    /// Looks at the primaries. Called only by the answers that show them.
+    /// Takes a snapshot of the primaries. Called only for replies that report them.
     pub primaries: &'a (dyn Fn() -> Snapshot + Sync),
 }
 
-/// The primaries at one moment.
+/// The state of all primaries at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Each of them, in the order of configuration.
+    /// The state of each primary, in configuration order.
     pub primaries: Vec<PrimarySnapshot>,
-    /// How many may vote.
+    /// Number of primaries that may vote.
     pub voting: usize,
-    /// How many must agree.
+    /// The quorum that a lock needs.
     pub quorum: Quorum,
-    /// Whether a quorum may vote and the proxy is not draining.
+    /// Whether the proxy is ready: it is not draining, and a quorum may vote or no primaries are configured.
     pub ready: bool,
 }
 
 impl Snapshot {
-    /// How many primaries must agree; none where the proxy only relays.
+    /// Returns the number of primaries that must agree, or 0 if the proxy has no primaries and only relays.
     pub fn needed(&self) -> usize {
         if self.primaries.is_empty() { 0 } else { self.quorum.needed() }
     }
 
-    /// Who does not vote, and why, for a proxy that lacks a quorum: `1 of 3 primaries vote, 2 needed: ADDRESS is down (…)`.
+    /// Explains a missing quorum by listing the primaries that cannot vote, with the reasons:
+    /// `1 of 3 primaries vote, 2 needed: ADDRESS is down (…)`.
     pub fn without_quorum(&self) -> String {
         let Self { primaries, voting, quorum, .. } = self;
         let mut reason = format!("{voting} of {} primaries vote, {} needed", primaries.len(), quorum.needed());
@@ -167,9 +166,7 @@ impl Snapshot {
     }
 }
 
-// A command that is answered with an error: what the client reads, and what is counted.
-
-/// An error line with its prefix.
+/// An error reply: its text, including the prefix, and the kind under which it is counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Refusal {
     kind: ErrorKind,
@@ -177,12 +174,12 @@ struct Refusal {
 }
 
 impl Refusal {
-    /// A command that is written wrongly.
+    /// Creates an error for a malformed command.
     fn syntax(text: impl Into<Cow<'static, str>>) -> Self {
         Self { kind: ErrorKind::Syntax, text: text.into() }
     }
 
-    /// A password that is missing or wrong.
+    /// Creates an error for a missing or wrong password.
     fn authentication(text: impl Into<Cow<'static, str>>) -> Self {
         Self { kind: ErrorKind::Authentication, text: text.into() }
     }

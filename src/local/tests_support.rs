@@ -1,4 +1,4 @@
-//! A connection to a proxy that exists only as values.
+//! Test fixture: an in-memory client connection and proxy state, without sockets.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -51,18 +51,18 @@ impl Fixture {
         }
     }
 
-    /// What a client reads that sends these words, split at spaces.
+    /// Runs the command in `line`, split at spaces, and returns the reply.
     pub(super) fn reply(&mut self, line: &str) -> Reply {
         self.answer(line).reply
     }
 
-    /// The reply to a line, and whether the connection is closed then.
+    /// Like `reply`, but also returns whether the connection is to be closed.
     pub(super) fn answer(&mut self, line: &str) -> LocalAnswer {
         let arguments = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         self.answer_words(arguments)
     }
 
-    /// The answer to words that no line could hold.
+    /// Like `answer`, for arguments that may contain arbitrary bytes.
     pub(super) fn answer_words(&mut self, arguments: Vec<Bytes>) -> LocalAnswer {
         let max_ttl = Ttl::from_millis(60_000).expect("in range");
         let limits =
