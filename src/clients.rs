@@ -1,8 +1,8 @@
-//! Who is connected: what CLIENT LIST shows.
+//! The registry of connected clients, as shown by `CLIENT LIST`.
 //!
-//! A connection holds its [`Registration`] and is listed as long as that lives, however its task ends. What other
-//! connections may read about it (its name, its library) lives here and nowhere else. Sharded, because every
-//! connection comes and goes through it; a guard is held for single statements only.
+//! A connection is listed for as long as it holds its [`Registration`], so it is removed however its task ends. Details
+//! that other connections may read, such as its name and library, are stored only here. The map is sharded because
+//! every connect and disconnect goes through it, and no guard is held for more than one statement.
 
 use std::fmt::Write;
 use std::ops::Deref;
@@ -19,7 +19,7 @@ use crate::protocol::Version;
 #[derive(Debug, Default)]
 pub struct Clients {
     connected: DashMap<u64, Arc<Client>>,
-    /// The id given last; ids are never used again and begin at 1.
+    /// The most recently assigned ID. IDs start at 1 and are never reused.
     last_id: AtomicU64,
 }
 
@@ -30,26 +30,26 @@ pub struct Client {
     address: String,
     local_address: String,
     connected_at: Moment,
-    /// When its last request was read, in microseconds of [`Moment`]'s clock.
+    /// The time at which the last request was read, as a [`Moment`] in microseconds.
     last_request: AtomicU64,
     details: Mutex<ClientDetails>,
 }
 
-/// What a client says about itself.
+/// The details that a client sets with `HELLO` and `CLIENT`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientDetails {
-    /// Its name, empty when it has none.
+    /// The connection name, or empty if unset.
     pub name: Bytes,
-    /// The library it uses, empty when unknown.
+    /// The name of the client library, or empty if unset.
     pub library_name: Bytes,
-    /// That library's version, empty when unknown.
+    /// The version of the client library, or empty if unset.
     pub library_version: Bytes,
-    /// The protocol it speaks.
+    /// The connection's protocol version.
     pub version: Version,
 }
 
 impl Clients {
-    /// A registry without clients.
+    /// Creates an empty registry.
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
@@ -69,17 +69,17 @@ impl Clients {
         Registration { clients: Arc::clone(self), client }
     }
 
-    /// How many are connected.
+    /// Returns the number of connected clients.
     pub fn count(&self) -> usize {
         self.connected.len()
     }
 
-    /// The client of this id, when it is connected.
+    /// Returns the client with this ID, if it is connected.
     pub fn find(&self, id: u64) -> Option<Arc<Client>> {
         self.connected.get(&id).map(|entry| Arc::clone(&entry))
     }
 
-    /// All that are connected, the oldest first.
+    /// Returns all connected clients, oldest first.
     pub fn list(&self) -> Vec<Arc<Client>> {
         let mut clients: Vec<_> = self.connected.iter().map(|entry| Arc::clone(&entry)).collect();
         clients.sort_unstable_by_key(|client| client.id);
@@ -88,39 +88,39 @@ impl Clients {
 }
 
 impl Client {
-    /// Its number: larger than that of every client before it.
+    /// Returns the client's ID, which is larger than that of every earlier client.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Where it connected from.
+    /// Returns the client's remote address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its address, and its name if it has one.
+    /// Returns the client's address, followed by its name if it has one.
     pub fn named(&self) -> String {
         let name = self.details().name;
         let name = String::from_utf8_lossy(&name);
         if name.is_empty() { self.address.clone() } else { format!("{} {name}", self.address) }
     }
 
-    /// Notes that a request of it was read.
+    /// Records that a request was read at `now`, which resets the idle time.
     pub fn touch(&self, now: Moment) {
         self.last_request.store(now.as_micros(), Ordering::Relaxed);
     }
 
-    /// What it says about itself.
+    /// Returns a copy of the client's details.
     pub fn details(&self) -> ClientDetails {
         self.lock().clone()
     }
 
-    /// Changes what it says about itself.
+    /// Modifies the client's details.
     pub fn update(&self, change: impl FnOnce(&mut ClientDetails)) {
         change(&mut self.lock());
     }
 
-    /// Its line in CLIENT LIST, without the line's end. Fields of Redis that say nothing here are left out.
+    /// Formats the client's `CLIENT LIST` line, without a line ending. Omits Redis fields that have no meaning here.
     pub fn describe(&self, now: Moment) -> String {
         let details = self.details();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -139,13 +139,13 @@ impl Client {
         line
     }
 
-    /// The details hold no invariant that a panic could break half-way.
+    /// Ignores poisoning: the details have no invariant that a panic could break.
     fn lock(&self) -> MutexGuard<'_, ClientDetails> {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The number by which HELLO and CLIENT LIST name a protocol.
+/// Returns the number that identifies a protocol version in `HELLO` and `CLIENT LIST`.
 pub fn protocol_number(version: Version) -> i64 {
     match version {
         Version::Resp2 => 2,
@@ -153,7 +153,7 @@ pub fn protocol_number(version: Version) -> i64 {
     }
 }
 
-/// A client's place in the registry; dropped, the client is no longer listed.
+/// A guard that keeps a client in the registry until it is dropped.
 #[derive(Debug)]
 pub struct Registration {
     clients: Arc<Clients>,
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_ends_with_a_panicking_task() {
+    fn a_panicking_task_unregisters_its_client() {
         let clients = Clients::new();
         let registration = register(&clients, "10.0.0.1:1");
         let task = std::thread::spawn(move || {

@@ -1,8 +1,8 @@
-//! Where `now` comes from.
+//! The time source for lock decisions.
 //!
-//! The one place that reads a clock for lock decisions. In production it is the system's clock that goes on while the
-//! machine sleeps (`CLOCK_BOOTTIME` on Linux): a proxy that was suspended must know how much of a lock's life has passed.
-//! In the simulation it is tokio's clock, which stands still until nothing else can happen.
+//! No other module reads a clock for those. Production uses a system clock that keeps running during suspend
+//! (`CLOCK_BOOTTIME` on Linux), because a proxy that resumes must know how much of a lock's validity has elapsed. The
+//! simulation uses tokio's paused clock, which advances only when every task is idle.
 
 use std::cell::Cell;
 
@@ -13,14 +13,14 @@ use crate::lock::Moment;
 /// A monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub enum Clock {
-    /// The operating system's.
+    /// The operating system's clock.
     System,
-    /// The runtime's, counted from this instant.
+    /// The tokio clock, measured from this instant.
     Runtime(Instant),
 }
 
 impl Clock {
-    /// The runtime's clock, starting now; tests pause and advance it.
+    /// Returns the tokio clock, starting at zero now. Tests can pause and advance it.
     pub fn runtime() -> Self {
         Self::Runtime(Instant::now())
     }
@@ -33,11 +33,13 @@ impl Clock {
     }
 }
 
-/// Does `work` in one moment: the first reading of each clock stands for all. It is as if the work took no time and the thread
-/// stood still behind it, which it may at any time. So `work` must neither read nor write a socket.
+/// Runs `work` with time frozen: the first reading of each clock is cached and reused.
+///
+/// This is equivalent to the work taking no time and the thread being descheduled right after it, which can always
+/// happen. The equivalence holds only if `work` neither reads nor writes a socket.
 #[inline]
 pub fn read_once<R>(work: impl FnOnce() -> R) -> R {
-    /// Also behind a panic the clocks go on.
+    /// Unfreezes the clocks on drop, so that they also resume after a panic.
     struct Unfreeze;
     impl Drop for Unfreeze {
         fn drop(&mut self) {
@@ -52,7 +54,7 @@ pub fn read_once<R>(work: impl FnOnce() -> R) -> R {
     work()
 }
 
-/// The clock of the runtime's timers, for deadlines.
+/// Returns the current time on the clock of tokio's timers, for use in deadlines.
 pub fn instant() -> Instant {
     BATCH.with(|batch| batch.read(&batch.instant, Instant::now))
 }
@@ -61,7 +63,7 @@ thread_local! {
     static BATCH: BatchTime = const { BatchTime { is_open: Cell::new(false), moment: Cell::new(None), instant: Cell::new(None) } };
 }
 
-/// What the clocks have shown within [`read_once`].
+/// The clock readings cached during [`read_once`].
 struct BatchTime {
     is_open: Cell<bool>,
     moment: Cell<Option<Moment>>,
@@ -82,7 +84,7 @@ fn system_now() -> Moment {
     Moment::from_micros(system_nanos() / 1_000)
 }
 
-/// The system's clock as finely as it goes, read anew each time.
+/// Reads the system clock in nanoseconds, bypassing the cache.
 pub fn system_nanos() -> u64 {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     const CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_one_time_and_no_longer_than_it_lasts() {
+    fn read_once_freezes_time_only_while_it_runs() {
         let later = || {
             std::thread::sleep(std::time::Duration::from_millis(1));
             (Clock::System.now(), instant())

@@ -1,8 +1,7 @@
-//! Ending without leaving anybody in the dark.
+//! The graceful shutdown signal.
 //!
-//! On a signal to stop, the proxy begins to drain: no new connections, no new locks, and everything under way is
-//! brought to its end. [`Drain`] is the flag that every part looks at, or waits for. Who sets it, and how long the rest
-//! may take, is `server`'s matter.
+//! When the proxy is told to stop, it drains: it accepts no new connections or locks, and completes the work in flight.
+//! [`Drain`] is the flag that all components check or await. `server` sets it and enforces the grace period.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,7 +11,7 @@ use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
-/// Whether the proxy is about to end. Clones are about the same proxy.
+/// A flag that is set when shutdown begins. Clones share the flag.
 #[derive(Debug, Clone, Default)]
 pub struct Drain {
     begun: Arc<AtomicBool>,
@@ -20,22 +19,23 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Begins it; everybody who waits is woken.
+    /// Starts the drain and wakes all waiting tasks.
     pub fn begin(&self) {
         self.begun.store(true, Ordering::SeqCst);
         self.announcement.notify_waiters();
     }
 
-    /// Whether it has begun.
+    /// Whether the drain has begun.
     pub fn has_begun(&self) -> bool {
         self.begun.load(Ordering::SeqCst)
     }
 
-    /// Waits until it has begun. Every session polls this at every turn, so only the first poll takes a lock.
+    /// Waits until the drain has begun. Every session polls this on every loop iteration, so it takes a lock only on
+    /// the first poll or when the waker changes.
     pub fn begun(&self) -> impl Future<Output = ()> + Send + use<> {
         let drain = self.clone();
         async move {
-            // Made before the look: what begins in between is announced.
+            // Create the future before checking the flag, so that a notification in between is not lost.
             let mut announced = pin!(drain.announcement.notified());
             let mut registered: Option<Waker> = None;
             poll_fn(|context| {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn those_who_wait_learn_of_it_whenever_they_came() {
+    async fn begun_resolves_for_early_and_late_waiters() {
         let drain = Drain::default();
         let early = drain.begun();
         let waiting = tokio::spawn(drain.begun());

@@ -1,7 +1,8 @@
-//! How long commands took, in histograms: [`Durations`] since the proxy's start, of which Prometheus makes percentiles over all
-//! proxies, and the [`Latency`] of the last minute's grants, which this proxy tells itself.
+//! Latency histograms. [`Durations`] is cumulative since startup, so that Prometheus can compute percentiles across all
+//! proxies. [`Latency`] covers the grants of the last minute, for the percentiles that this proxy reports itself.
 //!
-//! A recording is two atomic additions, so that it may stand on the hot path of every connection. Memory is fixed.
+//! Recording a sample takes two atomic additions, which is cheap enough for every connection's hot path. Memory use is
+//! fixed.
 
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,13 +35,13 @@ const BOUNDS: [u64; 21] = [
     3_600_000_000,
 ];
 
-/// How durations are divided into buckets.
+/// A histogram's bucket layout.
 pub trait Scale {
     const BUCKETS: usize;
     fn bucket(micros: u64) -> usize;
 }
 
-/// Buckets for Prometheus, where each is a time series: few, with round bounds.
+/// Bucket layout for Prometheus: few buckets with round bounds, since each one is a time series.
 #[derive(Debug)]
 pub struct Coarse;
 
@@ -52,8 +53,8 @@ impl Scale for Coarse {
     }
 }
 
-/// Buckets for percentiles: 32 to each doubling, which keeps the error below 2 %. What is longer than about half an hour counts
-/// as that.
+/// Log-linear bucket layout for percentiles: 32 buckets per power of two, which keeps the error below 2 %. Durations
+/// are clamped to about half an hour.
 #[derive(Debug)]
 struct Fine;
 
@@ -65,7 +66,7 @@ impl Scale for Fine {
     }
 }
 
-/// Durations of one kind, by how long they were.
+/// A lock-free histogram of durations.
 #[derive(Debug)]
 pub struct Histogram<S = Coarse> {
     counts: Box<[AtomicU64]>,
@@ -84,7 +85,7 @@ impl<S: Scale> Default for Histogram<S> {
 }
 
 impl<S: Scale> Histogram<S> {
-    /// One more, which took so long.
+    /// Records one sample.
     pub fn record(&self, duration: Duration) {
         self.record_micros(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
     }
@@ -105,23 +106,23 @@ impl<S: Scale> Histogram<S> {
     }
 }
 
-/// A histogram at one moment, in seconds.
+/// A snapshot of a histogram, in seconds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Buckets {
-    /// The upper bound of each bucket, the last of which has none, and how many are in it.
+    /// The upper bound and the non-cumulative count of each bucket. The last bound is infinity.
     pub counts: Vec<(f64, u64)>,
     pub sum: f64,
 }
 
 impl Histogram {
-    /// What has been recorded.
+    /// Returns a snapshot of the histogram.
     pub fn buckets(&self) -> Buckets {
         let bounds = BOUNDS.iter().map(|bound| seconds(*bound)).chain([f64::INFINITY]);
         Buckets { counts: bounds.zip(self.counts()).collect(), sum: seconds(self.sum_micros.load(Ordering::Relaxed)) }
     }
 }
 
-/// Exact up to some 285 years.
+/// Converts microseconds to seconds. Keeps microsecond precision up to about 285 years.
 #[expect(clippy::cast_precision_loss, reason = "a sum of durations need not be exact to the microsecond")]
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
@@ -136,7 +137,7 @@ macro_rules! durations {
         }
 
         impl Durations {
-            /// Name, help and buckets of each.
+            /// Returns the name, help text and buckets of each histogram.
             pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, Buckets)> {
                 [$((stringify!($name), concat!($($help),+).trim_start(), self.$name.buckets())),*].into_iter()
             }
@@ -157,40 +158,40 @@ durations! {
 
 /// Length of a slice, in microseconds.
 const SLICE_MICROS: u64 = 10_000_000;
-/// Slices kept: the present one and those of the fifty seconds before it.
+/// Number of slices in the window: the current one and those of the preceding fifty seconds.
 const SLICES: u64 = 6;
-/// Buckets to each doubling; values below it have buckets of their own.
+/// Number of buckets per power of two. Each value below this number has its own bucket.
 const STEPS: u64 = 1 << STEP_BITS;
 const STEP_BITS: u32 = 5;
-/// The first value that no longer has a bucket of its own kind, in microseconds: 2^31, some 36 minutes.
+/// Exclusive upper limit of the bucketed range, in microseconds: 2^31, about 36 minutes. Longer durations are clamped.
 const LONGEST_MICROS: u64 = 1 << 31;
 const BUCKETS: usize = bucket(LONGEST_MICROS - 1) + 1;
 
-/// Marks of a slice instead of its period; no clock reaches them.
+/// Sentinel values for a slice's period, which no clock can reach.
 const UNUSED: u64 = u64::MAX;
 const CLEARING: u64 = u64::MAX - 1;
 
-/// Durations of about the last minute: six slices of ten seconds, used in turn. At the turn of a slice the few recordings that
-/// meet its clearing are left out.
+/// A sliding-window histogram of about the last minute: a ring of six ten-second slices. The few samples that arrive
+/// while a slice is being cleared for reuse are dropped.
 #[derive(Debug)]
 pub struct Latency {
     slices: Vec<Slice>,
 }
 
-/// The median and the slow end, in microseconds; zeros when nothing was recorded.
+/// Latency percentiles in microseconds. All are zero if there are no samples.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Percentiles {
-    /// Half took no longer.
+    /// The median.
     pub p50: u64,
-    /// 99 of 100 took no longer.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 999 of 1000 took no longer.
+    /// The 99.9th percentile.
     pub p999: u64,
 }
 
 #[derive(Debug)]
 struct Slice {
-    /// Which ten seconds it counts, from the clock's start; or a mark.
+    /// Index of the ten-second period that the slice covers, counted from the clock's epoch, or a sentinel.
     period: AtomicU64,
     histogram: Histogram<Fine>,
 }
@@ -208,12 +209,12 @@ impl Default for Slice {
 }
 
 impl Latency {
-    /// A histogram without recordings.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Notes that something ended at `now` which took so many microseconds.
+    /// Records an operation that took `micros` microseconds and ended at `now`.
     pub fn record(&self, micros: u64, now: Moment) {
         let period = now.as_micros() / SLICE_MICROS;
         let place = usize::try_from(period % SLICES).unwrap_or(0);
@@ -224,7 +225,7 @@ impl Latency {
         }
     }
 
-    /// The percentiles of what was recorded in the fifty to sixty seconds before `now`.
+    /// Returns the percentiles of the samples from the fifty to sixty seconds before `now`.
     pub fn percentiles(&self, now: Moment) -> Percentiles {
         let present = now.as_micros() / SLICE_MICROS;
         let mut counts = vec![0_u64; BUCKETS];
@@ -243,14 +244,14 @@ impl Latency {
 }
 
 impl Slice {
-    /// Makes the slice count this period, if it counts an older one; whether it counts it now.
+    /// Resets the slice for `period` if it covers an older one. Returns whether it now covers `period`.
     fn turn_to(&self, period: u64) -> bool {
         let counted = self.period.load(Ordering::Acquire);
         if counted == period {
             return true;
         }
         let outdated = counted == UNUSED || (counted != CLEARING && counted < period);
-        // The winner of the exchange clears; the others leave their recordings out meanwhile.
+        // The thread that wins the exchange clears the slice. The others drop their samples in the meantime.
         if !outdated || self.period.compare_exchange(counted, CLEARING, Ordering::AcqRel, Ordering::Relaxed).is_err() {
             return false;
         }
@@ -260,7 +261,7 @@ impl Slice {
     }
 }
 
-/// The value at this rank, counted from 1; 0 when there is none.
+/// Returns the value at the 1-based `rank`, or 0 if there is none.
 fn value_at(counts: &[u64], rank: u64) -> u64 {
     let mut seen = 0;
     let place = counts.iter().position(|count| {
@@ -270,19 +271,20 @@ fn value_at(counts: &[u64], rank: u64) -> u64 {
     place.map_or(0, middle)
 }
 
-/// The bucket of a value: values below [`STEPS`] have their own, then each doubling has [`STEPS`] buckets.
+/// Returns the bucket index of a value. Each value below [`STEPS`] has its own bucket; above that, each power of two
+/// has [`STEPS`] buckets.
 #[expect(clippy::cast_possible_truncation, reason = "durations are cut to LONGEST_MICROS: places stay below 864")]
 const fn bucket(micros: u64) -> usize {
     if micros < STEPS {
         return micros as usize;
     }
     let doubling = micros.ilog2() - STEP_BITS;
-    // The leading bit and the five behind it: STEPS to 2 * STEPS - 1.
+    // The leading bit and the next five: STEPS to 2 * STEPS - 1.
     let step = micros >> doubling;
     (doubling as u64 * STEPS + step) as usize
 }
 
-/// The middle of what a bucket counts, in microseconds.
+/// Returns the midpoint of a bucket's range, in microseconds.
 fn middle(place: usize) -> u64 {
     let place = place as u64;
     if place < 2 * STEPS {
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_recorded_is_zero() {
+    fn an_empty_histogram_has_zero_percentiles() {
         assert_eq!(Latency::new().percentiles(second(100)), Percentiles::default());
     }
 
@@ -314,18 +316,18 @@ mod tests {
         latency.record(20, second(5));
         assert_eq!(latency.percentiles(second(59)).p50, 20);
         assert_eq!(latency.percentiles(second(60)).p50, 0);
-        // The same slice, a minute later: the former recordings are gone.
+        // A minute later the slice is reused, and its previous samples are gone.
         latency.record(30, second(65));
         assert_eq!(latency.percentiles(second(65)), Percentiles { p50: 30, p99: 30, p999: 30 });
-        // A recorder that was held up for a minute does not disturb the present.
+        // A sample from a thread that stalled for a minute is ignored.
         latency.record(20, second(5));
         assert_eq!(latency.percentiles(second(65)).p50, 30);
-        // Nor does it read the future.
+        // A stalled reader does not see samples from its future.
         assert_eq!(latency.percentiles(second(5)), Percentiles::default());
     }
 
     #[test]
-    fn the_slow_end_shows_in_its_percentile() {
+    fn slow_samples_show_in_the_tail_percentiles() {
         let latency = Latency::new();
         (0..990).for_each(|_| latency.record(10, second(1)));
         (0..9).for_each(|_| latency.record(20, second(11)));
@@ -338,7 +340,7 @@ mod tests {
     #[test]
     fn recordings_of_many_threads_all_count() {
         let latency = Latency::new();
-        // One recording turns the slice first: what meets the clearing is left out, by design.
+        // Initialize the slice first, because samples that race with the clearing are dropped by design.
         latency.record(1, second(1));
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -370,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_holds_what_took_no_longer_than_its_bound() {
+    fn bucket_upper_bounds_are_inclusive() {
         let histogram = Histogram::<Coarse>::default();
         for micros in [0, 100, 101, 2_000_000, 4_000_000_000, 5_000_000_000] {
             histogram.record(Duration::from_micros(micros));

@@ -1,6 +1,6 @@
 //! A Redis-protocol proxy that adds Redlock semantics.
 //!
-//! These modules are the program's own: they are public for its tests, and change with any release.
+//! These modules are internal. They are public only for the tests, and may change in any release.
 
 pub mod limits;
 pub mod counters;

@@ -1,7 +1,8 @@
-//! Who answers a request. Pure: a request and what stands of its connection go in, a route comes out.
+//! Request routing: decides whether the primaries, the proxy itself or the upstream handles a request. Routing is a
+//! pure function of the request and the connection's state.
 //!
-//! The order of checks is Redis' own, so that a client meets the same error it would meet there: unknown command,
-//! number of arguments, authentication, and only then the arguments themselves.
+//! Checks run in the same order as in Redis, so that a client gets the same error: unknown command, arity,
+//! authentication, and then the arguments themselves.
 
 use bytes::Bytes;
 
@@ -15,50 +16,50 @@ use crate::protocol::{Head, Request, Version};
 /// What a connection is allowed to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionMode {
-    /// A password is set and has not been sent: only what sets the connection up is answered.
+    /// The client has not sent the required password. Only connection setup commands are accepted.
     Unauthenticated,
-    /// Every command is answered.
+    /// All commands are accepted.
     Open,
 }
 
-/// Who answers a request.
+/// How the proxy handles a request that it does not relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
-    /// The primaries.
+    /// A lock command, which runs on the primaries.
     Lock(LockCommand),
-    /// The proxy, from what it knows.
+    /// A command that the proxy answers itself.
     Local(LocalRequest),
-    /// Nobody: the client made a mistake, and the connection stays usable.
+    /// An invalid request. The client gets an error reply, and the connection stays usable.
     Refuse(CommandError),
-    /// Nobody, and the connection is closed without a word: this is a web browser that was lured into speaking to us
-    /// (cross-protocol scripting). Its request line or one of its header lines might else be run as a command.
+    /// Close the connection without a reply. The request looks like HTTP from a browser (cross-protocol scripting),
+    /// whose request or header lines could otherwise be executed as commands.
     Close,
 }
 
-/// A command that the proxy answers from what it knows; its number of arguments is right.
+/// A command that the proxy answers itself. Its arity has been checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalRequest {
-    /// Which one.
+    /// The command or subcommand.
     pub command: LocalCommand,
-    /// What stands behind its name, and behind that of the subcommand where there is one.
+    /// The arguments after the command name and any subcommand name.
     pub arguments: Vec<Bytes>,
 }
 
-/// Where a request goes when there is an upstream, by its first words.
+/// Where a request goes when there is an upstream, as determined from its first words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Destination {
-    /// It is the proxy's own: a lock command, or one about the proxy and its commands.
+    /// The proxy handles it: a lock command, or a query about the proxy or its commands.
     Own {
         /// Whether it is a lock command.
         lock: bool,
     },
-    /// It contains the proxy's password.
+    /// An `AUTH` or `HELLO` that may contain the proxy's own password, and so must not be relayed as it is.
     Door,
-    /// Everything else.
+    /// The request is relayed to the upstream.
     Upstream(Effect),
 }
 
-/// Whether another word is needed behind these to decide where a request goes.
+/// Whether routing needs another word in addition to those in `head`.
 pub fn is_word_wanted(head: &Head) -> bool {
     match head.word(0) {
         b"info" | b"command" => head.word(1).is_empty(),
@@ -66,7 +67,8 @@ pub fn is_word_wanted(head: &Head) -> bool {
     }
 }
 
-/// Where the request that begins so goes; `proxied_password` when it is the proxy that asks for a password.
+/// Returns the destination of the request that starts with `head`. `proxied_password` is set if the proxy checks client
+/// passwords itself.
 pub fn destination(head: &Head, proxied_password: bool) -> Destination {
     match head.word(0) {
         b"auth" if proxied_password => Destination::Door,
@@ -84,7 +86,7 @@ pub fn destination(head: &Head, proxied_password: bool) -> Destination {
     }
 }
 
-/// Finds out who answers `request` on a connection in this mode that speaks this version of the protocol.
+/// Validates and routes `request` for a connection with the given mode and protocol version.
 pub fn route(request: Request, mode: SessionMode, version: Version, limits: &CommandLimits) -> Route {
     if request.arguments.first().is_some_and(|word| is_http(word)) {
         return Route::Close;
@@ -119,7 +121,7 @@ fn checked(
             words.drain(..name_words);
             Ok(Route::Local(LocalRequest { command, arguments: words }))
         }
-        // Its arity asks for a second word, and a second word is a subcommand or unknown.
+        // Not reached in practice: the arity requires a second word, which is either a subcommand or unknown.
         Action::Subcommands => Err(CommandError::Arity(entry.name)),
     }
 }
@@ -139,7 +141,7 @@ fn lock_command(verb: LockVerb, arguments: &[Bytes], limits: &CommandLimits) -> 
     }
 }
 
-/// The first words that Redis takes for HTTP's.
+/// Whether `word` is one of the command names that Redis treats as a sign of HTTP.
 fn is_http(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }

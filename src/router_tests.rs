@@ -1,4 +1,4 @@
-//! Routing: to whom, in which order of checks.
+//! Tests of routing and of the order of its checks.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn refused(line: &str, mode: SessionMode) -> CommandError {
     }
 }
 
-/// A request for the command of this entry, with as many words as its arity asks for.
+/// Builds a request for `entry` with the minimum number of words that its arity allows.
 fn smallest_request(entry: &table::Entry) -> Request {
     let mut words: Vec<Bytes> = entry.name.split('|').map(|word| Bytes::from_static(word.as_bytes())).collect();
     words.resize(usize::try_from(entry.arity.unsigned_abs()).expect("small"), Bytes::from_static(b"1000"));
@@ -42,7 +42,7 @@ fn smallest_request(entry: &table::Entry) -> Request {
 }
 
 #[test]
-fn every_command_of_the_table_is_routed_to_whom_it_names() {
+fn every_command_is_routed_to_its_table_action() {
     for entry in table::all().filter(|entry| entry.action != Action::Subcommands) {
         let verb = match route(smallest_request(entry), SessionMode::Open, Version::Resp2, &limits()) {
             Route::Lock(command) => {
@@ -116,7 +116,7 @@ fn a_web_browser_is_hung_up_on() {
 }
 
 #[test]
-fn with_an_upstream_only_what_is_the_proxys_own_stays_here() {
+fn with_an_upstream_only_proxy_commands_stay_local() {
     let to = |line: &str, proxied_password| match RequestDelimiter::beginning(
         format!("{line}\r\n").as_bytes(),
         is_word_wanted,
@@ -154,7 +154,7 @@ fn with_an_upstream_only_what_is_the_proxys_own_stays_here() {
 }
 
 #[test]
-fn words_are_told_as_far_as_they_are_wanted_and_no_further() {
+fn routing_waits_only_for_the_words_that_it_needs() {
     for (bytes, is_told) in [
         (&b"*2\r\n$3\r\nGET\r\n"[..], true),
         (b"*2\r\n$6\r\nCLIENT\r\n", false),
@@ -170,7 +170,7 @@ fn words_are_told_as_far_as_they_are_wanted_and_no_further() {
 
 proptest! {
     #[test]
-    fn whatever_is_sent_is_routed_or_refused(
+    fn arbitrary_requests_are_routed_or_refused(
         words in prop::collection::vec(prop_oneof![
             prop::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from),
             prop::sample::select(table::all().collect::<Vec<_>>())

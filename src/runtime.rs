@@ -1,16 +1,16 @@
-//! The threads that everything runs on.
+//! Construction of the tokio runtime.
 
 use std::io;
 use std::thread::available_parallelism;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// How many tasks have their turn before sockets and timers are looked at again. Looked at more often, as tokio does, a thread
-/// with more than 256 busy clients serves those that have just sent something before those that have waited longest.
+/// Number of task polls between checks for I/O and timer events. With tokio's lower default, a worker with more than
+/// 256 busy clients serves those that have just sent a request before those that have waited longest.
 const TURNS_BETWEEN_EVENTS: u32 = 1024;
 
-/// A runtime with so many threads. 0: one for every two cores. Threads that have too little to do put each other to sleep and
-/// wake each other, which costs more than the work; and servers, clients and the system need cores as well.
+/// Builds a runtime with `worker_threads` workers, or one for every two cores if it is 0. Underused workers spend more
+/// time parking and waking each other than working, and servers, clients and the kernel need cores too.
 pub fn start(worker_threads: usize) -> io::Result<Runtime> {
     let cores = || available_parallelism().map_or(1, usize::from);
     let worker_threads = if worker_threads > 0 { worker_threads } else { cores().div_ceil(2) };

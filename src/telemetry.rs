@@ -1,9 +1,11 @@
-//! Logs: tracing events to stderr, as text or JSON.
+//! Non-blocking logging of `tracing` events to stderr, as text or JSON.
 //!
-//! A log must never stop what it describes. The reader of our stderr may stall (a full pipe, a stopped terminal), and a
-//! plain write would then hold the worker thread that logs, and every client on it. So a line goes into a bounded
-//! buffer, and one thread of its own writes the buffer out; what does not fit is dropped, counted and reported once
-//! there is room. No line carries a token: the types that hold one show nothing (`lock::Token`, `config::Secret`).
+//! Logging must never stall the proxy. The reader of stderr may stop (a full pipe, a suspended terminal), and a direct
+//! write would then block the worker thread and every client on it. Lines therefore go into a bounded buffer that a
+//! dedicated thread writes out. Lines that do not fit are dropped and counted, and the count is logged once there is
+//! space again.
+//!
+//! No line contains a token or a password: the types that hold them print redacted (`lock::Token`, `config::Secret`).
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -16,23 +18,23 @@ use tracing_subscriber::reload;
 
 use crate::limits::{LOG_BUFFER_BYTES, LOG_FLUSH, LOGGED_TEXT_BYTES};
 
-/// How a line of the log is written.
+/// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Format {
-    /// For people; in colour on a terminal.
+    /// Human-readable text, coloured on a terminal.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// Whether `filter` can be used as a log level; else why not.
+/// Validates a log filter.
 ///
-/// Stricter than tracing: a lone word that is no level would silently be the name of a target (`inof` for `info`).
+/// This is stricter than `tracing`, which would silently treat a misspelt level (`inof` for `info`) as a target name.
 ///
 /// # Errors
 ///
-/// A few words for an error message.
+/// Returns a short reason for use in an error message.
 pub fn check_filter(filter: &str) -> Result<(), String> {
     parse_filter(filter).map(drop)
 }
@@ -42,7 +44,7 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, String> {
         return Err("it is empty".to_owned());
     }
     let is_level = |word: &str| ["error", "warn", "info", "debug", "trace", "off"].contains(&word);
-    // A span's fields may contain a comma; then the parts are not directives, and tracing judges alone.
+    // A span's fields may contain commas, so such a filter cannot be split here. Leave its validation to `tracing`.
     if !filter.contains('[') {
         for directive in filter.split(',').map(str::trim) {
             if !directive.contains('=') && !is_level(&directive.to_ascii_lowercase()) {
@@ -53,8 +55,8 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(filter).map_err(|error| error.to_string())
 }
 
-/// A client's bytes (a key, an owner) for a log line: text that is cut where it is long. What could end the line or steer a
-/// terminal is escaped where lines are written, in either format.
+/// Converts client-supplied bytes, such as a key or an owner, to text for a log line. Truncates long input and escapes
+/// invalid UTF-8. Newlines and terminal control characters are escaped later by the formatter, in both formats.
 pub fn text(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.get(..LOGGED_TEXT_BYTES).unwrap_or(bytes).utf8_chunks() {
@@ -67,11 +69,11 @@ pub fn text(bytes: &[u8]) -> String {
     text
 }
 
-/// Begins to log; the lines are written until the first of the values that are returned is dropped.
+/// Installs the global logger. Keep the returned `LogWriter` until the process exits: dropping it flushes the log.
 ///
 /// # Errors
 ///
-/// The filter is not one, or the process logs already.
+/// Fails if the filter is invalid, the log thread cannot be spawned, or a logger is already installed.
 pub fn start(filter: &str, format: Format) -> Result<(LogWriter, Level), String> {
     let filter = parse_filter(filter)?;
     let (lines, writer) = LogWriter::spawn(io::stderr(), LOG_BUFFER_BYTES, |dropped| {
@@ -98,35 +100,35 @@ fn setter<S: 'static>(handle: reload::Handle<EnvFilter, S>) -> SetFilter {
     Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()))
 }
 
-/// What is logged, which can change while the process runs.
+/// A handle for changing the log filter at run time.
 pub struct Level(SetFilter);
 
 impl Level {
-    /// Logs by this filter from now on.
+    /// Replaces the log filter.
     ///
     /// # Errors
     ///
-    /// It is none.
+    /// Fails if the filter is invalid.
     pub fn set(&self, filter: &str) -> Result<(), String> {
         (self.0)(parse_filter(filter)?)
     }
 }
 
-/// Whether somebody sees colours, and wants to (<https://no-color.org>).
+/// Whether to use colour: stderr is a terminal, and the user has not opted out (<https://no-color.org>).
 fn is_coloured() -> bool {
     let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     io::stderr().is_terminal() && !is_unwanted
 }
 
-/// Writes what was logged. Dropping it waits for the last lines, up to a second.
+/// A guard for the log thread. Dropping it waits up to a second for buffered lines to be written.
 #[derive(Debug)]
 pub struct LogWriter {
     shared: Arc<Shared>,
 }
 
 impl LogWriter {
-    /// A buffer of `capacity` bytes that is written to `sink`, and the end that takes the lines. `on_dropped` is called,
-    /// from the writing thread, how many lines did not fit.
+    /// Spawns a thread that writes a buffer of `capacity` bytes to `sink`. Returns the producer handle and the guard.
+    /// The thread calls `on_dropped` with the number of lines that did not fit.
     fn spawn(
         sink: impl Write + Send + 'static,
         capacity: usize,
@@ -139,7 +141,7 @@ impl LogWriter {
         Ok((LogLines { shared: shared.clone() }, Self { shared }))
     }
 
-    /// Waits until everything logged so far is written, but no longer than `longest`. Whether it was.
+    /// Waits up to `longest` for everything logged so far to be written. Returns `false` on timeout.
     fn flush(&self, longest: Duration) -> bool {
         let busy = |state: &mut LogBuffer| state.writing || !state.waiting.is_empty() || state.dropped > 0;
         let waited = self.shared.changed.wait_timeout_while(self.shared.lock(), longest, busy);
@@ -153,7 +155,7 @@ impl Drop for LogWriter {
     }
 }
 
-/// Takes lines; never waits for stderr.
+/// The producer side of the log buffer. Never blocks on stderr.
 #[derive(Debug, Clone)]
 struct LogLines {
     shared: Arc<Shared>,
@@ -168,7 +170,7 @@ impl<'a> MakeWriter<'a> for LogLines {
 }
 
 impl Write for &LogLines {
-    /// Takes a whole event, which is how tracing-subscriber writes: a line is kept or dropped, never cut.
+    /// `tracing-subscriber` passes a whole event per call, so a line is either kept or dropped, never truncated.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.shared.lock();
         if line.len() > self.shared.capacity.saturating_sub(state.waiting.len()) {
@@ -197,19 +199,20 @@ struct Shared {
 struct LogBuffer {
     /// Lines that the thread has not taken yet.
     waiting: Vec<u8>,
-    /// Lines that did not fit and have not been reported yet.
+    /// Number of dropped lines that have not been reported yet.
     dropped: u64,
-    /// Whether the thread is writing what it took.
+    /// Whether the thread is writing a batch of lines.
     writing: bool,
 }
 
 impl Shared {
-    /// A thread that panicked while it held the lock left nothing half done: every change is one assignment or append.
+    /// Ignores poisoning: every update is a single assignment or append, so a panic cannot leave the state
+    /// inconsistent.
     fn lock(&self) -> MutexGuard<'_, LogBuffer> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes for ever; the process ends around it.
+    /// The log thread's loop. Runs until the process exits.
     fn write_to(&self, mut sink: impl Write, on_dropped: impl Fn(u64)) {
         let mut lines = Vec::new();
         loop {
@@ -219,7 +222,7 @@ impl Shared {
             std::mem::swap(&mut state.waiting, &mut lines);
             state.writing = true;
             drop(state);
-            // A stderr that is gone can be reported nowhere.
+            // If stderr is gone, there is nowhere to report the error.
             let _ = sink.write_all(&lines).and_then(|()| sink.flush());
             lines.clear();
             if dropped > 0 {
@@ -237,7 +240,7 @@ mod tests {
 
     use super::*;
 
-    /// Tells of each write, and finishes it only when it is let.
+    /// A sink that reports each write, then blocks until the test lets it proceed.
     struct Stalling {
         arrived: Sender<Vec<u8>>,
         proceed: Receiver<()>,
@@ -256,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn stalled_stderr_blocks_nobody_and_drops_are_counted() {
+    fn stalled_stderr_never_blocks_and_drops_are_counted() {
         let ((arrived, written), (go, proceed), (told, drops)) = (channel(), channel(), channel());
         let on_dropped = move |dropped| told.send(dropped).expect("the test is there");
         let (lines, log) = LogWriter::spawn(Stalling { arrived, proceed }, 10, on_dropped).expect("a thread");
 
         (&lines).write_all(b"first\n").expect("never fails");
         assert_eq!(written.recv().expect("written"), b"first\n");
-        // The thread hangs in its write. Ten bytes fit into the buffer; the rest is dropped, and nobody waits.
+        // The thread is blocked in its write. Ten bytes fit in the buffer, and the rest is dropped without blocking.
         for line in [b"1234\n", b"5678\n", b"lost\n", b"gone\n"] {
             (&lines).write_all(line).expect("never fails");
         }
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_key_is_cut_and_bytes_that_are_no_text_are_escaped() {
+    fn text_truncates_long_keys_and_escapes_invalid_utf8() {
         assert_eq!(text(b"job:7"), "job:7");
         assert_eq!(text(b"j\xc3\xb6b\xff"), "j\u{f6}b\\xff");
         let long = text(&[b'k'; LOGGED_TEXT_BYTES + 1]);

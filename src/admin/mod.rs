@@ -1,10 +1,10 @@
-//! What operators look at: metrics, health and a page, over HTTP, at an address of its own (`admin.listen`).
+//! The admin HTTP server (`admin.listen`): metrics, health checks and a status page.
 //!
-//! Everything here only shows, so that a request that somebody is lured into sending harms nobody; what changes something is
-//! a command. `hyper` reads the requests. There are few connections, each for a bounded time, since the descriptors are the
-//! clients'.
+//! Every endpoint is read-only, so a forged cross-site request can do no harm. Anything that changes state is a Redis
+//! command instead. Requests are parsed by `hyper`. The number and lifetime of connections are limited, because they
+//! share the process's file descriptors with clients.
 //!
-//! It answers to the very end of a shutdown: `/ready` says no from the drain's beginning on.
+//! The server runs until shutdown is complete. `/ready` fails from the moment the drain begins.
 
 mod metrics;
 
@@ -42,7 +42,7 @@ use crate::telemetry::text;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The page, which is part of the program.
+/// The status page's assets, embedded in the binary: path, content type and body.
 const PAGE: [(&str, &str, &str); 4] = [
     ("/", "text/html; charset=utf-8", include_str!("page/page.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
@@ -50,24 +50,25 @@ const PAGE: [(&str, &str, &str); 4] = [
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
 ];
 
-/// The page takes nothing from elsewhere, runs no script and no style that stands in it, sends nothing, and is in no frame.
+/// Content Security Policy of the page: no third-party resources, inline scripts or styles, form submissions, or
+/// framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What is behind the address.
+/// State shared by all admin connections.
 struct Admin {
     service: Arc<Service>,
     metrics: Metrics,
 }
 
-/// Answers all who connect, for ever; dropped, it ends at once.
+/// Serves admin connections forever. Dropping the future aborts them all.
 pub async fn serve(service: Arc<Service>, listener: Listener) {
     let metrics = Metrics::new(Arc::clone(&service));
     let admin = Arc::new(Admin { service, metrics });
     let permits = Arc::new(Semaphore::new(ADMIN_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
-        // More of them wait in the system's queue.
+        // At the limit, further connections wait in the kernel's accept queue.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((socket, _)) => {
@@ -87,7 +88,7 @@ pub async fn serve(service: Arc<Service>, listener: Listener) {
 }
 
 impl Admin {
-    /// Answers the requests of one connection.
+    /// Serves the requests on one connection.
     async fn converse(self: Arc<Self>, socket: Socket) {
         let answer = service_fn(|request| {
             let answer = self.answer(&request);
@@ -136,14 +137,15 @@ impl Admin {
         }
     }
 
-    /// A line for each configured primary that is no member: locks may go on, and nothing else presses anybody to mend it.
+    /// Returns a line for each configured primary that is not a member of the set. Locking may still work without it,
+    /// so nothing else would prompt an operator to fix it.
     fn outsiders(&self, now: Moment) -> String {
         let primaries = (self.service.server_view(now).primaries)().primaries;
         let outside = primaries.iter().filter(|primary| primary.state == PrimaryState::Outside);
         outside.filter_map(|primary| Some(format!("{}: {}\n", primary.address, primary.last_error.as_ref()?))).collect()
     }
 
-    /// Why no lock can be taken here; `None` when one can.
+    /// Returns the reason why this proxy cannot grant locks, or `None` if it is ready.
     fn why_not_ready(&self, now: Moment) -> Option<String> {
         if self.service.drain.has_begun() {
             return Some("the proxy is shutting down".to_owned());
@@ -160,7 +162,7 @@ fn page(content_type: &'static str, text: &'static str) -> HttpAnswer {
     answer
 }
 
-/// An answer that nobody keeps, and that no browser takes for anything else than it says.
+/// Builds a response that must not be cached or MIME-sniffed.
 fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> HttpAnswer {
     let mut answer = Response::new(Full::new(body.into()));
     *answer.status_mut() = status;
@@ -171,12 +173,10 @@ fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>
     answer
 }
 
-// `/state`: what the page shows, as JSON.
-//
-// It is a moment's picture of bounded size, whatever clients do: of many locks and queues the first or longest are listed, and
-// how many there are.
-
-/// The whole picture. `why_not_ready` is given where no lock can be taken.
+/// Builds the JSON for `/state`, which the status page displays. `why_not_ready` is set if no lock can be granted.
+///
+/// The size of this snapshot is bounded whatever clients do: it lists only the first session locks and the longest
+/// queues, while the counters give the totals.
 fn state(view: &ServerView<'_>, coordinator: &Coordinator, why_not_ready: Option<&str>) -> Value {
     let snapshot = (view.primaries)();
     let percentiles = view.latency.percentiles(view.now);
@@ -220,13 +220,13 @@ fn primaries(snapshot: &Snapshot, now: Moment) -> Value {
     snapshot.primaries.iter().map(primary).collect()
 }
 
-/// The longest queues.
+/// Lists the longest wait queues.
 fn queues(coordinator: &Coordinator) -> Value {
     let queue = |(key, waiters): (Resource, usize)| json!({ "key": text(key.as_bytes()), "waiters": waiters });
     coordinator.longest_queues(SHOWN_QUEUES).into_iter().map(queue).collect()
 }
 
-/// Locks that are bound to connections of this proxy.
+/// Lists session locks, which are bound to connections of this proxy.
 fn sessions(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
     let session = |lock: BoundLockView| {
         let client = view
