@@ -1,8 +1,8 @@
-//! The proxy as a whole: binds, connects to the primaries, accepts clients, and shuts down in good order.
+//! The proxy's lifecycle: binding, connecting to the primaries, accepting clients, reloading, and graceful shutdown.
 //!
-//! Whatever can make a start pointless is found out first: addresses that cannot be bound, a system without randomness.
-//! The primaries need not be there: the proxy accepts clients when each link has had one try, and answers NOQUORUM
-//! until a quorum has come.
+//! Fatal problems are detected first: an address that cannot be bound, or a system without a source of randomness. The
+//! primaries need not be reachable. The proxy accepts clients once each link has made one connection attempt, and
+//! replies `NOQUORUM` until a quorum is available.
 
 use std::future::pending;
 use std::io;
@@ -32,7 +32,7 @@ use crate::telemetry::Level;
 use crate::tls::renewing;
 use crate::{admin, session};
 
-/// A proxy that has its addresses and serves nobody yet.
+/// A proxy that has bound its addresses but is not serving yet.
 #[derive(Debug)]
 pub struct Server {
     config: Config,
@@ -42,13 +42,13 @@ pub struct Server {
     clock: Clock,
     run_id: String,
     descriptor_limit: u64,
-    /// Somebody wants the certificates to be read again.
+    /// Notified to request a reload of the certificates.
     renewal: Arc<Notify>,
     reloads: Option<Reloads>,
 }
 
 impl Server {
-    /// Listens on every address of the configuration, on sockets that were `inherited` where there are such.
+    /// Binds every configured address, using a matching `inherited` socket where there is one.
     pub async fn bind(config: Config, mut inherited: Inherited) -> Result<Self, BindError> {
         let admin = open_admin(&config, &mut inherited).await?;
         let listeners = open(&config, inherited).await?;
@@ -68,25 +68,26 @@ impl Server {
         })
     }
 
-    /// Makes it a service of its own, not a part of another program: the service manager is told how it is, and it
-    /// takes over configurations that are read again.
+    /// Runs the proxy as a standalone service rather than embedded in another program: it reports its state to the
+    /// service manager, and applies the configurations received on `reloads`.
     #[must_use]
     pub fn as_service(self, reloads: Reloads) -> Self {
         Self { reloads: Some(reloads), ..self }
     }
 
-    /// Where clients reach it, in the order of configuration, with the ports that the system chose.
+    /// Returns the listening addresses in configuration order, with the ports that the kernel chose.
     pub fn local_addresses(&self) -> &[Address] {
         &self.addresses
     }
 
-    /// To be notified when the certificates are to be read again at once. They are anyway when their files change.
+    /// Returns a handle that forces an immediate reload of the certificates when notified. They are also reloaded
+    /// whenever their files change.
     pub fn renewal(&self) -> Arc<Notify> {
         Arc::clone(&self.renewal)
     }
 
-    /// Serves until `shutdown` resolves and everything under way has ended, or `shutdown_grace_ms` has passed after it.
-    /// Dropped before, it ends at once.
+    /// Serves until `shutdown` resolves, then drains for at most `shutdown_grace_ms`. Dropping the future stops the
+    /// proxy immediately.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
         let Self { config, listeners, admin, addresses, clock, run_id, descriptor_limit, renewal, mut reloads } = self;
         let counters = Arc::new(Counters::default());
@@ -104,7 +105,8 @@ impl Server {
         let coordinator = Coordinator::new(primaries.nodes(), rules, clock, entropy, Arc::clone(&counters));
         let _listeners = NoticeListeners::start(&config, &coordinator);
         let mut lease_keeper = JoinSet::new();
-        // Leases are renewed to the very end: clients get as much time as there is to come back through another proxy.
+        // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
+        // another proxy.
         lease_keeper.spawn(Arc::clone(&coordinator).keep_leases());
         let mut certificates = JoinSet::new();
         certificates.spawn(renewing(config.certificates(), renewal));
@@ -118,7 +120,7 @@ impl Server {
             operators.spawn(admin::serve(Arc::clone(&service), listener));
         }
         let mut shutdown = std::pin::pin!(shutdown);
-        // The first command should not meet links that have not even tried. Opening one has its own timeout.
+        // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
         tokio::select! {
             _ = timeout(config.connect_timeout, primaries.settled()) => {}
             () = &mut shutdown => return,
@@ -148,7 +150,7 @@ impl Server {
                 }
             }
         }
-        // Whoever has a configuration read again from here on is not waited for.
+        // Close the channel, so that a reload requested during shutdown does not wait for this task.
         drop(reloads);
         if is_service {
             notify_stopping();
@@ -171,7 +173,7 @@ fn log_primaries(config: &Config, primaries: &Primaries) {
     tracing::info!(voting = primaries.voting(), of = config.primaries.len(), "primaries that may vote");
 }
 
-/// Waits until the clients have left and the primaries have answered every release, for `grace` at most.
+/// Waits up to `grace` for the clients to disconnect and for the primaries to answer every release.
 async fn finish(service: &Service, primaries: &Primaries, mut tasks: JoinSet<()>, grace: Duration) {
     service.coordinator.close_queues();
     tracing::info!(
@@ -215,7 +217,7 @@ fn rules(config: &Config, sender: u64) -> Rules {
     }
 }
 
-/// Looks at the primaries for INFO.
+/// Returns a function that takes a snapshot of the primaries, for `INFO` and the admin server.
 fn snapshots(
     config: &Config,
     primaries: &Arc<Primaries>,
@@ -231,7 +233,7 @@ fn snapshots(
     }
 }
 
-/// Lets this process have as many descriptors as the system lets it ask for; returns how many that are.
+/// Raises the soft file descriptor limit to the hard limit. Returns the limit now in effect.
 fn raise_descriptor_limit() -> u64 {
     let Bounds { current, maximum } = getrlimit(Rlimit::Nofile);
     if current != maximum && setrlimit(Rlimit::Nofile, Bounds { current: maximum, maximum }).is_err() {
@@ -240,11 +242,11 @@ fn raise_descriptor_limit() -> u64 {
     maximum.unwrap_or(u64::MAX)
 }
 
-/// How many clients may be connected at a time.
+/// Returns the maximum number of concurrent clients: the configured limit, lowered to fit the file descriptor limit.
 fn max_clients(config: &Config, descriptor_limit: u64) -> usize {
-    // The one by which a primary's notices are heard is no link, and takes as many.
+    // The extra connection per primary receives its notices. It is not a link, but needs as many descriptors as one.
     let links = config.primaries.len() * (config.most_links() + 1);
-    // Also where connections are shared: every client may have a name of its own, or block.
+    // Budget an upstream connection per client even with sharing, since any client may set its own name or block.
     let for_each = 1 + u64::from(config.upstream.is_some());
     let reserve = if config.upstream_sharing == UpstreamSharing::On { RESERVE_CONNECTIONS as u64 } else { 0 };
     let clients =
@@ -259,44 +261,42 @@ fn max_clients(config: &Config, descriptor_limit: u64) -> usize {
     clients
 }
 
-/// As many of the `wanted` clients as there are descriptors for; `for_each` is how many one takes.
+/// Caps `wanted` at the number of clients that fit in the descriptor limit, at `for_each` descriptors per client.
 fn clients_with_room(wanted: usize, for_each: u64, links: usize, descriptor_limit: u64) -> usize {
-    // A link may be opened again while its predecessor is being closed, with a connection beside it for its set-up.
+    // A link may need three: the closing connection, its replacement, and a separate one for setup.
     let taken = RESERVED_DESCRIPTORS + 3 * links as u64;
     let room = usize::try_from(descriptor_limit.saturating_sub(taken) / for_each).unwrap_or(usize::MAX);
     wanted.min(room.max(1))
 }
 
-// The listening sockets: those that were handed over, and those that are bound here.
-
-/// Why the proxy cannot listen where it should.
+/// An error while setting up the listening sockets.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// The system does not let it.
+    /// The operating system refused to listen on an address.
     #[error("cannot listen on {address}: {reason}")]
     Refused {
-        /// As it was configured.
+        /// The address as configured.
         address: Address,
-        /// What the system says.
+        /// The operating system's error.
         reason: io::Error,
     },
-    /// A socket was handed over that the configuration does not know.
+    /// An inherited socket matches no configured address.
     #[error(
         "{socket}, handed over by LISTEN_FDS, listens on {address}, which `listen` does not name; add it there, or leave `listen` out"
     )]
     Unnamed {
-        /// Which of them.
+        /// The name of the socket.
         socket: String,
-        /// Where it listens.
+        /// The address that it is bound to.
         address: Address,
     },
 }
 
-/// An address that is listened on.
+/// A listener, with its actual address and its configuration.
 #[derive(Debug)]
 struct BoundListener {
     listener: Listener,
-    /// With the port that the system chose.
+    /// The bound address, with the port that the kernel chose.
     address: Address,
     configured: Listen,
 }
@@ -310,13 +310,13 @@ impl BoundListener {
     }
 }
 
-/// Listens on every address of the configuration, in its order. A socket that was handed over serves the address that it
-/// is bound to; where `listen` is not configured, they are the addresses.
+/// Opens a listener for every configured address, in order, using an inherited socket if one is bound to that address.
+/// If `listen` is not configured, any inherited sockets replace the default address.
 async fn open(config: &Config, mut inherited: Inherited) -> Result<Vec<BoundListener>, BindError> {
     let mut listeners = Vec::new();
     if config.listens_by_default {
         while let Some(socket) = inherited.take_any() {
-            // Only errors name it.
+            // A placeholder address, used only in error messages.
             let unknown = Listen::from(Address::Unix(socket.to_string().into()));
             let bound = BoundListener::new(socket.listen(), &unknown)?;
             if config.password.is_none() && !bound.address.is_local() {
@@ -349,8 +349,8 @@ async fn open(config: &Config, mut inherited: Inherited) -> Result<Vec<BoundList
     }
 }
 
-/// Listens for operators, where the configuration says so. A proxy that takes over from another one finds it there still: where
-/// the clients' sockets are shared or handed over, so is this address.
+/// Opens the admin listener, if one is configured. During a zero-downtime restart the previous proxy is still bound to
+/// this address, so it is shared whenever the client sockets are shared or inherited.
 async fn open_admin(config: &Config, inherited: &mut Inherited) -> Result<Option<Listener>, BindError> {
     let Some(address) = &config.admin else { return Ok(None) };
     let handed_over = inherited.take(address).await.transpose();
@@ -364,7 +364,7 @@ async fn open_admin(config: &Config, inherited: &mut Inherited) -> Result<Option
     Ok(Some(bound.listener))
 }
 
-/// Whether another entry has the same port for IPv4, so that `[::]` must not take it, too.
+/// Whether `address` is IPv6 and another entry listens on the same port for IPv4, so that `[::]` must be IPv6-only.
 fn has_ipv4_beside(address: &Address, all: &[Listen]) -> bool {
     let Address::Tcp { host, port } = address else { return false };
     let is_ipv6 = |host: &str| host.contains(':');
@@ -373,7 +373,7 @@ fn has_ipv4_beside(address: &Address, all: &[Listen]) -> bool {
     is_ipv6(host) && all.iter().any(is_beside)
 }
 
-/// Binds an address. One that is taken is tried again for a while: the proxy before may be about to leave it.
+/// Binds an address. Retries for up to `patience` if it is in use, since the previous proxy may be about to release it.
 async fn bind(listen: &Listen, shared: bool, apart: bool, patience: Duration) -> io::Result<Listener> {
     let started = Instant::now();
     loop {
@@ -386,17 +386,16 @@ async fn bind(listen: &Listen, shared: bool, apart: bool, patience: Duration) ->
     }
 }
 
-// How often one has to say that the proxy is to end.
-
-/// The next signal that is meant as another one than the `first`, which has just come.
+/// Debounces shutdown signals: waits for the next signal that is not a duplicate of `first`, which has just arrived.
 ///
-/// Who signals a process and its group, as `timeout` does, or a terminal together with a program that passes signals on, reaches it
-/// twice. So the same signal counts once within a moment. `next` may be dropped while it waits.
+/// A signal is delivered twice if it is sent to both a process and its group, as `timeout` does, or by both a terminal
+/// and a wrapper that forwards signals. Repeats of the same signal within `SIGNAL_ECHO` are therefore ignored. `next`
+/// must be cancel safe.
 pub async fn another(first: &'static str, mut next: impl AsyncFnMut() -> &'static str) -> &'static str {
     let mut moment = pin!(sleep(SIGNAL_ECHO));
     loop {
         tokio::select! {
-            // What came in time counts as that, however late it is looked at.
+            // Poll the signal first, so that a duplicate that arrived in time is ignored even if this task runs late.
             biased;
             signal = next() => if signal != first { return signal },
             () = &mut moment => return next().await,
@@ -404,22 +403,20 @@ pub async fn another(first: &'static str, mut next: impl AsyncFnMut() -> &'stati
     }
 }
 
-// What systemd hears from a service of `Type=notify`. Elsewhere there is no `NOTIFY_SOCKET`, and nothing is sent.
-
-/// Clients can connect.
+/// Tells systemd that clients can connect.
 fn notify_ready() {
     notify_systemd(&[NotifyState::Ready]);
 }
 
-/// The configuration is read again; [`notify_ready`] follows.
+/// Tells systemd that the configuration is being reloaded. [`notify_ready`] follows.
 fn notify_reloading() {
-    // Later versions of systemd want to know since when.
+    // Newer versions of systemd require a timestamp.
     if let Ok(now) = NotifyState::monotonic_usec_now() {
         notify_systemd(&[NotifyState::Reloading, now]);
     }
 }
 
-/// The shutdown has begun.
+/// Tells systemd that shutdown has begun.
 fn notify_stopping() {
     notify_systemd(&[NotifyState::Stopping]);
 }
@@ -430,37 +427,36 @@ fn notify_systemd(state: &[NotifyState<'_>]) {
     }
 }
 
-// SIGHUP: the configuration is read again, and what can change while the proxy runs does.
-//
-// A configuration with a mistake in it is refused whole. What needs a restart is named, and stays as it was.
-
-/// Reads the configuration again, for a server that runs.
+/// Reloads the configuration of a running server on SIGHUP, and applies the settings that can change at run time.
+///
+/// An invalid configuration is rejected as a whole. Changed settings that need a restart are logged and keep their
+/// previous values.
 pub struct Reloader {
     sources: Sources,
-    /// What is in force.
+    /// The configuration currently in effect.
     effective: Effective,
     level: Level,
     server: mpsc::Sender<Reload>,
 }
 
-/// A configuration that was read again.
+/// A reloaded configuration for the server to apply.
 pub struct Reload {
     config: Config,
-    /// To be dropped when it is in force.
+    /// Dropped to signal that the configuration has been applied.
     pending: oneshot::Sender<()>,
 }
 
-/// Where a server hears of it.
+/// The channel on which a server receives reloaded configurations.
 pub type Reloads = mpsc::Receiver<Reload>;
 
 impl Reloader {
-    /// For a server that was started with `effective`, which is what `sources` added up to.
+    /// Creates a reloader for a server that was started with `effective`, the configuration loaded from `sources`.
     pub fn new(sources: Sources, effective: Effective, level: Level) -> (Self, Reloads) {
         let (server, reloads) = mpsc::channel(1);
         (Self { sources, effective, level, server }, reloads)
     }
 
-    /// Reads the configuration, and says in the log what came of it.
+    /// Reloads the configuration and logs the outcome.
     pub async fn reload(&mut self) {
         notify_reloading();
         match Effective::load(&self.sources) {
@@ -481,7 +477,8 @@ impl Reloader {
             tracing::error!(error, "log.level stays as it was");
         }
         let (pending, in_force) = oneshot::channel();
-        // A server that has ended needs none. One that runs is waited for: who reads the log may connect at once.
+        // Wait for the server to apply it before logging, since a client may connect as soon as it sees the log line.
+        // The send fails if the server has stopped.
         if self.server.send(Reload { config, pending }).await.is_ok() {
             let _ = in_force.await;
         }
@@ -492,7 +489,7 @@ impl Reloader {
     }
 }
 
-/// The proxy as clients find it who connect now, at each kind of address.
+/// The service that new connections get, for each kind of listener.
 struct Services {
     everything: watch::Sender<Arc<Service>>,
     locks_only: watch::Sender<Arc<Service>>,
@@ -505,7 +502,7 @@ impl Services {
         Self { everything: watch::Sender::new(Arc::clone(service)), locks_only, replicas }
     }
 
-    /// What is served at this address, which the log is told.
+    /// Logs a listener's address and purpose, and subscribes to its service.
     fn at(&self, BoundListener { address, configured, .. }: &BoundListener) -> watch::Receiver<Arc<Service>> {
         let (served, purpose) = match configured {
             Listen { locks_only: true, .. } => (&self.locks_only, ", for locks only"),
@@ -516,7 +513,7 @@ impl Services {
         served.subscribe()
     }
 
-    /// Clients that are connected keep what they found.
+    /// Applies `config` to new connections. Existing connections keep their previous settings.
     fn reconfigure(&self, config: &Config, max_clients: usize) {
         let service = self.everything.borrow().reconfigured(config, max_clients);
         for other in [&self.locks_only, &self.replicas] {
@@ -526,7 +523,7 @@ impl Services {
     }
 }
 
-/// The next configuration; none ever comes where nobody reads it again.
+/// Waits for the next reloaded configuration. Never resolves if there is no reloader.
 async fn next(reloads: &mut Option<Reloads>) -> Reload {
     match reloads {
         Some(reloads) => match reloads.recv().await {
@@ -542,13 +539,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_no_more_clients_than_descriptors() {
-        // One for each client; three for each of three primaries' links.
+    fn max_clients_is_capped_by_the_descriptor_limit() {
+        // One descriptor per client, and three for each of the three links.
         assert_eq!(clients_with_room(10_000, 1, 3, 1_024), 1_024 - 96 - 9);
         assert_eq!(clients_with_room(10_000, 1, 3, 1_048_576), 10_000);
         assert_eq!(clients_with_room(10_000, 1, 3, u64::MAX), 10_000);
         assert_eq!(clients_with_room(10_000, 1, 3, 64), 1);
-        // Two where there is an upstream.
+        // Two per client if there is an upstream.
         assert_eq!(clients_with_room(10_000, 2, 3, 1_024), (1_024 - 96 - 9) / 2);
     }
 }
@@ -558,7 +555,7 @@ mod bind_tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_is_taken_is_named_with_the_reason() {
+    async fn bind_error_names_the_address_and_the_reason() {
         let folder = tempfile::tempdir().expect("a folder");
         let address = Address::Unix(folder.path().join("proxy.sock"));
         let _taken = Listener::bind(&address, false).await.expect("a fresh name");
@@ -568,7 +565,7 @@ mod bind_tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_is_left_in_time_is_bound() {
+    async fn bind_retries_until_the_address_is_free() {
         let folder = tempfile::tempdir().expect("a folder");
         let address = Address::Unix(folder.path().join("proxy.sock"));
         let former = Listener::bind(&address, false).await.expect("a fresh name");
@@ -590,7 +587,8 @@ mod signals_tests {
 
     use super::*;
 
-    /// When it counts as another one, of signals that come so long after the first.
+    /// Delivers `signals` at the given delays after an initial SIGTERM. Returns the first that counts as a second
+    /// signal, and its delay.
     async fn counted(signals: &[(Duration, &'static str)]) -> Option<(Duration, &'static str)> {
         let (began, mut signals) = (Instant::now(), signals.iter());
         let next = async || match signals.as_slice().first() {
@@ -606,7 +604,7 @@ mod signals_tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_signal_that_comes_twice_is_one() {
+    async fn a_duplicate_signal_is_ignored() {
         let (at_once, later) = (Duration::from_millis(1), SIGNAL_ECHO + Duration::from_millis(5));
         assert_eq!(counted(&[(at_once, "SIGTERM")]).await, None);
         assert_eq!(counted(&[(at_once, "SIGTERM"), (later, "SIGTERM")]).await, Some((later, "SIGTERM")));
