@@ -1,7 +1,8 @@
-//! Accepting clients: one task for each listener.
+//! The accept loop, one task per listener, and the limit on the number of connected clients.
 //!
-//! Sessions are tasks of the listener's task. One that panics ends alone; none is left behind when the listener's task
-//! is dropped. Accepting never ends by an error: a system that has no descriptor left has some again when clients go.
+//! The listener's task owns the session tasks. A panic ends only its own session, and dropping the listener's task
+//! aborts all of them. An accept error never ends the loop: a process that has run out of file descriptors gets some
+//! back when clients disconnect.
 
 use std::io;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use crate::limits::{ACCEPT_BACKOFF, HANDSHAKE, LINGERING_CLOSE, REJECTED_AT_ONCE
 use crate::net::{Listener, Peer, Socket};
 use crate::tls::{Failure, ServerTls};
 
-/// How often a failure to accept is logged at most.
+/// Minimum interval between two log messages about accept failures.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Accepts clients until the drain begins, with those that had begun to connect by then, and waits for all of them to
-/// leave. Ends them when it is dropped.
+/// Accepts clients until the drain begins, including those that are connecting at that moment, then waits for all
+/// sessions to end. Dropping the future aborts the sessions.
 pub(crate) async fn accept_loop(
     services: watch::Receiver<Arc<Service>>,
     listener: Listener,
@@ -39,12 +40,12 @@ pub(crate) async fn accept_loop(
 
 /// The clients of one listener.
 struct Accepted {
-    /// The proxy as it is configured now.
+    /// The service with the current configuration.
     services: watch::Receiver<Arc<Service>>,
-    /// With what they speak TLS, where they have to.
+    /// The TLS configuration, if this listener requires TLS.
     tls: Option<Arc<ServerTls>>,
     sessions: JoinSet<()>,
-    /// Clients for which there was no room; their connections are being closed.
+    /// Lingering closes of clients that were rejected at the connection limit.
     rejected: JoinSet<()>,
 }
 
@@ -78,19 +79,19 @@ impl Accepted {
                 Err(error) => {
                     service.counters.accept_errors.increment();
                     if failures.note(&error) {
-                        // A drain that begins meanwhile is noticed a moment later.
+                        // A drain that begins during the backoff is noticed after it.
                         sleep(ACCEPT_BACKOFF).await;
                     }
                 }
             }
         };
-        // Closing resets what is still in the queue.
+        // Empty the accept queue: closing the listener would reset the connections in it.
         while is_ours && let Ok((socket, peer)) = listener.accept_waiting() {
             self.admit(socket, peer);
         }
     }
 
-    /// Serves a client, if there is room for another.
+    /// Spawns a session for the client, or rejects it if the connection limit is reached.
     fn admit(&mut self, socket: Socket, peer: Peer) {
         let service = Arc::clone(&self.services.borrow());
         service.counters.total_connections_received.increment();
@@ -99,7 +100,7 @@ impl Accepted {
             self.sessions.spawn(InOrder::new(async move {
                 let socket = match tls {
                     None => Some(socket),
-                    // Boxed: the memory is given back before the session begins.
+                    // Boxed, so that the handshake's memory is freed before the session begins.
                     Some(tls) => Box::pin(begin_tls(&service, socket, &peer, &tls)).await,
                 };
                 if let Some(socket) = socket {
@@ -113,10 +114,10 @@ impl Accepted {
         service.counters.errors_limit.increment();
         tracing::debug!(%peer, "no room for another client");
         if self.tls.is_some() {
-            // Who is turned away is not worth the work of a handshake, and understands nothing without one.
+            // A rejected client is not worth a TLS handshake, and could not read the error without one.
             return;
         }
-        // A fresh socket has room for it, or is gone.
+        // The error fits in the send buffer of a new socket, so the write fails only if the peer is gone.
         let written = socket.write_first(b"-ERR max number of clients reached\r\n");
         if written.is_ok() && self.rejected.len() < REJECTED_AT_ONCE {
             self.rejected.spawn(reject(socket));
@@ -124,12 +125,12 @@ impl Accepted {
     }
 }
 
-/// Begins TLS with a client; `None` when it does not come to that.
+/// Performs the TLS handshake with a client. Returns `None` if it fails or times out.
 async fn begin_tls(service: &Service, socket: Socket, peer: &Peer, tls: &ServerTls) -> Option<Socket> {
     let patience = async {
         tokio::select! {
             () = sleep(TLS_HANDSHAKE) => {}
-            // Nothing is lost with a client that has not even begun.
+            // A drain shortens the timeout: a client that has not finished its handshake has no request to lose.
             () = service.drain.begun() => sleep(service.drain_quiet).await,
         }
     };
@@ -140,7 +141,7 @@ async fn begin_tls(service: &Service, socket: Socket, peer: &Peer, tls: &ServerT
                 service.note_tls_failure(&peer.to_string(), &error.to_string());
                 return None;
             }
-            // Health checks connect and go.
+            // Not a warning, because health checks connect and disconnect without a handshake.
             Err(error) => tracing::debug!(%peer, %error, "a client does not begin TLS as it should"),
         },
         () = patience => tracing::debug!(%peer, "a client does not begin TLS"),
@@ -149,11 +150,11 @@ async fn begin_tls(service: &Service, socket: Socket, peer: &Peer, tls: &ServerT
     None
 }
 
-/// Closes the connection of a client that was refused for lack of room. It may have sent something already,
-/// which has to be read, or the reset that follows would overtake the error.
+/// Lingering close for a client rejected at the connection limit. Any input that it has sent must be read, or closing
+/// would cause a TCP reset that can overtake the error reply.
 async fn reject(mut socket: Socket) {
     if socket.shutdown_write().is_ok() {
-        // Whether it got the message or not, it is gone then.
+        // The socket is closed afterwards whether or not the client has received the error.
         let _ = timeout(LINGERING_CLOSE, discard(&mut socket)).await;
     }
 }
@@ -166,7 +167,7 @@ fn report(ended: Result<(), JoinError>) {
     }
 }
 
-/// Failures to accept, logged once in a while.
+/// Rate-limits the logging of accept failures.
 #[derive(Debug, Default)]
 struct AcceptFailures {
     logged_at: Option<Instant>,
@@ -174,10 +175,10 @@ struct AcceptFailures {
 }
 
 impl AcceptFailures {
-    /// Notes a failure; returns whether accepting should rest, because the next try will fail the same way.
+    /// Records a failure. Returns whether to back off, because an immediate retry would fail the same way.
     fn note(&mut self, error: &io::Error) -> bool {
         if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted) {
-            // The client was gone before it was its turn.
+            // The client disconnected before it was accepted.
             return false;
         }
         self.unlogged += 1;
@@ -189,8 +190,6 @@ impl AcceptFailures {
     }
 }
 
-// How many clients may be connected, which can change while they are.
-
 /// Counts connected clients against a limit that a reload may change.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermits {
@@ -198,7 +197,7 @@ pub(crate) struct ConnectionPermits {
     taken: AtomicUsize,
 }
 
-/// The right of one client to be connected, until it is dropped.
+/// One client's slot under the connection limit, released on drop.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit(Arc<ConnectionPermits>);
 
@@ -207,7 +206,7 @@ impl ConnectionPermits {
         Self { most: AtomicUsize::new(most), taken: AtomicUsize::new(0) }
     }
 
-    /// From now on there may be so many. Clients beyond that stay; nobody comes in their place.
+    /// Changes the limit. Clients beyond it stay connected, but no new ones are admitted until the count is below it.
     pub(super) fn set_most(&self, most: usize) {
         self.most.store(most, Ordering::Relaxed);
     }
@@ -231,12 +230,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn accepting_rests_only_when_the_next_try_would_fail_too() {
+    async fn accept_backs_off_only_when_a_retry_would_fail_too() {
         let mut failures = AcceptFailures::default();
         assert!(!failures.note(&io::ErrorKind::ConnectionAborted.into()));
         let none_left = io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error());
         assert!(failures.note(&none_left));
-        // Logged at once, then once a second with the number of those in between.
+        // The first failure is logged immediately, later ones once a second with their count.
         assert_eq!(failures.unlogged, 0);
         assert!(failures.note(&none_left) && failures.note(&none_left));
         assert_eq!(failures.unlogged, 2);
@@ -251,7 +250,7 @@ mod connection_permits_tests {
     use super::*;
 
     #[test]
-    fn a_smaller_number_lets_nobody_in_until_enough_have_left() {
+    fn lowered_limit_admits_no_client_until_enough_have_left() {
         let permits = Arc::new(ConnectionPermits::new(2));
         let clients = [permits.take(), permits.take()];
         assert!(clients.iter().all(Option::is_some) && permits.take().is_none());

@@ -1,4 +1,8 @@
-//! The client's side of a session: its socket, what has come from it, and how far its connection's life has come.
+//! The client side of a session: its socket, input buffer, lifecycle stage and timer.
+//!
+//! Read buffers come from a thread-local pool. Most clients are idle most of the time, and a busy client's input is
+//! forwarded as soon as it arrives. So a connection borrows a buffer when there is something to read and returns it
+//! when it is empty, and a worker thread can need as few as two buffers however many clients it serves.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -13,28 +17,28 @@ use crate::limits::{LEFTOVER_BYTES, RETAINED_BUFFER_BYTES, SPARE_BUFFERS};
 use crate::net::{Socket, is_temporary};
 use crate::protocol::{ProtocolError, Request, RequestDecoder, RequestLimits};
 
-/// How far a connection's life has come.
+/// The lifecycle stage of a client connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientStage {
     /// Requests are read and run.
     Open,
-    /// The client's stream has ended: what it sent before is run and answered.
+    /// The client has sent EOF. The requests before it are still run and answered.
     Ended,
-    /// Nothing more is run; pending replies are completed and written.
+    /// No more requests are run. Pending replies are completed and written.
     Stopped,
-    /// Nothing can be written any more; what has begun is completed.
+    /// Nothing can be written any more. Commands that have started run to completion.
     Broken,
 }
 
-/// A client's socket, with the input that has not been used yet.
+/// A client's socket and its buffered input.
 pub(super) struct ClientStream {
     pub(super) socket: Socket,
     pub(super) stage: ClientStage,
-    /// What has come and has not been used.
+    /// Bytes that have been received and not yet consumed.
     pub(super) input: BytesMut,
-    /// All of `input` has been looked at, and nothing can be done with it before more has come.
+    /// All of `input` has been examined, and no progress is possible until more arrives.
     pub(super) needs_input: bool,
-    /// No further request is taken, and the connection is closed when those that were taken have been answered.
+    /// No further requests are accepted, and the connection is closed once the accepted ones have been answered.
     pub(super) is_closing: bool,
     has_spoken: bool,
     decoder: RequestDecoder,
@@ -58,12 +62,12 @@ impl ClientStream {
         matches!(self.stage, ClientStage::Open | ClientStage::Ended)
     }
 
-    /// Makes room for what is to be read, in memory that is lent.
+    /// Reserves space in the input buffer, borrowing a pooled buffer if necessary.
     pub(super) fn make_room(&mut self, bytes: usize) {
         make_room(&mut self.input, bytes);
     }
 
-    /// Reads what has come; 0 at the stream's end, `None` when nothing has.
+    /// Reads into the input buffer. Returns the byte count (0 at EOF), or `None` if the read would block.
     pub(super) fn read(&mut self) -> io::Result<Option<usize>> {
         match self.socket.try_read(&mut self.input) {
             Ok(count) => Ok(Some(count)),
@@ -72,17 +76,17 @@ impl ClientStream {
         }
     }
 
-    /// Whether what has just been read are its first bytes, and begin a handshake of TLS.
+    /// Whether the bytes just read are the first on this connection and start a TLS handshake.
     pub(super) fn begins_tls(&mut self) -> bool {
         !std::mem::replace(&mut self.has_spoken, true) && self.input.starts_with(&[0x16, 0x03])
     }
 
-    /// Takes the request at the front of the input, if it has come whole.
+    /// Decodes and removes the first request in the input. Returns `None` if it is incomplete.
     pub(super) fn next_request(&mut self, limits: &RequestLimits) -> Result<Option<Request>, ProtocolError> {
         if self.input.is_empty() { Ok(None) } else { self.decoder.decode(&mut self.input, limits) }
     }
 
-    /// Writes as much as the system takes; nothing when it takes nothing now.
+    /// Writes as many bytes as the socket accepts. Returns 0 if the write would block.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.socket.try_write(bytes) {
             Err(error) if is_temporary(&error) => Ok(0),
@@ -90,7 +94,8 @@ impl ClientStream {
         }
     }
 
-    /// Writes the last bytes, behind which the stream ends: the client finds both at once, if all are taken.
+    /// Writes the final bytes and shuts down the write half. If all are accepted, the client receives them together
+    /// with EOF.
     pub(super) fn write_and_end(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.socket.write_and_end(bytes) {
             Err(error) if is_temporary(&error) => Ok(0),
@@ -98,29 +103,29 @@ impl ClientStream {
         }
     }
 
-    /// Whether the client has asked for nothing more, as far as the system has said.
+    /// Whether no further request is buffered or, judging by the socket's readiness, waiting to be read.
     pub(super) fn is_between_requests(&self) -> bool {
         self.stage == ClientStage::Open && self.input.is_empty() && !self.socket.is_readable()
     }
 
-    /// Throws away what has come.
+    /// Discards the buffered input.
     pub(super) fn discard_input(&mut self) {
         self.input.clear();
         self.needs_input = true;
     }
 
-    /// Gives back the memory of an input in which nothing is left.
+    /// Returns the input buffer to the pool if it is empty or nearly so.
     pub(super) fn rest(&mut self) {
         give_back(&mut self.input);
     }
 }
 
-/// The one timer of a client. Whatever has a time limit keeps an instant, and the session sleeps until the first of them.
+/// A session's only timer. Each timeout stores its own deadline, and the session sleeps until the earliest.
 #[derive(Default)]
 pub(super) struct ClientTimer(Option<Pin<Box<Sleep>>>);
 
 impl ClientTimer {
-    /// Sets it, or gives its memory back: most clients have no limit most of the time.
+    /// Sets the deadline. `None` frees the timer's memory, since most clients have no deadline most of the time.
     pub(super) fn set(&mut self, due: Option<Instant>) {
         match (due, &mut self.0) {
             (None, _) => self.0 = None,
@@ -130,13 +135,13 @@ impl ClientTimer {
         }
     }
 
-    /// Waits until the time has come; for ever where none is set. Safe to cancel.
+    /// Waits until the deadline, or forever if none is set. Cancel safe.
     pub(super) fn elapsed(&mut self) -> impl Future<Output = ()> {
         poll_fn(|context| self.0.as_mut().map_or(Poll::Pending, |sleep| sleep.as_mut().poll(context)))
     }
 }
 
-/// The earlier of two times, where there are any.
+/// Returns the earlier of two optional deadlines.
 pub(super) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
@@ -144,17 +149,11 @@ pub(super) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<In
     }
 }
 
-// Read buffers that are lent, not owned.
-//
-// Most clients are idle most of the time, and what a busy one sends is passed on as soon as it has come. So a connection
-// borrows a buffer when there is something to read and gives it back when nothing is left in it; a worker thread needs
-// as few as two, whatever the number of its clients.
-
 thread_local! {
     static SPARE: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Makes room for `bytes` more, in a spare buffer where `buffer` has none.
+/// Reserves `bytes` more in `buffer`. If it lacks the capacity and is nearly empty, swaps it for a pooled buffer first.
 pub(super) fn make_room(buffer: &mut BytesMut, bytes: usize) {
     if buffer.len() <= LEFTOVER_BYTES
         && buffer.capacity() - buffer.len() < bytes
@@ -166,7 +165,7 @@ pub(super) fn make_room(buffer: &mut BytesMut, bytes: usize) {
     buffer.reserve(bytes);
 }
 
-/// Takes the memory of a buffer in which nothing is left, or so little that it fits a small one.
+/// Returns the memory of `buffer` to the pool if it is empty, or holds so little that a small copy can replace it.
 pub(super) fn give_back(buffer: &mut BytesMut) {
     let is_large = buffer.capacity() > 4 * LEFTOVER_BYTES;
     if !buffer.is_empty() && (buffer.len() > LEFTOVER_BYTES || !is_large) {
@@ -189,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_goes_from_one_connection_to_the_next() {
+    fn empty_buffer_is_reused_by_the_next_connection() {
         let (mut first, mut second) = (BytesMut::new(), BytesMut::new());
         make_room(&mut first, 1_000);
         first.extend_from_slice(b"request");
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_waits_needs_no_more_room_than_it_has_bytes() {
+    fn buffered_request_does_not_keep_a_large_buffer() {
         let (mut first, mut second) = (BytesMut::new(), BytesMut::new());
         make_room(&mut first, 100_000);
         first.extend_from_slice(b"request");

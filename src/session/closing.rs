@@ -1,11 +1,13 @@
-//! The end of a connection.
+//! Closing a client connection: lingering close, idle timeout and drain.
 //!
-//! Closing a socket that has unread input resets the connection, and a reset can overtake and destroy what was written
-//! last. So the proxy writes the pending replies, ends its half of the stream, and reads on for a while, discarding.
+//! Closing a socket with unread input causes a TCP reset, which can overtake and destroy the data written last. So the
+//! proxy does a lingering close: it writes the pending replies, shuts down its write half, and discards input for a
+//! while.
 //!
-//! A client whose stream has ended may have half-closed, and wait for its answers, or be gone; the two look alike until
-//! something is written. If it is gone, its system answers with a reset. A lock granted to such a client is therefore
-//! not handed over at once: it stays [`Unconfirmed`] for that while, and is withdrawn if the connection breaks.
+//! A client that has sent EOF may have half-closed and be waiting for its replies, or it may be gone. The two cases
+//! look alike until the proxy writes something, which the host of a departed client answers with a reset. A lock
+//! granted to such a client is therefore not handed over immediately: it stays [`Unconfirmed`] during the lingering
+//! close, and is withdrawn if the connection is reset.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -23,12 +25,13 @@ use crate::limits::LINGERING_CLOSE;
 use crate::lock::Moment;
 use crate::net::Socket;
 
-/// Taken from the socket at a time when nothing of it is of use, in bytes.
+/// Size of the buffer into which discarded input is read.
 const DISCARD_BYTES: usize = 4 * 1024;
 
-/// Locks whose grants were written to a client of which it is not known whether it is there.
+/// Grants that were written to a client that may have disconnected.
 ///
-/// Dropped, they are handed over: a client that has read of its lock counts on it, whatever became of this task.
+/// Dropping this value hands them over: a client that has read its grant relies on the lock, whatever happens to this
+/// task.
 #[derive(Debug, Default)]
 pub(super) struct Unconfirmed(Vec<Grant>);
 
@@ -37,7 +40,7 @@ impl Unconfirmed {
         self.0.push(grant);
     }
 
-    /// The connection is broken: nobody was there.
+    /// Withdraws the grants, because a broken connection has shown that the client was gone.
     pub(super) fn withdraw(&mut self, service: &Service) {
         for grant in self.0.drain(..) {
             service.counters.rlock_abandoned.increment();
@@ -61,8 +64,8 @@ impl Service {
         }
     }
 
-    /// Notes how long a grant took, from its request's reading to its reply's writing, if nothing but the proxy and its
-    /// primaries can have held it up.
+    /// Records a grant's latency, from reading the request to writing the reply, provided that only the proxy and its
+    /// primaries can have delayed it.
     pub(super) fn note_latency(&self, grant: &Grant, read_at: Option<Moment>, now: Moment) {
         if let Some(read_at) = read_at.filter(|_| grant.is_first_attempt()) {
             self.latency.record(u64::try_from(now.since(read_at).as_micros()).unwrap_or(u64::MAX), now);
@@ -71,7 +74,8 @@ impl Service {
 }
 
 impl Session {
-    /// Waiting for this has ended: if for a failure only, no read or write will show it.
+    /// Called when the socket becomes ready. If the session waited only for errors, handles the error here, because no
+    /// read or write will follow to report it.
     pub(super) fn check_for_loss(&mut self, interest: Option<Interest>) {
         if interest == Some(Interest::ERROR) {
             let error = self.client.socket.take_error().unwrap_or_else(Some);
@@ -79,7 +83,7 @@ impl Session {
         }
     }
 
-    /// Writes the pending replies, ends the proxy's half of the stream, and waits a while for the client to do the same.
+    /// Writes the pending replies, shuts down the write half, and waits a while for the client to close its side.
     pub(super) async fn close(mut self: Box<Self>) {
         if self.client.is_closing {
             self.service.unanswered.fetch_sub(1, Ordering::Relaxed);
@@ -107,7 +111,7 @@ impl Session {
             let before = self.replies.unwritten_bytes();
             self.write();
             if self.replies.unwritten_bytes() >= before {
-                // As long as it takes, if only some bytes go out each while.
+                // The timeout applies per write, so a slow client gets all its replies as long as it makes progress.
                 let room = timeout(LINGERING_CLOSE, self.client.socket.ready(Interest::WRITABLE)).await;
                 if !matches!(room, Ok(Ok(()))) {
                     tracing::debug!("closing a client that does not read its last replies");
@@ -131,13 +135,13 @@ impl Session {
     }
 }
 
-/// Waits whether the client, whose stream has ended, turns out to be gone.
+/// Waits a while for a TCP reset from a client that has sent EOF. An error means that the client is gone.
 async fn watch(socket: &Socket) -> io::Result<()> {
     let _ = timeout(LINGERING_CLOSE, socket.ready(Interest::ERROR)).await;
     socket.take_error()?.map_or(Ok(()), Err)
 }
 
-/// Reads, without any use for it, until the peer's stream ends.
+/// Reads and discards input until EOF.
 pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
     let mut buffer = BytesMut::with_capacity(DISCARD_BYTES);
     loop {
@@ -153,24 +157,23 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
     }
 }
 
-// Connections that are of no use to anybody, and when they are closed.
-//
-// A client that waits for a lock or holds one that is bound to its connection is not idle; one that neither sends nor
-// reads is, whatever replies are pending. The timer
-// is not reset with every request: it runs out, looks when the connection was last of use, and sleeps for the rest.
-//
-// When the proxy drains, a client is closed behind its next reply, unless it holds a lock or is in the middle of a transaction. The same timer brings every other connection to its end: soon if it sends nothing and no reply is pending,
-// and in the last part of the grace period whatever it does. So clients are closed between replies, and not cut off in
-// the middle of one when the grace is over.
-
-/// How long a connection may be of no use before it is closed.
+/// The idle timeout and drain deadline of a connection.
+///
+/// A client that waits for a lock or holds a session lock is not idle. A client that neither sends nor reads is idle,
+/// even if replies are pending. The timer is not reset on every request: when it fires, the session checks the time of
+/// the last activity and sleeps for the remainder.
+///
+/// During a drain, a client is closed after its next reply, unless it holds a lock or is in a transaction. The same
+/// timer closes every other connection: early if the client sends nothing and has no pending reply, and unconditionally
+/// near the end of the grace period. So clients are closed between replies, rather than cut off in the middle of one
+/// when the grace period ends.
 pub(super) struct Idle {
     limit: Option<Duration>,
-    /// When it was last of any; kept up to date only where there is a limit.
+    /// Time of the last activity. Updated only if there is a limit.
     active_at: Instant,
-    /// When it is closed whatever it does: the proxy is about to end.
+    /// During a drain, the time at which the connection is closed even if it is active.
     last_call: Option<Instant>,
-    /// When it is looked at next.
+    /// Time of the next check.
     pub(super) due: Option<Instant>,
 }
 
@@ -186,14 +189,15 @@ impl Idle {
 }
 
 impl Session {
-    /// Something has come or has ended: the connection is of use.
+    /// Records activity on the connection: data has arrived or a command has completed.
     pub(super) fn touch(&mut self) {
         if self.idle.limit.is_some() {
             self.idle.active_at = Instant::now();
         }
     }
 
-    /// A holder gets the chance to release; one that is silent is not waited for to the end.
+    /// Sets the drain deadlines. A lock holder gets time to release, but a silent client is closed before the grace
+    /// period ends.
     pub(super) fn begin_to_drain(&mut self) {
         let quiet = self.service.drain_quiet;
         let limit = self.idle.limit.map_or(quiet, |limit| limit.min(quiet));
@@ -204,7 +208,8 @@ impl Session {
         self.idle.reset(now + limit);
     }
 
-    /// The timer has run out: closes the connection if it was idle all the time, else resets the timer.
+    /// Handles timer expiry: closes the connection if it has been idle for the whole limit, and otherwise resets the
+    /// timer.
     pub(super) fn check_idle(&mut self) {
         let Some(limit) = self.idle.limit else { return };
         let now = Instant::now();
@@ -212,7 +217,7 @@ impl Session {
             tracing::debug!("closing a client: the grace period is nearly over");
             self.idle.due = None;
             if self.client.runs_requests() && self.relay.is_some() {
-                // What was sent to the upstream is answered first.
+                // Requests already sent to the upstream are answered first.
                 self.client.is_closing = true;
                 self.service.unanswered.fetch_add(1, Ordering::Relaxed);
             } else if self.client.stage != ClientStage::Broken {
@@ -220,7 +225,7 @@ impl Session {
             }
             return;
         }
-        // What is to come unasked may come after the end as well; a reply may not.
+        // A drain waits for replies, but not for unsolicited messages, which could just as well arrive after the close.
         let is_draining = self.idle.last_call.is_some();
         let waits = |relay: &super::UpstreamRelay| relay.expects_replies() || (!is_draining && relay.is_patient());
         let holds = self.locks.has_locks() && !is_draining;
@@ -236,7 +241,7 @@ impl Session {
         if self.replies.is_empty() {
             self.client.stage = ClientStage::Stopped;
         } else {
-            // It has not even read its replies.
+            // The client is not reading its replies either.
             self.give_up();
         }
     }

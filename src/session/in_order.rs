@@ -1,10 +1,10 @@
-//! Tasks that have their turns in the order in which they were woken.
+//! FIFO scheduling: polls tasks in the order in which they were woken.
 //!
-//! A worker of tokio runs first what it has woken last. That is good for a task that answers another, and wrong for two
-//! clients whose commands have arrived one after the other: the second one's would nearly always be run first.
+//! A tokio worker first runs the task that it woke last (the LIFO slot). That suits a task that responds to another,
+//! but is unfair to two clients whose commands arrived in sequence: the second would nearly always run first.
 //!
-//! Each wake-up takes a number. A task whose number is not next goes once to the end of the worker's queue, behind those that
-//! came before it.
+//! So each wake-up takes a sequence number. A task whose number is not next yields once, which moves it to the back of
+//! the worker's queue, after the tasks woken before it.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,20 +13,20 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use pin_project_lite::pin_project;
 
-/// The numbers that one thread gives to the tasks that it wakes.
+/// Counts the sequence numbers that one thread has issued to the tasks that it wakes, and how many were served.
 ///
-/// Each has a cache line of its own: threads that work side by side do not wait for each other's numbers.
+/// Each counter has its own cache line, to avoid false sharing between threads.
 #[repr(align(128))]
 struct ThreadCounter {
     taken: AtomicU64,
     had: AtomicU64,
 }
 
-/// More threads than that share lines, and now and then let others go for nothing.
+/// Number of counters. Any further threads share counters, so their tasks sometimes yield needlessly.
 const LINES: usize = 64;
 static OF_THREADS: [ThreadCounter; LINES] =
     [const { ThreadCounter { taken: AtomicU64::new(0), had: AtomicU64::new(0) } }; LINES];
-/// Where the line stands in a number; behind that, how many were taken before.
+/// Bit offset of the counter's index in a sequence number. The lower bits hold the position within that counter.
 const LINE_BITS: u32 = 48;
 
 thread_local! {
@@ -36,32 +36,32 @@ thread_local! {
     };
 }
 
-/// The next number of this thread.
+/// Takes the current thread's next sequence number.
 fn take_number() -> u64 {
-    // A thread that ends has none any more.
+    // The thread-local is unavailable while the thread exits.
     let line = OWN_LINE.try_with(|line| *line).unwrap_or(0);
     (line as u64) << LINE_BITS | (OF_THREADS[line].taken.fetch_add(1, Ordering::Relaxed) + 1)
 }
 
-/// The line of a number, and its place there.
+/// Splits a sequence number into its counter and its position.
 fn place(number: u64) -> (&'static ThreadCounter, u64) {
     let line = usize::try_from(number >> LINE_BITS).unwrap_or(0) % LINES;
     (&OF_THREADS[line], number & ((1 << LINE_BITS) - 1))
 }
 
-/// Whether somebody is in front of this number.
+/// Whether an earlier sequence number has not been served yet.
 fn has_others_before(number: u64) -> bool {
     let (line, place) = place(number);
     place > line.had.load(Ordering::Relaxed) + 1
 }
 
-/// This number has had its turn, or needs none.
+/// Marks a sequence number as served, because its task was polled or no longer needs it.
 fn pass(number: u64) {
     place(number).0.had.fetch_add(1, Ordering::Relaxed);
 }
 
 pin_project! {
-    /// A task that has its turns in the order in which it was woken.
+    /// Wraps a task so that it is polled in wake-up order relative to other such tasks.
     pub(super) struct InOrder<F> {
         #[pin]
         task: F,
@@ -72,9 +72,9 @@ pin_project! {
 }
 
 struct WakeUp {
-    /// Of the wake-up that the task has not answered yet; 0 without one.
+    /// Sequence number of the pending wake-up, or 0 if there is none.
     number: AtomicU64,
-    /// The task as the runtime knows it.
+    /// The runtime's waker for the task.
     task: OnceLock<Waker>,
 }
 
@@ -94,7 +94,7 @@ impl Wake for WakeUp {
         if self.number.load(Ordering::Relaxed) == 0 {
             let number = take_number();
             if self.number.compare_exchange(0, number, Ordering::Release, Ordering::Relaxed).is_err() {
-                // Somebody else was faster.
+                // Lost the race with a concurrent wake-up.
                 pass(number);
             }
         }
@@ -123,12 +123,12 @@ impl<F: Future> Future for InOrder<F> {
         let number = turn.number.load(Ordering::Acquire);
         if !*this.has_let_others_go && has_others_before(number) {
             *this.has_let_others_go = true;
-            // To the end of the worker's queue, since it is running.
+            // Waking a running task puts it at the back of the worker's queue.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         *this.has_let_others_go = false;
-        // From here on somebody may have news for it again. What was taken since the look above is answered as well.
+        // From here on, a wake-up takes a new number. This poll also serves a number taken since the load above.
         let number = turn.number.swap(0, Ordering::Acquire);
         let result = this.task.poll(&mut Context::from_waker(this.waker));
         if number != 0 {

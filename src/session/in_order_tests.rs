@@ -1,4 +1,4 @@
-//! Tasks on one worker, which runs first what was woken last.
+//! Tests of wake-up order on a single tokio worker, which by itself runs the last woken task first.
 
 use std::sync::Mutex;
 
@@ -16,7 +16,7 @@ fn on_one_worker(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 #[test]
-fn who_is_woken_first_runs_first() {
+fn tasks_run_in_wake_up_order() {
     on_one_worker(async {
         let ran = Arc::new(Mutex::new(Vec::new()));
         let sleeping = Arc::new(Barrier::new(TASKS + 1));
@@ -34,7 +34,7 @@ fn who_is_woken_first_runs_first() {
         }
         for _ in 0..100 {
             sleeping.wait().await;
-            // Until they all sleep.
+            // Yield until all tasks are asleep.
             for _ in 0..TASKS {
                 yield_now().await;
             }
@@ -51,7 +51,7 @@ fn who_is_woken_first_runs_first() {
 }
 
 #[test]
-fn who_has_left_holds_up_nobody() {
+fn dropped_task_does_not_delay_others() {
     let leave = InOrder::new(std::future::pending::<()>());
     leave.waker.wake_by_ref();
     leave.waker.wake_by_ref();
@@ -62,7 +62,7 @@ fn who_has_left_holds_up_nobody() {
     pass(behind);
 }
 
-/// Another thread has news for a task while that runs, at every moment.
+/// Another thread wakes the task continuously, also while it is being polled.
 #[test]
 fn no_number_is_lost_between_threads() {
     let runtime = Builder::new_multi_thread().worker_threads(1).build().expect("a runtime can be made");

@@ -1,4 +1,4 @@
-//! One lock command of a session: its run over the primaries, and what becomes of its verdict.
+//! Schedules a session's lock commands, runs them through the coordinator, and turns their outcomes into replies.
 
 use std::borrow::Cow;
 use std::collections::hash_map::Entry;
@@ -30,30 +30,30 @@ use crate::latency::{Durations, Histogram};
 use crate::lock::{Moment, Resource, Ttl, Validity, record_of};
 use crate::protocol::Reply;
 
-/// A lock command that was read and has not begun.
+/// A lock command that has been read and has not started.
 #[derive(Debug)]
 pub(super) struct QueuedCommand {
     pub(super) reply: ReplyId,
     pub(super) command: LockCommand,
-    /// When its request was read; `None` when it had to wait for one on the same key, since that is no measure of the
-    /// proxy's speed.
+    /// When the request was read. `None` if the command had to wait for another on the same key, since its duration
+    /// then does not measure the proxy's speed.
     pub(super) read_at: Option<Moment>,
 }
 
-/// A lock command that waits, until it has ended.
+/// The future of a lock command that may block in a wait queue.
 pub(super) type WaitingCommand = Pin<Box<dyn Future<Output = CompletedCommand> + Send>>;
 
-/// A lock command that has ended.
+/// A lock command that has completed.
 #[derive(Debug)]
 pub(super) struct CompletedCommand {
     pub(super) reply: ReplyId,
-    /// What it was about.
+    /// The command's keys.
     pub(super) resources: Resources,
-    /// Whether it may have waited in the queue.
+    /// Whether the command was allowed to block in a wait queue.
     pub(super) waited: bool,
-    /// What it was to do with a lock.
+    /// Whether the command was an acquire, an extend or a release.
     pub(super) deed: LockDeed,
-    /// Where its duration is counted, and when it began.
+    /// The histogram that records the command's duration, and the start time.
     pub(super) timer: Option<Timer>,
     pub(super) settled: Settled<LockReply>,
 }
@@ -61,7 +61,8 @@ pub(super) struct CompletedCommand {
 /// Which histogram a command belongs to, and when its request was read.
 type Timer = (fn(&Durations) -> &Histogram, Moment);
 
-/// What is to be timed. Not a command that had to wait for another on the same key, nor one for several locks.
+/// Returns the command's timer. Commands that had to wait for another on the same key are not timed, nor are commands
+/// on several locks unless they have WAIT.
 fn timer(command: &LockCommand, read_at: Option<Moment>) -> Option<Timer> {
     let histogram: fn(&Durations) -> &Histogram = match command {
         command if command.waits() => |durations| &durations.wait_duration,
@@ -73,7 +74,7 @@ fn timer(command: &LockCommand, read_at: Option<Moment>) -> Option<Timer> {
     Some((histogram, read_at?))
 }
 
-/// A verdict whose reply contains a validity.
+/// An outcome whose reply depends on the remaining validity, and so on when it is written.
 #[derive(Debug)]
 pub(super) enum LockReply {
     Granted {
@@ -82,7 +83,7 @@ pub(super) enum LockReply {
     },
     Extended(Extension),
     ExtendedSeveral(Vec<Extension>),
-    /// Boxed, since it is larger than what is said more often.
+    /// Boxed, since it is larger than the more common variants.
     Adopted(Box<AdoptedReply>),
 }
 
@@ -108,7 +109,7 @@ impl Timed for LockReply {
             Self::Adopted(adopted) => return adopted.too_late(),
             Self::Granted { grant, .. } => grant.too_late(),
             Self::Extended(extension) => extension.too_late(),
-            // What is said of the first holds for all.
+            // The reason given for the first extension applies to all of them.
             Self::ExtendedSeveral(extensions) => match extensions.into_iter().next() {
                 Some(extension) => extension.too_late(),
                 None => return Rextend::lost(),
@@ -118,7 +119,7 @@ impl Timed for LockReply {
 }
 
 impl LockReply {
-    /// For how long the client holds the lock that the reply at `now` grants.
+    /// Returns the remaining validity at `now` of the lock that this reply grants or extends.
     pub(super) fn validity(&self, now: Moment) -> Option<Duration> {
         let validity = match self {
             Self::Granted { grant, .. } => grant.validity(now),
@@ -129,12 +130,12 @@ impl LockReply {
         validity.map(|validity| Duration::from_millis(validity.as_millis()))
     }
 
-    /// What is published with it.
+    /// Returns the messages to publish on the upstream along with this reply.
     pub(super) fn publications(&self) -> Vec<&Publication> {
         if let Self::Adopted(adopted) = self { adopted.publications().collect() } else { Vec::new() }
     }
 
-    /// The locks that it grants.
+    /// Returns the grants in this reply.
     pub(super) fn into_grants(self) -> impl Iterator<Item = Grant> {
         let (one, several) = match self {
             Self::Granted { grant, .. } => (Some(grant), Vec::new()),
@@ -146,7 +147,7 @@ impl LockReply {
 }
 
 impl QueuedCommand {
-    /// Runs a command that waits to its end, in a future as small as may be.
+    /// Returns a future that runs a command with WAIT to completion. It is kept as small as possible.
     pub(super) fn wait_in_queue(
         self,
         service: &Arc<Service>,
@@ -171,7 +172,7 @@ impl QueuedCommand {
             }));
         };
         let request = AcquireRequest::new(Resources::One(resource), ttl, options);
-        // An `async` block would hold it twice: as it came, and as it is awaited.
+        // An `async` block would store the inner future twice: once as a capture and once while awaiting it.
         let ended = Arc::clone(&service.coordinator).acquire_in_queue(request, Arc::clone(presence));
         Box::pin(ended.map(move |ended| {
             let settled = acquired(ended, |grant| LockReply::Granted { grant: slots.bind(grant), read_at });
@@ -179,8 +180,10 @@ impl QueuedCommand {
         }))
     }
 
-    /// Runs the command to its end. Once polled it must not be dropped before: the client may be gone, the lock is not.
-    /// The most frequent commands are kept small, the others are boxed.
+    /// Runs the command to completion. Not cancel safe: the lock outlives a client that has disconnected, so the future
+    /// must not be dropped once polled.
+    ///
+    /// The futures of the most frequent commands are kept small; the others are boxed.
     pub(super) fn execute(
         self,
         service: &Arc<Service>,
@@ -198,7 +201,7 @@ impl QueuedCommand {
             LockCommand::Runlock(command) => Either::Left(Either::Right(release(command, coordinator))),
             command => {
                 let presence = Arc::clone(presence);
-                // One future for all would be as large for each as for the largest.
+                // Box each future separately: a common one would be as large as the largest.
                 let run: Pin<Box<dyn Future<Output = Settled<LockReply>> + Send>> = match command {
                     LockCommand::Rlock(Rlock { resource, ttl, options }) => Box::pin(acquire(
                         (Resources::One(resource), ttl, options),
@@ -217,7 +220,7 @@ impl QueuedCommand {
     }
 }
 
-/// Takes a lock that is not bound to its connection.
+/// Runs an RLOCK without SESSION.
 fn acquire_unbound(
     Rlock { resource, ttl, options }: Rlock,
     read_at: Option<Moment>,
@@ -229,7 +232,7 @@ fn acquire_unbound(
     coordinator.acquire(request, presence).map(move |ended| acquired(ended, granted))
 }
 
-/// RLOCK and RMLOCK, with whatever options.
+/// Runs an RLOCK or RMLOCK with any options.
 async fn acquire(
     (resources, ttl, options): (Resources, Ttl, Options),
     read_at: Option<Moment>,
@@ -237,7 +240,7 @@ async fn acquire(
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
 ) -> Settled<LockReply> {
-    // Not before: a release in front of it may be what makes room.
+    // Reserve only now, when the command starts: an earlier release in the pipeline may have freed a slot.
     let Some(slots) = LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) else {
         return Settled::Reply(full());
     };
@@ -268,7 +271,7 @@ async fn extend(Rextend { resource, token, ttl }: Rextend, coordinator: Arc<Coor
     }
 }
 
-/// Runs any of them.
+/// Runs any lock command.
 async fn run(
     command: LockCommand,
     read_at: Option<Moment>,
@@ -323,12 +326,12 @@ async fn run(
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, coordinator, &presence).await),
         LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, &service).await),
         LockCommand::Adopted(command) => adopted::run(*command, service, presence).await,
-        // It is answered from what is known, and never comes here.
+        // The session answers RPRIMARIES from local state, so it never gets here.
         LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),
     }
 }
 
-/// The reply to an RLOCK or RMLOCK.
+/// Converts the outcome of an RLOCK or RMLOCK into its reply.
 fn acquired<G>(acquired: Acquired<G>, granted: impl FnOnce(G) -> LockReply) -> Settled<LockReply> {
     match acquired {
         Acquired::Granted(grant) => Settled::Timed(granted(grant)),
@@ -343,12 +346,13 @@ fn acquired<G>(acquired: Acquired<G>, granted: impl FnOnce(G) -> LockReply) -> S
     }
 }
 
-/// The reply to a client that wants a lock while the proxy drains.
+/// The reply to an acquire during a drain.
 pub(super) fn shutting_down() -> Reply {
     Reply::Error("ERR the proxy is shutting down".into())
 }
 
-/// Refuses a lock during a drain. Lock code is told what client libraries take for a request to ask again.
+/// The reply that refuses an acquire during a drain. Commands on adopted locks get `TRYAGAIN`, which client libraries
+/// treat as retryable.
 pub(super) fn refuse_while_draining(command: &LockCommand) -> Reply {
     match command {
         LockCommand::Adopted(_) => Reply::Error("TRYAGAIN the proxy is shutting down".into()),
@@ -356,7 +360,7 @@ pub(super) fn refuse_while_draining(command: &LockCommand) -> Reply {
     }
 }
 
-/// The smallest of these; `None` when one of them is.
+/// Returns the smallest validity, or `None` if any is `None`.
 fn smallest(mut validities: impl Iterator<Item = Option<Validity>>) -> Option<Validity> {
     let first = validities.next()??;
     validities.try_fold(first, |smallest, validity| validity.map(|validity| smallest.min(validity)))
@@ -370,16 +374,15 @@ fn not_settled(reason: NoQuorum) -> Reply {
     Reply::Error(Cow::Owned(reason.into_text()))
 }
 
-// The lock commands of one client that are under way.
-//
-// Those that do not wait run side by side, all of one type. One that waits is usually alone and may
-// sleep for an hour: it is boxed, and no larger than it needs to be.
-
-/// `F` is the run of a command that does not wait.
+/// The futures of one client's in-flight lock commands.
+///
+/// Commands that do not wait run concurrently, and all have the future type `F`. A command that waits usually runs
+/// alone and may sleep for an hour, so it is boxed and no larger than necessary.
 pub(super) struct InFlight<F> {
-    /// The oldest. Most clients have one at a time, which runs in the same memory each time and wakes the task directly.
+    /// The oldest command. Most clients run one command at a time, which reuses this allocation and wakes the task
+    /// directly.
     first: Option<Pin<Box<Option<F>>>>,
-    /// The others of a pipeline.
+    /// Further pipelined commands.
     more: Option<FuturesUnordered<F>>,
     waiting: Option<WaitingCommand>,
 }
@@ -389,7 +392,7 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         Self { first: None, more: None, waiting: None }
     }
 
-    /// A command that does not wait. Those that were pushed are polled first in, first out.
+    /// Adds a command that does not wait. Commands get their first poll in FIFO order.
     pub(super) fn push(&mut self, run: F) {
         let first = self.first.get_or_insert_with(|| Box::pin(None));
         if first.is_none() && self.more.as_ref().is_none_or(FuturesUnordered::is_empty) {
@@ -399,13 +402,13 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         }
     }
 
-    /// A command that waits. No other begins before it has ended.
+    /// Adds a command that waits. No later command starts until it has completed.
     pub(super) fn push_waiting(&mut self, waiting: WaitingCommand) {
         debug_assert!(self.waiting.is_none(), "a wait blocks later commands");
         self.waiting = Some(waiting);
     }
 
-    /// A command that has ended by now.
+    /// Returns a completed command, if there is one, without blocking.
     pub(super) fn ended(&mut self) -> Option<CompletedCommand> {
         if self.is_empty() { None } else { self.next().now_or_never() }
     }
@@ -416,7 +419,7 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
             && self.waiting.is_none()
     }
 
-    /// The next command that ends; for ever when there is none. Safe to cancel.
+    /// Waits for the next command to complete, or forever if none is in flight. Cancel safe.
     pub(super) fn next(&mut self) -> impl Future<Output = CompletedCommand> {
         poll_fn(|context| if self.is_empty() { Poll::Pending } else { self.poll(context) })
     }
@@ -443,29 +446,26 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
     }
 }
 
-// One queue per key: which lock command of a connection may start.
-//
-// The lock commands of a pipeline run side by side; only those on one key must take effect in the order given. A
-// command enters the queues of all its keys in one moment, in the order of the requests. It starts when it is first in
-// each, and delays nothing else. One that waits for a lock blocks later commands: what comes after it,
-// on whatever key, waits until it has ended.
-//
-// Pure, and about one connection: between connections, the primaries decide.
-
-/// The keys that are busy, and the commands that wait for them.
+/// Per-key FIFO queues that determine which lock commands of a connection may start.
+///
+/// Pipelined lock commands run concurrently; only those on the same key must take effect in request order. A command
+/// joins the queues of all its keys atomically, in request order, and starts when it heads each of them. It delays no
+/// commands on other keys, unless it waits for a lock: then it blocks all later commands until it has completed.
+///
+/// Does no I/O and covers only one connection. The primaries decide the order between connections.
 #[derive(Debug)]
 pub(super) struct KeyQueues<C> {
-    /// The key of a command that is under way alone, as most are: it enters `busy` when a second one comes.
+    /// Fast path: the key of the only command in flight. It moves to `busy` when a second command arrives.
     alone: Option<Resource>,
-    /// For each key that is taken, the commands that wait for it, by their numbers.
+    /// For each key in use, the IDs of the commands queued for it.
     busy: HashMap<Resource, VecDeque<u64>>,
-    /// The commands that wait for keys, and for how many.
+    /// The queued commands by ID, each with the number of keys that it still waits for.
     waiting: HashMap<u64, (C, usize)>,
-    /// The number of the next command that has to wait.
+    /// The ID for the next command that is queued.
     next: u64,
-    /// A command is under way, or waits for its keys, that blocks later commands.
+    /// A blocking command is in flight or queued for its keys.
     is_blocked: bool,
-    /// What came since.
+    /// Commands that arrived after the blocking command.
     held_up: VecDeque<(Resources, bool, C)>,
 }
 
@@ -483,7 +483,8 @@ impl<C> Default for KeyQueues<C> {
 }
 
 impl<C> KeyQueues<C> {
-    /// A command on `resources` comes, which blocks later ones or not; it is returned when it may start.
+    /// Adds a command on `resources`, and returns it if it may start immediately. If `blocks` is set, all later
+    /// commands wait for it.
     pub(super) fn enter(&mut self, resources: Resources, blocks: bool, command: C) -> Option<C> {
         if self.is_blocked {
             self.held_up.push_back((resources, blocks, command));
@@ -493,7 +494,8 @@ impl<C> KeyQueues<C> {
         self.enter_queues(&resources, command)
     }
 
-    /// The command on `resources` has ended; `start` gets each that may start now, in order.
+    /// Records that the command on `resources` has completed. Calls `start`, in order, for each command that may start
+    /// now.
     pub(super) fn leave(&mut self, resources: &Resources, blocked: bool, mut start: impl FnMut(C)) {
         for resource in resources.iter() {
             if self.alone.take().is_some() {
@@ -615,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_key_holds_no_other_up() {
+    fn busy_key_does_not_delay_other_keys() {
         let mut pipeline = Pipeline::default();
         pipeline.enter("a", 1);
         pipeline.enter("a", 2);
@@ -653,7 +655,7 @@ mod tests {
         pipeline.enter_blocking("a", 4);
         pipeline.enter("", 5);
         assert_eq!(pipeline.started, [1, 2]);
-        // Those before it go on.
+        // Earlier commands still complete.
         pipeline.leave("a");
         assert_eq!(pipeline.started, [1, 2]);
         pipeline.leave_blocking("b");
@@ -679,7 +681,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever comes and whichever of those under way ends next: all start, each once, those on one key in order.
+        /// For any order of arrivals and completions, each command starts exactly once, and those on one key start in
+        /// order.
         #[test]
         fn everything_starts_once_and_in_order_on_each_key(
             commands in prop::collection::vec(("[a-e]{0,3}", prop::bool::weighted(0.2)), 1..30),

@@ -1,16 +1,16 @@
-//! One client's connection, from its first byte to the end of the last thing it began.
+//! A client connection, from accept until the last command that it started has completed.
 //!
-//! A session is one task. Each turn of its loop, `Session::run`, has six steps, and this file a section for each: read,
-//! decide, start locks, relay, write, wait. What it decides, it decides in pure pieces: the decoder says where a request ends,
-//! the router who answers it, `KeyQueues` what may start, `ReplyQueue` what leaves and when. The lock commands of a
-//! pipeline are futures of this one task, side by side.
+//! A session is one task. Each iteration of its loop, `Session::run`, has six steps, each with a section in this file:
+//! read, decide, start locks, relay, write, wait. Decisions are made by components without I/O: the decoder finds where
+//! a request ends, the router picks its handler, `KeyQueues` determines which commands may start, and `ReplyQueue`
+//! which replies are written and when. Pipelined lock commands run concurrently, as futures of this one task.
 //!
-//! Two promises shape the rest. A lock command that has begun is never dropped half-way: the task stays until it has
-//! ended, with or without a client. And a lock that was granted is somebody's or nobody's: its [`Grant`] is handed over
-//! when the bytes of its reply have left, and withdraws itself on every other way out.
+//! Two guarantees shape the design. A lock command that has started is never cancelled: the task lives until the
+//! command completes, even if the client has disconnected. And a granted lock is never orphaned: its [`Grant`] is
+//! handed over to the client once the reply has been written, and withdraws itself on every other path.
 //!
-//! Memory is bounded by not reading: a client that has too much in flight, or that does not read its replies, is not
-//! read from until that has changed.
+//! Backpressure bounds memory: the session stops reading from a client that has too many commands in flight or does not
+//! read its replies.
 
 mod adopted;
 mod client;
@@ -59,21 +59,21 @@ use crate::{local, router};
 #[cfg(doc)]
 use crate::coordinator::Grant;
 
-/// What the fuzz target `mode` runs.
+/// Entry point of the fuzz target `mode`.
 #[cfg(fuzzing)]
 pub fn follow_mode(script: &[u8]) {
     mode::model::follow(script);
 }
 
-/// Serves a client that has just connected, until its connection and everything it began have ended.
+/// Serves a new client until its connection is closed and all its commands have completed.
 async fn serve(service: Arc<Service>, socket: Socket, peer: Peer) {
-    // Moved as a pointer: a future keeps a place for each of the hands that a value goes through.
+    // Boxed: a future reserves space for a value at every move.
     let session = Box::new(Session::new(service, socket, &peer));
     let span = tracing::info_span!("client", id = session.connection.client().id(), %peer);
     span.in_scope(|| tracing::debug!("connected"));
     let mut run = pin!(session.run());
     poll_fn(|context| {
-        // Entering it takes two locks at every turn. Lines above `debug` name the client themselves.
+        // Entering the span takes two locks on every poll. Events above `debug` name the client explicitly instead.
         let _entered = (LevelFilter::current() >= LevelFilter::DEBUG).then(|| span.enter());
         run.as_mut().poll(context)
     })
@@ -87,32 +87,32 @@ struct Session {
     connection: Connection,
     replies: ReplyQueue<LockReply>,
     key_queues: KeyQueues<QueuedCommand>,
-    /// Lock commands that may begin.
+    /// Lock commands that are ready to start.
     startable: VecDeque<QueuedCommand>,
-    /// Lock commands that were read and have not ended.
+    /// Number of lock commands that have been read and have not completed.
     in_flight: usize,
-    /// Those of them that may wait in a queue.
+    /// Number of in-flight commands that may block in a wait queue.
     waiting: usize,
     presence: Arc<ClientPresence>,
-    /// Grants whose replies were written to a client whose stream had ended.
+    /// Grants whose replies were written after the client's EOF.
     unconfirmed: Unconfirmed,
     idle: Idle,
     timer: ClientTimer,
     /// The locks that are bound to the connection.
     locks: SessionLocks,
-    /// The others that it took over it.
+    /// Tracks the other locks that the client acquired over this connection.
     held: HeldLocks,
-    /// The last request was one with which clients open a connection: the command for which they open it is to come.
+    /// The last request was a handshake command, so the command that the client connected for is still to come.
     is_introducing: bool,
-    /// A RESET that waits for what is under way.
+    /// A RESET that is deferred until the in-flight commands have completed.
     reset: Option<LocalRequest>,
-    /// The client's connection to the upstream, where there is one.
+    /// The relay to the upstream; `None` if no upstream is configured.
     relay: Option<Box<UpstreamRelay>>,
 }
 
 impl Session {
     fn new(service: Arc<Service>, socket: Socket, peer: &Peer) -> Self {
-        // Both fail only on a connection that is gone already, which its first read shows as well.
+        // These two calls fail only if the connection is already dead, which the first read reports too.
         if let Err(error) = socket.configure(&service.tcp) {
             tracing::debug!(%peer, %error, "cannot set the options of the connection");
         }
@@ -139,19 +139,19 @@ impl Session {
         }
     }
 
-    /// The whole exchange with a client. The sections below follow its steps.
+    /// The session's event loop. The `impl` blocks below follow its steps.
     async fn run(mut self: Box<Self>) {
         let mut commands = InFlight::new();
         let mut drain_begun = pin!(self.service.drain.begun());
         let mut draining = false;
         loop {
-            // All that have ended are answered with one write.
+            // Collect all completed commands first, so that their replies share one write.
             while let Some(completed) = commands.ended() {
                 self.finish(completed);
             }
             self.read();
             self.decide();
-            // Start locks: they ask the primaries when they are first waited for.
+            // Start locks: a command sends its requests to the primaries when its future is first polled.
             while let Some(queued) = self.next_startable() {
                 let lock_session = self.locks.lock_session();
                 if queued.command.waits() {
@@ -168,7 +168,7 @@ impl Session {
                 break;
             }
             if self.may_go_on() {
-                // Its turn is over, but not its requests.
+                // More work is pending, but let other tasks run first.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -188,14 +188,14 @@ impl Session {
                 () = self.timer.elapsed() => self.time_has_come(),
             }
         }
-        // Boxed, so that its memory is not reserved from the connection's first byte on.
+        // Boxed, so that the memory of the closing future is not reserved for the whole life of the connection.
         Box::pin(self.close()).await;
     }
 }
 
-/// Read: what the client has sent, as far as there is room for it.
+/// Read: fills the input buffer from the client's socket, subject to backpressure.
 impl Session {
-    /// Takes what has come from the socket, if there is use for it.
+    /// Reads from the socket if it is readable and the session wants input.
     fn read(&mut self) {
         if !self.client.socket.is_readable() || !self.wants_bytes() {
             return;
@@ -210,7 +210,7 @@ impl Session {
                     self.client.stage = ClientStage::Ended;
                 }
             }
-            // Read for the end of the stream, which a waiting client's session must not miss.
+            // Discard the input. It is read only to detect EOF, which the session of a waiting client must not miss.
             Ok(Some(_)) if self.client.stage == ClientStage::Stopped => self.client.input.clear(),
             Ok(Some(_)) if self.client.begins_tls() => {
                 let reason = "it begins TLS, and this entry of `listen` has no `tls`";
@@ -232,27 +232,29 @@ impl Session {
 
     fn wants_bytes(&self) -> bool {
         let has_room = match &self.relay {
-            // A waiting client is read from up to the buffer's limit: only so its end is noticed.
+            // While a command waits, keep reading up to the buffer limit: that is the only way to detect EOF.
             None => {
                 (self.client.needs_input && self.may_take())
                     || (self.waiting > 0 && self.client.input.len() < self.service.limits.buffer_bytes)
             }
-            // What is behind a closed gate is read as far as the buffer goes; what is open is passed on.
+            // With the gate open, input is forwarded, so limit the unsent bytes. With it closed, limit the buffered
+            // input.
             Some(relay) if self.client.needs_input => relay.send_len() < self.service.limits.buffer_bytes,
             Some(_) => self.client.input.len() < self.service.limits.buffer_bytes,
         };
         match self.client.stage {
             ClientStage::Open => has_room && !self.client.is_closing,
-            // What comes is of no use any more, but that nothing more comes is.
+            // Further input is discarded, but EOF still matters to the in-flight commands.
             ClientStage::Stopped => self.in_flight > 0 && !self.presence.has_left(),
             ClientStage::Ended | ClientStage::Broken => false,
         }
     }
 }
 
-/// Decide: who answers each request. Without an upstream all are read here; with one, its relay hands over those that are ours.
+/// Decide: routes each request. Without an upstream, the session decodes all requests; with one, the relay passes it
+/// only those that the proxy handles.
 impl Session {
-    /// Looks at what has come, and at what it waits for.
+    /// Processes new input, and retries requests that were blocked.
     fn decide(&mut self) {
         match &self.relay {
             None => self.run_requests(),
@@ -261,7 +263,7 @@ impl Session {
         }
     }
 
-    /// Runs the requests that have come whole, up to one turn's share.
+    /// Runs the complete requests in the input buffer, at most `REQUESTS_PER_TURN` of them.
     fn run_requests(&mut self) {
         if let Some(reset) = self.reset.take_if(|_| self.in_flight == 0) {
             self.answer_locally(&reset);
@@ -285,7 +287,7 @@ impl Session {
         }
     }
 
-    /// Whether another request may be taken on: nothing is full.
+    /// Whether the session can accept another request without exceeding a limit.
     fn may_take(&self) -> bool {
         self.client.runs_requests()
             && self.reset.is_none()
@@ -301,7 +303,7 @@ impl Session {
         self.follow(route, now);
     }
 
-    /// Brings the client's requests as far as they may go.
+    /// Forwards the client's requests until the relay blocks or needs more input.
     fn forward(&mut self) {
         while self.client.runs_requests()
             && let Some((relay, client, view)) = self.relay_parts()
@@ -317,7 +319,7 @@ impl Session {
         }
     }
 
-    /// Does as the router has said, with or without an upstream.
+    /// Acts on the router's decision. Used both with and without an upstream.
     #[inline]
     fn follow(&mut self, route: Route, now: Moment) {
         match route {
@@ -329,7 +331,7 @@ impl Session {
             }
             Route::Lock(LockCommand::Rprimaries) => self.reply(&local::primaries(&self.service.server_view(now))),
             Route::Lock(command) => self.enter(command, now),
-            // It gives up what the commands before it have taken.
+            // Deferred, because RESET must also release the session locks that earlier commands are still acquiring.
             Route::Local(request) if request.command == LocalCommand::Reset && self.in_flight > 0 => {
                 self.reset = Some(request);
             }
@@ -345,7 +347,7 @@ impl Session {
         }
     }
 
-    /// Answers what the proxy knows.
+    /// Handles a command that the proxy answers from its own state.
     fn answer_locally(&mut self, request: &LocalRequest) {
         let now = self.service.clock.now();
         let answer = local::answer(request, &mut self.connection, &self.service.server_view(now));
@@ -355,7 +357,7 @@ impl Session {
         self.say(&answer);
     }
 
-    /// Says what the proxy answers, and closes where that belongs to it.
+    /// Queues a local reply, and closes the connection after it if the command calls for that.
     fn say(&mut self, answer: &LocalAnswer) {
         self.reply(&answer.reply);
         if answer.close {
@@ -364,12 +366,13 @@ impl Session {
         }
     }
 
-    /// Answers in the protocol that the connection speaks at this point of its requests.
+    /// Queues a reply, encoded in the protocol version that applies at this point of the request stream.
     fn reply(&mut self, reply: &Reply) {
         self.replies.push(self.connection.version(), reply);
     }
 
-    /// The input is no request, and nothing after it is: says so behind all pending replies, then closes.
+    /// Handles a protocol error, after which no input can be parsed: sends the error after all pending replies, then
+    /// closes.
     fn refuse_input(&mut self, error: ProtocolError) {
         tracing::debug!(%error, "closing a client that does not speak the protocol");
         self.service.counters.count_error(ErrorCounter::Protocol);
@@ -378,9 +381,9 @@ impl Session {
     }
 }
 
-/// Start locks: each lock command has its place among the replies, and runs beside those on other keys.
+/// Start locks: each lock command reserves a slot in the reply queue and runs concurrently with commands on other keys.
 impl Session {
-    /// A lock command gets its place among the replies, and begins unless one on its key is under way.
+    /// Reserves the command's reply slot. The command becomes startable unless an earlier one on its key is in flight.
     fn enter(&mut self, mut command: LockCommand, now: Moment) {
         match &mut command {
             LockCommand::Rbreak(command) => command.client = self.connection.client().named(),
@@ -400,7 +403,8 @@ impl Session {
         self.startable.extend(self.key_queues.enter(resources, waits, queued));
     }
 
-    /// Prepares for locks that live as long as the connection: one that has vanished must not keep them.
+    /// Prepares the connection for session locks. Limits how long sent data may stay unacknowledged, so that a client
+    /// that has vanished does not keep its locks.
     fn begin_lock_session(&mut self, now: Moment) {
         if self.locks.lock_session().is_some() {
             return;
@@ -411,10 +415,10 @@ impl Session {
         }
     }
 
-    /// The next lock command that may begin.
+    /// Returns the next lock command that may start.
     fn next_startable(&mut self) -> Option<QueuedCommand> {
         while let Some(queued) = self.startable.pop_front() {
-            // A lock whose grant nobody can read is not requested. A release is sent all the same.
+            // Do not acquire a lock whose grant cannot be delivered. Releases are still sent.
             if self.client.stage != ClientStage::Broken || !queued.command.takes() {
                 return Some(queued);
             }
@@ -422,7 +426,7 @@ impl Session {
             self.waiting -= usize::from(queued.command.waits());
             self.leave_key_queues(&queued.command.resources(), queued.command.waits());
         }
-        // The ring begins anew, in memory that the cache still has.
+        // Rewind the empty ring buffer, so that it reuses memory that is still in the CPU cache.
         self.startable.clear();
         None
     }
@@ -458,9 +462,9 @@ impl Session {
     }
 }
 
-/// Relay: both directions advance, and the session does what the relay cannot.
+/// Relay: moves data to and from the upstream, and handles the relay's events.
 impl Session {
-    /// Sends to the upstream what may go, and takes what has come from it.
+    /// Sends pending requests to the upstream and receives its replies.
     fn relay(&mut self) {
         let Some((relay, client, view)) = self.relay_parts() else { return };
         relay.send(client, view.service);
@@ -482,14 +486,14 @@ impl Session {
         }
     }
 
-    /// The relay, and what it is given.
+    /// Splits the session's borrow into the relay and the arguments of its methods.
     fn relay_parts(&mut self) -> Option<(&mut UpstreamRelay, &mut ClientStream, SessionView<'_>)> {
         let Self { relay, client, service, connection, replies, locks, held, in_flight, .. } = self;
         let view = SessionView { service, connection, replies, locks, held, in_flight: *in_flight };
         relay.as_deref_mut().map(|relay| (relay, client, view))
     }
 
-    /// Looks at what has come from the upstream, and does what it asks for.
+    /// Processes the replies received from the upstream and handles the resulting events.
     fn take_upstream_replies(&mut self) {
         while let Some((relay, _, view)) = self.relay_parts() {
             let event = relay.next_event(&view);
@@ -505,7 +509,7 @@ impl Session {
         }
     }
 
-    /// Does what the relay cannot.
+    /// Handles an event for which the relay needs the session.
     fn perform(&mut self, event: RelayEvent) {
         if !matches!(event, RelayEvent::Note(_)) {
             self.take_over_replies();
@@ -549,13 +553,13 @@ impl Session {
         }
         if self.client.runs_requests() {
             self.client.stage = ClientStage::Stopped;
-            // Nobody waits for a lock on a connection that is to be closed.
+            // Stop waiting for locks on a connection that is about to be closed.
             self.presence.cancel_wait();
         }
     }
 
-    /// Keeps the upstream from taking the connection of a client for idle that holds or waits for locks; closes one of
-    /// which no request is taken any more when no reply is pending.
+    /// Keeps the upstream connection from timing out as idle while the client holds or waits for locks. Closes a client
+    /// that accepts no more requests once it has no pending replies.
     fn tend_upstream(&mut self) {
         let Some(relay) = &mut self.relay else { return };
         relay.leave_spent_line();
@@ -570,9 +574,9 @@ impl Session {
     }
 }
 
-/// Write: the proxy's own replies and the upstream's, in the order of the requests.
+/// Write: sends the proxy's and the upstream's replies to the client, in request order.
 impl Session {
-    /// Writes what may leave, until nothing is left or the socket takes no more.
+    /// Writes the replies that are ready, until none is left or the socket would block.
     fn write(&mut self) {
         while self.client.stage != ClientStage::Broken && self.replies.is_ready() {
             let now = self.service.clock.now();
@@ -623,15 +627,15 @@ impl Session {
         }
     }
 
-    /// Writes what has come from the upstream, when nothing older is left.
+    /// Writes the upstream's replies once all earlier replies have been written.
     fn write_relayed(&mut self) {
         let Some((relay, _, view)) = self.relay_parts() else { return };
         if view.in_flight > 0 && relay.has_deliverable() && !relay.is_streaming() && !view.replies.is_empty() {
-            // A lock command is under way, and no upstream reply is expected: these are pushes, which need not wait.
+            // A lock command is in flight, so no upstream reply is expected: these are pushes, which need not wait.
             return self.interject();
         }
         if view.replies.is_empty()
-            // What stood in front of a reply that does not fit may just have left.
+            // The replies ahead of an oversized one may just have been written, so it can start streaming.
             && let Some(event) = relay.make_way(&view)
         {
             self.perform(event);
@@ -653,7 +657,7 @@ impl Session {
         }
     }
 
-    /// The upstream's replies that have not been written get their place in front of what is said now.
+    /// Moves the upstream's unwritten replies into the reply queue, so that they precede any reply queued next.
     fn take_over_replies(&mut self) {
         if let Some(relay) = self.relay.as_mut().filter(|relay| relay.has_deliverable())
             && self.client.stage != ClientStage::Broken
@@ -672,10 +676,11 @@ impl Session {
         }
     }
 
-    /// Whether the client is closed together with the reply that is about to be written: the proxy is about to end.
+    /// Whether to close the connection together with the reply that is about to be written, because the proxy is
+    /// draining.
     ///
-    /// So the client finds the end before it sends its next request, and asks another proxy. In the gap between two requests
-    /// the end would cross with the next one, which would be lost.
+    /// The client then sees EOF before it sends its next request, and connects to another proxy. A close between two
+    /// requests would race with the next request, which would be lost.
     fn ends_with_reply(&self) -> bool {
         self.service.drain.has_begun()
             && self.in_flight == 0
@@ -686,7 +691,7 @@ impl Session {
             && self.relay.as_ref().is_none_or(|relay| relay.is_between_commands())
     }
 
-    /// Whether a client that is being closed, as behind its QUIT, gets nothing but the replies that are there.
+    /// Whether the client is being closed (after QUIT, for example) and will receive only the replies already queued.
     fn has_said_all(&self) -> bool {
         self.client.stage == ClientStage::Stopped
             && self.in_flight == 0
@@ -694,16 +699,16 @@ impl Session {
             && self.relay.as_ref().is_none_or(|relay| !relay.is_patient())
     }
 
-    /// The client's last reply has left, and with it the end of the stream.
+    /// Stops the session after the last reply has been written together with EOF.
     fn end_behind_reply(&mut self) {
         tracing::debug!("closed a client with its last reply");
         self.client.stage = ClientStage::Stopped;
     }
 
-    /// The connection has failed.
+    /// Handles an I/O error on the client's connection.
     fn lose(&mut self, error: &io::Error) {
         tracing::debug!(%error, "the connection is lost");
-        // Linux says so of a stream that had ended before: one that is cut off in its middle is reset.
+        // Linux reports `EPIPE` if the peer had closed its side first, and `ECONNRESET` if the stream was cut off.
         let had_ended = cfg!(target_os = "linux") && error.kind() == ErrorKind::BrokenPipe;
         if had_ended && self.client.stage == ClientStage::Open {
             self.locks.stream_ended();
@@ -712,24 +717,24 @@ impl Session {
         self.give_up();
     }
 
-    /// Nothing can be written any more, or shall be: grants that were not delivered are withdrawn.
+    /// Aborts the connection: nothing more is written, and undelivered grants are withdrawn.
     fn give_up(&mut self) {
         self.client.stage = ClientStage::Broken;
         if self.relay.as_ref().is_some_and(|relay| relay.has_said_quit()) {
-            // It need not have been answered.
+            // The QUIT counts even if its reply was not delivered.
             self.locks.close();
         }
         self.locks.lose();
         self.presence.leave();
         self.service.withdraw_undelivered(self.replies.abandon());
-        // So that the peer learns it now, and not when the last lock command has ended. It may be gone already.
+        // Notify the peer now rather than after the last lock command has completed. Fails if the peer is already gone.
         let _ = self.client.socket.shutdown();
     }
 }
 
-/// Wait: until any of the steps can go on, or a time limit is reached.
+/// Wait: sleeps until one of the steps can make progress or a timer expires.
 impl Session {
-    /// Whether there is nothing left to run. What is left to write is written while closing.
+    /// Whether nothing is left to run. Remaining replies are written by `close`.
     fn is_over(&self) -> bool {
         self.in_flight == 0
             && match self.client.stage {
@@ -743,7 +748,7 @@ impl Session {
             }
     }
 
-    /// Whether there is more to do without waiting for anything.
+    /// Whether the loop can make progress without waiting.
     fn may_go_on(&self) -> bool {
         if !self.startable.is_empty() {
             // Nothing else would wake a session whose client is gone.
@@ -759,7 +764,7 @@ impl Session {
         }
     }
 
-    /// Gives back what memory is not needed while the session waits, and sets the timer.
+    /// Frees the buffers that are not needed while the session waits, and sets the timer.
     fn rest(&mut self) {
         let mut due = self.idle.due;
         self.client.rest();
@@ -770,7 +775,7 @@ impl Session {
         self.timer.set(due);
     }
 
-    /// What the socket is waited for; at least its failure, as long as something can be written to it.
+    /// Returns the socket events to wait for. Until the connection is broken, these include at least errors.
     fn interest(&self) -> Option<Interest> {
         let has_replies = self.relay.as_ref().is_some_and(|relay| self.replies.is_empty() && relay.has_deliverable());
         let wants_room = self.client.stage != ClientStage::Broken && (self.replies.is_ready() || has_replies);
@@ -778,12 +783,12 @@ impl Session {
             (true, true) => Some(Interest::READABLE | Interest::WRITABLE),
             (true, false) => Some(Interest::READABLE),
             (false, true) => Some(Interest::WRITABLE),
-            // It may break all the same.
+            // The connection can still fail.
             (false, false) => (self.client.stage != ClientStage::Broken).then_some(Interest::ERROR),
         }
     }
 
-    /// The timer has run out: for the relay, or else for a look whether the client is idle.
+    /// Handles timer expiry: a relay deadline if one is due, otherwise the idle check.
     fn time_has_come(&mut self) {
         if !self.relay.as_mut().is_some_and(|relay| relay.expire(Instant::now(), self.service.limits.buffer_bytes)) {
             self.check_idle();
@@ -791,7 +796,7 @@ impl Session {
     }
 }
 
-/// Whether clients say this when they open a connection.
+/// Whether clients send this command as part of their connection handshake.
 fn introduces(command: LocalCommand) -> bool {
     use LocalCommand::{
         Auth, ClientGetName, ClientId, ClientInfo, ClientNoEvict, ClientNoTouch, ClientSetInfo, ClientSetName, Hello,
@@ -811,7 +816,7 @@ fn introduces(command: LocalCommand) -> bool {
     )
 }
 
-/// Waits until the socket can go on. An error is not reported here: it shows when the socket is used.
+/// Waits until the socket is ready. Errors are ignored here: they surface when the socket is used.
 async fn ready(socket: &Socket, interest: Option<Interest>) {
     match interest {
         Some(interest) => drop(socket.ready(interest).await),

@@ -1,17 +1,17 @@
-//! What state a client's connection to the upstream is in, and which replies it expects.
+//! Tracks the protocol state of a client's upstream connection and the replies that it expects.
 //!
-//! A client that sends `MULTI` is not in a transaction: it is when the upstream says `+OK`. So the mode is fed twice:
-//! with every command that goes to the upstream, and with every reply that comes back; only the second changes what the
-//! connection *is*. In between is the queue of expected replies, by which each reply finds its
-//! command. The one exception are replies that were switched off: what is not answered counts as done when it is sent.
+//! Sending `MULTI` does not start a transaction; the upstream's `+OK` does. So the mode is fed every command sent to
+//! the upstream and every reply received, and only replies change the state. A queue of expected replies matches each
+//! reply to its command. The one exception is a command whose reply is switched off, which counts as done when it is
+//! sent.
 //!
-//! The count is exact as long as it is known which commands are answered. `CLIENT REPLY OFF` is where the upstream does
-//! not know it, or in a transaction; so what [`Mode::needs`] names has to be known before such a command is passed on.
-//! Where the count may be wrong all the same (a transaction in which somebody subscribed), and behind commands without
-//! replies, only a barrier can show when all has been run: an `ECHO` of the proxy's own whose
-//! answer cannot be anybody else's.
+//! The reply count is exact as long as it is known which commands get a reply. `CLIENT REPLY OFF` itself gets one if
+//! the upstream does not support it, or inside a transaction, so whatever [`Mode::needs`] returns must be resolved
+//! before such a command is forwarded. If the count may still be wrong (after a transaction that subscribed), and after
+//! commands without replies, only a barrier can show that everything has been run: an `ECHO` sent by the proxy, whose
+//! reply cannot be mistaken for another.
 //!
-//! Pure: commands and replies come in, and what may be done next comes out.
+//! Does no I/O: commands and replies go in, and the caller queries what it may do next.
 
 use std::collections::VecDeque;
 
@@ -20,16 +20,16 @@ use crate::limits::EXPECTED_RUNS;
 use crate::protocol::{ReplyScanner, Version, parse_integer};
 use crate::relay::Credentials;
 
-/// What becomes of a reply.
+/// The recipient of a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disposition {
-    /// It goes to the client.
+    /// The reply is forwarded to the client.
     Deliver,
-    /// It is the answer to what the proxy asked.
+    /// The reply answers a command that the proxy sent on its own behalf.
     Answer,
 }
 
-/// What a connection is.
+/// The protocol state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionState {
     /// Lock commands may run.
@@ -40,13 +40,13 @@ pub(super) enum ConnectionState {
     Subscribed,
     /// Replies are switched off, or the next one is skipped.
     Muted,
-    /// Not made of requests and replies any more.
+    /// The stream is no longer parsed as requests and replies.
     Raw,
-    /// Said QUIT.
+    /// The client has sent QUIT.
     Closing,
 }
 
-/// The state of a connection to the upstream, as its commands and their replies show it.
+/// The state of an upstream connection, as inferred from its commands and replies.
 #[derive(Debug, Default)]
 pub(super) struct Mode {
     version: Version,
@@ -62,12 +62,12 @@ pub(super) struct Mode {
 }
 
 impl Mode {
-    /// A connection that speaks this version from its start.
+    /// Creates the mode of a connection that starts in this protocol version.
     pub(super) fn new(version: Version) -> Self {
         Self { version, ..Self::default() }
     }
 
-    /// The protocol that the upstream's replies, and so ours, are written in.
+    /// Returns the protocol version of the upstream's replies, which the proxy's own replies use too.
     pub(super) fn version(&self) -> Version {
         self.version
     }
@@ -83,32 +83,32 @@ impl Mode {
         }
     }
 
-    /// Whether commands run as they come, and each reply is known to be whose.
+    /// Whether commands are executed as they arrive, and every reply can be matched to its command.
     pub(super) fn is_in_step(&self) -> bool {
         self.state() == ConnectionState::Normal && !self.needs_barrier()
     }
 
-    /// Whether a reply is expected for certain.
+    /// Whether at least one reply is certain to arrive.
     pub(super) fn expects_reply(&self) -> bool {
         self.expected.is_awaited()
     }
 
-    /// Whether a reply is expected beyond so many that the proxy itself awaits.
+    /// Whether more replies are expected than the `own` replies to the proxy's commands.
     pub(super) fn expects_beyond(&self, own: usize) -> bool {
         self.expected.answerable() > own
     }
 
-    /// Whether that is so apart from the command that was sent last.
+    /// Whether a reply is expected to any command before the last one sent.
     pub(super) fn expects_before_last(&self) -> bool {
         self.expected.is_awaited_before_last()
     }
 
-    /// Whether the count may be wrong: replies may have come for more than is known, or may never come.
+    /// Whether the reply count may be wrong: uncounted replies may arrive, or counted ones may never arrive.
     pub(super) fn has_lost_count(&self) -> bool {
         self.lost_count
     }
 
-    /// Whether nothing further may be sent before something is answered.
+    /// Whether the queue of expected replies is full, so that nothing may be sent until a reply arrives.
     pub(super) fn is_full(&self) -> bool {
         self.expected.is_full()
     }
@@ -118,69 +118,71 @@ impl Mode {
         self.lost_count || self.expected.has_silence()
     }
 
-    /// Whether a barrier would be answered as soon as everything before it has been; `None` when that depends on earlier replies.
+    /// Whether a barrier sent now would be answered right after the commands before it. Returns `None` if that depends
+    /// on outstanding replies.
     pub(super) fn can_be_asked(&self) -> Option<bool> {
         (!self.expected.is_decisive()).then(|| self.is_plain() && self.replies == ReplySetting::On)
     }
 
-    /// Whether the upstream waits for something to happen elsewhere before it answers the next command.
+    /// Whether the next reply belongs to a blocking command.
     pub(super) fn is_blocked(&self) -> bool {
         self.expected.front() == Some(ExpectedReply::Blocking)
     }
 
-    /// Whether somebody waits for messages on this connection.
+    /// Whether the connection has any subscription.
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscriptions.any()
     }
 
-    /// Whether what comes are whole replies still, most of them lines of `MONITOR`.
+    /// Whether the connection is in `MONITOR` mode: the stream still consists of complete replies, mostly monitor
+    /// lines.
     pub(super) fn is_monitoring(&self) -> bool {
         self.phase == Phase::Monitoring
     }
 
-    /// Whether a lock command was refused in the transaction that is open.
+    /// Whether a lock command was refused in the open transaction.
     pub(super) fn is_poisoned(&self) -> bool {
         matches!(self.phase, Phase::Transaction(Transaction { poisoned: true, .. }))
     }
 
-    /// Whether a transaction is open that may run, and leaves the connection as it is.
+    /// Whether a transaction is open that may be executed and will not change the connection's state.
     pub(super) fn is_plain_transaction(&self) -> bool {
         self.phase == Phase::Transaction(Transaction::default())
     }
 
-    /// A lock command was refused: the transaction must not run.
+    /// Marks the open transaction as one that must not be executed, because a lock command was refused in it.
     pub(super) fn poison(&mut self) {
         if let Phase::Transaction(transaction) = &mut self.phase {
             transaction.poisoned = true;
         }
     }
 
-    /// The upstream's bytes, or the client's, are not to be understood any more.
+    /// Switches to raw mode, because the bytes from the upstream or the client can no longer be parsed.
     pub(super) fn give_up(&mut self) {
         self.phase = Phase::Raw;
     }
 
-    /// A command of the proxy's own has been sent: an `ECHO`, or another.
+    /// Records that the proxy has sent a command of its own: a barrier `ECHO` if `barrier` is set, otherwise a query.
     pub(super) fn asked(&mut self, barrier: bool) {
         self.expected.push(if barrier { ExpectedReply::Barrier } else { ExpectedReply::Question });
     }
 
-    /// The request that was sent last will never be whole.
+    /// Stops expecting a reply to the last request, which will never be sent completely.
     pub(super) fn retract(&mut self) {
         self.expected.retract();
     }
 
-    /// Whether a RESET has been run since this was asked last.
+    /// Returns whether a RESET has been run since the last call.
     pub(super) fn take_reset(&mut self) -> bool {
         std::mem::take(&mut self.was_reset)
     }
 
-    /// The proxy's own `DISCARD` or `EXEC` has been answered.
+    /// Records the reply to a `DISCARD` or `EXEC` that the proxy sent.
     pub(super) fn discarded(&mut self) {
         self.phase = Phase::Normal;
     }
 
-    /// An `ECHO` of the proxy's own has been sent in the place of a command whose reply is skipped.
+    /// Records that the proxy has sent an `ECHO` in place of a command whose reply is skipped.
     pub(super) fn skipped(&mut self) {
         self.sent_unanswered(Effect::None);
     }
@@ -190,35 +192,35 @@ impl Mode {
         self.replies == ReplySetting::Skip
     }
 
-    /// Whether the next reply may be taken without a look at it.
+    /// Whether the next reply can be forwarded without inspecting it.
     pub(super) fn expects_anything(&self) -> bool {
         self.expected.front() == Some(ExpectedReply::Plain) && !self.is_resp2_subscriber()
     }
 
-    /// Whether the next reply answers a question, and must be kept until it is whole.
+    /// Whether the next reply answers a query from the proxy, and so must be buffered until it is complete.
     pub(super) fn expects_answer(&self) -> bool {
         matches!(self.expected.front(), Some(ExpectedReply::Question | ExpectedReply::SwitchQuestion))
     }
 
-    /// Whether the next reply may never be whole, so that what there is of it must not be kept back: Redis 7.0 leaves out
-    /// of EXEC's list what a `CLIENT REPLY` in the transaction silences.
+    /// Whether the next reply may never be complete, so that its partial bytes must not be held back. Redis 7.0 omits
+    /// from EXEC's array the replies that a `CLIENT REPLY` in the transaction suppresses.
     pub(super) fn may_stay_unfinished(&self) -> bool {
         matches!(self.phase, Phase::Transaction(Transaction { omits: true, .. }))
             && self.expected.first_answer() == Some(ExpectedReply::Exec)
     }
 
-    /// A reply has come of which nothing need be known; [`expects_anything`](Self::expects_anything) said so.
+    /// Records a reply without inspecting it. Valid only if [`expects_anything`](Self::expects_anything) returned true.
     pub(super) fn answered_plainly(&mut self) {
         self.expected.pop();
     }
 
-    /// The barrier's text has come back.
+    /// Records the reply to the barrier.
     pub(super) fn passed_barrier(&mut self) {
         self.expected.pass_barrier();
         self.lost_count = false;
     }
 
-    /// A whole reply has come.
+    /// Records a complete reply, and returns its recipient.
     pub(super) fn answered(&mut self, reply: ReplyPreview<'_>) -> Disposition {
         let confirmation = Confirmation::read(reply.bytes);
         if let Some(confirmation) = confirmation.filter(|_| reply.kind == b'>' || self.is_confirmable()) {
@@ -237,12 +239,12 @@ impl Mode {
                 }
                 Disposition::Answer
             }
-            // Where the count may be wrong, it may be anybody's error.
+            // If the count may be wrong, an error could belong to any command, so check that `ECHO` can return it.
             Some(ExpectedReply::Barrier) if reply.is_error() && (!self.lost_count || reply.refuses_barrier()) => {
                 self.expected.pop();
                 Disposition::Answer
             }
-            // Nobody asked for it, or it was not counted, and the barrier's own answer is still to come.
+            // An unsolicited or uncounted reply. If a barrier is pending, its reply is still to come.
             None | Some(ExpectedReply::Barrier) => Disposition::Deliver,
             Some(awaited) => {
                 self.expected.pop();
@@ -252,7 +254,7 @@ impl Mode {
         }
     }
 
-    /// Any → as it began, by RESET.
+    /// Any → initial state, on RESET.
     fn reset(&mut self) {
         self.was_reset = true;
         self.phase = Phase::Normal;
@@ -260,14 +262,14 @@ impl Mode {
         self.subscriptions = Subscriptions::default();
     }
 
-    /// What a reply to this makes of the connection.
+    /// Applies the state transition for a reply to `awaited`.
     fn change(&mut self, awaited: ExpectedReply, reply: ReplyPreview<'_>) {
         match (awaited, self.phase) {
-            // Normal → Transaction, by `+OK`.
+            // Normal → Transaction, on `+OK`.
             (ExpectedReply::Multi, Phase::Normal) if !reply.is_error() => {
                 self.phase = Phase::Transaction(Transaction::default());
             }
-            // Transaction → Normal, whatever became of it, except by an EXEC with the wrong number of words.
+            // Transaction → Normal, whatever the outcome, unless EXEC failed with an arity error.
             (ExpectedReply::Exec, Phase::Transaction(transaction)) if !reply.is_arity_error() => {
                 self.phase = Phase::Normal;
                 if !reply.is_error() {
@@ -277,7 +279,7 @@ impl Mode {
                     self.subscriptions.add_channels(transaction.subscribes);
                     self.lost_count |= transaction.has_extra_replies;
                     if transaction.omits && !reply.is_complete_list() {
-                        // The client, too, takes later replies for the elements that are missing.
+                        // The client will also take later replies for the missing elements.
                         self.phase = Phase::Raw;
                     }
                 }
@@ -302,17 +304,17 @@ impl Mode {
             (ExpectedReply::Hello(version), _) if !reply.is_error() => {
                 self.version = reply.protocol().or(version).unwrap_or(self.version);
             }
-            // Any → as it began.
+            // Any → initial state.
             (ExpectedReply::Reset, _) if !reply.is_error() => self.reset(),
-            // Normal → Monitoring, by `+OK`.
+            // Normal → Monitoring, on `+OK`.
             (ExpectedReply::Monitor, _) if !reply.is_error() => self.phase = Phase::Monitoring,
-            // Any → Closing, by any answer.
+            // Any → Closing, on any reply.
             (ExpectedReply::Quit, _) => self.phase = Phase::Closing,
             _ => {}
         }
     }
 
-    /// A subscription was made or ended, asked for or not.
+    /// Records a subscribe or unsubscribe confirmation, solicited or not.
     fn confirmed(&mut self, confirmation: Confirmation) {
         let before = self.subscriptions.of(confirmation.class);
         self.subscriptions.note(confirmation);
@@ -323,43 +325,42 @@ impl Mode {
             return;
         }
         self.expected.pass_silence();
-        // Unsubscribing from everything is confirmed once for each, and once when there is nothing.
+        // Unsubscribing from everything yields one confirmation per subscription, or one if there was none.
         match left.unwrap_or(before).max(1) - 1 {
             0 => self.expected.pop(),
             left => self.expected.replace_front(ExpectedReply::Confirmations { class, subscribe, left: Some(left) }),
         }
     }
 
-    /// Whether an array that looks like a confirmation is one: in RESP2 they differ from other replies only by what was
-    /// asked, and by being subscribed, which leaves room for little else.
+    /// Whether an array that looks like a confirmation really is one. In RESP2 only the context distinguishes it from
+    /// other replies: a confirmation is expected, or the connection is subscribed, which allows few other commands.
     fn is_confirmable(&self) -> bool {
         self.version == Version::Resp2
             && (self.subscriptions.any()
                 || matches!(self.expected.first_answer(), Some(ExpectedReply::Confirmations { .. })))
     }
 
-    /// Whether a command runs when it comes, and may be any.
+    /// Whether any command is allowed and is executed immediately: no transaction and no RESP2 subscription.
     fn is_plain(&self) -> bool {
         self.phase == Phase::Normal && !self.is_resp2_subscriber()
     }
 
-    /// Whether the connection is in a RESP2 subscription: messages come unasked, as replies do.
+    /// Whether the connection is in a RESP2 subscription, in which unsolicited messages look like replies.
     fn is_resp2_subscriber(&self) -> bool {
         self.version == Version::Resp2 && self.subscriptions.any()
     }
 }
 
-// What the mode makes of a command that is passed on, before anything is answered.
-
+/// Tracks commands as they are forwarded, before their replies arrive.
 impl Mode {
-    /// What has to be known before a command with this effect may be passed on: whether it will be answered.
+    /// Returns what must be resolved before forwarding a command with this effect, to know whether it will get a reply.
     pub(super) fn needs(&self, effect: Effect) -> Needs {
         let is_switch = match (effect, self.replies) {
             (Effect::RepliesOff | Effect::SkipNext | Effect::Unanswered, ReplySetting::On) => true,
             (_, ReplySetting::On | ReplySetting::Skip) | (Effect::None | Effect::Blocks | Effect::Authenticate, _) => {
                 false
             }
-            // What becomes of it will not be answered: it depends on what the connection is.
+            // No reply will show the command's outcome, so it must be inferred from the connection's state.
             (_, ReplySetting::Off) => true,
         };
         let is_unknown = matches!(effect, Effect::RepliesOff | Effect::SkipNext)
@@ -372,15 +373,16 @@ impl Mode {
         }
     }
 
-    /// The proxy has sent a `CLIENT REPLY ON` of its own, to learn what it [needs](Self::needs).
+    /// Records that the proxy has sent its own `CLIENT REPLY ON`, to probe for the support that it [needs](Self::needs)
+    /// to know about.
     pub(super) fn asked_for_switch(&mut self) {
         self.expected.push(ExpectedReply::SwitchQuestion);
     }
 
-    /// A command of the client's has been sent.
+    /// Records that a client command has been sent.
     pub(super) fn sent(&mut self, effect: Effect) {
         if matches!(effect, Effect::Authenticate | Effect::Hello(_) | Effect::Reset) {
-            // Another user may do what this one may not.
+            // The new user may have different permissions for `CLIENT REPLY`.
             self.switch = ReplySwitch::Unknown;
         }
         match effect {
@@ -392,12 +394,12 @@ impl Mode {
             Effect::RepliesOn if self.replies == ReplySetting::Off && self.is_resp2_subscriber() => {
                 self.sent_unanswered(Effect::None);
             }
-            // Any → On: it is answered, whatever was before.
+            // Any → On: the command gets a reply whatever the previous setting was.
             Effect::RepliesOn => {
                 self.replies = ReplySetting::On;
                 self.expected.push(ExpectedReply::Plain);
             }
-            // Off → On; but what is skipped stays so.
+            // Off → On. A pending skip still suppresses the reply to RESET, and is handled below.
             Effect::Reset if self.replies != ReplySetting::Skip => {
                 self.replies = ReplySetting::On;
                 self.expected.push(ExpectedReply::Reset);
@@ -407,7 +409,7 @@ impl Mode {
                 self.replies = ReplySetting::Off;
                 self.expected.push(ExpectedReply::Silence);
             }
-            // Off stays off, Skip has been used up.
+            // Off → Off, or Skip → On: this command consumes the skip.
             _ if self.replies != ReplySetting::On => self.sent_unanswered(effect),
             // On → Skip.
             Effect::SkipNext if self.is_plain() && self.switch != ReplySwitch::Refused => {
@@ -415,13 +417,13 @@ impl Mode {
                 self.expected.push(ExpectedReply::Silence);
             }
             Effect::Unanswered if self.is_plain() => self.expected.push(ExpectedReply::Silence),
-            // Whatever its answer is, it is not to be understood.
+            // Any → Raw: whatever follows cannot be parsed as replies.
             Effect::Replicate => self.phase = Phase::Raw,
             effect => self.expected.push(ExpectedReply::from(effect)),
         }
     }
 
-    /// A command to which no reply comes has been sent: it counts as done.
+    /// Records a command that will get no reply, and applies its effect immediately.
     fn sent_unanswered(&mut self, effect: Effect) {
         let is_refused = self.is_resp2_subscriber()
             && !matches!(effect, Effect::Subscribe(..) | Effect::Unsubscribe(..) | Effect::Reset | Effect::Quit);
@@ -450,7 +452,7 @@ impl Mode {
         }
         let is_confirmed = self.phase == Phase::Normal
             && matches!(awaited, ExpectedReply::Confirmations { left, .. } if left != Some(0));
-        // Confirmations are pushed even where replies are off.
+        // Confirmations are pushed even when replies are off.
         self.expected.push(if is_confirmed { awaited } else { ExpectedReply::Silence });
         if self.replies == ReplySetting::Skip {
             self.replies = ReplySetting::On;
@@ -458,8 +460,7 @@ impl Mode {
     }
 }
 
-// What a connection to the upstream is in the middle of, in the pieces of which its mode consists.
-
+/// The part of a connection's state that is independent of its subscriptions and reply setting.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     #[default]
@@ -470,42 +471,42 @@ pub(super) enum Phase {
     Closing,
 }
 
-/// What is known of a transaction.
+/// The state of an open transaction.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct Transaction {
-    /// A lock command was refused in it: nothing of it may run.
+    /// A lock command was refused in the transaction, so none of it may be executed.
     pub(super) poisoned: bool,
-    /// Its EXEC brings more than one reply.
+    /// EXEC will produce more than one reply.
     pub(super) has_extra_replies: bool,
-    /// Something in it is not answered: the reply to its EXEC may never be whole.
+    /// A queued command suppresses replies, so the reply to EXEC may never be complete.
     pub(super) omits: bool,
-    /// The subscriptions that its EXEC makes, at most.
+    /// Upper bound on the number of subscriptions that EXEC will make.
     pub(super) subscribes: u64,
-    /// Whether there is a HELLO in it.
+    /// Whether a HELLO is queued.
     pub(super) has_hello: bool,
-    /// The protocol that its EXEC was asked to change to.
+    /// The protocol version that a queued HELLO requested.
     pub(super) version: Option<Version>,
 }
 
-/// Whether the upstream switches replies off when it is asked to.
+/// Whether the upstream supports `CLIENT REPLY` for this client.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplySwitch {
-    /// It has not been asked, or not since the client last said who it is.
+    /// Not probed yet, or not since the client last authenticated.
     #[default]
     Unknown,
     Known,
-    /// It does not know `CLIENT REPLY`, as Dragonfly, or does not allow it.
+    /// The upstream does not implement `CLIENT REPLY` (Dragonfly, for example) or does not permit it.
     Refused,
 }
 
-/// What has to be known before a command may be passed on.
+/// What must be known before a command may be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Needs {
     Nothing,
-    /// The replies to what was sent before.
+    /// The replies to the commands sent earlier.
     Replies,
-    /// Whether the upstream knows `CLIENT REPLY`.
+    /// Whether the upstream supports `CLIENT REPLY`.
     ReplySwitch,
 }
 
@@ -514,13 +515,11 @@ pub(super) enum ReplySetting {
     #[default]
     On,
     Off,
-    /// The next command is not answered.
+    /// The next command gets no reply.
     Skip,
 }
 
-// What a connection is subscribed to, by the upstream's own count.
-
-/// How many there are of each class, by the confirmations.
+/// A connection's number of subscriptions per class, as reported by the upstream's confirmations.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     channels: u64,
@@ -529,12 +528,12 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Whether there are any.
+    /// Whether there is any subscription.
     pub(super) fn any(&self) -> bool {
         self.channels > 0 || self.patterns > 0 || self.shards > 0
     }
 
-    /// How many there are of this class.
+    /// Returns the number of subscriptions of this class.
     pub(super) fn of(&self, class: Class) -> u64 {
         match class {
             Class::Channel => self.channels,
@@ -543,12 +542,12 @@ impl Subscriptions {
         }
     }
 
-    /// So many channels were subscribed to without a confirmation.
+    /// Adds `count` channel subscriptions for which no confirmation was seen.
     pub(super) fn add_channels(&mut self, count: u64) {
         self.channels += count;
     }
 
-    /// One was made or ended.
+    /// Updates the counts from a subscribe or unsubscribe confirmation.
     pub(super) fn note(&mut self, Confirmation { class, total, .. }: Confirmation) {
         match class {
             Class::Channel => self.channels = total.saturating_sub(self.patterns),
@@ -561,15 +560,10 @@ impl Subscriptions {
     }
 }
 
-// The replies that are expected from the upstream on one client's connection, in their order.
-//
-// A queue. Replies of which nothing need be known are many and alike: they are counted, not listed,
-// so that a pipeline of a million commands takes one entry.
-
-/// What a reply is the reply to, where that matters.
+/// The kind of command that an expected reply belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExpectedReply {
-    /// Any command of which nothing need be known.
+    /// Any command whose reply need not be inspected.
     Plain,
     /// A command that may block.
     Blocking,
@@ -580,21 +574,23 @@ pub(super) enum ExpectedReply {
     Quit,
     Monitor,
     Hello(Option<Version>),
-    /// One confirmation for each of `left` names; `None`: of as many as there are, which is known when the first comes.
+    /// `left` more confirmations, one per name. `None` means one per current subscription, a number that is determined
+    /// when the first confirmation arrives.
     Confirmations {
         class: Class,
         subscribe: bool,
         left: Option<u64>,
     },
-    /// One that is answered only where it is refused, or queued in a transaction: `CLIENT REPLY OFF`, `REPLCONF ACK`.
+    /// A command that gets a reply only if it is refused or queued in a transaction: `CLIENT REPLY OFF`,
+    /// `REPLCONF ACK`.
     Switch,
-    /// Any number of commands that are not answered: only a later reply shows that they have been run.
+    /// Any number of commands without replies. Only a later reply shows that they have been run.
     Silence,
-    /// An `ECHO` of the proxy's own.
+    /// A barrier `ECHO` sent by the proxy.
     Barrier,
-    /// Another command of the proxy's own.
+    /// Any other command that the proxy sent on its own behalf.
     Question,
-    /// The proxy's own `CLIENT REPLY ON`, by which it learns whether the upstream knows `CLIENT REPLY`.
+    /// A `CLIENT REPLY ON` that the proxy sent to probe whether the upstream supports `CLIENT REPLY`.
     SwitchQuestion,
 }
 
@@ -619,13 +615,15 @@ impl From<Effect> for ExpectedReply {
     }
 }
 
-/// The commands that the upstream has yet to answer, in their order.
+/// FIFO queue of the commands that the upstream has yet to answer.
+///
+/// Plain replies are run-length encoded, so that a pipeline of a million commands takes one entry.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedReplies {
     queue: VecDeque<ExpectedRun>,
-    /// How many entries are answered for certain: all that are no silence.
+    /// Number of entries that are certain to get a reply: all but `Silence`.
     answerable: usize,
-    /// How many replies in it may change what is answered behind them.
+    /// Number of entries whose reply may change how later commands are answered.
     decisive: usize,
 }
 
@@ -647,12 +645,12 @@ impl ExpectedReplies {
         }
     }
 
-    /// What the next reply is to be the reply to.
+    /// Returns the oldest entry.
     pub(super) fn front(&self) -> Option<ExpectedReply> {
         self.queue.front().map(|run| run.awaited)
     }
 
-    /// The first command that will be answered, behind any that are silent.
+    /// Returns the first entry that will get a reply, skipping `Silence`.
     pub(super) fn first_answer(&self) -> Option<ExpectedReply> {
         self.queue.iter().map(|run| run.awaited).find(|awaited| is_answerable(*awaited))
     }
@@ -667,9 +665,9 @@ impl ExpectedReplies {
         }
     }
 
-    /// The last command that was sent will not be answered after all.
+    /// Removes the last command sent, which will not be answered after all.
     pub(super) fn retract(&mut self) {
-        // A silence stands for others as well.
+        // A `Silence` entry stays, because it may represent other commands too.
         let Some(last) = self.queue.back_mut().filter(|last| is_answerable(last.awaited)) else { return };
         last.times -= 1;
         if last.times == 0
@@ -679,32 +677,32 @@ impl ExpectedReplies {
         }
     }
 
-    /// Changes what the front is.
+    /// Replaces the oldest entry.
     pub(super) fn replace_front(&mut self, awaited: ExpectedReply) {
         self.pop();
         self.count(awaited);
         self.queue.push_front(ExpectedRun { awaited, times: 1 });
     }
 
-    /// What comes before the next answer has been run.
+    /// Removes leading `Silence` entries: a later reply has shown that their commands were run.
     pub(super) fn pass_silence(&mut self) {
         while self.front() == Some(ExpectedReply::Silence) {
             self.pop();
         }
     }
 
-    /// Whether a reply is awaited that may change what is answered behind it: the beginning or the end of a
-    /// transaction, of a subscription, of everything.
+    /// Whether an outstanding reply may change how later commands are answered, such as one that starts or ends a
+    /// transaction or a subscription, or resets or closes the connection.
     pub(super) fn is_decisive(&self) -> bool {
         self.decisive > 0
     }
 
-    /// Whether there is a silence, behind which nobody knows what has been run.
+    /// Whether the queue has a `Silence` entry, for which it is unknown whether the commands have been run.
     pub(super) fn has_silence(&self) -> bool {
         self.answerable < self.queue.len()
     }
 
-    /// A barrier has been answered: everything in front of it was as well.
+    /// Removes the first barrier, which has been answered, and all entries before it.
     pub(super) fn pass_barrier(&mut self) {
         while let Some(front) = self.front() {
             let times = self.queue.front().map_or(0, |run| run.times);
@@ -715,17 +713,17 @@ impl ExpectedReplies {
         }
     }
 
-    /// Whether a reply is awaited for certain.
+    /// Whether at least one reply is certain to arrive.
     pub(super) fn is_awaited(&self) -> bool {
         self.answerable > 0
     }
 
-    /// How many entries are answered for certain; replies that are alike share one.
+    /// Returns the number of entries that are certain to get a reply. A run of plain replies counts as one.
     pub(super) fn answerable(&self) -> usize {
         self.answerable
     }
 
-    /// Whether a reply is awaited for certain to any command but the last.
+    /// Whether a reply is certain to arrive for any command but the last.
     pub(super) fn is_awaited_before_last(&self) -> bool {
         let is_last_alone = self.queue.back().is_some_and(|run| run.times == 1 && is_answerable(run.awaited));
         self.answerable > usize::from(is_last_alone)
@@ -761,17 +759,15 @@ fn is_decisive(awaited: ExpectedReply) -> bool {
     }
 }
 
-// What is looked at in a reply of the upstream, and only of those that may change what the connection is.
-
-/// Levels of aggregates in what EXEC answers; a reply that has more is not looked through.
+/// Maximum nesting depth of an element of EXEC's reply. Scanning stops at a deeper one.
 const EXEC_NESTING: usize = 64;
 
-/// A whole reply of the upstream, as far as it is looked at.
+/// A complete upstream reply. Only replies that may change the connection's state are inspected.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReplyPreview<'a> {
-    /// Its type byte, behind attributes.
+    /// The reply's type byte, after any attributes.
     pub(super) kind: u8,
-    /// All of it; nothing when it was too long to be kept.
+    /// The whole reply, or empty if it was too long to buffer.
     pub(super) bytes: &'a [u8],
 }
 
@@ -781,34 +777,34 @@ impl ReplyPreview<'_> {
     }
 
     pub(super) fn is_arity_error(&self) -> bool {
-        // An EXEC that ends the transaction says so first, and why behind it.
+        // An EXEC that aborts the transaction starts with `EXECABORT`, even if the reason after it is an arity error.
         self.is_error() && contains(self.bytes, b"wrong number of arguments") && !self.bytes.starts_with(b"-EXECABORT")
     }
 
-    /// Whether EXEC's reply has an element for each command, although a `CLIENT REPLY` was among them: none has been run, or
-    /// the server does not know it, and says so.
+    /// Whether EXEC's reply is complete although the transaction contained a `CLIENT REPLY`: either no command was run,
+    /// or the server rejected `CLIENT REPLY` as unknown.
     pub(super) fn is_complete_list(&self) -> bool {
         [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&self.bytes) || contains(self.bytes, b"for 'REPLY'")
     }
 
-    /// Whether it is an error that an `ECHO` can have: all others are about something else.
+    /// Whether this is an error that `ECHO` can return. Any other error belongs to a different command.
     pub(super) fn refuses_barrier(&self) -> bool {
         let refusals: [&[u8]; 4] = [b"-NOAUTH", b"-NOPERM", b"-BUSY", b"-ERR Can't execute 'echo'"];
         self.is_error() && refusals.iter().any(|start| self.bytes.starts_with(start))
     }
 
-    /// The protocol that a reply to HELLO says is spoken from here on. It need not be the one that was asked for: without a
-    /// version Redis stays with what it speaks, and Dragonfly goes back to RESP2.
+    /// Returns the protocol version in effect after this reply to HELLO. The request alone does not determine it:
+    /// without a version argument, Redis keeps the current version and Dragonfly reverts to RESP2.
     pub(super) fn protocol(&self) -> Option<Version> {
         told_protocol(self.bytes).or(match self.kind {
-            // The reply is a map, which RESP2 writes as an array.
+            // The reply is a map, which RESP2 encodes as an array.
             b'%' => Some(Version::Resp3),
             b'*' => Some(Version::Resp2),
             _ => None,
         })
     }
 
-    /// The protocol of the last HELLO that an EXEC has run, as far as its reply shows one.
+    /// Returns the protocol version from the last HELLO reply within this reply to EXEC, if there is one.
     pub(super) fn last_protocol(&self) -> Option<Version> {
         let mut rest = behind_line(self.bytes)?;
         let mut last = None;
@@ -816,7 +812,7 @@ impl ReplyPreview<'_> {
             && scan.ended.is_some()
             && let Some((element, behind)) = rest.split_at_checked(scan.consumed)
         {
-            // What else is in there may be anybody's data.
+            // Check only HELLO replies: other elements may contain arbitrary user data.
             if behind_line(element).is_some_and(|fields| fields.starts_with(b"$6\r\nserver\r\n")) {
                 last = told_protocol(element).or(last);
             }
@@ -826,7 +822,7 @@ impl ReplyPreview<'_> {
     }
 }
 
-/// The field `proto` of a reply to HELLO.
+/// Parses the `proto` field of a reply to HELLO.
 fn told_protocol(greeting: &[u8]) -> Option<Version> {
     let field = b"$5\r\nproto\r\n:";
     let at = greeting.windows(field.len()).position(|window| window == field)?;
@@ -837,7 +833,7 @@ fn told_protocol(greeting: &[u8]) -> Option<Version> {
     }
 }
 
-/// What follows the first line.
+/// Returns the bytes after the first line.
 fn behind_line(bytes: &[u8]) -> Option<&[u8]> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     bytes.get(end + 2..)
@@ -847,18 +843,19 @@ fn contains(bytes: &[u8], words: &[u8]) -> bool {
     bytes.windows(words.len()).any(|window| window == words)
 }
 
-/// A message to a subscriber, in RESP2.
+/// Whether this is a Pub/Sub message in RESP2.
 pub(super) fn is_message(bytes: &[u8]) -> bool {
     let starts: [&[u8]; 3] = [b"*3\r\n$7\r\nmessage\r\n", b"*3\r\n$8\r\nsmessage\r\n", b"*4\r\n$8\r\npmessage\r\n"];
     starts.iter().any(|start| bytes.starts_with(start))
 }
 
-/// `*3` or `>3`: the command's name, what was subscribed to, how many subscriptions there are now.
+/// A subscribe or unsubscribe confirmation: a `*3` or `>3` with the command name, the channel or pattern, and the new
+/// subscription count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Confirmation {
     pub(super) class: Class,
     pub(super) subscribe: bool,
-    /// Of channels and patterns together, or of shards.
+    /// The number of channel and pattern subscriptions together, or of shard subscriptions.
     pub(super) total: u64,
 }
 
@@ -879,34 +876,35 @@ impl Confirmation {
     }
 }
 
-/// What lives in a client's connection to the upstream beside its [`Mode`], and would be lost with it.
+/// The server-side state of a client's upstream connection, apart from its [`Mode`], that would be lost with the
+/// connection.
 ///
-/// This is the one account by which the relay decides whether a connection has to be kept alive, may be done without, or may be
-/// changed for one that is shared. It outlives a connection, since it says what the next one has to be told.
+/// The relay decides from this record alone whether a connection must be kept alive, can be dropped, or can be replaced
+/// by a shared one. The record outlives a connection, because it holds what must be replayed on the next one.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// The most that any request has left.
+    /// The highest level of state that any request has left on the connection.
     left: LeftState,
-    /// What `left` was before a command that the upstream may not know, until that has been answered.
+    /// The value of `left` before a command that the upstream may not support. Kept until its reply, for rollback.
     left_before: Option<LeftState>,
-    /// Keys are watched for a transaction.
+    /// Whether a WATCH is active.
     is_watching: bool,
     identity: ClientIdentity,
-    /// What `identity` was before the command that is under way, in case that is refused.
+    /// The value of `identity` before the in-flight command, for rollback if that command is refused.
     identity_before: Option<Box<ClientIdentity>>,
 }
 
-/// What a connection is told so that it is the client's, beside what the client's entry in the list of clients says.
+/// The settings to replay on a new upstream connection, in addition to those in the client's entry in the client list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ClientIdentity {
     pub(super) credentials: Credentials,
     pub(super) database: Option<u32>,
-    /// Something lives in the connection that cannot be said again.
+    /// The connection has state that cannot be replayed.
     pub(super) is_bound: bool,
 }
 
 impl Contents {
-    /// A request has been passed on. An `attempt` leaves nothing if the next reply is an error.
+    /// Records a forwarded request. If `attempt` is set and the next reply is an error, the request leaves no state.
     pub(super) fn sent(&mut self, command: Relayed, attempt: bool) {
         self.left_before = attempt.then_some(self.left);
         self.left = self.left.max(command.left);
@@ -917,15 +915,18 @@ impl Contents {
         }
     }
 
-    /// The client has said something of itself that was not understood, and so cannot be said again.
+    /// Records a handshake command that the proxy could not parse, and so cannot replay.
     pub(super) fn missed_greeting(&mut self) {
         self.left = LeftState::Connection;
     }
 
-    /// The last request makes the client `said`, or something unknown. Unless it `is_alone`, its refusal would not be noticed.
+    /// Records that the last request changes the client's identity to `said`, or to an unknown one if `None`.
+    ///
+    /// `is_alone` means that no other reply is outstanding. Otherwise a refusal would go unnoticed, so the client is
+    /// bound to its connection.
     pub(super) fn identified(&mut self, said: Option<ClientIdentity>, is_alone: bool) {
         if self.identity.is_bound {
-            // It stays so, also when the request that bound it is refused.
+            // The client stays bound, even if the request that bound it is refused.
             self.identity_before = None;
             return;
         }
@@ -935,7 +936,7 @@ impl Contents {
         self.identity_before = is_alone.then(|| Box::new(before));
     }
 
-    /// A reply with this type byte has come.
+    /// Records a reply with this type byte. An error rolls back the tentative changes.
     #[inline]
     pub(super) fn answered(&mut self, kind: u8) {
         if let Some(before) = self.left_before.take()
@@ -951,7 +952,7 @@ impl Contents {
         }
     }
 
-    /// RESET has been run.
+    /// Records that RESET has been run.
     pub(super) fn reset(&mut self) {
         (self.identity, self.identity_before) = Default::default();
     }
@@ -960,12 +961,12 @@ impl Contents {
         self.is_watching
     }
 
-    /// The proxy has ended a transaction in the client's place.
+    /// Records that the proxy has ended a transaction on the client's behalf, which clears WATCH.
     pub(super) fn unwatched(&mut self) {
         self.is_watching = false;
     }
 
-    /// Whether something lives in the connection for good, and for certain.
+    /// Whether the connection has state that cannot be replayed, and no outstanding reply can roll that back.
     pub(super) fn is_bound(&self) -> bool {
         self.identity.is_bound && self.identity_before.is_none()
     }
@@ -974,17 +975,17 @@ impl Contents {
         &self.identity
     }
 
-    /// Whether the client would miss something if its own connection ended.
+    /// Whether the client would lose state if its dedicated connection were closed.
     pub(super) fn ends_with_connection(&self) -> bool {
         self.left == LeftState::Connection
     }
 
-    /// Whether the client is in the middle of nothing: no transaction, no subscription, no watched key.
+    /// Whether the client has no transaction, subscription or watched key.
     pub(super) fn is_at_rest(&self, mode: &Mode) -> bool {
         mode.state() == ConnectionState::Normal && !mode.is_subscribed() && !self.is_watching
     }
 
-    /// Whether another connection that is told the client's identity would be the same to it.
+    /// Whether the client can move to another connection unnoticed, once its identity has been replayed there.
     pub(super) fn can_move(&self, mode: &Mode) -> bool {
         !self.identity.is_bound && self.identity_before.is_none() && self.is_at_rest(mode) && !mode.needs_barrier()
     }
@@ -1007,7 +1008,7 @@ mod expected_replies_tests {
     use super::*;
 
     #[test]
-    fn replies_that_are_alike_take_one_place() {
+    fn consecutive_plain_replies_share_one_entry() {
         let mut expected = ExpectedReplies::default();
         (0..1_000_000).for_each(|_| expected.push(ExpectedReply::Plain));
         expected.push(ExpectedReply::Multi);
@@ -1021,7 +1022,7 @@ mod expected_replies_tests {
     }
 
     #[test]
-    fn silence_is_not_awaited() {
+    fn commands_without_replies_are_not_awaited() {
         let mut expected = ExpectedReplies::default();
         expected.push(ExpectedReply::Silence);
         expected.push(ExpectedReply::Silence);
@@ -1035,7 +1036,7 @@ mod expected_replies_tests {
     }
 
     #[test]
-    fn the_last_of_several_silent_commands_takes_no_place_along() {
+    fn retract_keeps_an_entry_of_commands_without_replies() {
         let mut expected = ExpectedReplies::default();
         expected.push(ExpectedReply::Silence);
         expected.push(ExpectedReply::Silence);
@@ -1044,7 +1045,7 @@ mod expected_replies_tests {
     }
 
     #[test]
-    fn what_may_change_the_answers_behind_it_is_known() {
+    fn pending_multi_is_decisive_until_it_is_answered() {
         let mut expected = ExpectedReplies::default();
         expected.push(ExpectedReply::Plain);
         assert!(!expected.is_decisive());
@@ -1057,7 +1058,7 @@ mod expected_replies_tests {
     }
 
     #[test]
-    fn a_barrier_takes_everything_in_front_of_it_along() {
+    fn passing_a_barrier_removes_all_earlier_entries() {
         let mut expected = ExpectedReplies::default();
         expected.push(ExpectedReply::Plain);
         expected.push(ExpectedReply::Plain);
@@ -1080,11 +1081,11 @@ mod reply_preview_tests {
     const TOLD_3: &str = "%2\r\n$6\r\nserver\r\n$5\r\nredis\r\n$5\r\nproto\r\n:3\r\n";
 
     #[test]
-    fn the_protocol_is_what_the_reply_to_hello_says() {
+    fn protocol_is_read_from_the_hello_reply() {
         for (reply, version) in [
             (TOLD_2, Some(Version::Resp2)),
             (TOLD_3, Some(Version::Resp3)),
-            // Too long to be kept, or without the field: a map says it as well.
+            // If the reply was too long to buffer or lacks the field, its type shows the version.
             ("%0\r\n", Some(Version::Resp3)),
             ("*0\r\n", Some(Version::Resp2)),
             ("+OK\r\n", None),
@@ -1094,7 +1095,7 @@ mod reply_preview_tests {
     }
 
     #[test]
-    fn the_last_hello_of_a_transaction_counts_and_data_does_not() {
+    fn exec_protocol_comes_from_the_last_hello_not_from_data() {
         let data = "$26\r\n$6\r\nserver\r\n$5\r\nproto\r\n\r\n*2\r\n$5\r\nproto\r\n:3\r\n";
         for (elements, version) in [
             (format!("{TOLD_3}+OK\r\n{TOLD_2}{data}"), Some(Version::Resp2)),

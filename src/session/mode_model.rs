@@ -1,8 +1,8 @@
-//! A model of the server at the other end of a connection, and of what may happen there: against it the mode of the
-//! connection is tested, by the property tests beside this file and by the fuzz target `mode`.
+//! A reference model of the upstream server, against which the property tests in `mode_model_tests.rs` and the fuzz
+//! target `mode` check `Mode`.
 //!
-//! Whatever is sent, in whatever mode, with replies as late as they like, the two must agree about the pending replies and what the
-//! connection is.
+//! For any command sequence, in any state and with any reply delay, both must agree on the pending replies and the
+//! connection's state.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,10 @@ use crate::command::Class;
 
 const UNKNOWN_SWITCH: &[u8] = b"-ERR Unknown subcommand or wrong number of arguments for 'REPLY'.\r\n";
 
-/// A server's connection, as Redis has it, or as Dragonfly does.
+/// The server side of a connection, behaving like Redis or like Dragonfly.
 #[derive(Debug, Default)]
 struct ModelServer {
-    /// HELLO without a version goes back to RESP2.
+    /// If set, HELLO without a version reverts to RESP2, and `CLIENT REPLY` is unknown.
     is_dragonfly: bool,
     resp3: bool,
     transaction: Option<Vec<Effect>>,
@@ -94,7 +94,7 @@ impl ModelServer {
         }
     }
 
-    /// The reply to a HELLO, or to any other command that is answered plainly.
+    /// Runs a HELLO, or another command with a single simple reply, and returns the reply.
     fn greet(&mut self, effect: Effect) -> Vec<u8> {
         if matches!(effect, Effect::RepliesOff | Effect::SkipNext | Effect::RepliesOn) {
             return UNKNOWN_SWITCH.to_vec();
@@ -165,17 +165,17 @@ impl ModelServer {
     }
 }
 
-/// What the upstream has said and nobody has read yet.
+/// A reply that the server has sent and the proxy has not read yet.
 #[derive(Debug)]
 enum ModelReply {
     Reply(Vec<u8>),
-    /// To a question of the proxy's own.
+    /// The reply to a query from the proxy.
     Answer(Vec<u8>),
-    /// The answer to the proxy's own `ECHO`.
+    /// The reply to the proxy's barrier `ECHO`.
     Barrier,
 }
 
-/// A connection, seen from both of its ends.
+/// Both ends of a connection: the proxy's `Mode` and the model server.
 #[derive(Debug, Default)]
 pub(super) struct Both {
     mode: Mode,
@@ -188,8 +188,9 @@ impl Both {
         Self { server: ModelServer { is_dragonfly, ..ModelServer::default() }, ..Self::default() }
     }
 
-    /// A command goes to the server, which runs it at once, as soon as the mode knows what it needs to. What nobody could
-    /// count is left out: subscriptions in a transaction, and a `CLIENT REPLY ON` in one without replies.
+    /// Resolves what the mode needs, then sends the command to the server, which runs it immediately. Skips commands
+    /// whose replies cannot be counted, such as a subscription in a transaction, or `CLIENT REPLY ON` in a transaction
+    /// with replies off.
     pub(super) fn send(&mut self, effect: Effect) {
         loop {
             match self.mode.needs(effect) {
@@ -220,7 +221,7 @@ impl Both {
         }
     }
 
-    /// The server says something unasked, if anybody has asked for that.
+    /// Makes the server send an unsolicited message, if the connection can receive one.
     pub(super) fn message(&mut self) {
         if self.server.resp3 {
             self.out.push_back(ModelReply::Reply(b">2\r\n$10\r\ninvalidate\r\n*0\r\n".to_vec()));
@@ -229,7 +230,7 @@ impl Both {
         }
     }
 
-    /// The proxy asks whether all has been run, as it may do outside of transactions, where it will be answered.
+    /// Sends a barrier if the proxy would be allowed to: outside a transaction, and with replies on.
     fn barrier(&mut self) {
         if self.server.transaction.is_none() && self.server.replies == ReplySetting::On {
             self.mode.asked(true);
@@ -242,12 +243,12 @@ impl Both {
         }
     }
 
-    /// How many replies are under way.
+    /// Returns the number of replies in flight.
     pub(super) fn under_way(&self) -> usize {
         self.out.len()
     }
 
-    /// So many replies arrive.
+    /// Delivers `count` replies to the mode.
     pub(super) fn deliver(&mut self, count: usize) {
         for said in self.out.drain(..count) {
             match said {
@@ -257,7 +258,7 @@ impl Both {
                 }
                 ModelReply::Answer(bytes) => assert_eq!(reply(&mut self.mode, &bytes), Disposition::Answer),
                 ModelReply::Reply(bytes) => {
-                    // Commands without replies may be in front of it.
+                    // Commands without replies may precede it in the queue.
                     let first = self.mode.expected.first_answer();
                     let is_refused_barrier = bytes.starts_with(b"-ERR Can't") && first == Some(ExpectedReply::Barrier);
                     let fate = if is_refused_barrier { Disposition::Answer } else { Disposition::Deliver };
@@ -268,7 +269,7 @@ impl Both {
         self.check();
     }
 
-    /// Where nothing is under way, the two agree.
+    /// Asserts that both ends agree if no reply is in flight.
     fn check(&self) {
         if self.out.is_empty() {
             assert!(!self.mode.expects_reply(), "{:?}", self.mode);
@@ -277,13 +278,13 @@ impl Both {
         }
     }
 
-    /// The end: everything arrives.
+    /// Delivers all remaining replies.
     pub(super) fn finish(mut self) {
         self.deliver(self.out.len());
     }
 }
 
-/// A reply arrives, as it does in a session.
+/// Feeds a reply to the mode in the same way as a session does.
 pub(super) fn reply(mode: &mut Mode, bytes: &[u8]) -> Disposition {
     let kind = bytes.first().copied().unwrap_or_default();
     if kind != b'>' && mode.expects_anything() {
@@ -293,16 +294,21 @@ pub(super) fn reply(mode: &mut Mode, bytes: &[u8]) -> Disposition {
     mode.answered(ReplyPreview { kind, bytes })
 }
 
-/// Runs a connection by a script of letters; panics where its two ends disagree.
+/// Drives a connection with a script of letters, and panics if its two ends disagree.
 ///
-/// `n` a command like any other, `b` one that blocks, `a` AUTH, `x` REPLCONF ACK · `m`, `e`, `d`, `r` MULTI, EXEC, DISCARD, RESET · `h`, `2`, `3` HELLO,
-/// without a version or with this · `s`, `p`, `t` and a digit: to subscribe to so many channels, patterns, shards; in capitals: to
-/// unsubscribe · `f`, `k`, `o` CLIENT REPLY OFF, SKIP, ON · `i` a message · `?` a barrier · `.` and `!`: a reply arrives, or all do.
+/// - `n`: an ordinary command; `b`: a blocking command; `a`: AUTH; `x`: REPLCONF ACK
+/// - `m`, `e`, `d`, `r`: MULTI, EXEC, DISCARD, RESET
+/// - `h`, `2`, `3`: HELLO without a version, or with that version
+/// - `s`, `p`, `t` and a digit: subscribe to that many channels, patterns or shards; in upper case, unsubscribe
+/// - `f`, `k`, `o`: CLIENT REPLY OFF, SKIP, ON
+/// - `i`: an unsolicited message; `?`: a barrier
+/// - `.`: deliver one reply; `!`: deliver all replies
 ///
-/// A script that begins with `D` has a Dragonfly at the other end.
+/// A leading `D` selects Dragonfly as the server.
 ///
-/// A script that begins with `*` has a server that says what it likes: `<`, a digit, and twice as many bytes behind it arrive (a letter is a larger digit). Then the two
-/// cannot agree, but nothing may panic, and a barrier must end all doubt.
+/// A leading `*` selects a server that sends arbitrary bytes: `<` and a digit N deliver the next 2N bytes of the script
+/// as a reply (letters act as larger digits). The two ends cannot agree then, but nothing may panic, and a barrier must
+/// restore an exact count.
 pub(in crate::session) fn follow(script: &[u8]) {
     if let Some(script) = script.strip_prefix(b"*") {
         return follow_a_liar(script);
@@ -364,7 +370,7 @@ fn follow_a_liar(script: &[u8]) {
             }
         }
     }
-    // The last of the barriers that may be in the queue has everything in front of it.
+    // The queue may hold earlier barriers. Passing the last one clears everything.
     mode.asked(true);
     while mode.expects_reply() {
         mode.passed_barrier();

@@ -1,4 +1,4 @@
-//! The mode of a connection, against a model of the server: scripts that proptest makes, and those of the fuzz target's corpus.
+//! Checks `Mode` against the model server, with scripts from proptest and from the fuzz target's corpus.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +27,8 @@ fn effects() -> impl Strategy<Value = Effect> {
     ]
 }
 
-/// Runs a script with replies delivered late, by these shares of what is outstanding, and a message now and then.
+/// Runs a script with delayed replies and occasional messages. After each command, the next of `shares` picks how many
+/// outstanding replies are delivered.
 fn agree(is_dragonfly: bool, script: &[Effect], shares: &[prop::sample::Index]) {
     let mut both = Both::new(is_dragonfly);
     for (place, effect) in script.iter().enumerate() {
@@ -43,7 +44,7 @@ fn agree(is_dragonfly: bool, script: &[Effect], shares: &[prop::sample::Index]) 
 
 proptest! {
     #[test]
-    fn the_mode_agrees_with_the_server_however_late_its_replies_are(
+    fn mode_agrees_with_the_server_for_any_reply_delay(
         is_dragonfly in any::<bool>(),
         script in prop::collection::vec(effects(), 0..40),
         shares in prop::collection::vec(any::<prop::sample::Index>(), 1..8),
@@ -72,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_confuse_it_beyond_a_wrong_count(
+    fn barrier_restores_the_count_after_arbitrary_replies(
         script in prop::collection::vec(prop_oneof![effects().prop_map(Some), Just(None)], 0..40),
         replies in prop::collection::vec(prop_oneof![
             Just(b"+OK\r\n".to_vec()), Just(b"-ERR x\r\n".to_vec()), Just(b"+QUEUED\r\n".to_vec()),
@@ -95,13 +96,13 @@ proptest! {
     }
 
     #[test]
-    fn any_script_of_the_fuzz_target_holds(script in "[*D]?[nbxamedrh23sptSPTfkoi?.!<0-9 ]{0,60}") {
+    fn generated_fuzz_scripts_pass(script in "[*D]?[nbxamedrh23sptSPTfkoi?.!<0-9 ]{0,60}") {
         follow(script.as_bytes());
     }
 }
 
 #[test]
-fn the_corpus_of_the_fuzz_target_holds() {
+fn fuzz_corpus_passes() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/mode");
     let files: Vec<_> = fs::read_dir(&folder).expect("a corpus").map(|entry| entry.expect("readable").path()).collect();
     assert!(files.len() > 10, "{} has {} files", folder.display(), files.len());

@@ -1,4 +1,4 @@
-//! The mode of a connection, step by step.
+//! Example-based tests of the state transitions of `Mode`.
 
 use super::model::reply;
 use super::*;
@@ -72,7 +72,7 @@ fn protocol_changes_when_hello_is_answered_or_exec_run() {
 }
 
 #[test]
-fn a_hello_without_a_version_changes_to_what_its_reply_says() {
+fn hello_without_a_version_takes_it_from_the_reply() {
     let told_2: &[u8] = b"*4\r\n$6\r\nserver\r\n$5\r\nredis\r\n$5\r\nproto\r\n:2\r\n";
     let mut mode = Mode::new(Version::Resp3);
     send(&mut mode, &[Effect::Hello(None)]);
@@ -89,7 +89,7 @@ fn a_hello_without_a_version_changes_to_what_its_reply_says() {
 }
 
 #[test]
-fn messages_are_nobodys_replies() {
+fn pubsub_messages_are_not_counted_as_replies() {
     let mut mode = Mode::default();
     send(&mut mode, &[Effect::Subscribe(Class::Channel, 2)]);
     reply(&mut mode, b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n");
@@ -121,7 +121,7 @@ fn message_like_array_is_a_reply_without_a_subscription() {
 }
 
 #[test]
-fn a_subscription_behind_a_silence_is_seen() {
+fn subscription_after_a_skipped_reply_is_tracked() {
     for (hello, kind) in [(Effect::None, '*'), (Effect::Hello(Some(Version::Resp3)), '>')] {
         let mut mode = Mode::default();
         send(&mut mode, &[hello]);
@@ -154,7 +154,7 @@ fn client_reply_is_sent_once_its_support_is_known() {
         send(&mut mode, &[Effect::RepliesOff, Effect::None]);
         let is_silent = state == ConnectionState::Muted;
         assert_eq!((mode.state(), mode.expects_reply(), mode.needs_barrier()), (state, !is_silent, is_silent));
-        // Another user may do what this one may not.
+        // The new user may have different permissions.
         send(&mut mode, &[Effect::RepliesOn, Effect::Authenticate]);
         while mode.expects_reply() {
             reply(&mut mode, b"+OK\r\n");
@@ -198,13 +198,13 @@ fn exec_reply_may_stay_unfinished_after_queued_client_reply() {
     assert!(!mode.may_stay_unfinished());
     reply(&mut mode, b"+QUEUED\r\n");
     assert!(mode.may_stay_unfinished());
-    // Both were silenced: what comes next is taken for the first element.
+    // Both replies were suppressed, so the next reply is taken for the first element.
     reply(&mut mode, b"*1\r\n+PONG\r\n");
     assert_eq!(mode.state(), ConnectionState::Raw);
 }
 
 #[test]
-fn exec_tells_of_a_client_reply_that_the_server_does_not_know() {
+fn exec_reply_is_complete_if_client_reply_did_not_run() {
     for answer in [&b"*1\r\n-ERR Unknown subcommand or wrong number of arguments for 'REPLY'.\r\n"[..], b"*-1\r\n"] {
         let mut mode = Mode::default();
         send(&mut mode, &[Effect::Multi]);
@@ -217,14 +217,14 @@ fn exec_tells_of_a_client_reply_that_the_server_does_not_know() {
 }
 
 #[test]
-fn a_subscription_is_confirmed_also_to_who_wants_no_replies() {
+fn subscription_is_confirmed_even_with_replies_off() {
     let mut mode = Mode::default();
     send(&mut mode, &[Effect::RepliesOff, Effect::None, Effect::Subscribe(Class::Channel, 2)]);
     assert!(mode.expects_reply());
     reply(&mut mode, b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n");
     assert_eq!(mode.needs(Effect::RepliesOn), Needs::Replies);
     reply(&mut mode, b"*3\r\n$9\r\nsubscribe\r\n$1\r\nb\r\n:2\r\n");
-    // RESP2 allows it no CLIENT REPLY ON, and does not say so.
+    // A RESP2 subscriber's CLIENT REPLY ON is refused, without a reply.
     send(&mut mode, &[Effect::RepliesOn]);
     assert_eq!((mode.state(), mode.expects_reply()), (ConnectionState::Muted, false));
 }
@@ -243,7 +243,7 @@ fn replconf_ack_is_not_answered() {
 }
 
 #[test]
-fn a_barrier_behind_silence_is_answered_by_its_own_word() {
+fn barrier_confirms_commands_without_replies() {
     let mut mode = Mode::default();
     send(&mut mode, &[Effect::SkipNext]);
     assert!(mode.skips_next());
@@ -256,7 +256,7 @@ fn a_barrier_behind_silence_is_answered_by_its_own_word() {
 }
 
 #[test]
-fn what_is_no_barrier_does_not_answer_it_and_an_error_does() {
+fn barrier_is_answered_by_an_error_but_not_by_a_push() {
     let mut mode = Mode::default();
     mode.asked(true);
     assert_eq!(reply(&mut mode, b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"), Disposition::Deliver);
@@ -285,7 +285,7 @@ fn uncounted_error_is_not_taken_for_a_refused_barrier() {
 }
 
 #[test]
-fn monitoring_replicating_and_leaving_end_it_all() {
+fn monitor_and_replication_go_raw_and_quit_closes() {
     let mut mode = Mode::default();
     send(&mut mode, &[Effect::Monitor]);
     assert_eq!(mode.state(), ConnectionState::Normal);

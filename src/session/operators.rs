@@ -1,4 +1,5 @@
-//! What operators ask for over the locks' own connection: another list of members, and the end of somebody else's lock.
+//! Operator commands that arrive over a client connection: RPRIMARIES APPLY and BEGIN change the members, RBREAK breaks
+//! another client's lock, and RLOCKS lists the held locks.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -16,7 +17,7 @@ use crate::primary::{Applied, NoVoteReason, PrimaryState};
 use crate::protocol::Reply;
 use crate::telemetry::text;
 
-/// Changes the members of the set, which has to be in the log.
+/// Runs RPRIMARIES APPLY or BEGIN, and logs any change of the members.
 pub(super) async fn apply_primaries(command: &ApplyPrimaries, service: &Service) -> Reply {
     let Some(primaries) = &service.applicable else {
         return Reply::Error("ERR this proxy has no primaries of its own".into());
@@ -32,7 +33,7 @@ pub(super) async fn apply_primaries(command: &ApplyPrimaries, service: &Service)
     ApplyPrimaries::applied(applied.state(), sentence, applied.confirmation())
 }
 
-/// Ends somebody else's lock, which has to be in the log.
+/// Runs RBREAK, which ends another client's lock, and logs the outcome.
 pub(super) async fn break_lock(command: Rbreak, coordinator: Arc<Coordinator>, presence: &ClientPresence) -> Reply {
     let resource = command.resource.clone();
     let broken = coordinator.break_lock(resource, |token| command.is_holder(token), presence).await;
@@ -48,28 +49,22 @@ pub(super) async fn break_lock(command: Rbreak, coordinator: Arc<Coordinator>, p
     reply
 }
 
-// RLOCKS: which locks are held, over all proxies.
-//
-// A lock that a quorum holds has a record on one primary of any N - quorum + 1. So the names are read from so many of
-// them, some at a time, and each is asked for as RINSPECT does. Memory is bounded by what is listed, not by how many locks
-// there are.
-
-/// What has been found so far.
+/// The results of an RLOCKS so far.
 struct Listing<'a> {
     service: &'a Arc<Service>,
     client: &'a ClientPresence,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
-    /// How many more there may be, and how many bytes they may take.
+    /// Number of entries that may still be added. `bytes` is the remaining budget for their size.
     room: usize,
     bytes: usize,
 }
 
-/// Why locks are missing in the list.
+/// Why the listing is incomplete.
 enum Unread {
-    /// A primary did not give its names.
+    /// Scanning a primary's keys failed.
     Names(NoVoteReason),
-    /// The primaries have no room for looking who holds them.
+    /// Admission control refused the query for a lock's holders: the primaries are at capacity.
     Holders(NoQuorum),
 }
 
@@ -79,9 +74,13 @@ impl From<NoVoteReason> for Unread {
     }
 }
 
-/// Lists what is asked for, or as much of it as one reply may hold.
+/// Runs RLOCKS: lists the matching locks held through any proxy, or as many as fit in one reply.
+///
+/// A lock held by a quorum has a record on at least one of any N - quorum + 1 primaries. So that many primaries are
+/// scanned in batches, and each name is inspected as RINSPECT would. Memory is bounded by the size of the listing, not
+/// by the number of locks.
 pub(super) async fn list(command: Rlocks, service: &Arc<Service>, client: &ClientPresence) -> Reply {
-    // One at a time: each takes connections to the primaries.
+    // One listing at a time, because each opens connections to the primaries.
     let Ok(_turn) = service.listing.acquire().await else { return Reply::NullArray };
     let snapshot = (service.server_view(service.clock.now()).primaries)();
     if snapshot.voting < snapshot.quorum.needed() {
@@ -115,7 +114,7 @@ impl Listing<'_> {
         self.room == 0 || self.bytes == 0
     }
 
-    /// Adds the locks that a primary knows of, and the permits: the keys of those end in the lock's name.
+    /// Scans one primary and adds the locks found. The scan also matches permits, whose keys end in the lock's name.
     async fn read(&mut self, place: usize, pattern: &[u8]) -> Result<(), Unread> {
         let is_wanted = |name: &Resource| glob::matches_key(pattern, name.client_name().as_bytes());
         let mut keys = self.service.key_scan.keys(place, &[b"*", pattern].concat()).await?;
@@ -132,7 +131,7 @@ impl Listing<'_> {
             while !self.is_full()
                 && let Some((name, locks)) = found.try_next().await.map_err(Unread::Holders)?
             {
-                // A server may name a key twice.
+                // A scan may return the same key twice.
                 if locks.is_empty() || !self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
                     continue;
                 }
@@ -147,7 +146,7 @@ impl Listing<'_> {
     }
 }
 
-/// Who holds the lock of this name, by what a quorum shows.
+/// Returns the holders of the named lock, as confirmed by a quorum.
 async fn look(
     service: &Arc<Service>,
     client: &ClientPresence,

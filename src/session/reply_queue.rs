@@ -1,18 +1,18 @@
-//! The pending replies of one client, in the order of its requests, wherever and whenever they are made.
+//! One client's pending replies, kept in request order wherever and whenever they are produced.
 //!
-//! Most replies are known when their request is read; they are encoded there and then. A lock command's comes later,
-//! and everything behind it waits: so the queue consists of lock replies, each with the encoded bytes that follow it,
-//! and in front of them are the bytes that may leave.
+//! Most replies are known when their request is read, and are encoded immediately. A lock command's reply comes later
+//! and blocks those after it. So the queue consists of lock replies, each followed by the encoded replies up to the
+//! next one, and is preceded by the bytes that are ready to be written.
 //!
-//! A lock's validity shrinks while its reply waits for a slow client. The number is therefore made when the bytes are
-//! handed to the socket: [`ReplyQueue::fill`] encodes, one write follows, and [`ReplyQueue::wrote`] takes back every
-//! timed reply of which not one byte has left. Where nothing is left of a validity at that moment, the reply says so
-//! instead, and the lock is given up.
+//! A lock's validity shrinks while its reply waits for a slow client, so it is computed at write time:
+//! [`ReplyQueue::fill`] encodes, the caller writes once, and [`ReplyQueue::wrote`] takes back every timed reply of
+//! which no byte was written. If no validity is left at write time, the reply reports that instead and the lock is
+//! given up.
 //!
-//! What TLS has encrypted cannot be taken back. On such a connection each timed reply is therefore handed out by itself, and
-//! only when everything before it has left: [`ReplyQueue::one_by_one`].
+//! Bytes that TLS has encrypted cannot be taken back. On a TLS connection each timed reply is therefore written on its
+//! own, and only after everything before it has been written: [`ReplyQueue::one_by_one`].
 //!
-//! Pure: the time is an argument, bytes come out, and what has been delivered is handed to the caller.
+//! Does no I/O: the time is an argument, and the queue returns bytes and passes delivered replies to the caller.
 
 use std::collections::VecDeque;
 
@@ -24,26 +24,26 @@ use crate::protocol::{Reply, Version};
 
 /// A reply that depends on when it is written.
 pub(super) trait Timed {
-    /// The reply at `now`; `None` when it is too late for it.
+    /// Returns the reply as of `now`, or `None` if its validity has run out.
     fn reply(&self, now: Moment) -> Option<Reply>;
 
-    /// Gives up the lock that the reply would have granted, and says so.
+    /// Gives up the lock that the reply would have granted, and returns the reply that reports this.
     fn too_late(self) -> Reply;
 }
 
-/// How a lock command has ended.
+/// The outcome of a lock command.
 #[derive(Debug)]
 pub(super) enum Settled<T> {
-    /// With a reply that is the same whenever it is written.
+    /// A reply that does not depend on when it is written.
     Reply(Reply),
-    /// With a reply that is made when it is written.
+    /// A reply that is built when it is written.
     Timed(T),
-    /// Without any, on a connection that is about to be closed: nothing follows what comes before it.
+    /// No reply, because the connection is about to be closed. Only earlier replies are written.
     Nothing,
 }
 
 impl<T> Settled<T> {
-    /// The timed reply, if it is one.
+    /// Returns the timed reply, if this is one.
     pub(super) fn into_timed(self) -> Option<T> {
         match self {
             Self::Reply(_) | Self::Nothing => None,
@@ -52,46 +52,46 @@ impl<T> Settled<T> {
     }
 }
 
-/// The place of a reply that is to come.
+/// Identifies a reserved slot in the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReplyId(u64);
 
-/// One client's replies that have not left, in the order of its requests.
+/// One client's unwritten replies, in request order.
 #[derive(Debug)]
 pub(super) struct ReplyQueue<T> {
-    /// Encoded, in front of everything else.
+    /// Encoded bytes that are written next.
     output: BytesMut,
-    /// The timed replies in `output`, in their order. Between writes at most one: the one that has left in part.
+    /// The timed replies in `output`, in order. Between writes there is at most one: a reply that was partly written.
     exposed: VecDeque<Exposed<T>>,
-    /// What waits behind `output`.
+    /// The replies that follow `output`.
     queue: VecDeque<ReplySlot<T>>,
     /// The id of the first slot in `queue`.
     first: u64,
-    /// What is in `queue`, in bytes: encoded replies, and the texts of errors.
+    /// Size of `queue` in bytes, counting encoded replies and error messages.
     queue_bytes: usize,
-    /// Each timed reply is written by itself.
+    /// Each timed reply gets a write of its own.
     is_one_by_one: bool,
 }
 
-/// A timed reply that is encoded: it stands at `start..end` of the output.
+/// A timed reply that is encoded at `start..end` of the output.
 #[derive(Debug)]
 struct Exposed<T> {
     reply: T,
     version: Version,
     start: usize,
     end: usize,
-    /// Some of its bytes have left in an earlier write.
+    /// An earlier write has sent some of its bytes.
     begun: bool,
 }
 
-/// A lock command's place in the queue.
+/// The slot of a lock command's reply.
 #[derive(Debug)]
 struct ReplySlot<T> {
     /// The protocol version that was in force when its request was read.
     version: Version,
-    /// `None` while the command is under way.
+    /// `None` while the command is in flight.
     settled: Option<Settled<T>>,
-    /// The replies that follow, up to the next lock command's.
+    /// The encoded replies that follow, up to the next lock command's.
     behind: BytesMut,
 }
 
@@ -109,12 +109,12 @@ impl<T> Default for ReplyQueue<T> {
 }
 
 impl<T: Timed> ReplyQueue<T> {
-    /// A queue for a socket that cannot give back what it has been handed.
+    /// Creates a queue for a TLS connection, which cannot return bytes that it was given but did not send.
     pub(super) fn one_by_one() -> Self {
         Self { is_one_by_one: true, ..Self::default() }
     }
 
-    /// Queues a reply that is known.
+    /// Queues a reply that is already known.
     pub(super) fn push(&mut self, version: Version, reply: &Reply) {
         if let Some(last) = self.queue.back_mut() {
             let before = last.behind.len();
@@ -125,7 +125,7 @@ impl<T: Timed> ReplyQueue<T> {
         }
     }
 
-    /// Queues replies that somebody else has encoded.
+    /// Queues replies that are already encoded.
     pub(super) fn push_bytes(&mut self, replies: &[u8]) {
         if let Some(last) = self.queue.back_mut() {
             last.behind.extend_from_slice(replies);
@@ -135,25 +135,25 @@ impl<T: Timed> ReplyQueue<T> {
         }
     }
 
-    /// Puts whole messages in front of every reply that cannot leave yet. Between writes only.
+    /// Inserts complete messages ahead of all replies that are not yet in the output. Call only between writes.
     pub(super) fn interject(&mut self, messages: &[u8]) {
         self.output.extend_from_slice(messages);
     }
 
-    /// The protocol that the client speaks where [`interject`](Self::interject) puts something, if that may be another
-    /// than the connection's: that of the first lock command whose reply has not left.
+    /// Returns the protocol version at the position where [`interject`](Self::interject) inserts, which is that of the
+    /// first lock command with an unwritten reply. `None` if there is none, so that the connection's version applies.
     pub(super) fn front_version(&self) -> Option<Version> {
         self.queue.front().map(|place| place.version)
     }
 
-    /// Keeps the place of a lock command's reply.
+    /// Reserves a slot for a lock command's reply.
     pub(super) fn reserve(&mut self, version: Version) -> ReplyId {
         let id = ReplyId(self.first + self.queue.len() as u64);
         self.queue.push_back(ReplySlot { version, settled: None, behind: BytesMut::new() });
         id
     }
 
-    /// Fills a place that was kept; once each.
+    /// Fills a reserved slot. Call only once per slot.
     pub(super) fn settle(&mut self, id: ReplyId, settled: Settled<T>) {
         let index = id.0.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         let place = index.and_then(|index| self.queue.get_mut(index)).filter(|place| place.settled.is_none());
@@ -164,8 +164,8 @@ impl<T: Timed> ReplyQueue<T> {
         }
     }
 
-    /// Encodes what may leave at `now`, up to about [`OUTPUT_CHUNK_BYTES`], and returns all that is to be written.
-    /// [`wrote`](Self::wrote) must follow.
+    /// Encodes the replies that are ready as of `now`, up to about [`OUTPUT_CHUNK_BYTES`], and returns the bytes to
+    /// write. The caller must then call [`wrote`](Self::wrote).
     pub(super) fn fill(&mut self, now: Moment) -> &[u8] {
         while self.output.len() < OUTPUT_CHUNK_BYTES && self.is_next_settled() && !self.is_next_to_wait() {
             let Some(ReplySlot { version, settled: Some(settled), behind }) = self.queue.pop_front() else { break };
@@ -174,7 +174,7 @@ impl<T: Timed> ReplyQueue<T> {
             match settled {
                 Settled::Reply(reply) => reply.encode(version, &mut self.output),
                 Settled::Timed(timed) => self.expose(timed, version, now),
-                // Nothing passes it: see `is_next_settled`.
+                // No later reply is written: see `is_next_settled`.
                 Settled::Nothing => break,
             }
             self.output.extend_from_slice(&behind);
@@ -184,17 +184,17 @@ impl<T: Timed> ReplyQueue<T> {
         self.output.get(..end).unwrap_or_default()
     }
 
-    /// What [`fill`](Self::fill) has returned, by its `length`.
+    /// Returns the bytes that [`fill`](Self::fill) returned, given their `length`.
     pub(super) fn filled(&self, length: usize) -> &[u8] {
         self.output.get(..length).unwrap_or_default()
     }
 
-    /// Whether these are all replies that are pending.
+    /// Whether the `length` bytes returned by `fill` contain all pending replies.
     pub(super) fn has_filled_all(&self, length: usize) -> bool {
         self.queue.is_empty() && self.output.len() == length
     }
 
-    /// Whether the next reply is timed, and has to wait until what is encoded has left.
+    /// Whether the next reply is timed and must wait until the output has been written.
     fn is_next_to_wait(&self) -> bool {
         let is_timed = |slot: &ReplySlot<T>| matches!(slot.settled, Some(Settled::Timed(_)));
         self.is_one_by_one && !self.output.is_empty() && self.queue.front().is_some_and(is_timed)
@@ -210,8 +210,8 @@ impl<T: Timed> ReplyQueue<T> {
         }
     }
 
-    /// The socket took the first `count` bytes of what [`fill`](Self::fill) returned. Timed replies that have left
-    /// whole are handed to `delivered`.
+    /// Records that the socket accepted the first `count` bytes returned by [`fill`](Self::fill). Calls `delivered` for
+    /// each timed reply that is now completely written.
     pub(super) fn wrote(&mut self, count: usize, mut delivered: impl FnMut(T)) {
         let count = count.min(self.output.len());
         while self.exposed.front().is_some_and(|exposed| exposed.end <= count)
@@ -224,7 +224,7 @@ impl<T: Timed> ReplyQueue<T> {
         }
         self.output.advance(count);
         if let Some(begun) = self.exposed.front_mut() {
-            // The one that is left was cut in two: its number stays what it was.
+            // The remaining timed reply was partly written, so its validity can no longer be changed.
             begun.begun = true;
             begun.start = 0;
             begun.end -= count;
@@ -233,14 +233,14 @@ impl<T: Timed> ReplyQueue<T> {
             self.output = BytesMut::new();
         }
         if self.output.is_empty() && self.queue.is_empty() {
-            // The rings begin anew: a client with one command at a time uses one place of each, not all in turn.
+            // Rewind the ring buffers, so that a client with one command at a time keeps reusing their first slots.
             self.queue.clear();
             self.exposed.clear();
         }
     }
 
-    /// Returns to the queue all that begins with the first timed reply of which nothing is in the output's first
-    /// `count` bytes, nor has left before.
+    /// Moves the tail of the output back into the queue, starting at the first timed reply of which no byte was
+    /// written, either among the first `count` bytes or earlier.
     fn take_back(&mut self, count: usize) {
         let kept = self.exposed.iter().take_while(|exposed| exposed.begun || exposed.start < count).count();
         for Exposed { reply, version, start, end, .. } in self.exposed.drain(kept..).rev() {
@@ -268,13 +268,14 @@ impl<T: Timed> ReplyQueue<T> {
         settled.is_some_and(|settled| !matches!(settled, Settled::Nothing))
     }
 
-    /// How many bytes wait to be written, except those of lock replies that have no bytes yet.
+    /// Returns the number of unwritten bytes. Lock replies that are not encoded yet count only with their error
+    /// messages.
     pub(super) fn unwritten_bytes(&self) -> usize {
         self.output.len() + self.queue_bytes
     }
 
-    /// Gives up: nothing more will be written, and no place that was kept may be settled any more. Returns the timed
-    /// replies that were not delivered.
+    /// Discards all replies, and returns the undelivered timed ones. Afterwards nothing may be written and no reserved
+    /// slot may be settled.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = T> + use<T> {
         let given_up = std::mem::take(self);
         let exposed = given_up.exposed.into_iter().map(|exposed| exposed.reply);
@@ -282,7 +283,7 @@ impl<T: Timed> ReplyQueue<T> {
     }
 }
 
-/// The part of a settled reply that may be long.
+/// Returns the length of an error message, the only part of a settled reply that is counted as potentially long.
 fn text_bytes<T>(settled: &Settled<T>) -> usize {
     match settled {
         Settled::Reply(Reply::Error(text)) => text.len(),

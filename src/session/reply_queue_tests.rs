@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A timed reply that names itself and the moment at which it was made.
+/// A timed reply that contains its name and the time at which it was built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Fake {
     name: i64,
@@ -31,7 +31,7 @@ fn lasting(name: i64) -> Settled<Fake> {
     Settled::Timed(Fake { name, until: u64::MAX })
 }
 
-/// Lets the socket take all, and returns it with the names of what was delivered.
+/// Writes everything that is ready. Returns the output and the names of the delivered timed replies.
 fn drain(queue: &mut ReplyQueue<Fake>, now: u64) -> (String, Vec<i64>) {
     let (mut text, mut names) = (String::new(), Vec::new());
     while queue.is_ready() {
@@ -69,7 +69,7 @@ fn reply_uses_the_protocol_version_of_its_request() {
 }
 
 #[test]
-fn a_timed_reply_of_which_nothing_left_is_made_anew() {
+fn unwritten_timed_reply_is_encoded_again() {
     let mut queue = ReplyQueue::default();
     queue.push(Version::Resp2, &Reply::Integer(0));
     let (first, second) = (queue.reserve(Version::Resp2), queue.reserve(Version::Resp2));
@@ -78,7 +78,7 @@ fn a_timed_reply_of_which_nothing_left_is_made_anew() {
     queue.settle(second, lasting(2));
 
     assert_eq!(queue.fill(at(10)), b":0\r\n*3\r\n:1\r\n:10\r\n*-1\r\n*3\r\n:2\r\n:10\r\n*-1\r\n:9\r\n");
-    // One byte of the first lock's reply leaves: it is what it is, the second one has not begun yet.
+    // One byte of the first lock's reply is written, which fixes it. The second can still be encoded again.
     queue.wrote(5, |_| panic!("nothing has left whole"));
     assert_eq!(queue.fill(at(20)), b"3\r\n:1\r\n:10\r\n*-1\r\n*3\r\n:2\r\n:20\r\n*-1\r\n:9\r\n");
     queue.wrote(0, |_| panic!("nothing has left whole"));
@@ -90,7 +90,7 @@ fn a_timed_reply_of_which_nothing_left_is_made_anew() {
 }
 
 #[test]
-fn one_by_one_a_timed_reply_leaves_alone_or_waits() {
+fn one_by_one_queue_writes_each_timed_reply_alone() {
     let mut queue = ReplyQueue::one_by_one();
     queue.push(Version::Resp2, &Reply::Integer(0));
     let (first, second) = (queue.reserve(Version::Resp2), queue.reserve(Version::Resp2));
@@ -99,7 +99,7 @@ fn one_by_one_a_timed_reply_leaves_alone_or_waits() {
     queue.settle(second, lasting(2));
 
     assert_eq!(queue.fill(at(10)), b":0\r\n");
-    // Its last byte is held back, and nothing is made before that is gone.
+    // The last byte is not written, so no timed reply is encoded yet.
     queue.wrote(3, |_| panic!("there was none"));
     assert_eq!(queue.fill(at(20)), b"\n");
     queue.wrote(1, |_| panic!("there was none"));
@@ -113,7 +113,7 @@ fn one_by_one_a_timed_reply_leaves_alone_or_waits() {
 }
 
 #[test]
-fn a_lock_with_no_validity_left_when_it_is_written_is_not_told() {
+fn grant_that_expires_before_its_write_becomes_an_error() {
     let mut queue = ReplyQueue::default();
     let lock = queue.reserve(Version::Resp2);
     queue.settle(lock, Settled::Timed(Fake { name: 1, until: 100 }));
@@ -123,7 +123,7 @@ fn a_lock_with_no_validity_left_when_it_is_written_is_not_told() {
 }
 
 #[test]
-fn withdrawn_replies_leave_later_positions_findable() {
+fn reply_ids_stay_valid_after_replies_are_taken_back() {
     let mut queue = ReplyQueue::default();
     let ids: Vec<ReplyId> = (0..4).map(|_| queue.reserve(Version::Resp2)).collect();
     queue.settle(ids[0], lasting(0));
@@ -138,7 +138,7 @@ fn withdrawn_replies_leave_later_positions_findable() {
 }
 
 #[test]
-fn what_was_not_delivered_is_given_back() {
+fn abandon_returns_the_undelivered_timed_replies() {
     let mut queue = ReplyQueue::default();
     let ids: Vec<ReplyId> = (0..4).map(|_| queue.reserve(Version::Resp2)).collect();
     for (name, id) in (0..3).zip(&ids) {
@@ -151,7 +151,7 @@ fn what_was_not_delivered_is_given_back() {
 }
 
 #[test]
-fn what_waits_is_measured() {
+fn unwritten_bytes_counts_queued_and_encoded_replies() {
     let mut queue = ReplyQueue::default();
     let lock = queue.reserve(Version::Resp2);
     queue.push(Version::Resp2, &Reply::Bulk(vec![b'x'; 1_000].into()));
@@ -169,10 +169,10 @@ fn what_waits_is_measured() {
 enum Step {
     Push,
     Reserve,
-    /// Settles one of those that wait: as a plain reply, or as a timed one.
+    /// Settles one of the reserved slots, with a timed reply if the flag is set and otherwise a plain one.
     Settle(prop::sample::Index, bool),
     SettleOldest,
-    /// The socket takes this share of what there is.
+    /// The socket accepts this fraction of the bytes offered.
     Write(prop::sample::Index),
     WriteAll,
 }
@@ -189,8 +189,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// However requests, verdicts and writes mix: the client reads one whole reply for each request, in their order; a
-    /// timed one carries the moment of the write that took its first byte, and is delivered with its last.
+    /// For any interleaving of requests, outcomes and writes, the client reads one complete reply per request, in
+    /// order. A timed reply carries the time of the write that sent its first byte, and is delivered with its last
+    /// byte.
     #[test]
     fn replies_leave_in_request_order_with_their_send_time(steps in steps()) {
         let mut queue = ReplyQueue::default();
@@ -260,7 +261,7 @@ proptest! {
 }
 
 #[test]
-fn interjections_leave_before_replies_that_must_wait() {
+fn pushes_are_written_before_blocked_replies() {
     let mut queue: ReplyQueue<Fake> = ReplyQueue::default();
     queue.push_bytes(b"+first\r\n");
     let id = queue.reserve(Version::Resp2);

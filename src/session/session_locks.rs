@@ -1,10 +1,10 @@
-//! The locks that are bound to this connection.
+//! Session locks, which are bound to a client's connection, and an estimate of the client's other locks.
 //!
-//! When the client has said QUIT they are released as if that had been its last command: when all that it sent before has
-//! been answered, by the upstream too. On every other end renewing stops and they end with their ttl, since the client may
-//! be alive and count on them, also when its stream has ended in good order: that may be a balancer's doing.
-//! `session.release_on_close` makes an exception of that. Dropping this value leaves them to their ttl, so that no way out
-//! can forget it.
+//! After QUIT, session locks are released as if the release were the client's last command: once all earlier requests
+//! have been answered, including those sent to the upstream. When the connection ends in any other way, renewal stops
+//! and the locks expire with their TTL, because the client may be alive and relying on them. That includes a clean EOF,
+//! which may come from a load balancer, unless `session.release_on_close` is set. Dropping `SessionLocks` also leaves
+//! the locks to expire, so no exit path can forget to stop renewal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::protocol::{Reply, Version};
 /// The locks that are bound to one connection.
 pub(super) struct SessionLocks {
     coordinator: Arc<Coordinator>,
-    /// Made when the first lock is to be bound.
+    /// Created when the client first requests a session lock.
     lock_session: Option<Arc<LockSession>>,
     end: ClientEnd,
 }
@@ -33,11 +33,11 @@ pub(super) struct SessionLocks {
 /// How the client has ended the connection, if it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ClientEnd {
-    /// It has not.
+    /// The client has not ended the connection.
     Open,
-    /// Its stream has ended in good order, by it or by something on the way.
+    /// A clean EOF, sent by the client or by an intermediary.
     Stream,
-    /// It has said goodbye.
+    /// The client has sent QUIT.
     Goodbye,
 }
 
@@ -46,13 +46,13 @@ impl SessionLocks {
         Self { coordinator, lock_session: None, end: ClientEnd::Open }
     }
 
-    /// Takes all of them out, to outlive the connection's other state.
+    /// Moves the locks out, so that they can outlive the rest of the session's state.
     pub(super) fn take(&mut self) -> Self {
         let nothing = Self::new(Arc::clone(&self.coordinator));
         std::mem::replace(self, nothing)
     }
 
-    /// Prepares for the first lock of the client with this number.
+    /// Creates the lock session for the client with this ID, before its first session lock.
     pub(super) fn begin(&mut self, client: u64, now: Moment) {
         self.lock_session = Some(LockSession::new(client, now));
     }
@@ -72,7 +72,7 @@ impl SessionLocks {
         self.lock_session.as_ref().is_some_and(|lock_session| lock_session.has_locks())
     }
 
-    /// Waits for a loss to report. Safe to cancel.
+    /// Waits until there is a lost lock to report. Cancel safe.
     pub(super) async fn lock_lost(&self) {
         match &self.lock_session {
             Some(lock_session) => lock_session.lock_lost().await,
@@ -80,7 +80,7 @@ impl SessionLocks {
         }
     }
 
-    /// Hands a lock over to the client. A take-over replaces the lock that it had bound under that name.
+    /// Hands a lock over to the client. A take-over replaces the session lock that the client had under that name.
     pub(super) fn hand_over(&self, grant: Grant) {
         if let Some(lock_session) = &self.lock_session {
             grant.taken_over().for_each(|resource| self.coordinator.succeed(lock_session, resource, grant.token()));
@@ -88,31 +88,31 @@ impl SessionLocks {
         grant.hand_over();
     }
 
-    /// Notes that the client has said QUIT.
+    /// Records that the client has sent QUIT.
     pub(super) fn close(&mut self) {
         self.end = ClientEnd::Goodbye;
     }
 
-    /// Notes that the client's stream has ended in good order.
+    /// Records a clean EOF from the client.
     pub(super) fn stream_ended(&mut self) {
         self.end = self.end.max(ClientEnd::Stream);
     }
 
-    /// Leaves the locks to their ttl, unless the client has ended the connection.
+    /// Stops renewal and leaves the locks to expire, unless the client ended the connection with QUIT or a clean EOF.
     pub(super) fn lose(&self) {
         if self.end == ClientEnd::Open {
             self.abandon();
         }
     }
 
-    /// Releases the locks: the client has said RESET.
+    /// Releases all session locks, for RESET.
     pub(super) fn reset(&self) {
         if let Some(lock_session) = &self.lock_session {
             self.coordinator.release_all(lock_session);
         }
     }
 
-    /// Ends the locks of a client that has ended the connection, once all that it had sent has been run.
+    /// Ends the locks of a client that sent QUIT or a clean EOF. Call once all its requests have been run.
     pub(super) fn finish(&self) {
         match (&self.lock_session, self.end) {
             (Some(lock_session), ClientEnd::Goodbye) => self.coordinator.release_all(lock_session),
@@ -134,14 +134,14 @@ impl Drop for SessionLocks {
     }
 }
 
-/// Room for as many locks as a command asks for.
+/// Slots under the limit on session locks, one for each lock that a command requests.
 pub(super) struct LockSlots {
     slots: Vec<LockSlot>,
     notify: bool,
 }
 
 impl LockSlots {
-    /// Reserves room, where locks are to be bound. `None` at the limit.
+    /// Reserves `count` slots if the command requests session locks, and otherwise none. Returns `None` at the limit.
     pub(super) fn reserve(
         coordinator: &Coordinator,
         lock_session: Option<&Arc<LockSession>>,
@@ -155,7 +155,7 @@ impl LockSlots {
         Some(Self { slots, notify })
     }
 
-    /// Binds the lock that was won.
+    /// Binds the granted lock to the connection.
     pub(super) fn bind(self, mut grant: Grant) -> Grant {
         grant.bind(self.slots, self.notify);
         grant
@@ -163,7 +163,7 @@ impl LockSlots {
 }
 
 impl Session {
-    /// Reports losses to the client, between two replies.
+    /// Sends a push for each lost session lock, between two replies.
     pub(super) fn report_losses(&mut self) {
         let Some(lock_session) = &self.locks.lock_session else { return };
         let is_inside = self.relay.as_ref().is_some_and(|relay| relay.is_inside_reply());
@@ -171,7 +171,7 @@ impl Session {
             return;
         }
         let losses = lock_session.take_losses();
-        // Pushes are RESP3's; the client may speak something else by now.
+        // Only RESP3 has pushes, and the client may have switched protocols since it took the lock.
         let version = self.replies.front_version().unwrap_or(self.connection.version());
         if losses.is_empty() || version != Version::Resp3 {
             return;
@@ -187,18 +187,13 @@ impl Session {
     }
 }
 
-// Whether the client may hold locks that it took or extended over this connection.
-//
-// A guess, which is safe on either side: any client may release any lock by its token, over whichever connection. One that holds
-// a lock keeps its connection for longer than one that holds none.
-
-/// What a command is to do with a lock.
+/// The operation that a command performs on a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LockDeed {
     Take,
     Extend,
     Release,
-    /// Nothing, or nothing with one of the client's own.
+    /// The command changes no lock, or none of the client's own.
     Nothing,
 }
 
@@ -213,18 +208,22 @@ impl LockDeed {
     }
 }
 
-/// A guess whether the client holds locks that are not bound to its connection.
+/// Estimates whether the client holds locks, other than session locks, that it acquired or extended over this
+/// connection.
+///
+/// It is only an estimate, because any client can release any lock by its token over any connection. An error in either
+/// direction is safe: a holder merely keeps its connection longer than a client without locks.
 #[derive(Debug, Default)]
 pub(super) struct HeldLocks {
     count: usize,
-    /// When the last of them ends.
+    /// When the last of the locks expires.
     until: Option<Instant>,
 }
 
 impl HeldLocks {
-    /// A lock command has ended so at `now`.
+    /// Updates the estimate with the outcome of a lock command that completed at `now`.
     pub(super) fn note(&mut self, deed: LockDeed, settled: &Settled<LockReply>, now: Moment) {
-        // What lock code does is known only when it is done.
+        // What a command does to an adopted lock is known only once it has run.
         if let Settled::Timed(LockReply::Adopted(adopted)) = settled {
             for change in adopted.changes() {
                 match change {
@@ -238,9 +237,9 @@ impl HeldLocks {
         let validity = if let Settled::Timed(reply) = settled { reply.validity(now) } else { None };
         match (deed, validity) {
             (LockDeed::Take, Some(validity)) => self.add(1, validity),
-            // It may have been taken over another connection.
+            // The lock may have been acquired over another connection.
             (LockDeed::Extend, Some(validity)) => self.add(usize::from(self.count == 0), validity),
-            // Whatever the answer, it holds that one no more.
+            // Whether or not the token still held the lock, it no longer does.
             (LockDeed::Release, _) if !matches!(settled, Settled::Reply(Reply::Error(_))) => {
                 self.count = self.count.saturating_sub(1);
             }
@@ -253,7 +252,7 @@ impl HeldLocks {
         self.until = self.until.max(Some(Instant::now() + validity));
     }
 
-    /// Whether there is any.
+    /// Whether the client probably holds a lock.
     pub(super) fn any(&self) -> bool {
         self.count > 0 && self.until.is_some_and(|until| Instant::now() < until)
     }

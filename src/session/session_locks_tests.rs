@@ -1,6 +1,6 @@
 use super::super::tests_support::{Client, Proxy, eventually};
 
-/// A client to whose session a lock is bound that its owner held already: its records were taken over.
+/// Returns a client that has acquired a session lock by take-over from an earlier grant to the same owner.
 async fn taken_over(proxy: &Proxy) -> Client {
     let mut former = proxy.connect().await;
     former.send("RLOCK a 60000 OWNER me\r\n").await;
@@ -11,10 +11,10 @@ async fn taken_over(proxy: &Proxy) -> Client {
     client
 }
 
-/// What the owner has asked for elsewhere, later and answered earlier, may rest on those records: that the client says
-/// goodbye does not prove that it has read of this grant.
+/// Another grant to the same owner, requested later but answered earlier, may depend on these records. QUIT does not
+/// prove that the client has read this grant.
 #[tokio::test]
-async fn a_goodbye_spares_what_a_take_over_signed() {
+async fn quit_keeps_the_records_of_a_take_over() {
     let proxy = Proxy::start(|_| {}).await;
     let mut client = taken_over(&proxy).await;
     client.send("QUIT\r\n").await;
@@ -26,7 +26,7 @@ async fn a_goodbye_spares_what_a_take_over_signed() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_used_its_token_releases_what_it_took_over() {
+async fn quit_releases_a_take_over_whose_token_was_used() {
     let proxy = Proxy::start(|_| {}).await;
     let mut client = taken_over(&proxy).await;
     let token = String::from_utf8(proxy.script.records("a")[0].to_vec()).expect("a name and digits");
@@ -35,9 +35,9 @@ async fn a_client_that_has_used_its_token_releases_what_it_took_over() {
     assert_eq!(proxy.script.records("a").len(), 0);
 }
 
-/// The request and the end of its stream have lain in a balancer side by side.
+/// Simulates a request that was delayed in a load balancer and arrives together with its EOF.
 #[tokio::test]
-async fn a_request_whose_client_has_gone_takes_nothing_over() {
+async fn request_of_a_disconnected_client_takes_nothing_over() {
     let proxy = Proxy::start(|_| {}).await;
     for (key, options) in [("a", ""), ("b", " SESSION"), ("c", " WAIT 60000")] {
         let mut former = proxy.connect().await;
@@ -51,7 +51,7 @@ async fn a_request_whose_client_has_gone_takes_nothing_over() {
         client.send(&format!("RLOCK {key} 60000 OWNER me{options}\r\n")).await;
         eventually("it is asked for", || proxy.script.log().len() > asked).await;
         client.half_close().await;
-        // The proxy has had no time to look at the socket since.
+        // The proxy has had no chance to read the EOF yet.
         proxy.script.answer();
         drop(client);
         proxy.deserted().await;
@@ -59,9 +59,9 @@ async fn a_request_whose_client_has_gone_takes_nothing_over() {
     }
 }
 
-/// All locks of sessions are renewed by one task.
+/// One task renews all session locks.
 #[tokio::test]
-async fn a_bug_that_shows_at_one_lock_costs_no_other_its_renewal() {
+async fn panic_in_one_renewal_does_not_stop_the_others() {
     let proxy = Proxy::start(|_| {}).await;
     let mut clients = Vec::new();
     for key in ["a", "b"] {

@@ -6,7 +6,7 @@ use super::tests_support::{Proxy, eventually, patiently};
 use crate::config::Secret;
 
 #[tokio::test]
-async fn replies_come_in_request_order_however_long_a_lock_takes() {
+async fn replies_keep_request_order_after_a_slow_lock() {
     let proxy = Proxy::start(|_| {}).await;
     proxy.script.hold();
     let mut client = proxy.connect().await;
@@ -73,7 +73,7 @@ async fn a_lock_is_taken_extended_and_released() {
 }
 
 #[tokio::test]
-async fn requests_may_come_byte_by_byte() {
+async fn request_sent_byte_by_byte_is_decoded() {
     let proxy = Proxy::start(|_| {}).await;
     let mut client = proxy.connect().await;
     for byte in b"*3\r\n$5\r\nRLOCK\r\n$1\r\na\r\n$5\r\n30000\r\n" {
@@ -119,11 +119,11 @@ async fn the_lock_of_a_client_that_is_gone_is_withdrawn() {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_and_leaves_at_once_gets_no_lock() {
+async fn client_that_disconnects_right_after_rlock_gets_no_lock() {
     let proxy = Proxy::start(|_| {}).await;
     proxy.script.hold();
     let client = proxy.connect().await;
-    // The request and the end of the stream lie there together before the proxy looks.
+    // The requests and the EOF both arrive before the proxy's first read.
     client.0.try_write(b"RLOCK a 30000\r\nRUNLOCK b x\r\n").expect("room");
     drop(client);
     proxy.script.asked("release b").await;
@@ -135,7 +135,7 @@ async fn a_client_that_asks_and_leaves_at_once_gets_no_lock() {
 }
 
 #[tokio::test]
-async fn a_reset_ends_what_waits_and_finishes_what_runs() {
+async fn tcp_reset_drops_queued_acquires_but_runs_releases() {
     let proxy = Proxy::start(|_| {}).await;
     proxy.script.hold();
     let mut client = proxy.connect().await;
@@ -146,14 +146,14 @@ async fn a_reset_ends_what_waits_and_finishes_what_runs() {
     proxy.script.answer();
     proxy.script.asked("release a").await;
     proxy.deserted().await;
-    // The second RLOCK was never begun: nobody could have read its reply.
+    // The second RLOCK never started, because its reply could not have been delivered.
     assert_eq!(proxy.script.log(), ["acquire a", "withdraw a", "release a"]);
     assert!(proxy.script.records("a").is_empty());
     assert_eq!(proxy.service.counters.rlock_abandoned.value(), 1);
 }
 
 #[tokio::test]
-async fn no_more_than_the_depth_is_in_flight() {
+async fn pipeline_depth_limits_commands_in_flight() {
     let proxy = Proxy::start(|config| config.limits.pipeline_depth = 2).await;
     proxy.script.hold();
     let mut client = proxy.connect().await;
@@ -173,7 +173,7 @@ async fn deep_pipeline_read_late_is_answered_completely() {
     let proxy = Proxy::start(|config| config.limits.buffer_bytes = 4_096).await;
     let client = proxy.connect().await;
     let (mut reading, mut writing) = client.0.into_split();
-    // Far more than all buffers between the two hold: the proxy must stop reading until replies are read.
+    // Far more than the buffers between client and proxy hold, so the proxy must apply backpressure.
     let echo = format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}\r\n", "x".repeat(1_000));
     let pipeline = echo.repeat(20_000);
     let reply = echo.strip_prefix("*2\r\n$4\r\nECHO\r\n").expect("an echo");
@@ -199,7 +199,7 @@ async fn a_client_that_lets_its_replies_pile_up_is_closed() {
     })
     .await;
     let mut client = proxy.connect().await;
-    // Several kilobytes each: one reply that the socket does not take is over the limit.
+    // Each reply has several kilobytes, so a single unwritten one exceeds the limit.
     let _ = client.0.write_all("COMMAND DOCS\r\n".repeat(4_000).as_bytes()).await;
     let counters = &proxy.service.counters;
     eventually("the client is closed", || counters.clients_closed_output_limit.value() == 1).await;
@@ -209,7 +209,7 @@ async fn a_client_that_lets_its_replies_pile_up_is_closed() {
 }
 
 #[tokio::test]
-async fn an_idle_client_is_closed_unless_a_lock_is_under_way() {
+async fn idle_client_is_closed_unless_a_command_is_in_flight() {
     let proxy = Proxy::start(|config| config.limits.idle_timeout = Some(Duration::from_secs(1))).await;
     proxy.script.hold();
     let mut idle = proxy.connect().await;
@@ -233,7 +233,7 @@ async fn an_idle_client_is_closed_unless_a_lock_is_under_way() {
 }
 
 #[tokio::test]
-async fn a_lock_whose_reply_was_held_up_for_too_long_is_withdrawn() {
+async fn lock_whose_reply_is_delayed_past_its_ttl_is_withdrawn() {
     let proxy = Proxy::start(|_| {}).await;
     proxy.script.hold_key("slow");
     let mut client = proxy.connect().await;
@@ -251,13 +251,13 @@ async fn a_lock_whose_reply_was_held_up_for_too_long_is_withdrawn() {
 }
 
 #[tokio::test]
-async fn one_client_too_many_is_told_so() {
+async fn client_over_the_connection_limit_gets_an_error() {
     let proxy = Proxy::start(|config| config.limits.connections = 1).await;
     let mut first = proxy.connect().await;
     first.send("PING\r\n").await;
     first.expect("+PONG\r\n").await;
     let mut second = proxy.connect().await;
-    // What it sent must not turn the farewell into a reset.
+    // Unread input must not cause a TCP reset that destroys the error reply.
     second.send("PING\r\n").await;
     second.expect("-ERR max number of clients reached\r\n").await;
     second.expect_end().await;
@@ -269,7 +269,7 @@ async fn one_client_too_many_is_told_so() {
 }
 
 #[tokio::test]
-async fn nothing_behind_quit_is_run() {
+async fn commands_after_quit_are_not_run() {
     let proxy = Proxy::start(|_| {}).await;
     let mut client = proxy.connect().await;
     client.send("RLOCK a 30000\r\nQUIT\r\nRLOCK b 30000\r\nPING\r\n").await;
@@ -280,7 +280,7 @@ async fn nothing_behind_quit_is_run() {
 }
 
 #[tokio::test]
-async fn input_that_is_no_request_is_refused_behind_everything_owed() {
+async fn protocol_error_is_sent_after_all_pending_replies() {
     let proxy = Proxy::start(|_| {}).await;
     proxy.script.hold();
     let mut client = proxy.connect().await;
@@ -295,7 +295,7 @@ async fn input_that_is_no_request_is_refused_behind_everything_owed() {
 }
 
 #[tokio::test]
-async fn strangers_get_little_room() {
+async fn unauthenticated_clients_have_small_request_limits() {
     let proxy = Proxy::start(|config| config.password = Some(Secret::new("secret".into()))).await;
     let mut stranger = proxy.connect().await;
     stranger.send("RLOCK a 30000\r\n*11\r\n").await;

@@ -1,11 +1,11 @@
-//! The configuration of the proxies that unit tests start: all defaults.
+//! The configuration of the proxies in unit tests, with defaults wherever possible.
 
 use crate::config::{Config, Flag, Sources};
 
 pub(super) fn config() -> Config {
     let given = [
         ("listen", "127.0.0.1:0"),
-        // For the quorum only: the tests have primaries of their own.
+        // Only sets the quorum size: the tests supply their own primaries.
         ("primaries", "a:1,b:1,c:1"),
         ("quarantine", "off"),
         ("new_set", "at_once"),

@@ -1,4 +1,5 @@
-//! From the upstream to the client: replies are looked at only as far as their order and the mode demand.
+//! The reply path of the relay. Upstream replies are inspected only as far as needed to keep their order and track the
+//! connection's mode.
 
 use std::io;
 
@@ -14,28 +15,28 @@ use crate::session::client::ClientStream;
 use crate::session::mode::{ConnectionState, Disposition, ReplyPreview};
 use crate::session::{Service, client};
 
-/// What a look at the upstream's side brought.
+/// The result of polling the upstream connection for input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::session) enum Received {
-    /// Nothing.
+    /// No new data.
     Nothing,
-    /// Nothing new, but there is no room for more: what is there may have to go on in part.
+    /// No new data because the buffer is full. An incomplete reply may have to be streamed to the client.
     Full,
-    /// Something that may hold replies.
+    /// New data, which may contain complete replies.
     Bytes,
-    /// The end of the connection, perhaps behind some last replies.
+    /// The connection has ended. The buffer may still hold some replies.
     End,
 }
 
 impl UpstreamRelay {
-    /// Sends as much as the upstream takes.
+    /// Writes pending requests until the upstream connection would block.
     pub(in crate::session) fn send(&mut self, client: &mut ClientStream, service: &Service) {
         let uncounted = std::mem::take(&mut self.uncounted);
         if uncounted > 0 {
             service.counters.relay_commands.add(uncounted);
         }
         if self.try_send(client, service).is_err() {
-            // What it said before may still be there.
+            // Keep the connection: replies that the upstream sent earlier may still be readable.
             tracing::debug!("the upstream takes nothing more");
             if self.send_len > 0 {
                 client.input.clear();
@@ -72,7 +73,7 @@ impl UpstreamRelay {
         Ok(())
     }
 
-    /// Takes what has come from the upstream. [`next_event`](Self::next_event) looks at it.
+    /// Reads from the upstream into the reply buffer, which [`next_event`](Self::next_event) then processes.
     pub(in crate::session) fn receive(&mut self, client: &ClientStream, service: &Service) -> Received {
         let limit = service.limits.buffer_bytes;
         match &mut self.connection {
@@ -84,7 +85,8 @@ impl UpstreamRelay {
                 Ok(0) => Received::End,
                 Ok(count) => {
                     service.counters.relay_bytes_in.add(count as u64);
-                    // A request that waits for replies may go on where the client does not read them.
+                    // With the buffer full, a request that waits for replies may proceed if the client is not reading
+                    // them.
                     self.recheck_gate |= self.replies.len() >= limit;
                     Received::Bytes
                 }
@@ -101,7 +103,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// Whether a RESET has been run that nobody at the gate waits for.
+    /// Returns whether a RESET has been run since the last call, unless the gate is waiting for that RESET.
     pub(in crate::session) fn take_reset(&mut self) -> bool {
         let was_reset = !matches!(self.gate, RequestGate::Resetting) && self.mode.take_reset();
         if was_reset {
@@ -110,7 +112,7 @@ impl UpstreamRelay {
         was_reset
     }
 
-    /// Looks at the replies that have come, up to the next that the session has to act on.
+    /// Processes buffered replies until one needs action from the session, and returns that event.
     pub(in crate::session) fn next_event(&mut self, session: &SessionView<'_>) -> Option<RelayEvent> {
         loop {
             if self.mode.state() == ConnectionState::Raw {
@@ -137,7 +139,7 @@ impl UpstreamRelay {
         self.make_way(session)
     }
 
-    /// Nothing is counted any more, and all goes to the client but the lines of `MONITOR` that are about the proxy's own commands.
+    /// Raw mode: forwards everything without counting replies, except `MONITOR` lines about the proxy's own commands.
     fn deliver_raw(&mut self) {
         if let Some(filter) = &mut self.monitor_filter
             && self.mode.is_monitoring()
@@ -145,12 +147,12 @@ impl UpstreamRelay {
         {
             return;
         }
-        // Where a reply ends is not known from here on.
+        // Reply boundaries are unknown from here on.
         self.monitor_filter = None;
         self.replies.deliver_all();
     }
 
-    /// A reply of this kind has come whole.
+    /// Handles a complete reply with the type byte `kind`.
     fn take_reply(&mut self, session: &SessionView<'_>, kind: u8) -> Option<RelayEvent> {
         self.contents.answered(kind);
         if kind != b'>' {
@@ -162,16 +164,17 @@ impl UpstreamRelay {
         {
             self.lines.note_readonly(line);
             if self.upstreams.follows_primary() {
-                // Not run. A client that reads this error gives up; one whose connection ends tries again, at the successor.
+                // The write was not executed. A client gives up on this error, but after a disconnect it retries and
+                // reaches the new primary.
                 self.replies.take_last();
                 return Some(self.lose());
             }
         }
-        // Renewed if what is waited for is still to come: it does come.
+        // The upstream is making progress. The deadline is set again if more replies are awaited.
         if !matches!(self.gate, RequestGate::Asking(_)) {
             self.deadline = None;
         }
-        // A barrier's text is recognised wherever it comes, even if fewer replies came before it than were counted.
+        // Recognise a barrier's nonce at any position, even if fewer replies preceded it than were counted.
         let has_barrier =
             matches!(self.gate, RequestGate::Asking(OwnQuestion::Barrier { .. })) || !self.asides.is_empty();
         if kind != b'>' && !has_barrier && self.mode.expects_anything() {
@@ -197,7 +200,7 @@ impl UpstreamRelay {
             self.asides.clear();
         } else if self.mode.answered(ReplyPreview { kind, bytes }) == Disposition::Deliver {
             self.replies.deliver_last();
-            // The end follows QUIT's reply at once: a client that found none would send its next command in vain.
+            // Close right after the reply to QUIT: a client that saw no EOF would send its next command in vain.
             return (kind == b'+' && !was_closing && self.has_said_quit()).then(|| self.lose());
         }
         let answer = self.replies.take_last();
@@ -208,7 +211,8 @@ impl UpstreamRelay {
         self.answered(session, answer, passed)
     }
 
-    /// Where the buffer is full and its last reply not whole, or may never be, what has come of that goes on.
+    /// Streams an incomplete reply to the client if it fills the buffer or may never be complete. An incomplete reply
+    /// to the proxy is moved to a side buffer instead.
     pub(in crate::session) fn make_way(&mut self, session: &SessionView<'_>) -> Option<RelayEvent> {
         let unfinished = self.replies.unfinished();
         let has_room = self.replies.len() < session.service.limits.buffer_bytes;
@@ -216,7 +220,7 @@ impl UpstreamRelay {
             return None;
         }
         if self.replies.is_streaming() {
-            // Whatever is expected next: this is the rest of what has begun to leave.
+            // Whichever reply is expected next, these bytes continue the one that is being streamed.
             self.replies.stream_unfinished();
         } else if self.mode.expects_answer() && unfinished.first() != Some(&b'>') {
             if self.replies.capture_unfinished() > MERGED_REPLY_BYTES {
@@ -225,7 +229,7 @@ impl UpstreamRelay {
                 return Some(self.lose());
             }
         } else if session.replies.is_empty() {
-            // It will not fit: what there is of it goes on, and nothing may come in between any more.
+            // The reply will not fit, so stream it. Nothing else may be written to the client until it ends.
             self.replies.stream_unfinished();
         }
         None
@@ -236,23 +240,24 @@ impl UpstreamRelay {
         self.replies.deliverable()
     }
 
-    /// Whether there are any.
+    /// Whether any reply bytes may be written to the client now.
     pub(in crate::session) fn has_deliverable(&self) -> bool {
         self.replies.has_deliverable()
     }
 
-    /// So many of their bytes have left.
+    /// Records that `count` deliverable bytes have been written.
     pub(in crate::session) fn delivered(&mut self, count: usize) {
         self.replies.delivered(count);
     }
 
-    /// Whether a reply is being delivered in parts, between which nothing may come.
+    /// Whether a reply is being streamed in parts, which must not be interleaved with other output.
     pub(in crate::session) fn is_streaming(&self) -> bool {
         self.replies.is_streaming()
     }
 }
 
-/// Whether this error says that a replica has refused a write. Redis 6.2 and Dragonfly wrap that of a script in their own.
+/// Whether this is a replica's `READONLY` error. Redis 6.2 and Dragonfly wrap it in a script error if a script caused
+/// it.
 fn is_readonly(error: &[u8]) -> bool {
     let wrapped = b" -READONLY ";
     error.starts_with(b"-READONLY")
@@ -264,23 +269,21 @@ fn is_echo(reply: &[u8], text: &[u8]) -> bool {
     reply.strip_prefix(b"$40\r\n").and_then(|rest| rest.strip_suffix(b"\r\n")) == Some(text)
 }
 
-// What has come from the upstream and has not been written to the client.
-//
-// Replies are delimited where they lie; how much of them may be written is a number, so that nothing is copied. A reply
-// that the proxy asked for is taken out. One that is longer than the buffer is passed on in parts.
-
-/// What has come from the upstream and has not been written to the client.
+/// Bytes received from the upstream and not yet written to the client.
+///
+/// Replies are delimited in place, and an offset marks how much may be written, so nothing is copied. Replies to the
+/// proxy's own commands are removed. A reply that is longer than the buffer is streamed in parts.
 #[derive(Debug)]
 pub(super) struct ReplyBuffer {
     bytes: BytesMut,
-    /// How much of it may be written to the client.
+    /// Number of leading bytes that may be written to the client.
     deliverable_len: usize,
-    /// How much of it the scanner has seen.
+    /// Number of leading bytes that the scanner has consumed.
     scanned_len: usize,
-    /// The reply that is being scanned is too long to be kept: what has come of it is delivered.
+    /// The current reply is too long to buffer, and is delivered as it arrives.
     streaming_reply: bool,
     scanner: ReplyScanner,
-    /// The front of a long answer to a question of the proxy's own.
+    /// The part received so far of a long reply to one of the proxy's own commands.
     captured: BytesMut,
 }
 
@@ -300,13 +303,13 @@ impl ReplyBuffer {
         self.bytes.len()
     }
 
-    /// Reads what has come; 0 at the stream's end.
+    /// Reads from the upstream. Returns the byte count, which is 0 at EOF.
     pub(super) fn read_from(&mut self, line: &mut Line, limit: usize) -> io::Result<usize> {
         client::make_room(&mut self.bytes, OUTPUT_CHUNK_BYTES.min(limit));
         line.try_read(&mut self.bytes)
     }
 
-    /// Looks for the end of the next reply; returns the reply's kind when it has come whole.
+    /// Scans for the end of the next reply. Returns the reply's type byte if it is complete.
     pub(super) fn next_end(&mut self) -> Result<Option<u8>, ReplyError> {
         let rest = self.bytes.get(self.scanned_len..).unwrap_or_default();
         if rest.is_empty() {
@@ -317,19 +320,19 @@ impl ReplyBuffer {
         Ok(scan.ended)
     }
 
-    /// The reply that has just ended; nothing when it was too long to be kept.
+    /// Returns the reply that has just ended, or an empty slice if it was too long to buffer.
     pub(super) fn last_reply(&self) -> &[u8] {
         let range = self.deliverable_len..self.scanned_len;
         self.bytes.get(range).filter(|_| !self.streaming_reply).unwrap_or_default()
     }
 
-    /// The reply that has just ended goes to the client.
+    /// Marks the reply that has just ended as deliverable to the client.
     pub(super) fn deliver_last(&mut self) {
         self.deliverable_len = self.scanned_len;
         self.streaming_reply = false;
     }
 
-    /// Takes out the reply that has just ended.
+    /// Removes and returns the reply that has just ended.
     pub(super) fn take_last(&mut self) -> BytesMut {
         let behind = self.bytes.split_off(self.scanned_len);
         self.captured.extend_from_slice(self.bytes.get(self.deliverable_len..).unwrap_or_default());
@@ -340,13 +343,14 @@ impl ReplyBuffer {
         std::mem::take(&mut self.captured)
     }
 
-    /// Everything goes to the client: these are no replies any more.
+    /// Marks all bytes as deliverable, without regard to reply boundaries.
     pub(super) fn deliver_all(&mut self) {
         self.deliverable_len = self.bytes.len();
         self.scanned_len = self.deliverable_len;
     }
 
-    /// Everything goes to the client but the lines that are `unwanted`. Only a line is kept until it is whole.
+    /// Marks all replies as deliverable except the `unwanted` ones. Only simple strings are held back until they are
+    /// complete; other replies are streamed.
     fn deliver_but(&mut self, mut unwanted: impl FnMut(&[u8]) -> bool) -> Result<(), ReplyError> {
         while self.next_end()?.is_some() {
             if unwanted(self.last_reply()) {
@@ -361,18 +365,18 @@ impl ReplyBuffer {
         Ok(())
     }
 
-    /// What has come of a reply that is not whole.
+    /// Returns the buffered part of an incomplete reply.
     pub(super) fn unfinished(&self) -> &[u8] {
         self.bytes.get(self.deliverable_len..).unwrap_or_default()
     }
 
-    /// The unfinished reply is delivered as it comes.
+    /// Starts or continues streaming the incomplete reply to the client.
     pub(super) fn stream_unfinished(&mut self) {
         self.deliverable_len = self.bytes.len();
         self.streaming_reply = true;
     }
 
-    /// Puts the unfinished reply, an answer to the proxy, aside to make room; returns how long it is by now.
+    /// Frees space by moving an incomplete reply to the proxy into `captured`. Returns the total length captured.
     pub(super) fn capture_unfinished(&mut self) -> usize {
         self.captured.extend_from_slice(self.bytes.get(self.deliverable_len..).unwrap_or_default());
         self.bytes.truncate(self.deliverable_len);
@@ -380,12 +384,12 @@ impl ReplyBuffer {
         self.captured.len()
     }
 
-    /// Whether a reply is being delivered in parts.
+    /// Whether a reply is being streamed in parts.
     pub(super) fn is_streaming(&self) -> bool {
         self.streaming_reply
     }
 
-    /// What may be written to the client now.
+    /// Returns the bytes that may be written to the client now.
     pub(super) fn deliverable(&self) -> &[u8] {
         self.bytes.get(..self.deliverable_len).unwrap_or_default()
     }
@@ -394,15 +398,15 @@ impl ReplyBuffer {
         self.deliverable_len > 0
     }
 
-    /// So many of the deliverable bytes have left.
+    /// Records that `count` deliverable bytes have been written.
     pub(super) fn delivered(&mut self, count: usize) {
         self.bytes.advance(count);
         self.deliverable_len -= count;
         self.scanned_len -= count;
     }
 
-    /// Nothing more will come. A reply that has begun to leave cannot be taken back: what has come of it follows. One that
-    /// has not is dropped.
+    /// Handles the end of the stream. An incomplete reply is dropped, unless it is being streamed: that cannot be
+    /// undone, so the bytes received are delivered.
     pub(super) fn end(&mut self) {
         if self.streaming_reply {
             self.deliverable_len = self.bytes.len();
@@ -411,19 +415,20 @@ impl ReplyBuffer {
         self.scanned_len = self.deliverable_len;
     }
 
-    /// What comes next is said by another connection, behind what may be delivered.
+    /// Prepares for replies from another connection, which will follow the bytes that are already deliverable.
     pub(super) fn restart(&mut self, reply_nesting: usize) {
         self.end();
         self.scanner = ReplyScanner::new(reply_nesting);
         self.captured = BytesMut::new();
     }
 
-    /// Gives back the memory of a buffer in which nothing is left.
+    /// Returns the buffer to the pool if it is empty or nearly so.
     pub(super) fn rest(&mut self) {
         client::give_back(&mut self.bytes);
     }
 
-    /// Reads what the client will not get any more, and counts the replies: `answered` gets the kind of each.
+    /// Reads and discards replies that the client will no longer receive. Calls `answered` with the type byte of each,
+    /// so that they can be counted.
     pub(super) fn read_and_discard(&mut self, line: &mut Line, mut answered: impl FnMut(u8)) -> io::Result<usize> {
         self.bytes.clear();
         (self.deliverable_len, self.scanned_len) = (0, 0);
@@ -439,7 +444,7 @@ impl ReplyBuffer {
 mod tests {
     use super::*;
 
-    /// A buffer into which this has come.
+    /// Returns a buffer that has received `bytes`.
     fn holding(bytes: &[u8]) -> ReplyBuffer {
         let mut buffer = ReplyBuffer::new(8);
         buffer.bytes.extend_from_slice(bytes);
@@ -447,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_the_proxy_is_taken_out_from_between_replies() {
+    fn reply_to_the_proxy_is_removed_from_between_others() {
         let mut buffer = holding(b"+OK\r\n$2\r\nhi\r\n:1\r\n");
         assert_eq!(buffer.next_end(), Ok(Some(b'+')));
         buffer.deliver_last();
@@ -462,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unwanted_line_is_left_out_however_it_is_cut() {
+    fn unwanted_line_is_filtered_at_any_chunk_size() {
         let stream = b"+one\r\n+own\r\n$6\r\n+own\r\n\r\n+own\r\n+two\r\n*2\r\n+own\r\n";
         for size in 1..=stream.len() {
             let mut buffer = holding(b"");
@@ -475,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_reply_cut_off_only_what_had_begun_to_leave_follows() {
+    fn truncated_reply_is_delivered_only_if_already_streaming() {
         let mut buffer = holding(b"+OK\r\n$9\r\nhal");
         assert_eq!(buffer.next_end(), Ok(Some(b'+')));
         buffer.deliver_last();
@@ -493,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_answer_to_the_proxy_is_put_aside_in_parts() {
+    fn long_reply_to_the_proxy_is_captured_in_parts() {
         let mut buffer = holding(b"$9\r\nfirst");
         assert_eq!(buffer.next_end(), Ok(None));
         assert_eq!(buffer.capture_unfinished(), 9);

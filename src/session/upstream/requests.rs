@@ -1,4 +1,5 @@
-//! From the client to the gate: whose each request is, and what may pass.
+//! The request path of the relay: decides whether the proxy or the upstream handles each request, and when it may pass
+//! the gate (the ordering barrier between the two).
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -11,20 +12,21 @@ use crate::router::{self, Destination, LocalRequest, Route, SessionMode};
 use crate::session::client::ClientStream;
 use crate::session::mode::{ConnectionState, Needs};
 
-/// What became of the request at the front of what was not looked at before.
+/// The result of processing the next unexamined request in the client's input.
 pub(in crate::session) enum RelayStep {
-    /// Go on with what follows it.
+    /// Continue with the next step.
     Onward,
-    /// Something else has to happen first.
+    /// Blocked until another event occurs, such as a reply or the completion of a lock command.
     Wait,
-    /// More has to be read from the client.
+    /// More input is needed from the client.
     ReadMore,
-    /// The session has to do this.
+    /// The session must handle this event.
     Do(RelayEvent),
 }
 
 impl UpstreamRelay {
-    /// Brings the requests that have come as far as they may go by themselves; never returns [`RelayStep::Onward`].
+    /// Processes buffered requests until the relay blocks, needs input or has an event for the session. Never returns
+    /// [`RelayStep::Onward`].
     pub(in crate::session) fn forward(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
         self.recheck_gate = false;
         if std::mem::take(&mut self.is_overdue)
@@ -58,11 +60,11 @@ impl UpstreamRelay {
             return RelayStep::ReadMore;
         }
         if !self.own_requests.is_empty() {
-            // They go behind what is to be sent, and in front of what is not.
+            // The proxy's own commands go after the bytes already cleared for sending, and before any further request.
             return RelayStep::Wait;
         }
         if self.is_cut_short() {
-            // What is answered from here on will be taken for the rest of it.
+            // The client will take all further replies for the rest of the truncated one.
             self.mode.give_up();
         }
         if self.mode.state() == ConnectionState::Raw {
@@ -77,13 +79,13 @@ impl UpstreamRelay {
         }
         match RequestDelimiter::beginning(unseen, router::is_word_wanted) {
             Beginning::Starved => RelayStep::ReadMore,
-            // Whether it is one is the server's to say: not every one skips what Redis skips.
+            // Only the server can say whether this is a request: not all servers skip the blank input that Redis skips.
             Beginning::Blank(length) if matches!(self.connection, UpstreamConnection::Closed) => {
                 client.input.advance(length);
                 RelayStep::Onward
             }
             Beginning::Blank(_) if session.in_flight > 0 => RelayStep::Wait,
-            // Such a line takes only requests that have a reply.
+            // A shared connection accepts only requests that get a reply.
             Beginning::Blank(length) if !self.has_own_line() => {
                 if self.send_len > 0 {
                     return RelayStep::Wait;
@@ -100,7 +102,7 @@ impl UpstreamRelay {
                 match self.choose_line(client, session, None).or_else(|| self.reach(session, false)) {
                     Some(RelayStep::Onward) => self.go_raw(session),
                     Some(step) => step,
-                    // Nobody else is there to say what is wrong with it.
+                    // The upstream is unreachable, so the proxy must report the protocol error itself.
                     None => self.read_when_settled(session, ReadFor::Authentication),
                 }
             }
@@ -108,7 +110,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// A request begins, and it is known whose it is.
+    /// Dispatches a request of which enough has arrived to determine its destination.
     fn direct(&mut self, client: &mut ClientStream, session: &SessionView<'_>, head: &Head) -> RelayStep {
         if let Some(step) = self.take_transactional(session, head) {
             return step;
@@ -129,21 +131,22 @@ impl UpstreamRelay {
                 }
                 match self.mode.state() {
                     ConnectionState::Normal => self.begin_reading(ReadFor::Running),
-                    // Nothing behind a QUIT is run.
+                    // Commands after QUIT are not run.
                     ConnectionState::Closing => RelayStep::ReadMore,
                     state @ (ConnectionState::Transaction | ConnectionState::Subscribed | ConnectionState::Muted)
                         if lock =>
                     {
                         self.begin_reading(ReadFor::Misplaced(state))
                     }
-                    // Of the others the upstream says what they are worth there.
+                    // In these states, let the upstream respond to the proxy's other commands.
                     _ => self.pass(client, session, head),
                 }
             }
         }
     }
 
-    /// Whether a command of ours may be read now: everything before it has been answered, and there is room for its reply.
+    /// Whether a command that the proxy handles may be read now: all earlier requests to the upstream have been
+    /// answered, and there is capacity for its reply.
     pub(super) fn may_take_own(&self, session: &SessionView<'_>) -> bool {
         let limits = &session.service.limits;
         let has_room =
@@ -151,7 +154,7 @@ impl UpstreamRelay {
         self.is_settled() && has_room
     }
 
-    /// A request for the upstream: passes when no lock command is under way, and the connection is open.
+    /// Forwards a request to the upstream, once no lock command is in flight and the connection is open.
     fn pass(&mut self, client: &mut ClientStream, session: &SessionView<'_>, head: &Head) -> RelayStep {
         if session.in_flight > 0 || self.mode.is_full() {
             return RelayStep::Wait;
@@ -188,7 +191,8 @@ impl UpstreamRelay {
         step
     }
 
-    /// Sees to the connection that a request needs, and to what has to be asked before it. `Some`: it does not pass now.
+    /// Opens or selects the connection that a request needs, and sends any queries that must precede it. Returns `Some`
+    /// if the request cannot be forwarded now.
     fn prepare(
         &mut self,
         client: &ClientStream,
@@ -203,7 +207,7 @@ impl UpstreamRelay {
             return Some(step);
         }
         if !self.is_open() {
-            // What clients say on connecting can be answered without the upstream, and does not wait for one that says nothing.
+            // The proxy can answer handshake commands itself, so they do not wait for an unresponsive upstream.
             match self.reach(session, self.is_greeting(head)) {
                 Some(RelayStep::Onward) => {}
                 Some(step) => return Some(step),
@@ -220,15 +224,16 @@ impl UpstreamRelay {
         self.cover_writes(command)
     }
 
-    /// Keeps account of a request that passes now.
+    /// Updates the tracked connection state for a request that is being forwarded.
     fn note_sent(&mut self, head: &Head, command: Relayed) {
         let is_alone = !self.mode.expects_reply();
-        // With more arguments it is refused, and changes nothing.
+        // RESET with arguments is refused and changes nothing.
         let effect = if command.effect == Effect::Reset && head.words != 1 { Effect::None } else { command.effect };
         match effect {
             Effect::Authenticate | Effect::Hello(_) => {
                 let has_password = effect == Effect::Authenticate || head.word(2) == b"auth";
-                // In a transaction it is only queued.
+                // In a transaction the command is only queued, so its reply does not show whether the password is
+                // right.
                 let decides = has_password && is_alone && self.mode.is_in_step();
                 self.admission.consent = if decides { Consent::NextReply } else { Consent::Unknown };
                 self.forget_refusal();
@@ -238,18 +243,19 @@ impl UpstreamRelay {
                 self.admission.consent = Consent::Unknown;
                 self.admission.is_resetting = true;
             }
-            // Before it is sent: what the proxy sends from now on may be run behind it.
+            // Install the filter before MONITOR is sent: any command that the proxy sends from now on may run after it.
             Effect::Monitor if self.monitor_filter.is_none() => self.monitor_filter = self.lines.monitor_filter(),
             _ => {}
         }
         self.mode.sent(effect);
-        // Clients ask for MAINT_NOTIFICATIONS on connecting. Only some servers know it, and an error leaves nothing.
+        // Clients request MAINT_NOTIFICATIONS on connecting. Only some servers support it, and an error leaves no
+        // state.
         self.contents.sent(command, command.topic == Topic::Client && head.word(1).is_empty() && is_alone);
         self.last_request = if command.introduces() { LastRequest::Introduction } else { LastRequest::Command };
         self.uncounted += 1;
     }
 
-    /// Whether it is known if a request with this effect will be answered; if not, that is being found out.
+    /// Returns whether it is known if a request with this effect will get a reply. If not, starts finding out.
     fn knows_whether_answered(&mut self, effect: Effect) -> bool {
         match self.mode.needs(effect) {
             Needs::Nothing => return true,
@@ -259,7 +265,7 @@ impl UpstreamRelay {
         false
     }
 
-    /// What there is of the request that has begun may be sent.
+    /// Clears the buffered part of the current request for sending.
     fn pass_on(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
         let unseen = client.input.get(self.send_len..).unwrap_or_default();
         match self.delimiter.advance(unseen) {
@@ -270,7 +276,8 @@ impl UpstreamRelay {
             Advance::Ended(length) => {
                 self.send_len += length;
                 let is_resetting = std::mem::take(&mut self.admission.is_resetting);
-                // Its answer is awaited only where commands of the proxy follow.
+                // Wait for the reply to RESET only if the proxy must then require its password or repeat its setup
+                // commands.
                 if is_resetting && (session.service.asks_for_password() || !self.upstreams.setup_commands().is_empty())
                 {
                     self.gate = RequestGate::Resetting;
@@ -286,7 +293,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// Opens the connection if need be, with a `probe` or without. `None`: it cannot be opened.
+    /// Opens the upstream connection if necessary. With `probe`, the attempt fails if the server does not answer in
+    /// time. Returns `None` if the connection cannot be opened.
     pub(super) fn reach(&mut self, session: &SessionView<'_>, probe: bool) -> Option<RelayStep> {
         match self.connection {
             UpstreamConnection::Open(_) => Some(RelayStep::Onward),
@@ -300,7 +308,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// The client's bytes cannot be understood: the upstream gets them as they are, and says what is wrong with them.
+    /// Switches to raw mode after malformed input: the bytes are forwarded unchanged, and the upstream reports the
+    /// error.
     fn go_raw(&mut self, session: &SessionView<'_>) -> RelayStep {
         if session.in_flight > 0 {
             return RelayStep::Wait;
@@ -310,7 +319,8 @@ impl UpstreamRelay {
         RelayStep::Onward
     }
 
-    /// What stands behind a RESET is another matter, or not, by what the upstream says to it.
+    /// Holds back the requests after a RESET until its reply arrives, because their handling depends on whether it
+    /// succeeded.
     fn await_reset(&mut self) -> RelayStep {
         let was_reset = self.mode.take_reset();
         if self.send_len > 0 || (self.expects_replies() && !was_reset) {
@@ -326,7 +336,7 @@ impl UpstreamRelay {
         RelayStep::Do(RelayEvent::Reset)
     }
 
-    /// `RESET` has taken the configured credentials away.
+    /// Sends the configured credentials again, after `RESET` has cleared them.
     fn show_credentials(&mut self) {
         let script = self.upstreams.setup_commands();
         if script.is_empty() {
@@ -365,7 +375,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// Throws away what there is of a refused request.
+    /// Discards the buffered part of a refused request.
     fn skip(&mut self, client: &mut ClientStream) -> RelayStep {
         match self.delimiter.advance(&client.input) {
             Advance::Inside => {
@@ -389,7 +399,7 @@ impl UpstreamRelay {
     }
 }
 
-/// What a client says about itself, in a request that is passed on: its name, or its library.
+/// Parses a forwarded request that sets the client's name or library, so that the proxy can record it too.
 fn introduction(session: &SessionView<'_>, topic: Topic, request: &[u8]) -> Option<LocalRequest> {
     let limits = session.service.request_limits(SessionMode::Open);
     let request = RequestDecoder::default().decode(&mut BytesMut::from(request), &limits).ok()??;
