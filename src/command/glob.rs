@@ -1,22 +1,22 @@
-//! Redis' glob-style patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and a backslash before what stands for itself.
+//! Redis glob-style patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and backslash escapes.
 
-/// Whether the pattern matches all of `text`, letters in any case, as the names of settings and commands are matched.
+/// Whether the pattern matches all of `text`, ignoring ASCII case. Used for the names of settings and commands.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_folded(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// Whether the pattern matches all of `text`, as keys are matched.
+/// Whether the pattern matches all of `text`, case-sensitively. Used for keys.
 pub fn matches_key(pattern: &[u8], text: &[u8]) -> bool {
     matches_folded(pattern, text, |byte| byte)
 }
 
-/// Compares bytes as `fold` has them.
+/// Matches after mapping each byte through `fold`.
 ///
-/// Takes time in proportion to the product of both lengths at most: only the last star is ever tried again, which is
-/// enough, since what a star further left could take, the last one can take as well.
+/// Takes at most O(pattern length × text length) time, because it backtracks only to the last star. That is sufficient:
+/// whatever an earlier star could consume, the last one can consume as well.
 fn matches_folded(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // What stands behind the last star, and the text from where it is tried next.
+    // The backtracking point: the pattern after the last star, and the text at which it was last tried.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', rest @ ..] = pattern {
@@ -39,7 +39,8 @@ fn matches_folded(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     }
 }
 
-/// The pattern behind its first element, when there is one and it matches `byte`. It is no star.
+/// Matches `byte` against the pattern's first element, which must not be a star. Returns the rest of the pattern, or
+/// `None` on a mismatch or an empty pattern.
 fn step(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     let (matched, rest) = match pattern {
         [b'?', rest @ ..] => (true, rest),
@@ -50,8 +51,8 @@ fn step(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     matched.then_some(rest)
 }
 
-/// Whether the class whose opening bracket stands before `class` has `byte`, and what is behind it. A class that is
-/// not closed ends with the pattern.
+/// Matches `byte` against a character class, given the pattern after the `[`. Returns the result and the pattern after
+/// the class. An unclosed class extends to the end of the pattern.
 fn class(class: &[u8], byte: u8, fold: fn(u8) -> u8) -> (bool, &[u8]) {
     let byte = fold(byte);
     let (negated, mut class) = match class {
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_matched_as_they_are_written() {
+    fn keys_are_matched_case_sensitively() {
         for (pattern, key, matches) in
             [("lock:*", "lock:a", true), ("lock:*", "Lock:a", false), ("[a-c]", "B", false), ("[A-C]", "B", true)]
         {
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_do_not_take_for_ever() {
+    fn many_stars_do_not_take_exponential_time() {
         let pattern = "a*".repeat(5_000) + "b";
         assert!(!matches(pattern.as_bytes(), "a".repeat(10_000).as_bytes()));
     }
@@ -156,7 +157,7 @@ mod tests {
         }
 
         #[test]
-        fn stars_match_what_a_plain_search_finds(pattern in "[ab*]{0,8}", text in "[ab]{0,8}") {
+        fn stars_match_like_a_naive_recursive_matcher(pattern in "[ab*]{0,8}", text in "[ab]{0,8}") {
             fn plain(pattern: &[u8], text: &[u8]) -> bool {
                 match (pattern, text) {
                     ([], text) => text.is_empty(),

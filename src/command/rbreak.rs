@@ -1,4 +1,4 @@
-//! `RBREAK key holder`: end somebody else's lock.
+//! `RBREAK key holder`: forcibly release another client's lock.
 
 use bytes::Bytes;
 
@@ -10,20 +10,20 @@ use crate::protocol::Reply;
 
 /// `RBREAK key holder`
 ///
-/// Releases the lock on `key` if its holder is the one that RINSPECT and RLOCKS show by this digest. The client has looked
-/// before: a lock that has changed hands since is left alone.
+/// Releases the lock on `key` if `holder` is the digest that RINSPECT and RLOCKS show for its holder. The digest makes
+/// this a compare-and-delete: a lock that has changed hands since the client inspected it is left alone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rbreak {
-    /// What is locked.
+    /// The lock to break.
     pub resource: Resource,
-    /// The digest of what signed it, in lower case.
+    /// The digest of the holder's token, in lower case.
     pub holder: String,
-    /// Who asks: address and name, for the log.
+    /// Address and name of the requesting client, for the log.
     pub client: String,
 }
 
 impl Rbreak {
-    /// Reads the arguments behind the command's name. Who asks is filled in by the session.
+    /// Parses the arguments after the command name. The session fills in `client`.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RBREAK.name, arguments);
         let (resource, holder) = (arguments.resource(limits)?, arguments.required()?);
@@ -33,23 +33,23 @@ impl Rbreak {
         Ok(Self { resource, holder: holder.to_ascii_lowercase(), client: String::new() })
     }
 
-    /// Whether this is the holder that is meant.
+    /// Whether `token` has the digest that the command names.
     pub fn is_holder(&self, token: &[u8]) -> bool {
         fingerprint(token) == self.holder
     }
 
-    /// Whether that holder had the lock, which it does not any more.
+    /// The reply: 1 if the named holder held the lock, which is now released, and otherwise 0.
     pub fn broken(held: bool) -> Reply {
         Reply::Integer(i64::from(held))
     }
 
-    /// The configuration does not allow it.
+    /// The error reply when the configuration disables RBREAK.
     pub fn switched_off() -> Reply {
         Reply::Error("ERR RBREAK is switched off in the proxy's configuration: rbreak".into())
     }
 }
 
-/// The command's line in the table.
+/// The command table entry for RBREAK.
 pub(super) static RBREAK: Entry = Entry {
     name: "rbreak",
     action: Action::Lock(LockVerb::Rbreak),

@@ -1,4 +1,4 @@
-//! `REXTEND` and `RMEXTEND`: keep a lock longer, or several.
+//! `REXTEND` and `RMEXTEND`: extend one lock or several.
 
 use std::sync::Arc;
 
@@ -11,19 +11,19 @@ use crate::protocol::Reply;
 
 /// `REXTEND key token ttl`
 ///
-/// Lets the lock that this token holds on `key` live for the longer of what it has left and `ttl` milliseconds.
+/// Sets the TTL of the lock that `token` holds on `key` to `ttl` milliseconds, unless its remaining TTL is longer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rextend {
-    /// What is locked.
+    /// The lock to extend.
     pub resource: Resource,
-    /// What signed it.
+    /// The holder's token.
     pub token: Token,
-    /// For how long from now.
+    /// The requested TTL, counted from now.
     pub ttl: Ttl,
 }
 
 impl Rextend {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(REXTEND.name, arguments);
         let command =
@@ -32,12 +32,12 @@ impl Rextend {
         Ok(command)
     }
 
-    /// The lock is held on: for how many milliseconds the holder may count on it now.
+    /// The reply on success: the new validity, which is how many milliseconds the holder may rely on the lock.
     pub fn extended(validity: Validity) -> Reply {
         super::milliseconds(validity)
     }
 
-    /// The token holds the lock no longer.
+    /// The reply when the token no longer holds the lock.
     pub fn lost() -> Reply {
         Reply::Null
     }
@@ -45,20 +45,20 @@ impl Rextend {
 
 /// `RMEXTEND numkeys key [key …] token ttl`
 ///
-/// Lets the locks that this token holds live for the longer of what each has left and `ttl` milliseconds. Replies are
-/// those of [`Rextend`]: null when any is lost.
+/// Sets the TTL of each lock that `token` holds to `ttl` milliseconds, unless its remaining TTL is longer. The replies
+/// are those of [`Rextend`]: null if any of the locks is lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rmextend {
-    /// What is locked: at least one, none twice.
+    /// The locks to extend: at least one, without duplicates.
     pub resources: Arc<[Resource]>,
-    /// What signed them.
+    /// The holder's token.
     pub token: Token,
-    /// For how long from now.
+    /// The requested TTL, counted from now.
     pub ttl: Ttl,
 }
 
 impl Rmextend {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RMEXTEND.name, arguments);
         let command =
@@ -68,7 +68,7 @@ impl Rmextend {
     }
 }
 
-/// The command's line in the table.
+/// The command table entry for REXTEND.
 pub(super) static REXTEND: Entry = Entry {
     name: "rextend",
     action: Action::Lock(LockVerb::Rextend),
@@ -89,7 +89,7 @@ pub(super) static REXTEND: Entry = Entry {
     subcommands: &[],
 };
 
-/// The command's line in the table.
+/// The command table entry for RMEXTEND.
 pub(super) static RMEXTEND: Entry = Entry {
     name: "rmextend",
     action: Action::Lock(LockVerb::Rmextend),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_answers_the_validity_and_a_loss_null() {
+    fn reply_is_the_validity_or_null_if_the_lock_is_lost() {
         let now = Moment::from_micros(5);
         let ttl = Ttl::from_millis(4).expect("in range");
         let validity = Validity::at(now, now, ttl, Drift::from_parts_per_million(10_000)).expect("time is left");

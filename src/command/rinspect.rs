@@ -1,4 +1,4 @@
-//! `RINSPECT key`: look at a lock.
+//! `RINSPECT key`: show the state of a lock.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -16,32 +16,32 @@ pub(super) const HOLDER_DIGITS: usize = 12;
 
 /// `RINSPECT key`
 ///
-/// Asks every primary who holds `key`, and for how long; changes nothing, and shows no token.
+/// Queries every primary for the holder and remaining TTL of `key`. Changes nothing and reveals no token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rinspect {
-    /// What is looked at.
+    /// The lock to inspect.
     pub resource: Resource,
 }
 
-/// What was found, where this proxy knows it.
+/// The result of inspecting a lock, together with what this proxy knows about it locally.
 #[derive(Debug)]
 pub struct FoundLock<'a> {
     pub state: LockState,
     pub mode: Option<LockMode>,
-    /// How many hold it.
+    /// Number of holders.
     pub holders: usize,
-    /// What signed it for one of them, and for how long; without an end, for ever.
+    /// One holder's token and remaining TTL. The TTL is `None` if the record never expires.
     pub holder: Option<(&'a [u8], Option<Duration>)>,
-    /// That one's client, if the lock is bound to its connection.
+    /// The name of that holder's client, if the lock is bound to its connection.
     pub session: Option<String>,
-    /// How many wait for it.
+    /// Number of waiters at this proxy.
     pub waiters: usize,
-    /// What each primary said.
+    /// The vote of each primary.
     pub inspect: &'a InspectTally,
 }
 
 impl Rinspect {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RINSPECT.name, arguments);
         let command = Self { resource: arguments.resource(limits)? };
@@ -49,7 +49,7 @@ impl Rinspect {
         Ok(command)
     }
 
-    /// What was found, by primaries at these addresses.
+    /// Builds the reply. `primaries` yields the ID and address of each primary.
     pub fn found<'a>(found: FoundLock<'_>, primaries: impl Iterator<Item = (NodeId, &'a str)>) -> Reply {
         let FoundLock { state, mode, holders, holder, session, waiters, inspect } = found;
         let (token, remaining) = holder.unzip();
@@ -95,7 +95,7 @@ pub(super) fn word(word: &'static str) -> Reply {
     Reply::Bulk(Bytes::from_static(word.as_bytes()))
 }
 
-/// How a lock is held, in a word.
+/// Returns the name of a lock mode as it appears in replies.
 pub(super) fn mode_word(mode: LockMode) -> Reply {
     word(match mode {
         LockMode::Exclusive => "exclusive",
@@ -116,7 +116,8 @@ pub(super) fn millis(duration: Duration) -> Reply {
     Reply::Integer(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Distinguishes holders without showing what one needs to release the lock.
+/// Returns a short digest of a token, which distinguishes holders without revealing the token needed to release the
+/// lock.
 pub fn fingerprint(token: &[u8]) -> String {
     let mut digits = String::new();
     for byte in Sha256::digest(token).iter().take(HOLDER_DIGITS / 2) {
@@ -125,7 +126,7 @@ pub fn fingerprint(token: &[u8]) -> String {
     digits
 }
 
-/// The command's line in the table.
+/// The command table entry for RINSPECT.
 pub(super) static RINSPECT: Entry = Entry {
     name: "rinspect",
     action: Action::Lock(LockVerb::Rinspect),

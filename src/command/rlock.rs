@@ -1,4 +1,4 @@
-//! `RLOCK` and `RMLOCK`: take a lock, or several as one.
+//! `RLOCK` and `RMLOCK`: acquire one lock, or several as a unit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,22 +12,26 @@ use crate::protocol::{Reply, encode_push};
 
 /// `RLOCK key ttl [OWNER name] [WAIT milliseconds] [FENCE | SHARED | PERMITS count] [SESSION [NOTIFY]]`
 ///
-/// Takes the lock on `key` for `ttl` milliseconds. With OWNER a retry is safe: the owner that holds the lock already
-/// takes it over, with a new token. With WAIT the client waits for it, with FENCE it gets a number that grows from grant
-/// to grant. With SHARED others hold it at the same time who say so as well, with PERMITS so many do. With SESSION the lock
-/// lives as long as the connection.
+/// Acquires the lock on `key` for `ttl` milliseconds.
+///
+/// - OWNER makes a retry safe: an owner that already holds the lock takes it over with a new token.
+/// - WAIT blocks until the lock is granted or the timeout expires.
+/// - FENCE returns a fencing token, a number that increases with each grant.
+/// - SHARED lets all clients that pass SHARED hold the lock concurrently.
+/// - PERMITS lets up to `count` clients hold the lock concurrently, like a semaphore.
+/// - SESSION keeps the lock alive as long as the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rlock {
-    /// What to lock.
+    /// The lock to acquire.
     pub resource: Resource,
-    /// For how long.
+    /// The requested TTL.
     pub ttl: Ttl,
-    /// What stands behind the ttl.
+    /// The options after the TTL.
     pub options: Options,
 }
 
 impl Rlock {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RLOCK.name, arguments);
         let resource = arguments.resource(limits)?;
@@ -36,21 +40,21 @@ impl Rlock {
         Ok(Self { resource, ttl, options })
     }
 
-    /// The lock is held: the token that signs it, and for how many milliseconds the holder may count on it; the fencing
-    /// token, when it was asked for.
+    /// The reply on success: the lock's token, its validity (how many milliseconds the holder may rely on it), and the
+    /// fencing token if one was requested.
     pub fn granted(token: &Token, validity: Validity, fence: Option<u64>) -> Reply {
         Reply::Grant { token: token.clone(), validity, fence }
     }
 
-    /// Appends the push for a client that asked for NOTIFY, when a lock that was bound to its connection is held no longer: RESP3's
-    /// push `rlock-lost`, the key, the token.
+    /// Appends the RESP3 push that tells a NOTIFY client that it has lost a session lock: `rlock-lost`, the key and the
+    /// token.
     pub fn encode_loss(resource: &Resource, token: &Token, out: &mut BytesMut) {
         let (name, token) = (resource.client_name(), resource.client_token(token));
         let parts = [b"rlock-lost", name.as_bytes(), token.as_bytes()];
         encode_push(&parts.map(|part| Reply::Bulk(Bytes::copy_from_slice(part))), out);
     }
 
-    /// Somebody else holds it.
+    /// The reply when another client holds the lock.
     pub fn refused() -> Reply {
         Reply::NullArray
     }
@@ -58,19 +62,19 @@ impl Rlock {
 
 /// `RMLOCK numkeys key [key …] ttl [OWNER name] [WAIT milliseconds] [SHARED] [SESSION [NOTIFY]]`
 ///
-/// Takes all of these locks with one token, or none of them. Replies are those of [`Rlock`].
+/// Acquires all of the locks with one token, or none of them. The replies are those of [`Rlock`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rmlock {
-    /// What to lock: at least one, none twice.
+    /// The locks to acquire: at least one, without duplicates.
     pub resources: Arc<[Resource]>,
-    /// For how long.
+    /// The requested TTL.
     pub ttl: Ttl,
-    /// OWNER, WAIT, SHARED, SESSION; neither FENCE nor PERMITS.
+    /// The options after the TTL. FENCE and PERMITS are not allowed.
     pub options: Options,
 }
 
 impl Rmlock {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RMLOCK.name, arguments);
         let resources = arguments.resources(limits)?;
@@ -80,32 +84,33 @@ impl Rmlock {
     }
 }
 
-/// The options of a command that takes locks.
+/// The options of RLOCK and RMLOCK.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Options {
-    /// In whose name.
+    /// The owner's name, from OWNER.
     pub owner: Option<Owner>,
-    /// How long to wait for the lock; zero: not at all.
+    /// How long to wait for the lock. Zero means not to wait.
     pub wait: Duration,
-    /// Whether others may hold the lock at the same time who say so as well.
+    /// Whether to acquire a shared lock, which other SHARED requests may hold concurrently.
     pub shared: bool,
-    /// Whether a fencing token is wanted.
+    /// Whether to return a fencing token.
     pub fence: bool,
-    /// How many may hold the lock at a time, where that is more than one client's matter.
+    /// Maximum number of concurrent holders, if the lock is used as a semaphore.
     pub permits: Option<Permits>,
-    /// Whether the lock is bound to the connection.
+    /// Set if the lock is to be bound to the connection.
     pub session: Option<Binding>,
 }
 
-/// How a lock is bound to its connection.
+/// The options of a session lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Binding {
-    /// Whether a push reports its loss.
+    /// Whether to send a push if the lock is lost.
     pub notify: bool,
 }
 
 impl Options {
-    /// Reads everything that is left. The ttl has been read before, since SESSION asks for more of it.
+    /// Parses the remaining arguments. Takes the `ttl` that was parsed earlier, because SESSION requires a higher
+    /// minimum.
     pub(super) fn parse(
         arguments: &mut ArgumentCursor<'_>,
         ttl: Ttl,
@@ -147,13 +152,13 @@ impl Options {
         !self.wait.is_zero()
     }
 
-    /// Whether it asks for a push.
+    /// Whether the client requested a push on loss (NOTIFY).
     pub fn notifies(&self) -> bool {
         self.session.is_some_and(|binding| binding.notify)
     }
 }
 
-/// The command's line in the table.
+/// The command table entry for RLOCK.
 pub(super) static RLOCK: Entry = Entry {
     name: "rlock",
     action: Action::Lock(LockVerb::Rlock),
@@ -179,7 +184,7 @@ pub(super) static RLOCK: Entry = Entry {
     subcommands: &[],
 };
 
-/// The command's line in the table.
+/// The command table entry for RMLOCK.
 pub(super) static RMLOCK: Entry = Entry {
     name: "rmlock",
     action: Action::Lock(LockVerb::Rmlock),
@@ -204,7 +209,7 @@ pub(super) static RMLOCK: Entry = Entry {
     subcommands: &[],
 };
 
-/// What a command of this layout takes, as documentation shows it.
+/// This and the following constants describe the options for COMMAND DOCS.
 const OWNER: Argument = Argument::new("name", ArgumentKind::String).token("OWNER").optional();
 const WAIT: Argument = Argument::new("milliseconds", ArgumentKind::Integer).token("WAIT").optional();
 const FENCE: Argument = Argument::pure_token("fence", "FENCE").optional();
@@ -243,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_after_owner_is_its_value_whatever_it_says() {
+    fn owner_name_may_equal_an_option_keyword() {
         assert_eq!(parse("job 4 owner OWNER").map(|command| command.options.owner), Ok(Some(owner("OWNER"))));
         assert_eq!(parse("job 4 OwNeR WAIT").map(|command| command.options.owner), Ok(Some(owner("WAIT"))));
     }
@@ -270,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn options_stand_in_any_order_and_any_case() {
+    fn options_are_accepted_in_any_order_and_case() {
         let all = Options {
             owner: Some(owner("wait")),
             wait: Duration::from_millis(5),
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_wait_has_three_ways_to_be_wrong() {
+    fn malformed_negative_or_excessive_wait_is_rejected() {
         for word in ["", "x", "1.0", "01", "99999999999999999999"] {
             assert_eq!(parse(&format!("job 1000 WAIT {word}")), Err(CommandError::Timeout), "{word:?}");
         }
@@ -330,14 +335,14 @@ mod tests {
     }
 
     #[test]
-    fn a_session_asks_for_a_ttl_in_which_it_can_be_renewed() {
+    fn session_requires_a_ttl_long_enough_to_renew() {
         let range = CommandError::TtlRange { command: "rlock", smallest_ms: 100, largest_ms: 60_000 };
         assert_eq!(parse("job 99 SESSION"), Err(range));
         assert!(parse("job 100 SESSION").is_ok());
     }
 
     #[test]
-    fn a_loss_is_told_by_a_push_that_names_the_key_and_the_token() {
+    fn loss_push_contains_the_key_and_the_token() {
         let command = parse("job 4").expect("valid");
         let mut out = BytesMut::new();
         Rlock::encode_loss(&command.resource, &Token::sign(None, [0; 20]), &mut out);
@@ -360,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_the_token_and_the_validity_and_a_refusal_is_null() {
+    fn grant_has_token_and_validity_and_refusal_is_null() {
         let token = Token::sign(None, [0xab; 20]);
         let ttl = Ttl::from_millis(30_000).expect("in range");
         let now = Moment::from_micros(5);
@@ -392,7 +397,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_refused_with_an_error_of_the_closed_list(
+        fn arbitrary_arguments_yield_only_known_errors(
             arguments in prop::collection::vec(prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from),
                 "(?i)owner|wait|fence|shared|permits|session|notify|[0-9]{1,20}|-?[0-9]".prop_map(Bytes::from),

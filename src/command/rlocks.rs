@@ -1,4 +1,4 @@
-//! `RLOCKS [MATCH pattern] [COUNT n]`: which locks are held.
+//! `RLOCKS [MATCH pattern] [COUNT n]`: list the held locks.
 
 use std::time::Duration;
 
@@ -13,33 +13,33 @@ use crate::protocol::Reply;
 
 /// `RLOCKS [MATCH pattern] [COUNT n]`
 ///
-/// Reads the names on the primaries, some at a time, and asks all of them who holds each.
+/// Scans the primaries for lock names in batches, and queries all primaries for the holders of each lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rlocks {
-    /// A glob-style pattern for names.
+    /// A glob-style pattern that lock names must match.
     pub pattern: Bytes,
-    /// How many are listed at most.
+    /// Maximum number of entries to list.
     pub count: usize,
 }
 
-/// A lock that a quorum shows to be held, by one of its holders.
+/// An entry of the listing: one holder of a lock that a quorum reports as held.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldLock {
-    /// As clients name it.
+    /// The lock's name as clients know it.
     pub resource: Resource,
     pub mode: LockMode,
-    /// `None`: its record has no end.
+    /// The remaining TTL, or `None` if the record never expires.
     pub remaining: Option<Duration>,
-    /// What signed it.
+    /// The holder's token.
     pub token: Bytes,
-    /// The client to whose connection it is bound, where this proxy knows it.
+    /// The client to whose connection the lock is bound, if this proxy knows it.
     pub session: Option<String>,
-    /// How many wait for it at this proxy.
+    /// Number of waiters at this proxy.
     pub waiters: usize,
 }
 
 impl Rlocks {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], _limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RLOCKS.name, arguments);
         let (mut pattern, mut count) = (None, None);
@@ -58,14 +58,14 @@ impl Rlocks {
         Ok(Self { pattern, count: count.unwrap_or(LISTED_LOCKS_DEFAULT) })
     }
 
-    /// One map for each lock, or for each of its holders.
+    /// Builds the reply: an array with one map for each holder of each lock.
     pub fn found(locks: Vec<HeldLock>) -> Reply {
         Reply::Array(locks.into_iter().map(HeldLock::into_reply).collect())
     }
 }
 
 impl HeldLock {
-    /// About how many bytes of a reply it takes.
+    /// Returns the approximate encoded size of this entry.
     pub fn reply_bytes(&self) -> usize {
         200 + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
     }
@@ -84,7 +84,7 @@ impl HeldLock {
     }
 }
 
-/// The command's line in the table.
+/// The command table entry for RLOCKS.
 pub(super) static RLOCKS: Entry = Entry {
     name: "rlocks",
     action: Action::Lock(LockVerb::Rlocks),

@@ -1,4 +1,5 @@
-//! `RPRIMARIES [APPLY [WITHOUT primary ...] | BEGIN [confirmation]]`: look at the primaries, or change the members of the set.
+//! `RPRIMARIES [APPLY [WITHOUT primary ...] | BEGIN [confirmation]]`: show the primaries, or change the members of the
+//! set.
 
 use bytes::Bytes;
 
@@ -10,22 +11,23 @@ use crate::protocol::Reply;
 /// `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyPrimaries {
-    /// Who asks: address and name, for the log.
+    /// Address and name of the requesting client, for the log.
     pub client: String,
     pub order: Box<MembersOrder>,
 }
 
-/// What is to become of the members.
+/// The requested membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembersOrder {
-    /// The next step towards the primaries that this proxy is configured with, less these.
+    /// Takes the next step towards this proxy's configured primaries, excluding those in `without`.
     Apply { without: Vec<String> },
-    /// The plan by which a set that cannot go on begins again; with the word that confirms it, the beginning.
+    /// Restarts a set that can no longer make progress. Without a confirmation code, only returns the plan and its
+    /// code.
     Begin { confirmation: Option<String> },
 }
 
 impl ApplyPrimaries {
-    /// What the step was, in a word for programs and in a sentence; behind a plan, the word that confirms it.
+    /// Builds the reply: a machine-readable state, a human-readable message and, for a plan, its confirmation code.
     pub fn applied(state: &'static str, sentence: String, confirmation: Option<String>) -> Reply {
         let parts = [state.to_owned(), sentence].into_iter().chain(confirmation);
         Reply::Array(parts.map(|part| Reply::Bulk(part.into_bytes().into())).collect())
@@ -33,7 +35,7 @@ impl ApplyPrimaries {
 }
 
 impl LockCommand {
-    /// Reads the arguments behind RPRIMARIES. Who asks is filled in by the session.
+    /// Parses the arguments of RPRIMARIES. The session fills in `client`.
     pub fn look_or_apply(arguments: &[Bytes]) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RPRIMARIES.name, arguments);
         let text = |word: &Bytes| String::from_utf8_lossy(&word[..word.len().min(MEMBER_NAME_BYTES + 1)]).into_owned();
@@ -53,7 +55,7 @@ impl LockCommand {
     }
 }
 
-/// The command's line in the table.
+/// The command table entry for RPRIMARIES.
 pub(super) static RPRIMARIES: Entry = Entry {
     name: "rprimaries",
     action: Action::Lock(LockVerb::Rprimaries),
@@ -95,7 +97,7 @@ mod tests {
     use crate::command::tests_support::words;
 
     #[test]
-    fn it_shows_unless_it_is_asked_to_apply() {
+    fn arguments_select_show_apply_or_begin() {
         assert_eq!(LockCommand::look_or_apply(&[]), Ok(LockCommand::Rprimaries));
         for (line, order) in [
             ("apply", MembersOrder::Apply { without: vec![] }),

@@ -1,4 +1,4 @@
-//! `RUNLOCK` and `RMUNLOCK`: give a lock back, or several.
+//! `RUNLOCK` and `RMUNLOCK`: release one lock or several.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use crate::protocol::Reply;
 
 /// `RUNLOCK key token`
 ///
-/// Releases the lock on `key` when this token holds it.
+/// Releases the lock on `key` if `token` holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Runlock {
-    /// What is locked.
+    /// The lock to release.
     pub resource: Resource,
-    /// What signed it.
+    /// The holder's token.
     pub token: Token,
 }
 
 impl Runlock {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RUNLOCK.name, arguments);
         let command = Self { resource: arguments.resource(limits)?, token: arguments.token()? };
@@ -29,7 +29,7 @@ impl Runlock {
         Ok(command)
     }
 
-    /// Whether the token held the lock, which it does not any more.
+    /// The reply: 1 if the token held the lock, which is now released, and otherwise 0.
     pub fn released(held: bool) -> Reply {
         Reply::Integer(i64::from(held))
     }
@@ -37,17 +37,17 @@ impl Runlock {
 
 /// `RMUNLOCK numkeys key [key …] token`
 ///
-/// Releases those of these locks that the token holds.
+/// Releases each of the locks that `token` holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rmunlock {
-    /// What is locked: at least one, none twice.
+    /// The locks to release: at least one, without duplicates.
     pub resources: Arc<[Resource]>,
-    /// What signed them.
+    /// The holder's token.
     pub token: Token,
 }
 
 impl Rmunlock {
-    /// Reads the arguments behind the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RMUNLOCK.name, arguments);
         let command = Self { resources: arguments.resources(limits)?, token: arguments.token()? };
@@ -55,14 +55,14 @@ impl Rmunlock {
         Ok(command)
     }
 
-    /// How many of them the token held, which it does not any more.
+    /// The reply: the number of locks that the token held, which are now released.
     pub fn released(count: usize) -> Reply {
-        // At most 64.
+        // The count is at most 64, so the conversion cannot fail.
         Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 }
 
-/// The command's line in the table.
+/// The command table entry for RUNLOCK.
 pub(super) static RUNLOCK: Entry = Entry {
     name: "runlock",
     action: Action::Lock(LockVerb::Runlock),
@@ -79,7 +79,7 @@ pub(super) static RUNLOCK: Entry = Entry {
     subcommands: &[],
 };
 
-/// The command's line in the table.
+/// The command table entry for RMUNLOCK.
 pub(super) static RMUNLOCK: Entry = Entry {
     name: "rmunlock",
     action: Action::Lock(LockVerb::Rmunlock),
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_answers_one_and_a_release_of_nothing_zero() {
+    fn reply_is_one_if_the_lock_was_held_and_zero_otherwise() {
         assert_eq!(Runlock::released(true), Reply::Integer(1));
         assert_eq!(Runlock::released(false), Reply::Integer(0));
     }

@@ -1,18 +1,18 @@
-//! All commands that the proxy answers itself, as one table.
+//! The command table: all commands that the proxy handles itself.
 //!
-//! Everything that depends on a command's name reads this table: the router (which command, how many arguments, is a
-//! password due), the COMMAND family (what clients route by, what redis-cli hints and helps with) and the HELP
-//! subcommands. So a command cannot be routed and unlisted, or listed and unanswered.
+//! Everything that depends on a command's name reads this table: the router (lookup, arity, whether authentication is
+//! required), the COMMAND family (which clients use for routing, and redis-cli for hints and help) and the HELP
+//! subcommands. So every routed command is listed, and every listed command is handled.
 //!
-//! Names, flags, categories and argument types are those of Redis, in its case; what they mean stands in
-//! <https://redis.io/docs/latest/commands/command/> and <https://redis.io/docs/latest/commands/command-docs/>. The
-//! row of a lock command is in the file of that command.
+//! Names, flags, categories and argument types are spelled as in Redis, and are documented at
+//! <https://redis.io/docs/latest/commands/command/> and <https://redis.io/docs/latest/commands/command-docs/>. A lock
+//! command's entry is defined in that command's file.
 
 use bytes::Bytes;
 
 use super::{CommandError, rbreak, rextend, rinspect, rlock, rlocks, rprimaries, runlock};
 
-/// The commands, in the order in which they are looked for: lock commands first, they come most often.
+/// All commands in lookup order. Lock commands come first, because they are the most frequent.
 pub static COMMANDS: &[&Entry] = &[
     &rlock::RLOCK,
     &runlock::RUNLOCK,
@@ -40,42 +40,42 @@ pub static COMMANDS: &[&Entry] = &[
 /// One command or subcommand.
 #[derive(Debug)]
 pub struct Entry {
-    /// In lower case; a subcommand's stands behind its container's and a bar: `client|setname`.
+    /// The name in lower case. A subcommand's is prefixed with its container's name and a bar: `client|setname`.
     pub name: &'static str,
-    /// Who answers.
+    /// How the command is handled.
     pub action: Action,
-    /// Words of a request, its name included: exactly so many, or, when negative, at least.
+    /// Number of words in a request, including the name. A negative value means at least that many.
     pub arity: i32,
-    /// How it behaves: `write`, `noscript`, `no_auth` …
+    /// Redis command flags: `write`, `noscript`, `no_auth` …
     pub flags: &'static [&'static str],
-    /// Where its keys are.
+    /// The positions of the key arguments.
     pub keys: Keys,
-    /// Access categories with their `@`.
+    /// ACL categories, including the leading `@`.
     pub categories: &'static [&'static str],
     /// Hints for clients that spread commands over several servers.
     pub tips: &'static [&'static str],
-    /// What it does, in one line.
+    /// A one-line description.
     pub summary: &'static str,
-    /// Since which version, of Redis or (lock commands) of the proxy.
+    /// The version that introduced the command: the proxy's for lock commands, otherwise that of Redis.
     pub since: &'static str,
-    /// Under what help lists it.
+    /// The group under which help lists the command.
     pub group: &'static str,
-    /// What it costs.
+    /// The time complexity.
     pub complexity: &'static str,
-    /// The arguments behind its name.
+    /// The arguments after the name.
     pub arguments: &'static [Argument],
     /// Its subcommands.
     pub subcommands: &'static [Entry],
 }
 
-/// Who answers a command.
+/// How a command is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// The primaries.
+    /// As a lock command, by the primaries.
     Lock(LockVerb),
-    /// The proxy, from what it knows.
+    /// By the proxy, from its local state.
     Local(LocalCommand),
-    /// Nobody: one of its subcommands has to be named, which its arity sees to.
+    /// Only through its subcommands. The arity ensures that a request names one.
     Subcommands,
 }
 
@@ -104,7 +104,7 @@ pub enum LockVerb {
     Rbreak,
 }
 
-/// The names of the commands that the proxy answers from what it knows.
+/// The commands that the proxy answers from its local state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LocalCommand {
     /// `PING [message]`
@@ -163,22 +163,22 @@ pub enum LocalCommand {
     Quit,
 }
 
-/// Where a command's keys are.
+/// The positions of a command's key arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
-    /// It has none.
+    /// The command takes no keys.
     None,
-    /// The word behind its name, used as these flags of a key specification say.
+    /// The first argument is the key. Holds the flags of the key specification.
     First(&'static [&'static str]),
-    /// As many as the word behind its name says, behind that word, used as these flags say.
+    /// The first argument is the number of keys, and the keys follow it. Holds the flags of the key specification.
     Counted(&'static [&'static str]),
 }
 
 impl Keys {
-    /// Places of the first and the last key in a request, and the step between two.
+    /// Returns the positions of the first and the last key in a request, and the step between keys.
     pub fn positions(self) -> (i64, i64, i64) {
         match self {
-            // Where they are counted, only a key specification can say.
+            // Only a key specification can describe a variable number of keys.
             Self::None | Self::Counted(_) => (0, 0, 0),
             Self::First(_) => (1, 1, 1),
         }
@@ -188,39 +188,39 @@ impl Keys {
 /// One argument of a command, as documentation and hints show it.
 #[derive(Debug)]
 pub struct Argument {
-    /// What it is called.
+    /// The display name.
     pub name: &'static str,
-    /// What it may be.
+    /// The argument's type.
     pub kind: ArgumentKind,
-    /// The word that stands in front of it, or is all of it.
+    /// The keyword that precedes the value or, for a pure token, is the whole argument.
     pub token: Option<&'static str>,
     /// `optional`, `multiple`
     pub flags: &'static [&'static str],
-    /// The parts of a block, the choices of a oneof.
+    /// The parts of a block, or the alternatives of a oneof.
     pub arguments: &'static [Argument],
 }
 
-/// What an argument may be.
+/// The type of an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArgumentKind {
     /// Any bytes.
     String,
     /// A signed 64-bit integer.
     Integer,
-    /// The name of a key: the command's first key specification.
+    /// A key name, described by the command's first key specification.
     Key,
     /// A glob-style pattern.
     Pattern,
-    /// A word that stands for itself.
+    /// A keyword without a value.
     PureToken,
-    /// One of several.
+    /// Exactly one of several nested arguments.
     OneOf,
-    /// Several that belong together.
+    /// A group of nested arguments.
     Block,
 }
 
 impl ArgumentKind {
-    /// As COMMAND DOCS names it.
+    /// Returns the type's name in COMMAND DOCS.
     pub fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -273,29 +273,29 @@ impl Argument {
 }
 
 impl Entry {
-    /// Whether a request of `words` words, the command's own included, fits.
+    /// Whether the arity allows a request of `words` words, including the command name.
     pub fn takes(&self, words: usize) -> bool {
         let named = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);
         if self.arity < 0 { words >= named } else { words == named }
     }
 
-    /// Whether it is answered before the connection has authenticated.
+    /// Whether the command is allowed before the connection has authenticated.
     pub fn needs_no_authentication(&self) -> bool {
         self.flags.contains(&"no_auth")
     }
 
-    /// How many words its name has in a request.
+    /// Returns the number of words that the name takes in a request: 2 for a subcommand, otherwise 1.
     pub fn name_words(&self) -> usize {
         if self.name.contains('|') { 2 } else { 1 }
     }
 
-    /// The last word of its name.
+    /// Returns the name without the container prefix.
     pub fn last_word(&self) -> &'static str {
         self.name.rsplit('|').next().unwrap_or(self.name)
     }
 }
 
-/// The command that a request names; its first word, and for a container also the second, in any case.
+/// Looks up a request's command by its first word and, for a container, its second. Ignores case.
 pub fn find(words: &[Bytes]) -> Result<&'static Entry, CommandError> {
     let (name, arguments) = words.split_first().map_or((&[][..], words), |(name, rest)| (&name[..], rest));
     let Some(entry) = COMMANDS.iter().find(|entry| name.eq_ignore_ascii_case(entry.name.as_bytes())) else {
@@ -307,12 +307,12 @@ pub fn find(words: &[Bytes]) -> Result<&'static Entry, CommandError> {
     }
 }
 
-/// The command or subcommand of this name, as COMMAND INFO takes it: `ping`, `client|list`.
+/// Looks up a command or subcommand by its full name, as COMMAND INFO does: `ping`, `client|list`.
 pub fn find_by_name(name: &[u8]) -> Option<&'static Entry> {
     all().find(|entry| name.eq_ignore_ascii_case(entry.name.as_bytes()))
 }
 
-/// Whether this is the name of a lock command, in lower case.
+/// Whether `name`, which must be in lower case, is a lock command.
 pub fn is_lock_command(name: &[u8]) -> bool {
     COMMANDS
         .iter()
@@ -333,7 +333,7 @@ fn find_subcommand(container: &'static Entry, word: &[u8]) -> Result<&'static En
         .ok_or_else(|| CommandError::unknown_subcommand(container.name, word))
 }
 
-/// Flags of what sets a connection up: it is answered before the connection has authenticated.
+/// Flags of the connection setup commands, which are allowed before authentication.
 const SET_UP: &[&str] = &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"];
 const CONNECTION: &[&str] = &["noscript", "loading", "stale"];
 const ADMINISTRATION: &[&str] = &["admin", "noscript", "loading", "stale"];
@@ -342,7 +342,7 @@ const ALWAYS: &[&str] = &["loading", "stale"];
 const FAST: &[&str] = &["@fast", "@connection"];
 const SLOW: &[&str] = &["@slow", "@connection"];
 
-/// A command without arguments, keys, tips and subcommands: what rows begin with.
+/// Returns a base entry for a local command, without arguments, keys, tips or subcommands.
 const fn row(name: &'static str, command: LocalCommand, arity: i32, summary: &'static str) -> Entry {
     Entry {
         name,

@@ -1,4 +1,4 @@
-//! The table agrees with itself and with what is promised.
+//! Checks that the command table is consistent and matches the documented interface.
 
 use std::collections::HashSet;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::command::tests_support::words;
 
 #[test]
-fn names_are_unique_lower_case_and_begin_with_their_containers() {
+fn names_are_unique_lower_case_and_prefixed_by_container() {
     let mut seen = HashSet::new();
     for entry in all() {
         assert!(seen.insert(entry.name), "{} stands twice", entry.name);
@@ -20,7 +20,7 @@ fn names_are_unique_lower_case_and_begin_with_their_containers() {
 }
 
 #[test]
-fn no_two_entries_are_answered_alike() {
+fn no_two_entries_share_an_action() {
     let entries: Vec<_> = all().filter(|entry| entry.action != Action::Subcommands).collect();
     for (place, entry) in entries.iter().enumerate() {
         assert!(!entries[..place].iter().any(|other| other.action == entry.action), "{}", entry.name);
@@ -35,7 +35,7 @@ fn container_command_needs_a_subcommand() {
 }
 
 #[test]
-fn an_entry_agrees_with_itself() {
+fn fields_of_each_entry_are_consistent() {
     for entry in all() {
         assert_ne!(entry.arity, 0, "{}", entry.name);
         assert!(entry.takes(usize::try_from(entry.arity.unsigned_abs()).expect("small")), "{}", entry.name);
@@ -54,7 +54,7 @@ fn an_entry_agrees_with_itself() {
 }
 
 #[test]
-fn the_lock_commands_are_listed_as_promised() {
+fn lock_commands_have_the_documented_arity_flags_and_keys() {
     let promised: [(_, _, &[&str], _); 10] = [
         ("rlock", -3, &["write", "noscript", "no_multi", "blocking"], (1, 1, 1)),
         ("runlock", 3, &["write", "noscript", "no_multi"], (1, 1, 1)),
