@@ -1,9 +1,9 @@
-//! *Acquire*: `SET key token NX PX ttl`, which also says who holds the lock otherwise; for a shared lock a script that adds
-//! the token to its holders.
+//! *Acquire*: `SET key token NX PX ttl`, which also reads the current holder if the key exists. For a shared lock, a
+//! script adds the token to the holders instead.
 //!
-//! Directly behind it go, where they are asked for, the fencing counter's raise and the question for how long the key is
-//! held. Given up before it was sent, it leaves nothing. Given up later, it may still set the record: the attempt's
-//! release follows on the same connection.
+//! If requested, a raise of the fencing counter and a `PTTL` query follow immediately. An acquire that is cancelled
+//! before it is sent has no effect. One that is cancelled later may still set the record, so the attempt's release
+//! follows on the same connection.
 
 use std::time::Duration;
 
@@ -18,15 +18,15 @@ use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
-/// Set the record if there is none, and say who holds it otherwise.
+/// Sets the record if it is absent, and otherwise returns its holder.
 #[derive(Debug)]
 pub struct Acquire {
     pub resource: Resource,
     pub token: Token,
     pub ttl: Ttl,
-    /// The counter to be raised behind it, when the lock is to have a fencing token.
+    /// The counter to raise after the `SET`, if the lock needs a fencing token.
     pub raise: Option<Box<CounterRaise>>,
-    /// Also say for how long the key is held.
+    /// Whether to query the key's remaining TTL as well.
     pub asks_ttl: bool,
     pub ticket: Ticket<AcquireVote>,
 }
@@ -110,17 +110,17 @@ impl Exchange for Acquire {
             if self.ticket.may_repeat() {
                 return Completion::SendSource;
             }
-            // It would come behind its withdrawal, and nothing was done.
+            // The script did not run, and a retry would arrive after the attempt's withdrawal.
             self.ticket.cancel(Cancelled::Unsent, NoVoteReason::NotConnected);
             return Completion::Done;
         }
         let get = (!is_shared && replies.dialect.acquire == AcquireForm::SetNxThenGet).then(|| replies.next());
-        // Before the vote, so that the number is known with the grant.
+        // Complete the raise before casting the vote, so that the fencing number is known when the lock is granted.
         if let Some(raise) = &mut self.raise {
             raise.complete(&self.token, &mut replies);
         }
         if self.asks_ttl {
-            // A record that has gone since has nothing left to live.
+            // A record that has disappeared in the meantime has a TTL of zero.
             self.ticket.report_ttl(remaining(&replies.next()).unwrap_or(Some(Duration::ZERO)));
         }
         let vote = if is_shared { shared::taken(set) } else { read(set, get) };
@@ -144,10 +144,10 @@ impl Exchange for Acquire {
     }
 }
 
-/// The vote in the reply to `SET … NX …`, with or without `GET`, and in that to a `GET` behind it.
+/// Derives the vote from the reply to `SET … NX …` (with or without its `GET` option) and to a separate `GET`, if any.
 fn read(set: Answer, get: Option<Answer>) -> Result<AcquireVote, NoVoteReason> {
     let holder = match (set, get) {
-        // With GET the old value is the reply: none means that ours was set.
+        // With the GET option, the reply is the old value, so null means that the token was set.
         (Answer::Null, None) | (Answer::Status(_), _) => return Ok(AcquireVote::Granted),
         (Answer::Bulk(value), None) | (Answer::Null, Some(Answer::Bulk(value))) if value.len() <= HOLDER_BYTES => {
             Holder::Value(value)

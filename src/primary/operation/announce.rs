@@ -1,7 +1,7 @@
-//! *Announce*: `PUBLISH` of a notice, by which proxies inform each other of the locks that their clients wait for.
+//! *Announce*: `PUBLISH` of a notice, by which proxies inform each other about the locks that their clients wait for.
 //!
-//! A notice that is lost costs time, never a lock. So nobody waits for the reply, and nothing is left to do when it is given
-//! up. Notices of a release stand behind the release itself, in [`Release::notice`](super::Release::notice).
+//! A lost notice adds latency but never affects safety. So the reply is not awaited, and cancellation needs no cleanup.
+//! The notice of a release is sent right after the release itself, through [`Release::notice`](super::Release::notice).
 
 use std::fmt::Write;
 
@@ -12,33 +12,34 @@ use crate::lock::Resource;
 use crate::primary::NoVoteReason;
 use crate::primary::control::Dialect;
 
-/// What notices are published on, behind the configured prefix.
+/// The channel for notices. The configured prefix is prepended to it.
 pub(in crate::primary) const CHANNEL: &[u8] = b"redlock-proxy:released";
 /// The first word of every notice. A proxy that does not know this version ignores the notice.
 const VERSION: &str = "1";
-/// Hex digits of a sender.
+/// Number of hex digits in a sender ID.
 const SENDER_DIGITS: usize = 16;
 
-/// What a notice says.
+/// The event that a notice reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoticeKind {
-    /// Somebody waits for the lock at the sender.
+    /// A client of the sending proxy is waiting for the lock.
     Waiting,
-    /// A record of the lock was deleted just before, on the primary from which this comes.
+    /// A record of the lock has just been deleted on the primary that delivers this notice.
     Released,
-    /// The holders of a shared lock keep an exclusive waiter out at the sender.
+    /// An exclusive waiter at the sending proxy is blocked by the holders of a shared lock.
     KeptOut,
-    /// It has had its turn, or waits no more.
+    /// The exclusive waiter reported by `KeptOut` has had its turn or has stopped waiting.
     LetIn,
-    /// The sender has ended a lock whose holder did not release it.
+    /// The sending proxy has broken the lock (RBREAK).
     Broken,
 }
 
-/// One message: `1 <kind> <sender> <key>`, one space between. The key is the last and may be any bytes. Never a token.
+/// A message of the form `1 <kind> <sender> <key>`, separated by single spaces. The key comes last and may contain any
+/// bytes. A notice never contains a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     pub kind: NoticeKind,
-    /// A random number of the proxy that sent it, in 16 hex digits, so that a proxy knows its own notices from others'.
+    /// The random ID of the sending proxy, by which a proxy recognises its own notices. Encoded as 16 hex digits.
     pub sender: u64,
     pub resource: Resource,
 }
@@ -59,7 +60,8 @@ impl Notice {
         payload.freeze()
     }
 
-    /// Reads a message; `None` for what this version does not know. A lock has a name of at most `longest` bytes.
+    /// Parses a message. Returns `None` if it is malformed, has an unknown version or kind, or names a key of more than
+    /// `longest` bytes.
     pub fn parse(payload: &[u8], longest: usize) -> Option<Self> {
         let mut words = payload.splitn(4, |byte| *byte == b' ');
         if words.next()? != VERSION.as_bytes() {
@@ -83,7 +85,7 @@ impl Notice {
     }
 }
 
-/// Publish a notice about the resource.
+/// Publishes a notice about the resource.
 #[derive(Debug)]
 pub struct Announce {
     pub resource: Resource,
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_is_four_words_of_which_the_last_is_the_key() {
+    fn notice_has_four_words_and_ends_with_the_key() {
         let notice = Notice { kind: NoticeKind::Released, sender: 0xab, resource: resource(b"a job\r\n") };
         assert_eq!(notice.encode(), &b"1 released 00000000000000ab a job\r\n"[..]);
         let waiting = Notice { kind: NoticeKind::Waiting, sender: u64::MAX, resource: resource(b"") };
@@ -152,7 +154,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoded_notice_is_parsed_the_same(
+        fn encoded_notice_round_trips(
             key in prop::collection::vec(any::<u8>(), 0..40),
             sender in any::<u64>(),
             kind in prop::sample::select(vec![

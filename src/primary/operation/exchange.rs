@@ -1,4 +1,4 @@
-//! What all operations have in common: a request, its replies, a vote.
+//! The parts that all operations share: encoding requests, calling scripts, and turning replies into votes.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,9 +15,9 @@ use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Ticket, Vote};
 use crate::protocol::{Answer, write_bulk, write_header};
 
-/// One operation on the wire, from its request to its vote.
+/// The wire protocol of an operation, from encoding its request to casting its vote.
 pub(in crate::primary) trait Exchange {
-    /// The scripts that it may call; loaded when a link is opened.
+    /// Returns the scripts that the operation may call. They are loaded when a link is opened.
     fn scripts() -> Vec<&'static Script>
     where
         Self: Sized,
@@ -25,94 +25,97 @@ pub(in crate::primary) trait Exchange {
         Vec::new()
     }
 
-    /// What it is about. Operations on one resource keep their order.
+    /// Returns the resource that the operation acts on. Operations on the same resource are never reordered.
     fn resource(&self) -> &Resource;
 
     /// Writes the request.
     fn encode(&self, out: &mut Encoder<'_>);
 
-    /// The script by which it can be carried out together with others. Its request then ends with the call.
+    /// Returns the script that can run this operation in one call with others, if any. The operation's request must
+    /// then end with the script call.
     fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
         None
     }
 
-    /// Writes a part of the request, where it has a [`group_script`](Self::group_script).
+    /// Writes one part of a grouped request. Called only if there is a [`group_script`](Self::group_script).
     fn encode_part(&self, _part: GroupPart, _out: &mut Encoder<'_>) {}
 
-    /// How many replies the server gives to the request.
+    /// Returns the number of replies that the request produces.
     fn reply_count(&self, dialect: Dialect) -> usize;
 
-    /// Casts the vote that the replies hold.
+    /// Interprets the replies and casts the vote.
     fn complete(&mut self, replies: Replies<'_>) -> Completion;
 
-    /// Whether the request may be sent now: its round may have ended while it was queued.
+    /// Whether the request should still be sent: its round may have ended while it was queued.
     fn may_send(&self) -> bool {
         true
     }
 
-    /// Whether it finishes something begun, or keeps something held. Where something has to wait, that goes before what
-    /// begins anew.
+    /// Whether the operation has priority, because it finishes work in progress or keeps a lock held. When operations
+    /// have to queue, these are sent before those that start new work.
     fn goes_first(&self) -> bool {
         false
     }
 
-    /// Whether somebody waits for the vote.
+    /// Whether a round is waiting for the vote.
     fn is_awaited(&self) -> bool {
         true
     }
 
-    /// Casts the vote without a reply, if that has not happened yet. The operation stays, since a reply may yet come and
-    /// take its place among the others. True when the vote was still to be cast.
+    /// Casts the vote without a reply, and returns whether it had not been cast before. The operation keeps its
+    /// position in the pipeline, because its reply may still arrive.
     fn cancel(&mut self, cancelled: Cancelled, reason: NoVoteReason) -> bool;
 
-    /// What has to reach the primary nevertheless, after the operation has come to nothing.
+    /// Returns the release that must still reach the primary if this operation fails or is cancelled.
     fn pending_release(&self) -> Option<PendingRelease> {
         None
     }
 }
 
-/// How far an operation had come when it was given up.
+/// How far an operation had progressed when it was cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::primary) enum Cancelled {
-    /// Its request was never sent: the primary cannot have done anything.
+    /// The request was never sent, so it had no effect.
     Unsent,
-    /// Its request was sent, and no usable reply came: the primary may have done it.
+    /// The request was sent but got no usable reply, so the primary may have executed it.
     Silent,
 }
 
-/// What became of an operation with its last reply.
+/// The outcome of an operation after its last reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::primary) enum Completion {
-    /// The server has said what it did.
+    /// The operation is finished.
     Done,
-    /// A record was set for an attempt that had counted this primary as silent and has been given up. Its release
-    /// stands behind it.
+    /// A record was set for an attempt that had already counted this primary as silent and was abandoned. The attempt's
+    /// release follows on the same connection.
     LateGrant,
-    /// The server did not know the script: to be sent again with its source.
+    /// Resend the request with the script's source, because the server did not have the script. Also used to resend an
+    /// oversized `MGET` as single `GET` commands.
     SendSource,
-    /// The server could not carry it out, and must be asked again.
+    /// The server could not execute the operation, which must be retried.
     Repeat,
 }
 
 /// The replies to one operation.
 #[derive(Debug)]
 pub(in crate::primary) struct Replies<'a> {
-    /// Those of the batch, of which the first `count` are its own.
+    /// The remaining replies of the batch. The first `count` belong to this operation.
     pub(in crate::primary) answers: &'a mut VecDeque<Answer>,
     pub(in crate::primary) count: usize,
     pub(in crate::primary) dialect: Dialect,
-    /// Why none of the batch's replies count, where that is so: what they say was done, but is no vote.
+    /// Set to the reason if the batch's replies must not count as votes, although the commands were executed.
     pub(in crate::primary) discounted: Option<&'a NoVoteReason>,
-    /// Where the vote is counted.
+    /// The primary's vote statistics.
     pub(in crate::primary) votes: &'a VoteCounts,
-    /// For how long they were waited for, where they are read behind their deadline.
+    /// Set to the time waited if the replies were read after their deadline.
     pub(in crate::primary) late: Option<Duration>,
-    /// Whose members the primary was one of: votes of rounds that count by others are none.
+    /// The generation of the members to which the primary belonged. Its votes do not count in rounds of another
+    /// generation.
     pub(in crate::primary) generation: u32,
 }
 
 impl Replies<'_> {
-    /// The next reply. Where there are fewer than the operation counts on, an error that is no vote.
+    /// Returns the next reply. If the operation has none left, returns an error reply, which does not count as a vote.
     pub(super) fn next(&mut self) -> Answer {
         if self.count > 0
             && let Some(answer) = self.answers.pop_front()
@@ -123,11 +126,12 @@ impl Replies<'_> {
         Answer::Error(Bytes::from_static(b"ERR no reply"))
     }
 
-    /// Casts the vote, or the reason why there is none. True when it was still to be cast.
+    /// Casts the vote, or the reason why the primary has none. Returns whether the ticket had not been cast before.
     pub(super) fn cast<V: Vote>(&self, ticket: &mut Ticket<V>, vote: Result<V, NoVoteReason>) -> bool {
         let (vote, reason) = match (vote, self.discounted, self.late) {
             (Err(reason), ..) => (V::SILENT, reason),
-            // Where nothing is left, the quarantine may have ended before this was answered: what is missing says nothing.
+            // With no quarantine time left, the quarantine may have ended before this reply, so an absent key proves
+            // nothing.
             (Ok(vote), Some(reason @ NoVoteReason::Quarantined(_, left)), _) if !left.is_zero() => {
                 (vote.quarantined(), reason.clone())
             }
@@ -149,12 +153,12 @@ impl Replies<'_> {
     }
 }
 
-/// Whether the server does not know the script that it was asked to run by its digest.
+/// Whether this is a `NOSCRIPT` error: the server does not have the script that was called by its digest.
 pub(super) fn is_script_missing(reply: &Answer) -> bool {
     matches!(reply, Answer::Error(error) if is_no_script(error))
 }
 
-/// The vote in a reply that says how many records were changed.
+/// Derives the vote from a reply that gives the number of records changed.
 pub(super) fn changed<V>(reply: &Answer, changed: V, unchanged: V) -> Result<V, NoVoteReason> {
     match reply {
         Answer::Integer(0) => Ok(unchanged),
@@ -165,7 +169,8 @@ pub(super) fn changed<V>(reply: &Answer, changed: V, unchanged: V) -> Result<V, 
     }
 }
 
-/// The vote in the answer about the record of a lock that may be a shared one: then other rights may be missing.
+/// Like `changed`, for a token that may be a shared lock's. Its scripts need additional permissions, which the error
+/// then names.
 pub(super) fn changed_of<V>(token: &Token, reply: &Answer, done: V, unchanged: V) -> Result<V, NoVoteReason> {
     match reply {
         Answer::Error(error) if token.is_shared() && !is_wrong_type(error) => Err(shared::why_not(error)),
@@ -173,37 +178,35 @@ pub(super) fn changed_of<V>(token: &Token, reply: &Answer, done: V, unchanged: V
     }
 }
 
-// Requests to a primary, as bytes.
-
 /// How a script is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::primary) enum ScriptCall {
-    /// By its digest; the server may have forgotten it.
+    /// With `EVALSHA`. The server may have evicted the script.
     Digest,
-    /// With its source, after NOSCRIPT.
+    /// With `EVAL` and the source, after a `NOSCRIPT` error.
     Source,
 }
 
-/// What an operation adds to the request of its group. The same part of all operations stands together.
+/// A section of a grouped request. Each section contains that part of every operation in the group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::primary) enum GroupPart {
-    /// Whole commands that go before the call.
+    /// Complete commands that precede the script call.
     Before,
     Key,
     Arguments,
 }
 
-/// Writes requests in the forms that one server takes.
+/// Encodes requests in one server's dialect.
 pub(in crate::primary) struct Encoder<'a> {
     pub(in crate::primary) dialect: Dialect,
     pub(in crate::primary) call: ScriptCall,
-    /// What stands before the name of every key and channel.
+    /// The prefix of every key and channel name.
     pub(in crate::primary) prefix: &'a [u8],
     pub(in crate::primary) output: &'a mut BytesMut,
 }
 
 impl Encoder<'_> {
-    /// Bytes that are RESP already.
+    /// Writes bytes that are already RESP-encoded.
     pub(super) fn literal(&mut self, bytes: &[u8]) {
         self.output.extend_from_slice(bytes);
     }
@@ -220,20 +223,21 @@ impl Encoder<'_> {
         write_bulk([self.prefix, resource.as_bytes()], self.output);
     }
 
-    /// The key of the resource's fencing counter.
+    /// Writes the key of the resource's fencing counter.
     pub(super) fn fence_key(&mut self, resource: &Resource) {
         write_bulk([self.prefix, FENCE_PREFIX, resource.as_bytes()], self.output);
     }
 
-    /// The beginning of a call with one key and so many arguments, which are to follow.
+    /// Writes the start of a script call with one key and this many arguments. The caller writes the key and the
+    /// arguments.
     pub(super) fn script(&mut self, script: &Script, arguments: u64) {
-        // The command, the script, the number of keys and the key come before them.
+        // The 4 are the command, the script, the number of keys and the key.
         write_header(b'*', 4 + arguments, self.output);
         self.name_script(script, self.call);
         self.literal(b"$1\r\n1\r\n");
     }
 
-    /// The beginning of a call for so many operations, whose keys and arguments are to follow.
+    /// Writes the start of a script call for this many operations. The caller writes their keys and arguments.
     pub(in crate::primary) fn group_script(&mut self, group: &GroupScript, operations: usize, call: ScriptCall) {
         let keys = operations as u64;
         write_header(b'*', 3 + keys * (1 + group.arguments), self.output);
@@ -256,7 +260,7 @@ impl Encoder<'_> {
         self.key(resource);
     }
 
-    /// `GET` of the records of these permits of the lock: all in one command, or each in its own.
+    /// Writes the reads of these permits' records: one `MGET` if `at_once` is set, otherwise one `GET` each.
     pub(super) fn get_permits(&mut self, resource: &Resource, numbers: Range<u16>, at_once: bool) {
         if at_once {
             write_header(b'*', 1 + numbers.len() as u64, self.output);
@@ -284,20 +288,18 @@ impl Encoder<'_> {
     }
 }
 
-// Scripts, which servers know by their digests.
-
-/// What every script begins with: a Dragonfly takes the script's flags from it, and has none to take.
+/// The first line of every script: an empty list of Dragonfly script flags. Other servers treat it as a Lua comment.
 ///
-/// Its operator may have made it run scripts in pieces (`default_lua_flags`, `disable-atomicity`), between which others write: an
-/// extension would find the record, and set the expiry of the next holder's. A script with flags of its own runs as one again,
-/// and to other servers the line is a comment.
+/// An operator can configure Dragonfly to run scripts non-atomically (`default_lua_flags`, `disable-atomicity`). Other
+/// clients could then write in the middle of a script: an extend could find its own record and then set the expiry of
+/// the next holder's. A script that declares its own flags overrides that default and runs atomically.
 const NO_FLAGS: &str = "--!df flags=\n";
 
-/// A script and the digest by which a server knows it.
+/// A Lua script and its SHA-1 digest.
 #[derive(Debug)]
 pub(in crate::primary) struct Script {
     source: String,
-    /// The first two words of a call by its digest, as RESP.
+    /// `EVALSHA` and the digest, encoded as RESP.
     evalsha: String,
 }
 
@@ -318,12 +320,15 @@ impl Script {
     }
 }
 
-/// A script that does for each of its keys, which all differ, what another does for one, and answers an array of what that would.
-/// What is wrong with one key is an error in its place. The script itself fails only before it has written.
+/// The batch form of a single-key script: it processes each of its keys, which must be distinct, and returns an array
+/// of the results.
+///
+/// A failure on one key yields an error element at that position. The script as a whole can fail only before its first
+/// write.
 #[derive(Debug)]
 pub(in crate::primary) struct GroupScript {
     script: Script,
-    /// How many go with each key.
+    /// Number of arguments per key.
     arguments: u64,
 }
 
@@ -332,7 +337,8 @@ impl GroupScript {
         Self { script: Script::new(body), arguments }
     }
 
-    /// Runs `prelude`, and then the script `one` for each key. Of a text it answers enough to show that it is no holder's.
+    /// Builds a script that runs `prelude` once and then the script `one` for each key. String results are truncated to
+    /// one byte more than `HOLDER_BYTES`, enough to show that they are too long for a holder's token.
     pub(super) fn each(prelude: &str, one: &str, arguments: u64) -> Self {
         let body = format!(
             "{prelude}local function one(KEYS, ARGV) {one} end \

@@ -1,6 +1,7 @@
-//! *Extend*: lets a record live longer, never shorter, if it bears the token.
+//! *Extend*: extends a record's TTL if it holds the token. Never shortens the TTL.
 //!
-//! Given up after it was sent, it may still extend the record: its holder has the lock anyway.
+//! An extend that is cancelled after it was sent may still take effect. That is harmless, since the token holds the
+//! lock anyway.
 
 use std::sync::LazyLock;
 
@@ -10,9 +11,10 @@ use crate::lock::{ExtendVote, Resource, Token, Ttl};
 use crate::primary::control::Dialect;
 use crate::primary::{NoVoteReason, Ticket};
 
-/// KEYS: the record. ARGV: the token, the ttl. Answers 1 or 0.
+/// KEYS: the record. ARGV: the token, the TTL. Returns 1 if the record holds the token, otherwise 0.
 ///
-/// `PTTL` and a comparison rather than `PEXPIRE … GT`, which servers before Redis 7.0 lack; a script is atomic either way.
+/// Compares with `PTTL` instead of using `PEXPIRE … GT`, which servers before Redis 7.0 lack. The script is atomic
+/// either way.
 pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
@@ -22,7 +24,7 @@ pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// If the record bears the token, let it live for the longer of what it has and `ttl`.
+/// If the record holds the token, sets its TTL to the maximum of the remaining TTL and `ttl`.
 #[derive(Debug)]
 pub struct Extend {
     pub resource: Resource,

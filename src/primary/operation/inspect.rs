@@ -1,4 +1,4 @@
-//! *Inspect*: `GET key` and `PTTL key`. Changes nothing, so nothing is left of it when it is given up.
+//! *Inspect*: `GET key` and `PTTL key`. Read-only, so cancellation needs no cleanup.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
-/// Say who holds the key, and for how long.
+/// Reads the key's holder and remaining TTL.
 #[derive(Debug)]
 pub struct Inspect {
     pub resource: Resource,
@@ -55,11 +55,12 @@ fn read(get: Answer, pttl: &Answer) -> Result<InspectVote, NoVoteReason> {
         Answer::Error(error) => return Err(classify(&error)),
         _ => return Err(unexpected()),
     };
-    // Without a remaining life it went between the two.
+    // If `PTTL` finds no key, the record disappeared between the two commands.
     Ok(remaining(pttl).map_or(InspectVote::Free, |left| InspectVote::Held(holder, left)))
 }
 
-/// The reply to `PTTL`: `None` where there is no record any more, and no end where it has none, or it is not known.
+/// Parses the reply to `PTTL`. Returns `None` if the record is gone, and `Some(None)` if it has no expiry or the TTL is
+/// unknown.
 #[expect(clippy::option_option, reason = "a record that is gone is not one that never ends")]
 pub(super) fn remaining(pttl: &Answer) -> Option<Option<Duration>> {
     match pttl {

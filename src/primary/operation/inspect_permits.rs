@@ -1,7 +1,9 @@
-//! *Inspect permits*: `MGET` of the records of some permits of a lock. Changes nothing, so nothing is left of it when it is given up.
+//! *Inspect permits*: `MGET` of the records of a range of a lock's permits. Read-only, so cancellation needs no
+//! cleanup.
 //!
-//! `GET` of each where the proxy's user may not say `MGET`, which needs no more rights than locks do; and where somebody has put so
-//! much under one of these names that the answer to all is too long to be read.
+//! Falls back to one `GET` per permit in two cases: if the proxy's user may not run `MGET` (`GET` needs no permissions
+//! beyond those for locks), and if one of the keys holds a value so large that the reply to `MGET` exceeds the size
+//! limit.
 
 use std::ops::Range;
 
@@ -15,12 +17,12 @@ use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
-/// Say who holds each of these permits.
+/// Reads the holder of each permit in a range.
 #[derive(Debug)]
 pub struct InspectPermits {
     resource: Resource,
     numbers: Range<u16>,
-    /// Each is asked for alone, whatever the server can do.
+    /// Forces one `GET` per permit, even if the server allows `MGET`.
     one_by_one: bool,
     ticket: Ticket<PermitsVote>,
 }
@@ -30,7 +32,7 @@ impl InspectPermits {
         Self { resource, numbers, one_by_one: false, ticket }
     }
 
-    /// The permits, as locks of their own, and the right to say who holds them.
+    /// Splits the operation into the permits' resources and the ticket for the vote on their holders.
     pub fn into_parts(self) -> (impl Iterator<Item = Resource>, Ticket<PermitsVote>) {
         (self.numbers.map(move |number| self.resource.permit(number)), self.ticket)
     }
@@ -82,7 +84,7 @@ impl Exchange for InspectPermits {
     }
 }
 
-/// Who holds a permit; no name where the record is not one of ours.
+/// Returns a permit's holder: `None` if it is free, and an empty value if the key is not a valid lock record.
 fn read(reply: Answer) -> Result<Option<Bytes>, NoVoteReason> {
     match reply {
         Answer::Null => Ok(None),

@@ -1,4 +1,4 @@
-//! *Inspect readers*: who holds a shared lock. Changes nothing, so nothing is left of it when it is given up.
+//! *Inspect readers*: lists the holders of a shared lock. Read-only, so cancellation needs no cleanup.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::primary::reason::{is_wrong_type, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
-/// Say who holds a shared lock.
+/// Reads the holders of a shared lock.
 #[derive(Debug)]
 pub struct InspectReaders {
     pub resource: Resource,
@@ -57,11 +57,11 @@ impl Exchange for InspectReaders {
     }
 }
 
-/// The number of holders; then, one after the other, a token and the milliseconds that are left to it.
+/// Parses the script's reply: the number of holders, followed by pairs of a token and its remaining milliseconds.
 fn read(reply: Answer) -> Result<ReadersVote, NoVoteReason> {
     let answers = match reply {
         Answer::Array(answers) => answers,
-        // It is exclusive, or no lock.
+        // The key is an exclusive lock, or not a lock at all.
         Answer::Error(error) if is_wrong_type(&error) => return Ok(ReadersVote::Readers(0, Vec::new())),
         Answer::Error(error) => return Err(shared::why_not(&error)),
         _ => return Err(unexpected()),
@@ -73,7 +73,7 @@ fn read(reply: Answer) -> Result<ReadersVote, NoVoteReason> {
         let (Answer::Bulk(token), Some(Answer::Integer(left))) = (token, answers.next()) else {
             return Err(unexpected());
         };
-        // Copied out of the read buffer.
+        // The token is copied, so that it does not keep the read buffer alive.
         let left = Duration::from_millis(u64::try_from(left).unwrap_or(0));
         longest.push((Bytes::copy_from_slice(&token), left));
     }

@@ -1,7 +1,7 @@
-//! What a primary can be asked to do: one file for each operation.
+//! The operations that the proxy runs on a primary, one per file.
 //!
-//! Such a file holds all there is to know of its operation: the request's bytes, how many replies come back, what they
-//! mean, and what becomes of it when it is given up. A new operation is a new file, and a line in the list below.
+//! Each file defines its operation completely: the request's encoding, the number of replies, their meaning, and what
+//! happens on cancellation. To add an operation, add a file and a line in the list below.
 
 mod acquire;
 mod announce;
@@ -37,7 +37,7 @@ use crate::lock::Resource;
 
 macro_rules! operations {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// What a primary is asked to do.
+        /// An operation to run on a primary.
         #[derive(Debug)]
         pub enum Operation {
             $($(#[$doc])* $name($name),)*
@@ -50,12 +50,12 @@ macro_rules! operations {
         })*
 
         impl Operation {
-            /// What it is about.
+            /// Returns the resource that the operation acts on.
             pub fn resource(&self) -> &Resource {
                 self.exchange().resource()
             }
 
-            /// How it is carried out.
+            /// Returns the operation's wire-level implementation.
             pub(super) fn exchange(&self) -> &dyn Exchange {
                 match self {
                     $(Self::$name(operation) => operation,)*
@@ -77,27 +77,27 @@ macro_rules! operations {
 }
 
 operations! {
-    /// Set the record if there is none, and say who holds it otherwise.
+    /// Sets the record if it is absent, and otherwise returns its holder.
     Acquire,
-    /// Replace the record of the same owner's former attempt.
+    /// Replaces the record left by a previous attempt of the same owner.
     TakeOver,
-    /// Make a promise or accept a proposal for an adopted lock.
+    /// Makes a promise or accepts a proposal for an adopted lock.
     Revise,
-    /// Raise the fencing counter, where the lock was granted before.
+    /// Raises the fencing counter of a lock that was already granted.
     Raise,
-    /// Say who holds the key, and for how long.
+    /// Reads the key's holder and remaining TTL.
     Inspect,
-    /// Say who holds each permit.
+    /// Reads the holder of each permit.
     InspectPermits,
-    /// Say who holds a shared lock.
+    /// Reads the holders of a shared lock.
     InspectReaders,
-    /// Let the record live longer, if it bears the token.
+    /// Extends the record's TTL if it holds the token.
     Extend,
-    /// Delete the record, if it bears the token.
+    /// Deletes the record if it holds the token.
     Release,
-    /// Publish a notice about the resource.
+    /// Publishes a notice about the resource.
     Announce,
-    /// Keep what is agreed upon of the next members.
+    /// Stores the state of the agreement on the next members.
     Negotiate,
 }
 

@@ -1,7 +1,7 @@
-//! *Raise*: the fencing counter of a lock, never lowered. It stands behind a request that can be a vote, or alone where
-//! the lock was granted before and a larger number is needed.
+//! *Raise*: raises a lock's fencing counter, and never lowers it. It is sent right after an acquire or take-over, or on
+//! its own if the lock was already granted and a larger number is needed.
 //!
-//! A counter that was raised for nothing does no harm, so there is nothing to clean up when it is given up.
+//! Raising a counter needlessly is harmless, so cancellation needs no cleanup.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::primary::reason::{classify, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, parse_integer};
 
-/// KEYS: the counter. ARGV: the number, how long it is kept. Answers the counter as it was, or null.
+/// KEYS: the counter. ARGV: the number, the retention time. Returns the counter's previous value, or null.
 ///
-/// Numbers of 16 digits are compared exactly: they stay below 2^53.
+/// The 16-digit numbers compare exactly in Lua, because they stay below 2^53.
 pub(super) static RAISE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "local before = redis.call('get', KEYS[1]) \
@@ -26,7 +26,7 @@ pub(super) static RAISE: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// [`RAISE`] for many. `MGET` takes a key of another type for none, which `NX` then shows.
+/// The batch form of [`RAISE`]. `MGET` reports a key of another type as absent, which the `SET` with `NX` then detects.
 pub(super) static RAISE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
     GroupScript::new(
         "local answers = redis.call('mget', unpack(KEYS)) \
@@ -42,13 +42,14 @@ pub(super) static RAISE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
     )
 });
 
-/// A fencing counter to be raised. Boxed in operations, most of which have none.
+/// A request to raise a fencing counter. Operations store it boxed, because most have none.
 #[derive(Debug)]
 pub struct CounterRaise {
     pub number: FenceNumber,
-    /// How long the counter lives when it is not used.
+    /// The TTL of an unused counter.
     pub retention: Duration,
-    /// Whether to read the record behind it: it may have ended meanwhile, and then the number counts nothing.
+    /// Whether to read the lock's record after the raise. The record may have expired meanwhile, in which case the
+    /// number does not count.
     pub reads_record: bool,
     pub ticket: Ticket<RaiseVote>,
 }
@@ -73,7 +74,8 @@ impl CounterRaise {
         1 + usize::from(self.reads_record)
     }
 
-    /// Casts the vote in the replies to the raise and to the `GET` behind it, which shows this attempt's `token` or not.
+    /// Casts the vote from the replies to the raise and to the `GET` after it, which shows whether the record still
+    /// holds this attempt's `token`.
     pub(super) fn complete(&mut self, token: &Token, replies: &mut Replies<'_>) {
         let reply = replies.next();
         self.complete_with(&reply, token, replies);
@@ -85,7 +87,7 @@ impl CounterRaise {
     }
 }
 
-/// The counter as it was. Another reply says nothing about the counter.
+/// Parses the counter's previous value. Any other reply gives no information about the counter.
 fn read(reply: &Answer) -> Result<CounterBefore, NoVoteReason> {
     match reply {
         Answer::Null => Ok(None),
@@ -94,13 +96,13 @@ fn read(reply: &Answer) -> Result<CounterBefore, NoVoteReason> {
             let no_number = || NoVoteReason::Other("a fencing counter that is no number below 2^53".into());
             number.and_then(FenceNumber::new).map(Some).ok_or_else(no_number)
         }
-        // A script that is missing behind another request is sent with its source when the next number is drawn.
+        // Includes `NOSCRIPT` for a raise that follows another request. The source is then sent with the next number.
         Answer::Error(error) => Err(classify(error)),
         _ => Err(unexpected()),
     }
 }
 
-/// Raise the counter, where the lock was granted to `token` before.
+/// Raises the fencing counter of a lock that was already granted to `token`.
 #[derive(Debug)]
 pub struct Raise {
     pub resource: Resource,

@@ -1,7 +1,7 @@
-//! *Release*: deletes a record if it bears the token.
+//! *Release*: deletes a record if it holds the token.
 //!
-//! It must reach the primary sooner or later, with or without a client that waits for it: given up at any moment, it becomes a
-//! [`PendingRelease`], which is repeated until it is answered or the record must have expired.
+//! A release must reach the primary eventually, whether or not a client waits for it. If it is cancelled at any stage,
+//! it becomes a [`PendingRelease`], which is retried until it is answered or the record must have expired.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,12 +12,14 @@ use crate::lock::{AdoptedRecord, Moment, ReleaseVote, Resource, Token};
 use crate::primary::control::{DeleteForm, Dialect};
 use crate::primary::{NoVoteReason, Ticket};
 
-/// KEYS: the record. ARGV: the token. Answers 1 or 0. The script of Redis' own description of the algorithm.
+/// KEYS: the record. ARGV: the token. Returns 1 if the record was deleted, otherwise 0. This is the script from the
+/// Redis documentation of Redlock.
 pub(super) static DELETE: LazyLock<Script> = LazyLock::new(|| {
     Script::new("if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end")
 });
 
-/// [`DELETE`] for many. `MGET` takes a record of another type for none, and that bears no token either.
+/// The batch form of [`DELETE`]. `MGET` reports a key of another type as absent, which is fine: it cannot hold the
+/// token.
 static DELETE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
     GroupScript::new(
         "local answers, ours = redis.call('mget', unpack(KEYS)), {} \
@@ -29,21 +31,21 @@ static DELETE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
     )
 });
 
-/// Delete the record if it bears the token.
+/// Deletes the record if it holds the token.
 #[derive(Debug)]
 pub struct Release {
     pub resource: Resource,
     pub token: Token,
-    /// When every record that was set in time has expired.
+    /// The time by which any record that was set in time has expired, so that retries can stop.
     pub until: Moment,
-    /// What is published directly behind it.
+    /// A notice to publish right after the release.
     pub notice: Option<Arc<[u8]>>,
-    /// `None` when nobody waits for the vote.
+    /// `None` if no round is waiting for the vote.
     pub ticket: Option<Ticket<ReleaseVote>>,
 }
 
 impl Release {
-    /// The script for a token whose release is more than a compare-and-delete.
+    /// Returns the script for a token whose release needs more than a compare-and-delete.
     fn special_script(&self) -> Option<&'static Script> {
         if self.token.is_shared() {
             Some(&shared::RELEASE)
@@ -137,7 +139,7 @@ impl Exchange for Release {
 pub(in crate::primary) struct PendingRelease {
     resource: Resource,
     token: Token,
-    /// When every record that it could find has expired.
+    /// The time by which any record that the release could delete has expired.
     pub(in crate::primary) until: Moment,
     notice: Option<Arc<[u8]>>,
 }

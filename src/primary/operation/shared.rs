@@ -1,13 +1,14 @@
-//! What is done with the record of a shared lock: one script each to take, extend and release it, and one to read it.
+//! The scripts for shared locks: one each to acquire, extend, release and inspect.
 //!
-//! The record is a sorted set under the lock's own key: each holder's token, and when its lock ends by this server's clock, in
-//! milliseconds. The key ends with the last of them. That has to be made so by every script: a key that ended sooner would let an
-//! exclusive holder in beside a shared one, and one that ended later would keep everybody out in the name of a holder that has
-//! released it long ago.
+//! The record is a sorted set under the lock's own key. Its members are the holders' tokens, scored by their expiry
+//! time in milliseconds on this server's clock. Every script must keep the key's expiry equal to the latest holder's: a
+//! key that expired sooner would admit an exclusive holder alongside a shared one, and a key that expired later would
+//! block other clients on behalf of a holder that released it long ago.
 //!
-//! `math.floor` makes integers where scores come as floating-point numbers: Dragonfly has Lua 5.4, which writes those as `1.0`.
+//! `math.floor` converts floating-point scores to integers, because Dragonfly's Lua 5.4 formats floats as `1.0`.
 //!
-//! The server's clock, since the proxies' may be apart by more than a ttl; a step of it counts as a loss of memory.
+//! The scripts use the server's clock because the proxies' clocks may differ by more than a TTL. A step of that clock
+//! is treated as data loss.
 
 use std::sync::LazyLock;
 
@@ -18,7 +19,7 @@ use crate::primary::NoVoteReason;
 use crate::primary::reason::{classify, is_forbidden_in_script, is_wrong_type, unexpected};
 use crate::protocol::Answer;
 
-/// The time by the server's clock.
+/// Lua fragment that sets `now` to the server's time in milliseconds.
 macro_rules! now {
     () => {
         "local time = redis.call('time') \
@@ -26,7 +27,7 @@ macro_rules! now {
     };
 }
 
-/// Lets the key end with the last of its holders.
+/// Lua fragment that sets the key's expiry to that of its latest holder.
 macro_rules! set_end {
     () => {
         "local last = redis.call('zrange', KEYS[1], -1, -1, 'withscores') \
@@ -34,15 +35,16 @@ macro_rules! set_end {
     };
 }
 
-/// KEYS: the record. ARGV: the token, the ttl. Answers 1, or the value of an exclusive holder's record.
+/// KEYS: the record. ARGV: the token, the TTL. Returns 1, or the record's value if the lock is held exclusively.
 ///
-/// A holder that is there already keeps what it has, as with `SET … NX`.
+/// A token that is already a holder keeps its expiry, as with `SET … NX`.
 pub(super) static TAKE: LazyLock<Script> = LazyLock::new(|| Script::new(&[BEFORE_TAKING, TAKING].concat()));
 
-/// [`TAKE`] for many, at one time.
+/// The batch form of [`TAKE`], which reads the clock once for all keys.
 pub(super) static TAKE_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each(BEFORE_TAKING, TAKING, 2));
 
-/// The end of a ttl is kept as text for the next with the same ttl: writing a number is a tenth of the script's work.
+/// Declares a cache of the formatted expiry time, reused by the next key with the same TTL: formatting a number is a
+/// tenth of the script's work.
 const BEFORE_TAKING: &str = concat!(now!(), "local ttl, ends ");
 
 const TAKING: &str = concat!(
@@ -58,12 +60,12 @@ const TAKING: &str = concat!(
     "return 1"
 );
 
-/// KEYS: the record. ARGV: the token, the ttl. Answers 1 or 0.
+/// KEYS: the record. ARGV: the token, the TTL. Returns 1 if the token holds the lock, otherwise 0.
 ///
-/// The key may outlive a holder, for others: who has ended is not extended.
+/// Other holders may keep the key alive after this one has expired. An expired holder is not extended.
 ///
-/// A server that is out of memory runs no `ZADD`, but Redis and Valkey do behind a write that frees some: so those that have
-/// ended are removed first, also where there are none. Dragonfly refuses it all the same.
+/// A server that is out of memory refuses `ZADD`, but Redis and Valkey allow it after a write that frees memory. So the
+/// script first removes expired holders, even if there are none. Dragonfly refuses the `ZADD` regardless.
 pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
     Script::new(concat!(
         now!(),
@@ -77,12 +79,13 @@ pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
     ))
 });
 
-/// KEYS: the record. ARGV: the token. Answers 1 or 0.
+/// KEYS: the record. ARGV: the token. Returns 1 if the token held the lock, otherwise 0.
 ///
-/// The key ends with its last holder: so one that is alone there has not ended, and only the last one's release moves that end.
+/// The key expires with its latest holder. So a sole holder cannot have expired, and only the release of the latest
+/// holder changes the key's expiry.
 pub(super) static RELEASE: LazyLock<Script> = LazyLock::new(|| Script::new(RELEASING));
 
-/// [`RELEASE`] for many.
+/// The batch form of [`RELEASE`].
 pub(super) static RELEASE_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each("", RELEASING, 1));
 
 const RELEASING: &str = concat!(
@@ -99,8 +102,8 @@ const RELEASING: &str = concat!(
      return 1"
 );
 
-/// KEYS: the record. ARGV: how many to name. Answers how many hold it, then token and remaining milliseconds of those that
-/// hold it longest.
+/// KEYS: the record. ARGV: the maximum number of holders to list. Returns the number of holders, followed by the token
+/// and remaining milliseconds of those that expire last.
 pub(super) static NAME: LazyLock<Script> = LazyLock::new(|| {
     Script::new(concat!(
         now!(),
@@ -115,7 +118,7 @@ pub(super) static NAME: LazyLock<Script> = LazyLock::new(|| {
     ))
 });
 
-/// The vote in the answer to [`TAKE`].
+/// Derives the vote from the reply to [`TAKE`].
 pub(super) fn taken(answer: Answer) -> Result<AcquireVote, NoVoteReason> {
     let holder = match answer {
         Answer::Integer(1) => return Ok(AcquireVote::Granted),
@@ -128,10 +131,10 @@ pub(super) fn taken(answer: Answer) -> Result<AcquireVote, NoVoteReason> {
     Ok(AcquireVote::Held(holder))
 }
 
-/// What is wrong with a primary that gives this error.
+/// Classifies an error from one of these scripts as a reason for not voting.
 pub(super) fn why_not(error: &[u8]) -> NoVoteReason {
     if is_forbidden_in_script(error) {
-        // Redis does not say which.
+        // Redis does not report which command was denied.
         let rights = "'zadd', 'zcount', 'zrange', 'zrem', 'zremrangebyscore' or 'zscore'";
         return NoVoteReason::Other(format!("NOPERM its user may not run {rights}, which shared locks need").into());
     }

@@ -1,7 +1,7 @@
-//! *Take over*: replaces the record of the same owner's former attempt by this attempt's token.
+//! *Take over*: replaces the record left by a previous attempt of the same owner with this attempt's token.
 //!
-//! Given up after it was sent, it may still replace the record. That is never withdrawn: another grant of the same owner may
-//! rest on it by then, and it ends with its ttl.
+//! A take-over that is cancelled after it was sent may still replace the record. It is never withdrawn, because another
+//! grant to the same owner may depend on the record by then. The record expires with its TTL instead.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,11 +11,11 @@ use crate::lock::{Resource, TakeOverVote, Token, Ttl};
 use crate::primary::control::Dialect;
 use crate::primary::{NoVoteReason, Ticket};
 
-/// KEYS: the record. ARGV: the value found, the new token, the ttl. Answers 1 or 0.
+/// KEYS: the record. ARGV: the expected value, the new token, the TTL. Returns 1 if replaced, otherwise 0.
 ///
-/// The whole value is compared, not its owner's name: a take-over that was delayed must not overwrite the owner's next
-/// grant. A server that is out of memory runs no `SET`, but Redis and Valkey do behind a write that needs none: so the expiry is
-/// set first.
+/// Compares the whole value rather than the owner's name, so that a delayed take-over cannot overwrite the owner's next
+/// grant. Sets the expiry first because a server that is out of memory refuses `SET`, but Redis and Valkey allow it
+/// after a write that needs no memory.
 pub(super) static TAKE_OVER: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
@@ -27,14 +27,15 @@ pub(super) static TAKE_OVER: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// If the record's value still is `found`, replace it by `token`, with the longer of its remaining life and `ttl`.
+/// Compare-and-swap: if the record's value is still `found`, replaces it with `token` and sets its TTL to the maximum
+/// of the remaining TTL and `ttl`.
 #[derive(Debug)]
 pub struct TakeOver {
     pub resource: Resource,
     pub found: Arc<[u8]>,
     pub token: Token,
     pub ttl: Ttl,
-    /// The counter to be raised behind it, when the lock is to have a fencing token.
+    /// The counter to raise after the take-over, if the lock needs a fencing token.
     pub raise: Option<Box<CounterRaise>>,
     pub ticket: Ticket<TakeOverVote>,
 }
@@ -71,10 +72,11 @@ impl Exchange for TakeOver {
         let reply = replies.next();
         if is_script_missing(&reply) {
             if self.ticket.may_repeat() {
-                // The raise is sent again with it.
+                // The raise is resent with it.
                 return Completion::SendSource;
             }
-            // Nothing was done, and signed now it would take the lock from the owner's former token, for an attempt that is over.
+            // The script did not run. A retry would take the lock from the owner's previous token for an attempt that
+            // has ended.
             self.cancel(Cancelled::Unsent, NoVoteReason::NotConnected);
             return Completion::Done;
         }

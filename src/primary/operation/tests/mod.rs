@@ -1,4 +1,4 @@
-//! The bytes of each operation in each dialect, and the votes in the answers.
+//! Tests of each operation's encoding in each dialect, and of the votes that its replies produce.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -40,7 +40,7 @@ const PLAIN: Dialect = Dialect {
     scripts: ScriptForm::Alone,
 };
 
-/// Completes the operation with these replies, which count.
+/// Completes the operation with these replies, which are on time and count as votes.
 fn answered(operation: &mut Operation, dialect: Dialect, answers: impl IntoIterator<Item = Answer>) -> Completion {
     let mut answers: VecDeque<Answer> = answers.into_iter().collect();
     operation.exchange_mut().complete(Replies {
@@ -58,15 +58,15 @@ fn replies(operation: &Operation, dialect: Dialect) -> usize {
     operation.exchange().reply_count(dialect)
 }
 
-/// Gives the operation up after it was sent.
+/// Cancels the operation as if it had been sent and got no reply.
 fn silent(operation: &mut Operation, reason: NoVoteReason) -> bool {
     operation.exchange_mut().cancel(Cancelled::Silent, reason)
 }
 
-/// A round that remembers the one vote it was given.
+/// A round that records its single vote.
 struct Recorder<V>(Mutex<Option<(V, Option<NoVoteReason>)>>);
 
-/// A round that has been given up.
+/// A round that has been abandoned.
 struct Closed;
 
 impl Ballot<AcquireVote> for Closed {
@@ -139,7 +139,7 @@ fn sent(operation: &Operation, dialect: Dialect, call: ScriptCall) -> String {
     String::from_utf8(out.to_vec()).expect("text")
 }
 
-/// Answers an attempt of the form that has so many answers.
+/// Completes an acquire with one or two replies, in the dialect that produces that many.
 fn answered_by(operation: &mut Operation, first: Answer, second: Option<Answer>) -> Completion {
     let dialect = if second.is_some() { PLAIN } else { MODERN };
     answered(operation, dialect, [Some(first), second].into_iter().flatten())
@@ -164,7 +164,7 @@ fn acquire_is_one_set_with_get_where_supported() {
 }
 
 #[test]
-fn a_release_takes_the_cheapest_form_that_the_server_knows() {
+fn release_uses_the_cheapest_form_that_the_server_supports() {
     let operation = release(None);
     assert_eq!(
         sent(&operation, MODERN, ScriptCall::Digest),
@@ -288,7 +288,7 @@ fn inspect_permits(numbers: Range<u16>, ticket: Ticket<PermitsVote>) -> Operatio
 }
 
 #[test]
-fn permits_are_asked_for_in_one_command_where_allowed() {
+fn permits_are_read_with_one_mget_where_allowed() {
     let operation = inspect_permits(9..11, recorder().1);
     let [nine, ten] = ["p:redlock-proxy:permit:9:job", "p:redlock-proxy:permit:10:job"]
         .map(|key| format!("${}\r\n{key}\r\n", key.len()));
@@ -299,7 +299,7 @@ fn permits_are_asked_for_in_one_command_where_allowed() {
 }
 
 #[test]
-fn permits_are_read_from_both_forms_of_answer() {
+fn permits_are_parsed_from_mget_and_get_replies() {
     let bulk = |text: &'static str| Answer::Bulk(Bytes::from_static(text.as_bytes()));
     let holders = || PermitsVote::Holders(vec![Some(Bytes::from_static(b"T0")), None]);
     for (dialect, answers, vote) in [
@@ -316,7 +316,7 @@ fn permits_are_read_from_both_forms_of_answer() {
 }
 
 #[test]
-fn permits_are_asked_for_alone_when_their_answer_is_too_long() {
+fn oversized_mget_reply_falls_back_to_single_gets() {
     let (votes, ticket) = recorder();
     let mut operation = inspect_permits(0..2, ticket);
     assert_eq!(answered(&mut operation, MODERN, [Answer::Oversized]), Completion::SendSource);
@@ -360,7 +360,7 @@ fn reply_after_time_out_changes_no_vote() {
     assert!(matches!(answered(&mut operation, MODERN, [Answer::Null]), Completion::LateGrant));
 }
 
-/// A round that receives the remaining ttl of the record in its way.
+/// A round that records the remaining TTLs reported for the current holder's record.
 #[derive(Default)]
 struct Reported(Mutex<Vec<Option<Duration>>>);
 
@@ -407,7 +407,7 @@ fn queue_head_also_asks_for_the_remaining_ttl() {
 }
 
 #[test]
-fn notice_is_published_behind_its_release() {
+fn notice_is_published_after_its_release() {
     let notice = || Bytes::from_static(b"1 released 00000000000000ab job");
     let publish =
         "*3\r\n$7\r\nPUBLISH\r\n$24\r\np:redlock-proxy:released\r\n$31\r\n1 released 00000000000000ab job\r\n";

@@ -1,4 +1,4 @@
-//! Fencing counters on the wire: behind a request that can be a vote, and alone.
+//! Tests of the encoding and replies of fencing counter raises, both after an acquire or take-over and on their own.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ fn raise_alone(ticket: Ticket<RaiseVote>) -> Operation {
     Raise { resource: resource(), token: token("T1"), raise: Box::new(raise(true, ticket)) }.into()
 }
 
-/// The raise as it is sent: behind the key's prefix stands the counters', then the name.
+/// Returns the encoded raise. Its key consists of the configured prefix, the prefix of fencing counters, and the lock's
+/// name.
 fn raise_sent(call: ScriptCall) -> String {
     let (command, script) = match call {
         ScriptCall::Digest => ("EVALSHA", RAISE.digest()),
@@ -52,7 +53,7 @@ fn forgotten() -> Answer {
 }
 
 #[test]
-fn a_raise_goes_directly_behind_the_request_that_can_be_a_vote() {
+fn raise_directly_follows_its_acquire_or_take_over() {
     let plain = |dialect| sent(&acquire(recorder().1), dialect, ScriptCall::Digest);
     for dialect in [MODERN, PLAIN] {
         let without_look = fenced_acquire(false, recorder().1, recorder().1);
@@ -71,7 +72,7 @@ fn a_raise_goes_directly_behind_the_request_that_can_be_a_vote() {
 }
 
 #[test]
-fn second_fence_number_is_raised_with_a_get_behind_it() {
+fn standalone_raise_is_followed_by_a_get() {
     for call in [ScriptCall::Digest, ScriptCall::Source] {
         assert_eq!(sent(&raise_alone(recorder().1), PLAIN, call), raise_sent(call) + GET);
     }
@@ -86,7 +87,7 @@ fn lock_without_fence_sends_no_raise() {
 }
 
 #[test]
-fn raise_reply_is_the_old_counter_and_whose_record() {
+fn raise_vote_has_the_old_counter_and_record_ownership() {
     let before = |number| RaiseVote::Raised(FenceNumber::new(number), true);
     for (counter, look, vote) in [
         (Answer::Null, bulk(b"T1"), RaiseVote::Raised(None, true)),
@@ -152,7 +153,7 @@ fn invalid_fence_counter_is_no_vote() {
         assert_eq!(vote, RaiseVote::Silent);
         assert!(reason.is_some_and(|reason| reason.to_string().contains(text)));
 
-        // The vote in front of it stands for itself.
+        // The failed raise does not affect the vote of the acquire before it.
         let (raises, votes) = (recorder(), recorder());
         let mut operation = fenced_acquire(false, raises.1, votes.1);
         assert!(matches!(answered(&mut operation, MODERN, [Answer::Null, answer]), Completion::Done));
@@ -170,7 +171,7 @@ fn noscript_for_a_single_raise_sends_the_source() {
 }
 
 #[test]
-fn a_raise_behind_a_set_is_not_sent_again_since_the_set_was_run() {
+fn noscript_for_a_raise_does_not_resend_the_set_before_it() {
     let (raises, votes) = (recorder(), recorder());
     let mut operation = fenced_acquire(false, raises.1, votes.1);
     assert!(matches!(answered(&mut operation, MODERN, [Answer::Null, forgotten()]), Completion::Done));
@@ -207,7 +208,7 @@ fn cancelled_acquire_cancels_its_raise_too() {
         let reason = || Some(NoVoteReason::ConnectionLost);
         assert_eq!((recorded(&raises.0), recorded(&votes.0)), ((raise_vote, reason()), (vote, reason())));
         assert_eq!(recorded(&alone.0), (raise_vote, reason()));
-        // What comes after that changes nothing.
+        // Replies that arrive after the cancellation change nothing.
         answered(&mut operation, MODERN, [Answer::Null, Answer::Null, bulk(b"T1")]);
         answered(&mut raise, MODERN, [Answer::Null, bulk(b"T1")]);
         assert!(raises.0.0.lock().expect("no test panics in here").is_none());

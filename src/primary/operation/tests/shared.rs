@@ -1,4 +1,4 @@
-//! The operations of shared locks: which script each calls, and the votes in its answers.
+//! Tests of the operations on shared locks: which script each calls, and which votes its replies produce.
 
 use super::*;
 use crate::lock::ReadersVote;
@@ -13,7 +13,7 @@ fn join(ticket: Ticket<AcquireVote>, asks_ttl: bool) -> Operation {
 }
 
 #[test]
-fn a_shared_token_is_taken_extended_and_released_by_its_own_scripts() {
+fn shared_token_uses_the_shared_lock_scripts() {
     let (until, token) = (Moment::from_micros(9), shared_token());
     let release = Release { resource: resource(), token: token.clone(), until, notice: None, ticket: None };
     let extend = Operation::from(Extend { resource: resource(), token, ttl: ttl(), ticket: recorder().1 });
@@ -34,7 +34,7 @@ fn a_shared_token_is_taken_extended_and_released_by_its_own_scripts() {
 }
 
 #[test]
-fn a_shared_lock_is_granted_or_held_by_one_or_by_another_type() {
+fn shared_acquire_reply_is_a_grant_a_holder_or_an_error() {
     let value = Bytes::from_static(b"x");
     for (answer, vote) in [
         (Answer::Integer(1), AcquireVote::Granted),
@@ -53,7 +53,7 @@ fn a_shared_lock_is_granted_or_held_by_one_or_by_another_type() {
 }
 
 #[test]
-fn a_forgotten_script_is_sent_again_unless_its_withdrawal_is_on_the_way() {
+fn noscript_resends_a_shared_acquire_unless_withdrawn() {
     let missing = || error("NOSCRIPT No matching script.");
     let (_votes, ticket) = recorder();
     assert_eq!(answered(&mut join(ticket, false), MODERN, [missing()]), Completion::SendSource);
@@ -63,7 +63,7 @@ fn a_forgotten_script_is_sent_again_unless_its_withdrawal_is_on_the_way() {
 }
 
 #[test]
-fn a_missing_right_is_one_of_those_for_shared_locks() {
+fn permission_error_names_the_shared_lock_commands() {
     let (votes, ticket) = recorder();
     let refusal = error("ERR The user executing the script can't run this command or subcommand");
     answered(&mut join(ticket, false), MODERN, [refusal]);
