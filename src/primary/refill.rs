@@ -27,7 +27,7 @@ use tokio::time::sleep;
 
 use super::members::{Members, Promise};
 pub use super::refill_scope::RefillScope;
-use super::refill_scope::{are_readers, has_checksum, may_be_lock};
+use super::refill_scope::{are_readers, is_proxy_token, may_be_lock};
 use super::refill_veto::VETO_KEY;
 use super::shared_members::MARKER_KEY;
 use super::{Marker, NoVoteReason, RefillOrder};
@@ -336,7 +336,7 @@ impl<S: RefillSet> Filling<'_, S> {
         }
         if !names.is_empty() {
             let mut values = self.refiller.set.strings(node, &names).await?.into_iter();
-            names.retain(|_| !values.next().flatten().is_some_and(|value| has_checksum(&value)));
+            names.retain(|_| !values.next().flatten().is_some_and(|value| is_proxy_token(&value)));
         }
         Ok(names)
     }

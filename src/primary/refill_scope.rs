@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::refill::Stored;
 use crate::entropy::token_checksum;
 use crate::limits::{RECORD_MS, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES};
-use crate::lock::{RESERVED_PREFIX, Token};
+use crate::lock::{FORMAT, RESERVED_PREFIX, STATE_DIGITS, Token};
 
 /// What a refill assumes about the keys under `key_prefix`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl RefillScope {
         let copies = |value| found.iter().filter(|other| other.text() == Some(value)).count();
         let is_proven = |stored| match stored {
             &Stored::Nothing => true,
-            Stored::Text(value, left_ms) if has_checksum(value) => *left_ms <= RECORD_MS,
+            Stored::Text(value, left_ms) if is_proxy_token(value) => *left_ms <= RECORD_MS,
             // Tokens of 0.3 and older have no checksum. Primaries do not replicate, so the same random value under the same
             // name on two of them was written by a quorum protocol.
             Stored::Text(value, left_ms) => {
@@ -65,9 +65,13 @@ pub(super) fn are_readers(members: &[(Bytes, u64)]) -> bool {
     members.iter().all(|(member, _)| Token::new(member.clone()).is_ok_and(|token| token.is_shared()))
 }
 
-/// Whether `value` is a token that ends with its [checksum](token_checksum).
-pub(super) fn has_checksum(value: &[u8]) -> bool {
+/// Whether `value` alone shows that a proxy wrote it: a token ends with its [checksum](token_checksum), and the record of an
+/// adopted lock, whose last digits hold ballots, has a format tag.
+pub(super) fn is_proxy_token(value: &[u8]) -> bool {
     let Some(digits) = token_digits(value) else { return false };
+    if digits[TOKEN_HEX_DIGITS - STATE_DIGITS..].starts_with(FORMAT.as_bytes()) && Token::value_in(value).is_some() {
+        return true;
+    }
     let nibble = |digit: u8| (digit & 15) + if digit.is_ascii_digit() { 0 } else { 9 };
     let bytes: [u8; TOKEN_RANDOM_BYTES] =
         std::array::from_fn(|i| nibble(digits[2 * i]) << 4 | nibble(digits[2 * i + 1]));
@@ -120,7 +124,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_new_token_is_proven(name in prop::collection::vec(any::<u8>(), 1..50), left_ms in 0..=RECORD_MS) {
-            for owner in [None, Owner::new(&name).ok(), Owner::of_value(&name, false).ok()] {
+            for owner in [None, Owner::new(&name).ok(), Owner::of_value(&name).ok()] {
                 let token = Token::sign(owner.as_ref(), SystemEntropy.token_bytes());
                 prop_assert_eq!(unproven(&[text(token.as_bytes(), left_ms)]), None);
                 prop_assert_eq!(unproven(&[text(token.as_bytes(), RECORD_MS + 1)]), Some(0));
@@ -129,7 +133,8 @@ mod tests {
 
         #[test]
         fn digests_have_no_checksum(value in "([a-z]{0,5}:)?([0-9a-f]{40}|[0-9A-F]{40}|0{36}[0-9]{4})") {
-            prop_assert!(!has_checksum(value.as_bytes()));
+            prop_assume!(!value.contains(FORMAT));
+            prop_assert!(!is_proxy_token(value.as_bytes()));
         }
     }
 }

@@ -73,21 +73,22 @@ static READ: LazyLock<Script> = LazyLock::new(|| {
 /// `d` deleted the key, `-` did neither. `x` ends the answer: that key is not a lock, and the script has stopped before it.
 ///
 /// A key may have changed since it was read, so the script repeats the checks of `refill_scope` before it replaces one;
-/// `has_checksum` mirrors `entropy::token_checksum`. A set that only gains or loses a reader is recognized by its first member,
+/// `is_proxy_token` mirrors the function of that name. A set that only gains or loses a reader is recognized by its first member,
 /// which keeps the work linear. No expiry is ever shortened, except that the set of a shared lock ends with its last holder.
 static WRITE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end
-         local function has_checksum(value)
+         local function is_proxy_token(value)
            local digits, hash = (':' .. value):sub(-41):match('^:(%x+)$'), 1
            if not digits or #digits ~= 40 then return false end
+           if #value > 40 and digits:sub(15, 19) == 'BA110' and digits:find('^%u[%u%d]*$') then return true end
            for at = 3, 27, 6 do hash = (hash * 1000003 + tonumber(digits:sub(at, at + 5), 16)) % 4294967291 end
            return hash == tonumber(digits:sub(33), 16)
          end
          local function is_lock(key, found, value, last)
            if not found or key:sub(1, #ARGV[2]) == ARGV[2] then return true end
            if redis.call('pttl', key) < 0 then return false end
-           if type(found) == 'string' then return found == value or has_checksum(found) end
+           if type(found) == 'string' then return found == value or is_proxy_token(found) end
            local members, reader = redis.pcall('zrange', key, 0, last), '^' .. ('%x'):rep(40) .. '%.shared$'
            for _, member in ipairs(members) do if not member:sub(-47):find(reader) then return false end end
            return #members > 0

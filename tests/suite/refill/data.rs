@@ -116,8 +116,7 @@ async fn refills_own_locks(kind: Kind) {
         fleet[1].del(key).await;
     }
     // These names are disputed, so that the primary's stale records are replaced by the write script and not swept.
-    let stale =
-        [None, Owner::new("you").ok(), Owner::of_value("theirs", false).ok()].map(|owner| token(owner.as_ref()));
+    let stale = [None, Owner::new("you").ok(), Owner::of_value("theirs").ok()].map(|owner| token(owner.as_ref()));
     create(&fleet[1], &format!("SET plain {0} PX {HOUR};SET owned {0} PX {HOUR};SET read {0} PX {HOUR}", stale[0]))
         .await;
     proxy.pause();
