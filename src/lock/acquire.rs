@@ -1,17 +1,17 @@
-//! One attempt at a lock: one token, one set of votes, one verdict.
+//! Vote counting for one attempt to acquire a lock. An attempt has one token and reaches one verdict.
 //!
 //! Each primary is in one class at any moment:
 //!
 //! | class | a primary is in it when |
 //! |---|---|
-//! | G granted | it set the record; or the record was our own owner's, and taking it over answered 1 |
-//! | O own | the value found is `name:` and 40 hex digits of this attempt's owner, not yet taken over |
-//! | H(x) held | the value x was found; x may be the holders of a shared lock. One not shown adds up with no other |
-//! | X silent | it was asked and gave no usable answer: it may hold our token |
-//! | S unsent | it was never asked: it cannot hold our token |
+//! | G granted | it set the record, or let this attempt take over a record of the same owner |
+//! | O own | it has a token of this attempt's owner (`name:` and 40 hex digits), not yet taken over |
+//! | H(x) held | it has holder x (a value, or a shared lock). An unknown holder matches no other |
+//! | X silent | it was sent the request and gave no usable reply: it may hold our token |
+//! | S unsent | it was never sent the request: it cannot hold our token |
 //! | P pending | everything else |
 //!
-//! After each event the first line that fits decides, and a verdict is final:
+//! After each event the first matching row decides, and a verdict is final (N primaries, quorum Q):
 //!
 //! | # | condition | verdict |
 //! |---|---|---|
@@ -19,16 +19,16 @@
 //! | 2 | G ≥ Q, validity ≤ 0 | too late |
 //! | 3 | one x with H(x) ≥ Q | held |
 //! | 4 | X + S ≥ N - Q + 1 | no quorum |
-//! | 5 | G + O + P < Q, and no x with H(x) + P ≥ Q | split: nobody can have it with this attempt, another may |
-//! | 6 | G + O ≥ Q, O > 0, and G + P < Q or none pending | none yet: take the own ones over, go on |
+//! | 5 | G + O + P < Q, and no x with H(x) + P ≥ Q | split: this attempt cannot win, but a retry may |
+//! | 6 | G + O ≥ Q, O > 0, and G + P < Q or none pending | none yet: take over the owner's records and continue |
 //!
-//! A take-over under way is pending; one that was refused is held by somebody unknown. Line 5 waits as long as the votes
-//! that are missing may still show one holder: in a set of two, or of three with one away, the first refusal already
-//! makes the attempt hopeless, and only the second is a lock that is held, which is answered at once, from votes that
-//! split, which are worth another attempt.
+//! A take-over in flight counts as pending, and a refused one as held by an unknown holder. Row 5 waits while the
+//! outstanding votes could still show a single holder on a quorum. With two primaries, or three of which one is
+//! unreachable, the first refusal already dooms the attempt, but only the second vote distinguishes a held lock, which
+//! is reported immediately, from a split vote, which is worth a retry.
 //!
-//! A token is never used by a second attempt, so whatever this attempt leaves behind on its way (late bytes, a late
-//! withdrawal) can hurt nobody else's lock.
+//! Tokens are never reused across attempts, so a delayed request or withdrawal of this attempt cannot affect any other
+//! grant.
 
 use bytes::Bytes;
 
@@ -37,68 +37,69 @@ use super::tally::{NodeId, NodeSet, Quorum};
 use super::time::{Drift, Moment, Ttl, Validity};
 use crate::limits::PRIMARIES;
 
-/// What one primary answered to `SET key token NX PX ttl`, or why it did not.
+/// A primary's reply to `SET key token NX PX ttl`, or the reason why there is none.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AcquireVote {
-    /// It set the record.
+    /// The primary set the record.
     Granted,
-    /// The key was taken, by this holder.
+    /// The key is held by this holder.
     Held(Holder),
-    /// It may have set the record: time-out, connection lost, an error of its own.
+    /// Timeout, lost connection or error reply: the primary may have set the record.
     Silent,
-    /// The request never left: it cannot have set the record.
+    /// The request was never sent, so the primary cannot have set the record.
     Unsent,
 }
 
-/// Who holds a key that was found taken.
+/// The holder of a key that an attempt found already set.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Holder {
     /// The value of the record.
     Value(Bytes),
-    /// Those of a shared lock, or another type under the lock's name: no attempt can have it where they are.
+    /// A shared lock, or a key of another type under the lock's name. Either blocks the attempt on that primary.
     Shared,
-    /// A value too long for a token, or a holder that was not shown.
+    /// The value is too long to be a token, or the primary did not report it.
     Unknown,
 }
 
-/// What one primary answered when it was asked to replace a record of the same owner.
+/// A primary's reply to a take-over: a request to replace a record of the same owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TakeOverVote {
-    /// The record was still the one found, and bears this attempt's token now.
+    /// The record was unchanged and now holds this attempt's token.
     TakenOver,
-    /// It was not; nothing was changed.
+    /// The record had changed since it was read, and was left alone.
     Changed,
-    /// It may have been taken over.
+    /// No usable reply: the record may have been taken over.
     Silent,
-    /// The request never left.
+    /// The request was never sent.
     Unsent,
 }
 
-/// The end of an attempt.
+/// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AcquireVerdict {
-    /// A quorum bears the token and validity is left.
+    /// A quorum holds the token, and validity remains.
     Granted,
-    /// A quorum bears the token, but nothing is left of its ttl.
+    /// A quorum holds the token, but no validity remains.
     TooLate,
-    /// One other holds it on a quorum.
+    /// A single other holder has the lock on a quorum.
     Held,
-    /// So many primaries gave no usable answer that the rest decides nothing.
+    /// Too many primaries gave no usable reply for the others to form a quorum.
     NoQuorum,
-    /// The votes split: nobody is seen to hold a quorum, and this attempt cannot get one.
+    /// Split vote: no holder was seen on a quorum, and this attempt cannot reach one.
     Split,
-    /// The client left before the own records were taken over.
+    /// The client disconnected before the owner's records were taken over.
     Abandoned,
 }
 
-/// What the driver of an attempt does next.
+/// The next action for the caller that drives an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AcquireStep {
     /// Wait for the next vote.
     Wait,
-    /// Ask each of these to replace the value found there; pass the answers to [`AcquireTally::handle_take_over_vote`].
+    /// Send each of these primaries a take-over of the given value, and pass the replies to
+    /// [`AcquireTally::handle_take_over_vote`].
     TakeOver(Vec<(NodeId, Bytes)>),
-    /// It is decided.
+    /// The attempt has a verdict.
     Done(AcquireVerdict),
 }
 
@@ -112,23 +113,23 @@ enum VoteClass {
     Pending,
 }
 
-/// The state of one attempt. Pure: votes and the time go in, steps come out.
+/// The state machine of one attempt. It takes votes and the current time, and returns the next step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AcquireTally {
     quorum: Quorum,
     owner: Option<Owner>,
     classes: [VoteClass; PRIMARIES],
-    /// Where a take-over went: another grant of this owner, former or newer, may rest on the record there.
+    /// Primaries that were sent a take-over. An earlier or later grant of this owner may depend on the record there.
     take_over_sent: NodeSet,
-    /// The records that it was to replace, each once.
+    /// The distinct record values that the take-overs were meant to replace.
     replaced: Vec<Bytes>,
-    /// Where a [`follow_up`](Self::follow_up) went.
+    /// Primaries that were sent a [`follow_up`](Self::follow_up).
     followed: NodeSet,
     verdict: Option<AcquireVerdict>,
 }
 
 impl AcquireTally {
-    /// An attempt that is about to ask all primaries.
+    /// Creates the tally for an attempt that is about to be sent to all primaries.
     pub fn new(quorum: Quorum, owner: Option<Owner>) -> Self {
         Self {
             quorum,
@@ -141,7 +142,7 @@ impl AcquireTally {
         }
     }
 
-    /// A primary's answer to the attempt. The first one of each primary counts.
+    /// Records a primary's vote. Only the first vote of each primary counts.
     pub fn handle_vote(&mut self, node: NodeId, vote: AcquireVote) {
         if self.classes[node.index()] != VoteClass::Pending || self.take_over_sent.contains(node) {
             return;
@@ -159,7 +160,7 @@ impl AcquireTally {
         };
     }
 
-    /// A primary's answer to the take-over that [`AcquireStep::TakeOver`] asked for. The first one counts.
+    /// Records a primary's reply to an [`AcquireStep::TakeOver`]. Only the first reply counts.
     pub fn handle_take_over_vote(&mut self, node: NodeId, vote: TakeOverVote) {
         if self.classes[node.index()] != VoteClass::Pending || !self.take_over_sent.contains(node) {
             return;
@@ -175,7 +176,7 @@ impl AcquireTally {
         };
     }
 
-    /// The next step at `now`, for an attempt that began at `started`. Once it is `Done` it stays so.
+    /// Returns the next step at `now` for an attempt that began at `started`. `Done` is final.
     pub fn poll(&mut self, now: Moment, started: Moment, ttl: Ttl, drift: Drift) -> AcquireStep {
         if let Some(verdict) = self.verdict {
             return AcquireStep::Done(verdict);
@@ -212,14 +213,15 @@ impl AcquireTally {
         AcquireStep::Done(verdict)
     }
 
-    /// Ends the attempt without asking for anything more: its client has left. A verdict that stands already stays.
+    /// Ends the attempt without further requests, because its client has disconnected. An existing verdict is kept.
     pub fn abandon(&mut self) {
         self.verdict.get_or_insert(AcquireVerdict::Abandoned);
     }
 
-    /// Where the token must be withdrawn when the attempt is not, or no longer, wanted: everywhere it may be, but nowhere
-    /// once a take-over went. The owner's former grant rests on the record that was taken over, and a refill may have copied that
-    /// to any primary.
+    /// Returns the primaries from which to withdraw the token if the attempt fails or its grant is dropped.
+    ///
+    /// These are all that may hold it, or none once a take-over was sent: the owner's previous grant depends on the
+    /// record that was taken over, and a refill may have copied that record to any primary.
     pub fn withdraw_from(&self) -> NodeSet {
         self.quorum
             .nodes()
@@ -232,8 +234,8 @@ impl AcquireTally {
         !self.take_over_sent.is_empty()
     }
 
-    /// The primaries that certainly never ran a `SET` of this attempt's token, as far as is known by now: it was never
-    /// sent there, or it was refused.
+    /// Returns the primaries known so far never to have stored this attempt's token: the `SET` was not sent or was
+    /// refused, and no take-over followed.
     pub fn never_set(&self) -> NodeSet {
         let refused = |class: &VoteClass| matches!(class, VoteClass::Unsent | VoteClass::Held(_) | VoteClass::Own(_));
         self.quorum
@@ -243,12 +245,12 @@ impl AcquireTally {
             .without(self.taken_over().union(self.followed))
     }
 
-    /// Where a take-over of the same owner's record was sent.
+    /// Returns the primaries that were sent a take-over.
     pub fn taken_over(&self) -> NodeSet {
         self.take_over_sent
     }
 
-    /// The record that a quorum has shown in place of this attempt's.
+    /// Returns the other holder's record, if a quorum reported the same one.
     pub fn holder(&self) -> Option<Bytes> {
         self.classes().find_map(|class| match class {
             VoteClass::Held(Holder::Value(value)) if self.count(|other| other == class) >= self.quorum.needed() => {
@@ -258,8 +260,10 @@ impl AcquireTally {
         })
     }
 
-    /// Behind a grant: the records that were taken over, for each other primary on which they may still lie. Not what is found
-    /// there: a late answer may show the owner's next grant.
+    /// After a grant, returns the take-overs to send to the remaining primaries that may still hold a replaced record.
+    ///
+    /// They name the values that were already replaced, not the values that those primaries report: a late reply may
+    /// show the owner's next grant.
     pub fn follow_up(&mut self) -> Vec<(NodeId, Bytes)> {
         let mut rest = Vec::new();
         for node in self.quorum.nodes().filter(|node| !self.take_over_sent.contains(*node)) {
@@ -276,18 +280,18 @@ impl AcquireTally {
         self.quorum.nodes().filter(|node| self.classes[node.index()] == VoteClass::Granted).collect()
     }
 
-    /// The primaries that gave an answer which counts, for error texts.
+    /// Returns the primaries that gave a usable reply, for error messages.
     pub fn answered(&self) -> NodeSet {
         let answers = |class: &VoteClass| !matches!(class, VoteClass::Silent | VoteClass::Unsent | VoteClass::Pending);
         self.quorum.nodes().filter(|node| answers(&self.classes[node.index()])).collect()
     }
 
-    /// Whether holders of a shared lock are in the way.
+    /// Returns whether any primary reported a shared lock.
     pub fn meets_readers(&self) -> bool {
         self.classes().any(|class| *class == VoteClass::Held(Holder::Shared))
     }
 
-    /// What this primary has said so far, in a word for logs.
+    /// Returns the name of this primary's current vote, for logs.
     pub fn vote_name(&self, node: NodeId) -> &'static str {
         match self.classes[node.index()] {
             VoteClass::Granted => "granted",
@@ -299,12 +303,12 @@ impl AcquireTally {
         }
     }
 
-    /// Whether every primary has been heard of: it answered, was silent, or was never asked.
+    /// Returns whether every primary has a vote, including silent and unsent ones.
     pub fn is_complete(&self) -> bool {
         self.outstanding().is_empty()
     }
 
-    /// The primaries whose vote is still to come.
+    /// Returns the primaries whose vote is still pending.
     pub fn outstanding(&self) -> NodeSet {
         self.quorum.nodes().filter(|node| self.classes[node.index()] == VoteClass::Pending).collect()
     }

@@ -1,8 +1,8 @@
-//! The verdict table of an acquire, read a second time and as plainly as it goes, to check the state machine against.
+//! A reference model of the acquire verdict table, written as plainly as possible, to check the state machine against.
 //!
-//! [`Round`] drives a real [`AcquireTally`] and keeps its own notes of who said what. From the notes alone, by counting,
-//! it says what the first line that fits demands; nothing here calls the machine's own counting. Each event is
-//! checked as it happens, so the walks and the property tests only choose events.
+//! [`Round`] drives a real [`AcquireTally`] and keeps its own record of each primary's vote. It computes the expected
+//! step from that record alone, without the state machine's counting. Every event is checked as it happens, so the
+//! exhaustive and property tests only have to choose events.
 
 use bytes::Bytes;
 
@@ -20,14 +20,14 @@ pub(super) fn owner() -> Owner {
     Owner::new(Bytes::from_static(b"me")).expect("1 to 200 bytes")
 }
 
-/// A primary's answer to the attempt's own request.
+/// A primary's reply to the attempt's SET.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Answer {
     Granted,
-    /// A record which the attempt's owner set; two grants of one owner leave different values.
+    /// A record of the attempt's own owner. Two grants of one owner have different values.
     OwnX,
     OwnY,
-    /// A record which somebody else set; there are two of them.
+    /// A record of another holder. The model has two other holders.
     HeldX,
     HeldY,
     HeldUnknown,
@@ -61,7 +61,7 @@ impl Answer {
         }
     }
 
-    /// The value to be taken over, where this answer shows one.
+    /// Returns the value to take over, if this reply shows one.
     fn own_value(self) -> Option<&'static [u8]> {
         match self {
             Self::OwnX => Some(X),
@@ -74,17 +74,17 @@ impl Answer {
 pub(super) const SIGN_VOTES: [TakeOverVote; 4] =
     [TakeOverVote::TakenOver, TakeOverVote::Changed, TakeOverVote::Silent, TakeOverVote::Unsent];
 
-/// What one primary has said so far.
+/// The replies of one primary so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Seen {
     Nothing,
     Answered(Answer),
-    /// It was asked for a take-over and has not answered that.
+    /// The primary was sent a take-over and has not replied to it.
     Asked,
     TakingOver(TakeOverVote),
 }
 
-/// Whether the ttl has been used up when the machine is asked.
+/// Whether the ttl has expired when the state machine is polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Clock {
     Fresh,
@@ -102,7 +102,7 @@ pub(super) enum Event {
     Abandon,
 }
 
-/// One attempt and the test's notes about it.
+/// One attempt: the state machine under test and the model's state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Round {
     pub(super) needed: usize,
@@ -112,7 +112,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// An attempt of [`owner`] at a lock that needs `needed` of `total`.
+    /// Creates an attempt by [`owner`] with a quorum of `needed` out of `total`.
     pub(super) fn new(needed: usize, total: usize) -> Self {
         let quorum = Quorum::new(needed, total).expect("a majority");
         let machine = AcquireTally::new(quorum, Some(owner()));
@@ -138,7 +138,7 @@ impl Round {
         }
     }
 
-    /// Asks the machine for its step, which must be the table's.
+    /// Polls the state machine, and asserts that its step matches the table.
     pub(super) fn poll(&mut self, clock: Clock) -> AcquireStep {
         let demanded = self.demanded(clock);
         let step = poll(&mut self.machine, clock);
@@ -160,7 +160,7 @@ impl Round {
         step
     }
 
-    /// The table: the first line that fits, from the notes alone.
+    /// Returns the step of the first matching table row, computed from the model's state alone.
     fn demanded(&self, clock: Clock) -> AcquireStep {
         if let Some(verdict) = self.verdict {
             return AcquireStep::Done(verdict);
@@ -197,7 +197,7 @@ impl Round {
         }
     }
 
-    /// Everything that must hold after every event, whatever the table said.
+    /// Checks the invariants that must hold after every event.
     pub(super) fn check(&self) {
         let total = self.seen.len();
         let those =
@@ -214,19 +214,20 @@ impl Round {
 
         if self.verdict == Some(AcquireVerdict::Granted) {
             assert!(self.granted() >= self.needed, "a lock without a quorum: {self:?}");
-            // A take-over is asked for only when the others can no longer win it alone.
+            // A take-over is requested only when the other primaries can no longer form a quorum without it.
             let asked = self.count(|seen| matches!(seen, Seen::Asked | Seen::TakingOver(_)));
             let done = self.count(|seen| seen == Seen::TakingOver(TakeOverVote::TakenOver));
             assert!(asked == 0 || done > 0, "a take-over without a record taken over: {self:?}");
         }
         self.check_that_what_is_over_is_ignored();
         for clock in Clock::BOTH {
-            // A step changes nothing that the next one would repeat: no second verdict, no second take-over.
+            // Polling again must not produce a different verdict or repeat a take-over.
             assert_eq!(poll(&mut self.machine.clone(), clock), self.demanded(clock), "{clock:?} {self:?}");
         }
     }
 
-    /// Second votes, answers to take-overs nobody asked for, and first answers behind a take-over: all without effect.
+    /// Checks that duplicate votes, replies to take-overs that were never sent, and SET replies after a take-over are
+    /// all ignored.
     fn check_that_what_is_over_is_ignored(&self) {
         let mut told_twice = self.machine.clone();
         for (index, seen) in self.seen.iter().enumerate() {
@@ -272,12 +273,12 @@ impl Seen {
     }
 }
 
-/// Asks `machine` at the start of its ttl, or when nothing of it is left.
+/// Polls `machine` at the start or at the end of its ttl.
 pub(super) fn poll(machine: &mut AcquireTally, clock: Clock) -> AcquireStep {
     poll_after(machine, if clock == Clock::Fresh { 0 } else { TTL_MS })
 }
 
-/// Asks `machine` so many milliseconds into a ttl of 30 s, 302 ms of which go to drift.
+/// Polls `machine` at `elapsed_ms` into a ttl of 30 s, of which 302 ms are drift allowance.
 pub(super) fn poll_after(machine: &mut AcquireTally, elapsed_ms: u64) -> AcquireStep {
     let started = Moment::from_micros(5);
     let now = started.after(std::time::Duration::from_millis(elapsed_ms));

@@ -1,14 +1,14 @@
-//! The boundaries of the verdict table, as text.
+//! Table-driven tests of the boundary cases of the acquire verdict table.
 
 use std::collections::HashSet;
 
 use super::model::{Answer, Clock, node, owner, poll};
 use super::*;
 
-/// N, Q, the votes in the order in which they come, what the last of them decides. Before it there is no decision.
+/// Columns: N, Q, the votes in order of arrival, and the step after the last vote. No earlier vote decides anything.
 ///
-/// g granted · o, p own (two values) · a, b held by one of two others · ? held, holder unknown · x silent · s unsent ·
-/// . not answered yet. `take:0,2` is the request to take over the records on primaries 0 and 2.
+/// Votes: `g` granted; `o`, `p` own records (two values); `a`, `b` two other holders; `?` unknown holder; `x` silent;
+/// `s` unsent; `.` no reply yet. `take:0,2` is a take-over of the records on primaries 0 and 2.
 const TABLE: &str = "
     1 1 .          wait
     1 1 g          granted
@@ -376,7 +376,8 @@ pub(super) fn written(step: &AcquireStep) -> String {
     verdict.to_owned()
 }
 
-/// An attempt of [`owner`] that has counted `votes`, one by one; and its step after each of them.
+/// Feeds `votes` one by one to an attempt by [`owner`]. Returns the attempt, and its step at the start and after each
+/// vote.
 pub(super) fn attempt(needed: usize, total: usize, votes: &str) -> (AcquireTally, Vec<AcquireStep>) {
     assert_eq!(votes.chars().count(), total, "a letter for each primary: {votes}");
     let quorum = Quorum::new(needed, total).expect("a majority");
@@ -389,7 +390,7 @@ pub(super) fn attempt(needed: usize, total: usize, votes: &str) -> (AcquireTally
     (acquire, steps)
 }
 
-/// The attempt after `votes`, the last of which brought it to `step`.
+/// Returns the attempt after `votes`, asserting that it waited until the last vote and then reached `step`.
 pub(super) fn attempt_at(needed: usize, total: usize, votes: &str, step: &str) -> AcquireTally {
     let (acquire, steps) = attempt(needed, total, votes);
     let (last, before) = steps.split_last().expect("at least the first look");

@@ -1,4 +1,4 @@
-//! Claims about one attempt: the histories that gave the rules, and the edges of the table.
+//! Tests of one acquire attempt: the histories that motivated the rules, and the edge cases of the verdict table.
 
 use super::*;
 use crate::lock::{ExtendTally, ExtendVerdict, ExtendVote, ReleaseTally, ReleaseVerdict, ReleaseVote};
@@ -18,7 +18,7 @@ fn places(set: NodeSet) -> Vec<usize> {
 
 #[test]
 fn even_split_of_four_is_split_with_the_fourth_vote() {
-    // In whichever order they come: before the last one, one side may still have three.
+    // In any order, one side can still reach three votes until the last vote arrives.
     for votes in ["ggaa", "gaga", "gaag", "agga", "agag", "aagg"] {
         let acquire = attempt_at(3, 4, votes, "split");
         assert_eq!(places(acquire.withdraw_from()), [0, 1, 2, 3]);
@@ -34,9 +34,9 @@ fn two_grants_and_one_error_of_three_is_granted() {
     }
 }
 
-/// On whichever primaries they are, and whoever they are: an exclusive attempt has no way in.
+/// Any set of readers blocks an exclusive attempt, so it does not matter which readers each primary has.
 #[test]
-fn holders_of_a_shared_lock_add_up_like_one() {
+fn shared_holders_count_as_one_holder() {
     let now = Moment::from_micros(0);
     let (ttl, drift) = (Ttl::from_millis(1_000).expect("in range"), Drift::from_parts_per_million(0));
     let (shared, other) = (|| AcquireVote::Held(Holder::Shared), || AcquireVote::Held(Holder::Unknown));
@@ -62,7 +62,7 @@ fn unsent_counts_as_absent_only_for_an_acquire() {
     let acquire = attempt_at(2, 3, "xx.", "no-quorum");
     assert_eq!(places(acquire.withdraw_from()), [0, 1, 2], "what was not answered is");
 
-    // Where a request to extend or release never left, the record may well be: no step towards lost or not held.
+    // An unsent extension or release says nothing about the record, so it does not count towards `Lost` or `NotHeld`.
     let quorum = Quorum::new(2, 3).expect("a majority");
     let (mut extend, mut release) = (ExtendTally::new(quorum), ReleaseTally::new(quorum));
     extend.handle_vote(node(0), ExtendVote::Lacking);
@@ -85,9 +85,9 @@ fn one_holder_on_a_quorum_is_held_before_the_rest_answers() {
     assert_eq!(places(acquire.withdraw_from()), [0, 1, 2, 3, 4], "the others may have been won");
 }
 
-/// The history: of three primaries one is down, and the lock is held by another on the two that are up. The first
-/// refusal already makes the attempt hopeless. Ended there as a split, it was made again and again with a delay before
-/// each, although the second refusal, on its way, shows that the lock is held and nothing is to be gained.
+/// One of three primaries is down, and another client holds the lock on the other two. The first refusal already dooms
+/// the attempt. Reporting a split vote at that point would cause repeated retries with backoff, although the second
+/// refusal, still in flight, shows that the lock is held and that retrying is pointless.
 #[test]
 fn lock_held_on_two_of_three_is_held_not_split() {
     for (one_refusal, both) in [("xa.", "xaa"), ("sa.", "saa"), ("ax.", "axa"), ("as.", "asa")] {
@@ -97,7 +97,7 @@ fn lock_held_on_two_of_three_is_held_not_split() {
     }
 }
 
-/// In an even set the refusal that makes an attempt hopeless comes one before a holder's quorum is complete.
+/// With an even number of primaries, an attempt is doomed one vote before the other holder's quorum is complete.
 #[test]
 fn holder_of_half_an_even_set_waits_for_one_more_vote() {
     for total in [2, 4, 6, 8] {
@@ -106,7 +106,7 @@ fn holder_of_half_an_even_set_waits_for_one_more_vote() {
             let votes = format!("{half}{votes:.<width$}", width = total / 2);
             attempt_at(total / 2 + 1, total, &votes, step);
         }
-        // The whole other half has to say no before the votes are split.
+        // The vote is split only once the entire other half has reported something else.
         for letter in ["b", "g", "?"] {
             let other_half = letter.repeat(total / 2);
             attempt_at(total / 2 + 1, total, &format!("{half}{other_half}"), "split");
@@ -129,7 +129,8 @@ fn attempt_is_split_once_no_holder_can_reach_a_quorum() {
     }
 }
 
-/// A primary that is waited for to name a holder may be away itself; with too many away nothing is settled.
+/// The primary that would complete the holder's quorum may itself be unreachable. If too many are, the result is
+/// `NoQuorum`.
 #[test]
 fn missing_votes_make_it_no_quorum_not_held() {
     for (needed, total, votes) in [(2, 2, "ax"), (2, 3, "xax"), (3, 4, "aaxs"), (3, 5, "aaxxx")] {
@@ -191,9 +192,9 @@ fn record_of_another_owner_is_held() {
     }
 }
 
-/// A former or a newer grant of the same owner may rest on a record that a take-over reached, whatever it answered.
+/// An earlier or later grant of the same owner may depend on any record that a take-over reached, whatever the reply.
 #[test]
-fn failed_take_over_is_withdrawn_from_nowhere() {
+fn failed_take_over_is_not_withdrawn() {
     let mut acquire = attempt_at(3, 5, "ooo..", "take:0,1,2");
     acquire.handle_vote(node(3), AcquireVote::Granted);
     acquire.handle_take_over_vote(node(0), TakeOverVote::TakenOver);
@@ -205,7 +206,7 @@ fn failed_take_over_is_withdrawn_from_nowhere() {
 }
 
 #[test]
-fn a_late_vote_moves_the_withdrawal_and_never_the_verdict() {
+fn late_vote_changes_the_withdrawal_but_not_the_verdict() {
     let mut acquire = attempt_at(3, 5, "??x..", "split");
     assert_eq!(places(acquire.withdraw_from()), [0, 1, 2, 3, 4]);
     acquire.handle_vote(node(3), AcquireVote::Unsent);

@@ -1,8 +1,8 @@
-//! Every vote in every order: a walk over all states an attempt can be in, and random paths where there are too many.
+//! Exhaustive search over all vote orders of an attempt, and random paths where there are too many states.
 //!
-//! A path of votes matters only by the state it leads to, so the walk keeps a set of the states it has been in and
-//! goes on from each once: every order is covered without running every order. State here means the machine
-//! *and* the test's notes about it; a machine that remembered more than the notes, or less, would still be walked.
+//! A sequence of votes matters only through the state that it leads to, so the search expands each state once. That
+//! covers every order without running every order. A state includes both the state machine *and* the model, so the
+//! search stays complete even if the state machine stores more or less than the model.
 
 use std::collections::HashSet;
 
@@ -11,20 +11,19 @@ use proptest::prelude::*;
 use super::model::{Answer, Clock, Event, Round, SIGN_VOTES, Seen};
 use super::*;
 
-/// What a walk tries from each state.
+/// The events that a search tries from each state.
 #[derive(Clone, Copy)]
 struct Reach {
     answers: &'static [Answer],
-    /// Of the primaries that have not answered, only the first answers next. An order of votes is then given by the
-    /// votes, not by the numbers: the third primary's number is "who answered third". That still runs every
-    /// sequence of votes, but each under one numbering, so it is sound only for a machine that treats all
-    /// primaries alike; the walks without it show that.
+    /// Symmetry reduction: only the first primary that has not replied may reply next, so primaries are numbered in
+    /// order of arrival. This still runs every sequence of votes, but under only one numbering. It is sound only if the
+    /// state machine treats all primaries alike, which the searches without it check.
     numbered_by_arrival: bool,
-    /// Also votes of which several come between two looks at the machine, and clients that leave.
+    /// Whether to also try several votes between two polls, and client disconnects.
     batches_and_departures: bool,
 }
 
-/// What a walk met.
+/// Statistics of a search.
 #[derive(Default)]
 struct Met {
     states: usize,
@@ -41,8 +40,8 @@ fn walk(needed: usize, total: usize, reach: Reach) -> Met {
         let events = events(&round, reach);
         if events.iter().all(|event| *event == Event::Abandon) {
             met.endings += 1;
-            // Nobody is left to answer: the look itself fails if it finds that something is still waited for. What was
-            // not looked at before may ask for take-overs, whose answers the walk goes on with.
+            // No reply is outstanding, so `poll` fails the test if the state machine still waits. A state that was not
+            // polled before may request take-overs, whose replies the search goes on to explore.
             for clock in Clock::BOTH {
                 round.clone().poll(clock);
             }
@@ -92,8 +91,8 @@ fn events(round: &Round, reach: Reach) -> Vec<Event> {
     events
 }
 
-/// The verdicts that a machine can give whose client stays, for any quorum of any set: one holder is waited for as
-/// long as it may yet be seen on a quorum, so no size of set hides it behind a split.
+/// The verdicts that are reachable for every quorum and set size if the client stays connected. `Held` is always among
+/// them, because an attempt waits as long as one holder could still reach a quorum.
 const VERDICTS: [AcquireVerdict; 5] = [
     AcquireVerdict::Granted,
     AcquireVerdict::TooLate,
@@ -102,12 +101,14 @@ const VERDICTS: [AcquireVerdict; 5] = [
     AcquireVerdict::Split,
 ];
 
-/// Fails unless the walk was one: all verdicts that can be, and more endings than a machine stuck early would leave.
+/// Asserts that the search was not vacuous: it reached every possible verdict, and more final states than a state
+/// machine that got stuck early would have.
 fn assert_walked(met: &Met, total: usize, reach: Reach) {
     let departures = reach.batches_and_departures.then_some(AcquireVerdict::Abandoned);
     assert_eq!(met.verdicts, VERDICTS.into_iter().chain(departures).collect());
     assert!(met.take_overs > 0);
-    // Answers other than the owner's own are the end of a primary's part: each list of them ends in a state of its own.
+    // Every reply except an own record is a primary's last, so each combination of them leads to a distinct final
+    // state.
     let last_words = reach.answers.iter().filter(|answer| !matches!(answer, Answer::OwnX | Answer::OwnY)).count();
     let least = (0..total).fold(1, |lists, _| lists * last_words);
     assert!(met.endings > least && met.states > met.endings, "{} states, {} endings", met.states, met.endings);
@@ -118,7 +119,7 @@ fn walk_in_order(needed: usize, total: usize, answers: &'static [Answer], number
     assert_walked(&walk(needed, total, reach), total, reach);
 }
 
-/// What the larger walks leave out: the second value of the same owner. It matters only to what is taken over.
+/// The larger searches omit the owner's second value, which only affects which value is taken over.
 const WITHOUT_OWN_Y: &[Answer] =
     &[Answer::Granted, Answer::OwnX, Answer::HeldX, Answer::HeldY, Answer::HeldUnknown, Answer::Silent, Answer::Unsent];
 
@@ -141,26 +142,27 @@ fn up_to_four_primaries_follow_the_table_in_every_order() {
     }
 }
 
-/// All orders of arrival (see [`Reach`]); the owner has one token only.
+/// Covers all orders of arrival (see [`Reach`]), with only one previous token of the owner.
 #[test]
 fn majority_of_five_follows_the_table_in_every_order() {
     walk_in_order(3, 5, WITHOUT_OWN_Y, true);
 }
 
-/// As above; a quorum above the majority is blocked sooner than it is won.
+/// Like the previous test, with quorums above the majority, which need fewer votes to block than to win.
 #[test]
 fn quorum_of_four_or_five_follows_the_table_in_every_order() {
     walk_in_order(4, 5, WITHOUT_OWN_Y, true);
     walk_in_order(5, 5, WITHOUT_OWN_Y, true);
 }
 
-/// Of each event: which of those that may come, and the clock when it is looked at, if it is.
+/// For each step: which of the possible events happens, and the clock at which the state machine is then polled, if at
+/// all.
 type Picks = Vec<(prop::sample::Index, Option<Clock>)>;
 
-/// A quorum and its set, the answers that occur, and the path.
+/// Generates a quorum size, a set size, the kinds of replies that occur, and the path.
 fn any_path() -> impl Strategy<Value = (usize, usize, Vec<Answer>, Picks)> {
     let look = prop_oneof![4 => Just(Some(Clock::Fresh)), 1 => Just(Some(Clock::Spent)), 1 => Just(None)];
-    // Few kinds of answers at a time, or nine primaries would hardly ever agree.
+    // Use few kinds of replies at a time, or nine primaries would hardly ever agree.
     let answers = prop::sample::subsequence(Answer::ALL.to_vec(), 1..=Answer::ALL.len());
     (1_usize..=9, answers, prop::collection::vec((any::<prop::sample::Index>(), look), 18))
         .prop_flat_map(|(total, answers, picks)| (total / 2 + 1..=total, Just(total), Just(answers), Just(picks)))
@@ -173,7 +175,7 @@ proptest! {
     fn any_votes_of_up_to_nine_primaries_follow_the_table((needed, total, answers, picks) in any_path()) {
         let mut round = Round::new(needed, total);
         for (pick, look) in picks {
-            // Nobody speaks more than twice, so the picks outlast the events.
+            // Each primary replies at most twice, so 18 picks cover all events.
             let mut possible = Vec::new();
             for (index, seen) in round.seen.iter().enumerate() {
                 match seen {

@@ -1,46 +1,47 @@
-//! One extension: never shorter, never destructive.
+//! Vote counting for one extension. An extension never shortens or deletes a record.
 //!
 //! | class | when |
 //! |---|---|
-//! | E extended | sound, value = token: its expiry is now the later of what it was and ttl |
-//! | L lacks it | sound, absent, another value or type |
-//! | U unknown | all else: silent, an error, **unsent**, quarantined |
+//! | E extended | not quarantined, and has the token: the expiry is now the later of the old one and the ttl |
+//! | L lacking | not quarantined, and the key is absent or has another value or type |
+//! | U unknown | everything else: no reply, an error, **unsent**, quarantined |
 //!
 //! | # | condition | verdict |
 //! |---|---|---|
 //! | 1 | E ≥ Q, validity > 0 | extended |
 //! | 2 | L ≥ N - Q + 1 | lost |
-//! | 3 | all answered or timed out | no quorum: the validity granted before stands |
+//! | 3 | all replied or timed out | no quorum: the previous validity still holds |
 
 use super::tally::{NodeId, NodeSet, Quorum};
 use super::time::{Drift, Moment, Ttl, Validity};
 use crate::limits::PRIMARIES;
 
-/// What one primary answered to an extension.
+/// A primary's reply to an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ExtendVote {
-    /// The record bore the token and lives at least for the ttl now.
+    /// The record holds the token and now lives for at least the ttl.
     Extended,
     /// There is no record with this token.
     Lacking,
-    /// There is none on a primary that is quarantined, whose answers do not count: it may have been forgotten.
+    /// There is no such record on a quarantined primary. The vote does not count, as the primary may have lost the
+    /// record.
     Forgot,
-    /// Nothing is known: silence, an error, or a request that never left (the record may well be there).
+    /// No reply, an error, or the request was never sent. The record may still exist.
     Unknown,
 }
 
-/// The end of an extension.
+/// The outcome of an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ExtendVerdict {
     /// A quorum extended and validity is left.
     Extended,
-    /// So many primaries lack the record that the token holds the lock no longer.
+    /// Enough primaries lack the record that the token no longer holds the lock.
     Lost,
-    /// The answers do not settle it; nothing was shortened.
+    /// The votes are inconclusive. The previous validity still holds.
     NoQuorum,
 }
 
-/// The state of one extension. Pure: votes and the time go in, the verdict comes out.
+/// The state machine of one extension. It takes votes and the current time, and returns the verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ExtendTally {
     quorum: Quorum,
@@ -49,17 +50,18 @@ pub struct ExtendTally {
 }
 
 impl ExtendTally {
-    /// An extension that is about to ask all primaries.
+    /// Creates the tally for an extension that is about to be sent to all primaries.
     pub fn new(quorum: Quorum) -> Self {
         Self { quorum, votes: [None; PRIMARIES], verdict: None }
     }
 
-    /// A primary's answer. The first one of each primary counts.
+    /// Records a primary's vote. Only the first vote of each primary counts.
     pub fn handle_vote(&mut self, node: NodeId, vote: ExtendVote) {
         self.votes[node.index()].get_or_insert(vote);
     }
 
-    /// The verdict at `now`, when there is one, for an extension that began at `started`. Once given it stays.
+    /// Returns the verdict at `now` for an extension that began at `started`, or `None` if it is undecided. A verdict
+    /// is final.
     pub fn poll(&mut self, now: Moment, started: Moment, ttl: Ttl, drift: Drift) -> Option<ExtendVerdict> {
         if self.verdict.is_none() {
             self.verdict = self.decide(Validity::at(now, started, ttl, drift));
@@ -67,7 +69,7 @@ impl ExtendTally {
         self.verdict
     }
 
-    /// The primaries that gave an answer which counts, for error texts.
+    /// Returns the primaries that gave a usable reply, for error messages.
     pub fn answered(&self) -> NodeSet {
         self.voters(|vote| matches!(vote, ExtendVote::Extended | ExtendVote::Lacking))
     }
@@ -87,7 +89,7 @@ impl ExtendTally {
         self.voters(|vote| vote == ExtendVote::Forgot)
     }
 
-    /// What this primary has said so far, in a word for logs.
+    /// Returns the name of this primary's current vote, for logs.
     pub fn vote_name(&self, node: NodeId) -> &'static str {
         match self.votes[node.index()] {
             Some(ExtendVote::Extended) => "extended",
@@ -98,7 +100,7 @@ impl ExtendTally {
         }
     }
 
-    /// Whether every primary has been heard of.
+    /// Returns whether every configured primary has a vote.
     pub fn is_complete(&self) -> bool {
         self.voters(|_| true).len() + self.quorum.absent() == self.quorum.total()
     }

@@ -1,4 +1,4 @@
-//! The table of an extension: its boundaries as text, and every vote in every order against a second reading of it.
+//! Tests of the extension verdict table: its boundary cases, and every vote order against a reference model.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use super::super::walk_tests::{Walked, any_path, node, quorum, walk_every_order};
 use super::*;
 
-/// N, Q, the votes in the order in which they come, the verdict with the last of them; before it there is none.
+/// Columns: N, Q, the votes in order of arrival, and the verdict after the last vote. No earlier vote decides anything.
 ///
-/// e extended · l lacks it · f lacks it, quarantined · u unknown · . not answered yet
+/// Votes: `e` extended; `l` lacking; `f` lacking and quarantined; `u` unknown; `.` no reply yet.
 const TABLE: &str = "
     1 1 .         wait
     1 1 e         extended
@@ -75,7 +75,7 @@ const TABLE: &str = "
     9 5 eeeellllu no-quorum
     9 9 l........ lost";
 
-/// Asks `extend` so many milliseconds into a ttl of 30 s, 302 ms of which go to drift.
+/// Polls `extend` at `elapsed_ms` into a ttl of 30 s, of which 302 ms are drift allowance.
 fn poll_after(extend: &mut ExtendTally, elapsed_ms: u64) -> Option<ExtendVerdict> {
     let started = Moment::from_micros(5);
     let now = started.after(Duration::from_millis(elapsed_ms));
@@ -87,7 +87,7 @@ fn poll(extend: &mut ExtendTally, is_fresh: bool) -> Option<ExtendVerdict> {
     poll_after(extend, if is_fresh { 0 } else { 30_000 })
 }
 
-/// The table, by counting, from what each primary was heard to say.
+/// The reference model: returns the verdict that the table requires for these votes.
 fn demanded(needed: usize, heard: &[Option<ExtendVote>], is_fresh: bool) -> Option<ExtendVerdict> {
     let count = |vote| heard.iter().filter(|heard| **heard == Some(vote)).count();
     if count(ExtendVote::Extended) >= needed && is_fresh {
@@ -101,7 +101,7 @@ fn demanded(needed: usize, heard: &[Option<ExtendVote>], is_fresh: bool) -> Opti
     }
 }
 
-/// One extension and the test's notes about it.
+/// One extension: the state machine under test and the model's state.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Round {
     needed: usize,
@@ -121,7 +121,7 @@ impl Walked for Round {
         Self { needed, heard: vec![None; total], verdict: None, machine: ExtendTally::new(quorum(needed, total)) }
     }
 
-    /// Casts a vote, perhaps a second one of this primary, and checks what comes of it.
+    /// Casts a vote, possibly a duplicate from this primary, and checks the result.
     fn count(&mut self, index: usize, vote: ExtendVote, is_fresh: bool) {
         self.heard[index].get_or_insert(vote);
         self.machine.handle_vote(node(index), vote);
@@ -159,7 +159,7 @@ proptest! {
     }
 }
 
-/// The extension after `votes`, all but the last of which decided nothing.
+/// Returns the extension after `votes`, asserting that only the last vote produced `verdict`.
 fn extension_at(needed: usize, total: usize, votes: &str, verdict: Option<ExtendVerdict>) -> ExtendTally {
     let mut extend = ExtendTally::new(quorum(needed, total));
     let mut verdicts = vec![poll(&mut extend, true)];
@@ -201,7 +201,7 @@ fn verdict_comes_with_the_vote_that_decides_it() {
 
 #[test]
 fn extend_with_unsent_is_not_lost() {
-    // A request that never left says nothing about the record, so it comes as unknown.
+    // An unsent request says nothing about the record, so its vote is `Unknown`.
     for votes in ["luu", "ulu", "uuu"] {
         extension_at(2, 3, votes, Some(ExtendVerdict::NoQuorum));
     }
@@ -219,7 +219,7 @@ fn quorum_that_extended_too_late_is_no_quorum() {
 }
 
 #[test]
-fn an_extension_needs_its_last_millisecond() {
+fn extension_needs_one_millisecond_of_validity() {
     // 30,000 ms less 302 ms of drift.
     for (elapsed_ms, verdict) in [(29_697, ExtendVerdict::Extended), (29_698, ExtendVerdict::NoQuorum)] {
         let mut extend = ExtendTally::new(quorum(1, 1));

@@ -1,51 +1,53 @@
-//! Fencing: a number for each grant, larger than that of every earlier grant of the same key.
+//! Fencing tokens: each grant gets a number larger than that of every earlier grant of the same key.
 //!
-//! On every primary a key has a counter, changed in one way only. *raise(F)* answers the counter as it was, and sets it
-//! to F if it was absent or smaller. The primary has **accepted** F when the answer is "absent" or smaller than F.
+//! Each primary keeps a counter per key, which only one operation changes. *raise(F)* returns the previous value, and
+//! sets the counter to F if it was absent or smaller. In that case the primary has **accepted** F.
 //!
-//! 1. Behind each request that can be a vote (the SET, a take-over) goes raise(F), with F from the fence clock. The grant
-//!    needs a quorum of primaries *each of which both granted the lock and accepted F*. Then F is the token. One round
-//!    trip.
-//! 2. If the lock is won and fewer accepted, a larger number is drawn, F' = max(clock, every number seen) + 2^k ms, and
-//!    raise(F') goes to all that granted, also to those that do so meanwhile, with a look behind it whether the record
-//!    still is this attempt's. A primary counts when it accepted F' and the record was there. Again with the next k, at
-//!    most [`FENCE_STEPS`] times, but only after an answer has shown a number that F' does not exceed: a primary that is
-//!    merely silent is waited for, and so are those that have not voted yet, as long as they could make up for it. Should
-//!    a primary that was slow complete the quorum of F, that is as good.
+//! 1. Every request that can produce a vote (the SET, a take-over) is followed by raise(F), with F taken from the fence
+//!    clock. The grant needs a quorum of primaries *each of which both granted the lock and accepted F*. F is then the
+//!    fencing token. This takes one round trip.
+//! 2. If the lock is won but too few primaries accepted F, a larger number F' = max(clock, every number seen) + 2^k ms
+//!    is chosen. raise(F') is sent to every primary that granted the lock, including those that grant it later,
+//!    followed by a read that checks that the record still belongs to this attempt. A primary counts if it accepted F'
+//!    and still had the record. This is repeated with the next k, at most [`FENCE_STEPS`] times, but only after a reply
+//!    has shown a counter of at least F'. A primary that has merely not replied is waited for, and so are primaries
+//!    that have not voted yet, as long as they could complete the quorum. If a slow primary completes the quorum for F
+//!    in the meantime, F is used.
 //!
 //! # Why the later of two grants has the larger number
 //!
-//! Let A be granted with number a, and later B with b. Quorums overlap, so some primary p is in both: it granted both
-//! locks, and accepted both numbers. On p each acceptance falls into the time in which that grant's own record lived (see
-//! below). Two records of one key never live on p at the same time (SET NX; a take-over ends the former), so one acceptance
-//! came first, and it was A's. From then on the counter on p is at least a, and p accepts nothing that is not larger:
-//! b > a. No clock is part of this, as long as p keeps its counter.
+//! Let A be granted with number a, and later B with b. Quorums overlap, so some primary p granted both locks and
+//! accepted both numbers. On p, each acceptance happened during the lifetime of that grant's own record (see below).
+//! Two records of one key never exist on p at the same time (SET NX; a take-over replaces the previous record), so A's
+//! acceptance came first. From then on p's counter is at least a, and p accepts only larger numbers, so b > a. The
+//! argument does not depend on clocks as long as p keeps its counter.
 //!
-//! The raise comes after the record was set or taken over, on the same connection; so what must be sure is that the record had
-//! not ended by then. It can have ended in three ways. By its expiry: then nothing is left of the validity when the answer
-//! comes, and there is no grant. By a release: nobody knows the token yet. By a take-over, when the same owner asks through
-//! another proxy at the same time: other connections' commands may run between the SET and the raise. So an attempt that
-//! has an owner looks behind each raise whether the record still is its own, and where it is not, the acceptance counts for
-//! nothing: it may have come after that of the grant that took the record over.
+//! The raise follows the SET or take-over on the same connection, so it remains to show that the record still existed
+//! at the raise. It could have disappeared in three ways. If it expired, no validity remains when the reply arrives,
+//! and there is no grant. It cannot have been released, because no client knows the token yet. But it can have been
+//! taken over by a concurrent request of the same owner through another proxy, since commands from other connections
+//! may run between the SET and the raise. An attempt with an owner therefore reads the record after each raise, and
+//! ignores the acceptance if the record is no longer its own: it may have come after the acceptance of the grant that
+//! took the record over.
 //!
-//! Three simplifications that suggest themselves break it. If an acceptance by a primary that refused the lock counted,
-//! p could accept b before or while A's record stands. If a majority *of those that granted* were enough, the two sets of
-//! acceptances need not overlap: of five, A is granted by 1, 2, 3 and accepted by 1 and 2, B granted by 3, 4, 5. And
-//! without the look, a grant that was taken over could end with the larger number of the two.
+//! Three obvious simplifications are unsafe. If an acceptance by a primary that refused the lock counted, p could
+//! accept b before or during the lifetime of A's record. If a majority *of the granting primaries* were enough, the two
+//! sets of acceptances need not overlap: with five primaries, A is granted by 1, 2, 3 and accepted by 1 and 2, and B is
+//! granted by 3, 4, 5. Without the read, a grant that was taken over could end up with the larger number.
 
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::{FENCE_STEPS, PRIMARIES};
 
-/// A fencing token: looks like unix time in microseconds, and stays below 2^53, where every language still counts
-/// exactly.
+/// A fencing token. It approximates Unix time in microseconds, and stays below 2^53 so that languages with only
+/// floating-point numbers represent it exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FenceNumber(u64);
 
 impl FenceNumber {
-    /// The smallest there is.
+    /// The smallest valid fencing token.
     pub const SMALLEST: Self = Self(1);
 
-    /// `None` for 0 and for what is not below 2^53.
+    /// Returns `None` if `number` is 0 or at least 2^53.
     pub const fn new(number: u64) -> Option<Self> {
         if number == 0 || number >= 1 << 53 { None } else { Some(Self(number)) }
     }
@@ -59,69 +61,72 @@ impl FenceNumber {
     }
 }
 
-/// A primary's answer to a raise: the counter as it was.
+/// The value of a primary's counter before a raise, or `None` if the counter was absent.
 pub type CounterBefore = Option<FenceNumber>;
 
-/// What one primary answered to a raise.
+/// A primary's reply to a raise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RaiseVote {
-    /// The counter as it was, and whether the record bore the attempt's token behind the raise (as it is taken to where
-    /// nobody had to look).
+    /// The previous counter value, and whether the record still held the attempt's token after the raise (assumed true
+    /// if no check was needed).
     Raised(CounterBefore, bool),
-    /// It may have been raised.
+    /// No usable reply: the counter may have been raised.
     Silent,
-    /// The request never left.
+    /// The request was never sent.
     Unsent,
 }
 
-/// What a grant still needs to have its number.
+/// The next action needed to get a fencing token for a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceStep {
     /// A quorum granted and accepted this number.
     Settled(FenceNumber),
-    /// Raise this number where the lock was granted, and report the answers by [`Fence::handle_raise`].
+    /// Raise this number on these primaries, which granted the lock, and pass the replies to [`Fence::handle_raise`].
     Raise(FenceNumber, NodeSet),
-    /// An answer is still to come.
+    /// Wait for the next reply.
     Wait,
-    /// No number can be had: those that could accept one are silent, or others outran it again and again.
+    /// No number can reach a quorum: too many primaries are silent, or their counters were repeatedly ahead of it.
     Failed,
 }
 
-/// The number of one grant. Pure: votes and the clock go in, steps come out.
+/// The state machine that chooses the fencing token of one grant. It takes votes and clock readings, and returns steps.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Fence {
     quorum: Quorum,
-    /// For each primary, the number that was raised directly behind its latest request that can be a vote.
+    /// For each primary, the number that was raised directly after its latest SET or take-over.
     raised: [FenceNumber; PRIMARIES],
-    /// Where that number was accepted.
+    /// The primaries that accepted that number.
     accepted: NodeSet,
     /// The largest number that was seen, asked for, or read from the clock.
     largest: FenceNumber,
     second: Option<Second>,
 }
 
-/// A number that replaced the first one.
+/// The state of a retry with a larger number, after too few primaries accepted the first one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Second {
     number: FenceNumber,
-    /// How many were drawn before it.
+    /// Number of retries before this one.
     step: u32,
     asked: NodeSet,
     heard: NodeSet,
-    /// Those that accepted it while they held the record.
+    /// The primaries that accepted the number while they held the record.
     counted: NodeSet,
-    /// An answer showed a number that this one does not exceed.
+    /// Whether a reply showed a counter at least as large as this number.
     outrun: bool,
 }
 
 impl Fence {
-    /// The number of an attempt that is about to ask all primaries; `clock` is what the first requests carry.
+    /// Creates the state for an attempt that is about to be sent to all primaries. `clock` is the number that the first
+    /// requests raise.
     pub fn new(quorum: Quorum, clock: FenceNumber) -> Self {
         Self { quorum, raised: [clock; PRIMARIES], accepted: NodeSet::EMPTY, largest: clock, second: None }
     }
 
-    /// The number to be raised behind the take-over of records on these primaries. A new one: what was raised behind the
-    /// SET that found them was accepted, if at all, while the former grant's record stood, and counts for nothing.
+    /// Returns the number to raise after a take-over on `nodes`.
+    ///
+    /// It must be a new number. The one raised after the refused SET was accepted, if at all, while the previous
+    /// grant's record existed, so that acceptance does not count.
     pub fn for_take_over(&mut self, nodes: NodeSet, clock: FenceNumber) -> FenceNumber {
         let number = self.largest.plus(1).unwrap_or(self.largest).max(clock);
         self.largest = number;
@@ -132,9 +137,11 @@ impl Fence {
         number
     }
 
-    /// A primary answered the raise directly behind its latest request that can be a vote; `ours`: the record cannot have
-    /// been ended between the two. Whether that request was granted is passed to [`poll`](Self::poll); where it was not, the
-    /// answer counts for nothing but shows a number.
+    /// Records a primary's reply to the raise that directly followed its latest SET or take-over. `ours` is true if the
+    /// record cannot have been replaced between the two.
+    ///
+    /// Whether the primary granted the lock is passed to [`poll`](Self::poll). If it did not, the reply only updates
+    /// the largest number seen.
     pub fn handle_first(&mut self, node: NodeId, before: CounterBefore, ours: bool) {
         self.see(before);
         if ours && before.is_none_or(|before| before < self.raised[node.index()]) {
@@ -142,7 +149,7 @@ impl Fence {
         }
     }
 
-    /// A primary answered the raise of a number that replaced the first one; `ours`: the record still was this attempt's.
+    /// Records a primary's reply to the raise of a retry. `ours` is true if the record still belonged to this attempt.
     pub fn handle_raise(&mut self, node: NodeId, number: FenceNumber, before: CounterBefore, ours: bool) {
         self.see(before);
         let Some(second) = self.second.as_mut().filter(|second| second.number == number) else { return };
@@ -157,15 +164,15 @@ impl Fence {
         }
     }
 
-    /// A primary gave no usable answer to the raise of a number that replaced the first one.
+    /// Records that a primary gave no usable reply to the raise of a retry.
     pub fn handle_silence(&mut self, node: NodeId, number: FenceNumber) {
         if let Some(second) = self.second.as_mut().filter(|second| second.number == number) {
             second.heard.insert(node);
         }
     }
 
-    /// What is to be done for a lock that these primaries have granted, a quorum at least, while the votes of others are
-    /// outstanding. To be asked again with each vote that comes.
+    /// Returns the next step. `granted` are the primaries that granted the lock (at least a quorum), and `outstanding`
+    /// those that have not voted yet. Call it again after every vote.
     pub fn poll(&mut self, granted: NodeSet, outstanding: NodeSet) -> FenceStep {
         if let Some(number) = self.accepted_by_quorum(granted) {
             return FenceStep::Settled(number);
@@ -205,7 +212,7 @@ impl Fence {
         FenceStep::Raise(number, granted)
     }
 
-    /// The number, if there is one, that a quorum accepted directly behind its grant.
+    /// Returns the number, if any, that a quorum accepted directly after granting the lock.
     fn accepted_by_quorum(&self, granted: NodeSet) -> Option<FenceNumber> {
         let counted = || granted.iter().filter(|node| self.accepted.contains(*node));
         let numbers = || counted().map(|node| self.raised[node.index()]);

@@ -1,4 +1,4 @@
-//! The steps of one number.
+//! Step-by-step tests of the fencing state machine.
 
 use super::*;
 
@@ -21,10 +21,10 @@ fn of_three(clock: u64) -> Fence {
     Fence::new(Quorum::majority(3).expect("a set"), number(clock))
 }
 
-/// Nobody's vote is outstanding.
+/// No vote is outstanding.
 const NONE: NodeSet = NodeSet::EMPTY;
 
-/// What the first new number adds.
+/// The increment of the first retry.
 const STEP: u64 = 1_000;
 
 #[test]
@@ -43,7 +43,7 @@ fn an_acceptance_counts_only_where_the_lock_was_granted() {
     let mut fence = of_three(100);
     fence.handle_first(node(0), None, true);
     fence.handle_first(node(1), None, true);
-    // Won on 0 and 2; of these 0 alone accepted.
+    // Primaries 0 and 2 granted the lock, but of those only 0 accepted the number.
     assert_eq!(fence.poll(nodes(&[0, 2]), NONE), FenceStep::Raise(number(100 + STEP), nodes(&[0, 2])));
 }
 
@@ -52,7 +52,7 @@ fn new_fence_number_exceeds_every_number_seen() {
     let mut fence = of_three(100);
     fence.handle_first(node(0), Some(number(5_000)), true);
     fence.handle_first(node(1), Some(number(100)), true);
-    // A refusal shows a number, too.
+    // The counter of a primary that refused the lock is taken into account too.
     fence.handle_first(node(2), Some(number(9_000)), true);
     assert_eq!(fence.poll(nodes(&[0, 1]), NONE), FenceStep::Raise(number(9_000 + STEP), nodes(&[0, 1])));
     fence.handle_raise(node(0), number(9_000 + STEP), Some(number(5_000)), true);
@@ -89,7 +89,7 @@ fn late_grant_is_raised_to_the_larger_fence_number() {
     fence.handle_first(node(2), Some(number(200)), true);
     assert_eq!(fence.poll(nodes(&[0, 1, 2]), NONE), FenceStep::Raise(drawn, nodes(&[2])));
     assert_eq!(fence.poll(nodes(&[0, 1, 2]), NONE), FenceStep::Wait);
-    // One of the first two is gone: the third makes up for it.
+    // One of the first two primaries fails, and the third takes its place.
     fence.handle_silence(node(0), drawn);
     fence.handle_raise(node(1), drawn, Some(number(200)), true);
     assert_eq!(fence.poll(nodes(&[0, 1, 2]), NONE), FenceStep::Wait);
@@ -107,8 +107,8 @@ fn slow_primary_may_complete_the_first_fence_quorum() {
     assert_eq!(fence.poll(nodes(&[0, 1, 2]), NONE), FenceStep::Settled(number(100)));
 }
 
-/// One of the first to grant does not accept: its counter is spoilt, or it died. That is no reason to fail while
-/// others, which have not voted yet, may make up for it.
+/// One of the first primaries to grant does not accept the number, because its counter is corrupt or it has died. The
+/// attempt must not fail while primaries that have not voted yet could complete the quorum.
 #[test]
 fn outstanding_votes_are_awaited_while_they_can_decide() {
     let mut fence = of_three(100);
@@ -123,7 +123,7 @@ fn outstanding_votes_are_awaited_while_they_can_decide() {
     assert_eq!(fence.poll(nodes(&[0, 1, 2]), NONE), FenceStep::Raise(drawn, nodes(&[2])));
     fence.handle_raise(node(2), drawn, None, true);
     assert_eq!(fence.poll(nodes(&[0, 1, 2]), NONE), FenceStep::Settled(drawn));
-    // But nobody is waited for who cannot.
+    // It does not wait if the outstanding votes cannot complete the quorum.
     let mut fence = of_three(100);
     let FenceStep::Raise(drawn, asked) = fence.poll(nodes(&[0, 1]), nodes(&[2])) else {
         panic!("nothing was accepted")
@@ -133,7 +133,7 @@ fn outstanding_votes_are_awaited_while_they_can_decide() {
 }
 
 #[test]
-fn fence_accepted_behind_a_replaced_record_does_not_count() {
+fn acceptance_after_the_record_was_replaced_is_ignored() {
     let mut fence = of_three(100);
     fence.handle_first(node(0), None, true);
     fence.handle_first(node(1), Some(number(50)), false);
@@ -141,7 +141,7 @@ fn fence_accepted_behind_a_replaced_record_does_not_count() {
 }
 
 #[test]
-fn new_fence_numbers_grow_in_steps_and_end() {
+fn fence_retries_double_their_step_and_are_bounded() {
     let mut fence = of_three(100);
     let mut steps = Vec::new();
     let mut last = 100;
@@ -154,7 +154,7 @@ fn new_fence_numbers_grow_in_steps_and_end() {
     assert_eq!(fence.poll(nodes(&[0, 1]), NONE), FenceStep::Failed);
 }
 
-/// The rule that a new number is drawn only after an answer has shown a larger one, and what it is there for.
+/// Shows why a new number is chosen only after a reply has reported a counter at least as large.
 #[test]
 fn doubling_on_every_retry_would_exhaust_fence_numbers() {
     const NOW: u64 = 1_800_000_000_000_000;
@@ -177,7 +177,7 @@ fn doubling_on_every_retry_would_exhaust_fence_numbers() {
 }
 
 #[test]
-fn an_answer_to_a_former_number_changes_nothing() {
+fn reply_for_an_earlier_number_is_ignored() {
     let mut fence = of_three(100);
     let FenceStep::Raise(first, asked) = fence.poll(nodes(&[0, 1]), NONE) else { panic!("nothing was accepted") };
     asked.iter().for_each(|node| fence.handle_raise(node, first, Some(number(50_000)), true));
@@ -192,7 +192,7 @@ fn an_answer_to_a_former_number_changes_nothing() {
 #[test]
 fn take_over_gets_its_own_fence_number() {
     let mut fence = of_three(100);
-    // Every SET was refused by the owner's former record, and every raise behind it accepted.
+    // Every SET was refused because of the owner's previous record, and every raise after it was accepted.
     (0..3).for_each(|index| fence.handle_first(node(index), None, true));
     let chosen = fence.for_take_over(nodes(&[0, 1, 2]), number(90));
     assert_eq!(chosen, number(101));
@@ -201,10 +201,10 @@ fn take_over_gets_its_own_fence_number() {
 }
 
 #[test]
-fn a_take_over_in_part_needs_one_number_for_all() {
+fn partial_take_over_needs_one_number_on_all_primaries() {
     let mut fence = of_three(100);
     (0..3).for_each(|index| fence.handle_first(node(index), None, true));
-    // 0 set the record; 1 had the owner's former one, and is taken over.
+    // Primary 0 set the record. Primary 1 had the owner's previous record, which is taken over.
     fence.for_take_over(nodes(&[1]), number(200));
     fence.handle_first(node(1), Some(number(100)), true);
     let FenceStep::Raise(drawn, asked) = fence.poll(nodes(&[0, 1]), NONE) else { panic!("they accepted two numbers") };

@@ -1,9 +1,8 @@
-//! A little world of counters in which numbers must grow from grant to grant: one key, some primaries, attempts with
-//! and without an owner, whose commands arrive late, between those of others, or not at all, and whose answers get
-//! lost.
+//! A randomized model that checks that fencing numbers grow from grant to grant. It has one key, a few primaries, and
+//! attempts with and without an owner. Commands may be delayed, interleaved or dropped, and replies may be lost.
 //!
-//! There is no time in it. Where the length of a ttl forbids a history (a record that ends while its attempt still may
-//! win) the world does not let it happen.
+//! The model has no clock. It excludes the histories that the ttl rules out, in which a record expires while its
+//! attempt could still win.
 
 use std::collections::VecDeque;
 
@@ -11,26 +10,26 @@ use super::*;
 
 const MOST: usize = 5;
 
-/// Which rule the world follows.
+/// The rule that the model follows: the real one, or an unsafe simplification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
     Ours,
-    /// An acceptance counts wherever it was given.
+    /// An acceptance counts even on a primary that refused the lock.
     CountRefusers,
     /// A majority of those that granted is enough: of five, two of the three.
     MajorityOfGranters,
-    /// Nobody looks whether the record still was the attempt's when the number was accepted behind the SET or the
-    /// take-over.
+    /// The record is not checked after the raise that follows a SET or take-over.
     NoLook,
 }
 
-/// What travels to a primary.
+/// A command in flight to a primary.
 #[derive(Debug, Clone, Copy)]
 enum Command {
     Set,
-    /// Take the record of that attempt over.
+    /// Takes over the record of the attempt with this index.
     TakeOver(usize),
-    /// With a look behind it: at once, since a later look could only say no where this one says yes.
+    /// Includes the check of the record. Doing it atomically is the worst case: a later check could only fail where
+    /// this one passes.
     Raise {
         number: FenceNumber,
         is_new: bool,
@@ -60,15 +59,15 @@ struct Attempt {
     granted: NodeSet,
     /// Refused, or silent.
     lost: NodeSet,
-    /// Whose record was found there, of the same owner.
+    /// For each primary, the attempt of the same owner whose record was found there.
     own: [Option<usize>; MOST],
     taken_over: NodeSet,
-    /// Ordered, as a link is: to each primary, and back.
+    /// The commands in flight to each primary (`there`) and their replies (`back`), in order as on a link.
     there: [VecDeque<Command>; MOST],
     back: [VecDeque<Answer>; MOST],
     /// What the latest SET or take-over found, to be reported with the answer to the raise.
     found: [Option<Found>; MOST],
-    /// When its record was set or taken over there.
+    /// When the attempt's record was set or taken over on each primary.
     recorded: [Option<usize>; MOST],
     begun: usize,
     /// Its number, and when it was granted.
@@ -81,7 +80,7 @@ impl Attempt {
         !self.over && self.granted_with.is_none()
     }
 
-    /// Whether anything of it is still to happen.
+    /// Returns whether the attempt is still active or has messages in flight.
     fn is_stirring(&self) -> bool {
         !self.over || (0..MOST).any(|at| !self.there[at].is_empty() || !self.back[at].is_empty())
     }
@@ -90,7 +89,8 @@ impl Attempt {
         self.owner.is_some() && self.owner == other.owner
     }
 
-    /// Of two attempts of one owner at the same time: whether the record of `self` came first wherever both had one.
+    /// For two concurrent attempts of one owner: returns whether the record of `self` came first on every primary where
+    /// both had one.
     fn came_first(&self, other: &Self) -> bool {
         let mut both = self.recorded.iter().zip(&other.recorded).filter_map(|(one, other)| Some((*one)? < (*other)?));
         both.next() == Some(true) && both.all(|first| first)
@@ -102,17 +102,18 @@ struct World {
     quorum: Quorum,
     /// How many acceptances a number needs.
     acceptances: Quorum,
-    /// Whose record it has, and the counter.
+    /// For each primary, the attempt whose record it holds, and its counter.
     primaries: Vec<(Option<usize>, CounterBefore)>,
     attempts: Vec<Attempt>,
-    /// Those to which something may still happen.
+    /// The attempts that are still active or have messages in flight.
     stirring: Vec<usize>,
     grants: Vec<usize>,
-    /// Most attempts at once.
+    /// Maximum number of concurrent attempts.
     at_once: usize,
-    /// How many attempts of four have an owner.
+    /// How many out of four attempts have an owner.
     owned: u32,
-    /// To whom things happen: for a while to the same, so that one may win and release while another waits.
+    /// Selects the attempt that gets the next event. It stays the same for a while, so that one attempt can win and
+    /// release while another is stalled.
     turn: usize,
     /// Events so far.
     now: usize,
@@ -153,7 +154,7 @@ impl World {
         });
     }
 
-    /// A command arrives at a primary: this one, or the next to which there is any on its way.
+    /// Delivers a command to the primary `at`, or to the next primary that has one in flight.
     fn arrive(&mut self, number: usize, at: usize) {
         let there = &mut self.attempts[number].there;
         let Some(at) = (at..MOST).chain(0..at).find(|at| !there[*at].is_empty()) else { return };
@@ -193,7 +194,7 @@ impl World {
         }
     }
 
-    /// An answer comes back: from this primary, or the next that has given one.
+    /// Delivers a reply from the primary `at`, or from the next primary that has one in flight.
     fn hear(&mut self, number: usize, at: usize) -> Result<(), String> {
         let attempt = &mut self.attempts[number];
         let Some(at) = (at..MOST).chain(0..at).find(|at| !attempt.back[*at].is_empty()) else { return Ok(()) };
@@ -212,7 +213,7 @@ impl World {
         self.decide(number)
     }
 
-    /// A primary is waited for no longer. What was sent there may never arrive.
+    /// Times out the primary `at`. If `lost` is true, the commands in flight to it are dropped.
     fn time_out(&mut self, number: usize, at: usize, lost: bool) -> Result<(), String> {
         let attempt = &mut self.attempts[number];
         if !attempt.is_under_way() {
@@ -271,8 +272,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks a grant's number against those of all others whose order is certain: of different owners, that in which
-    /// they were granted; of one owner, that of their records, unless one was granted before the other was asked for.
+    /// Checks a grant's number against all other grants whose order is known. Grants of different owners are ordered by
+    /// grant time. Grants of one owner are ordered by their records, unless one was granted before the other began.
     fn judge(&mut self, number: usize) -> Result<(), String> {
         let grant = &self.attempts[number];
         let Some((fence, _)) = grant.granted_with else { return Ok(()) };
@@ -287,7 +288,8 @@ impl World {
         Ok(())
     }
 
-    /// A release, or the withdrawal of what is not won: everywhere, but not where it took over if it was not granted.
+    /// Releases or withdraws an attempt on all primaries, except where an attempt that was not granted took a record
+    /// over.
     fn end(&mut self, number: usize) {
         let attempt = &mut self.attempts[number];
         let spared = if attempt.granted_with.is_some() { NodeSet::EMPTY } else { attempt.taken_over };
@@ -297,8 +299,8 @@ impl World {
         }
     }
 
-    /// Whether the owner of this attempt has another under way: then it does not release, and its records do not
-    /// expire, since what is under way has a shorter life.
+    /// Returns whether this attempt's owner has another attempt in flight. If so, the owner does not release, and its
+    /// records do not expire, because an attempt in flight ends sooner than they do.
     fn is_accompanied(&self, number: usize) -> bool {
         let attempts = || self.stirring.iter().map(|other| &self.attempts[*other]);
         attempts().any(|other| other.is_under_way() && other.is_kin(&self.attempts[number]))
@@ -313,7 +315,7 @@ impl World {
         }
     }
 
-    /// Something happens.
+    /// Runs the event that the random bits of `choice` select.
     fn step(&mut self, choice: u32) -> Result<(), String> {
         self.now += 1;
         let at = (choice >> 5) as usize % self.quorum.total();
@@ -354,7 +356,7 @@ impl World {
     }
 }
 
-/// Lets a world run through so many random events; how much was granted, and how often that took two rounds.
+/// Runs `events` random events. Returns the number of grants, and how many of them needed a fencing retry.
 fn run(rule: Rule, total: usize, seed: u64, events: usize) -> Result<(usize, usize), String> {
     let mut world = World::new(rule, total, seed);
     let mut state = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -369,7 +371,7 @@ fn run(rule: Rule, total: usize, seed: u64, events: usize) -> Result<(usize, usi
 }
 
 #[test]
-fn of_two_grants_the_later_has_the_larger_number() {
+fn later_grant_has_the_larger_number() {
     let (mut grants, mut in_two_rounds) = (0, 0);
     for seed in 0..3_000 {
         let total = [3, 3, 5, 4, 2, 1][usize::try_from(seed % 6).expect("small")];
@@ -381,7 +383,7 @@ fn of_two_grants_the_later_has_the_larger_number() {
 }
 
 #[test]
-fn without_any_of_its_rules_the_order_breaks() {
+fn dropping_any_rule_breaks_the_order() {
     for (rule, total) in [(Rule::CountRefusers, 3), (Rule::MajorityOfGranters, 5), (Rule::NoLook, 3)] {
         let broken = (0..2_000).find(|seed| run(rule, total, *seed, 1_000).is_err());
         println!("{rule:?} breaks the order in world {:?}", broken.unwrap_or_else(|| panic!("{rule:?} broke nothing")));

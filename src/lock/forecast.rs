@@ -1,30 +1,30 @@
-//! When a lock that somebody else holds will be free.
+//! Predicts when a lock that another client holds will expire.
 //!
-//! A refusal says for how long the record in the way goes on living there. Each record ends by itself; the lock can be
-//! had when they have ended on a quorum, whatever their tokens. A forecast, not a promise: a holder may extend, release
-//! or be withdrawn before, and a primary's clock may run a little faster or slower than ours.
+//! A refusal includes the remaining ttl of the conflicting record on that primary. Records expire independently, and
+//! the lock is available once they have expired on a quorum, whatever their tokens. This is only an estimate: the
+//! holder may extend, release or be withdrawn first, and a primary's clock may run slightly faster or slower than ours.
 
 use super::tally::{NodeId, Quorum};
 use super::time::Moment;
 use crate::limits::PRIMARIES;
 
-/// What one attempt has learnt of the records that were in its way.
+/// The expiry times of the conflicting records that one attempt found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forecast {
-    /// When each primary will be free, as far as it has answered.
+    /// When the key will be free on each primary, if known.
     free_at: [Option<Moment>; PRIMARIES],
 }
 
 impl Forecast {
-    /// Before any answer.
+    /// The forecast before any reply.
     pub const UNKNOWN: Self = Self { free_at: [None; PRIMARIES] };
 
-    /// `node` is free from this moment on; `None`: it is not known, or never.
+    /// Records when the key will be free on `node`. `None` means unknown or never.
     pub fn note(&mut self, node: NodeId, free_at: Option<Moment>) {
         self.free_at[node.index()] = free_at;
     }
 
-    /// With what `former` says of those that have not answered since.
+    /// Fills in the unknown entries from the earlier forecast `former`.
     #[must_use]
     pub fn or(mut self, former: &Self) -> Self {
         for (free_at, former) in self.free_at.iter_mut().zip(former.free_at) {
@@ -33,7 +33,7 @@ impl Forecast {
         self
     }
 
-    /// What is to come after `now`.
+    /// Keeps only the expiry times after `now`.
     #[must_use]
     pub fn later_than(mut self, now: Moment) -> Self {
         for free_at in &mut self.free_at {
@@ -42,7 +42,7 @@ impl Forecast {
         self
     }
 
-    /// When a quorum will be free; `None` when too few have reported an end.
+    /// Returns when the key will be free on a quorum, or `None` if too few primaries have reported an expiry.
     pub fn quorum_at(&self, quorum: Quorum) -> Option<Moment> {
         let mut known = [Moment::from_micros(0); PRIMARIES];
         let mut count = 0;
@@ -80,9 +80,9 @@ mod tests {
     }
 
     proptest! {
-        /// Counted out: at the moment that is foretold a quorum is free, and just before it is not.
+        /// Checks by counting that a quorum is free at the predicted moment, and not one microsecond earlier.
         #[test]
-        fn at_the_moment_foretold_a_quorum_is_free_and_never_before(
+        fn forecast_is_the_first_moment_a_quorum_is_free(
             known in prop::collection::vec(prop::option::of(1_u64..50), 1..=PRIMARIES),
             more in 0_usize..3,
         ) {

@@ -1,7 +1,7 @@
-//! Looking at a lock: who holds it, by the primaries' answers.
+//! A quorum read of a lock, to find its holder.
 //!
-//! Nothing is decided by this, and nothing changed. The answers come from different moments, so two of them may disagree
-//! by as much as the questions were apart; the result is what a quorum of them adds up to.
+//! The read changes nothing and grants nothing. It is not a snapshot: each primary replies at a different moment, so
+//! replies may disagree about changes made in between. The result is the state that a quorum of replies agrees on.
 
 use std::time::Duration;
 
@@ -11,27 +11,28 @@ use super::acquire::Holder;
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::PRIMARIES;
 
-/// What one primary answered to the question who holds a key.
+/// A primary's reply to a read of a lock's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InspectVote {
-    /// Nobody.
+    /// The key does not exist.
     Free,
-    /// This holder, for so long; without an end when no record of ours lies under the key.
+    /// The holder and the record's remaining lifetime. The lifetime is `None` if the key is not a lock record with an
+    /// expiry.
     Held(Holder, Option<Duration>),
-    /// It answered, and is quarantined: what it says counts nothing.
+    /// The primary replied but is quarantined, so its reply does not count.
     Quarantined,
-    /// Nothing is known: silence, an error, or a question that never left.
+    /// No reply, an error, or the request was never sent.
     Unknown,
 }
 
-/// What the answers add up to.
+/// The state of a lock according to the primaries' replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockState {
-    /// A quorum answered, and nobody holds it there.
+    /// A quorum replied, and no reply shows a holder.
     Free,
     /// A quorum shows one holder.
     Held,
-    /// Somebody holds it somewhere, and no holder is seen on a quorum.
+    /// Some primaries have a record, but no single holder was seen on a quorum.
     Contested,
     /// No quorum answered.
     Unknown,
@@ -40,15 +41,15 @@ pub enum LockState {
 /// How a lock is held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockMode {
-    /// By one.
+    /// By a single holder.
     Exclusive,
-    /// By any number who want it together.
+    /// By any number of readers.
     Shared,
-    /// By as many as there are permits; or it is one of them.
+    /// By up to as many holders as there are permits. Also the mode of a single permit.
     Permit,
 }
 
-/// The answers of all primaries. Pure.
+/// Collects the primaries' replies to one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InspectTally {
     quorum: Quorum,
@@ -56,36 +57,37 @@ pub struct InspectTally {
 }
 
 impl InspectTally {
-    /// A look that is about to ask all primaries.
+    /// Creates the tally for a read that is about to be sent to all primaries.
     pub fn new(quorum: Quorum) -> Self {
         Self { quorum, votes: [const { None }; PRIMARIES] }
     }
 
-    /// A primary's answer. The first one of each primary counts.
+    /// Records a primary's reply. Only the first reply of each primary counts.
     pub fn handle_vote(&mut self, node: NodeId, vote: InspectVote) {
         self.votes[node.index()].get_or_insert(vote);
     }
 
-    /// Whether every primary has been heard of.
+    /// Returns whether every configured primary has a vote.
     pub fn is_complete(&self) -> bool {
         self.quorum.nodes().all(|node| self.votes[node.index()].is_some())
     }
 
-    /// Whether these answers show who holds it, whatever the others will be. Where they do not, all are waited for.
+    /// Returns whether the outstanding replies can no longer change who holds the lock. Until then the caller must
+    /// wait.
     pub fn is_settled(&self) -> bool {
         let nodes = || self.quorum.nodes().map(|node| &self.votes[node.index()]);
         let missing = nodes().filter(|vote| vote.is_none()).count();
         let may_hold = |value: &[u8]| self.held_by(value).count() + missing >= self.quorum.needed();
         let is_open = nodes().flatten().any(|vote| match vote {
             InspectVote::Held(Holder::Value(value), _) => may_hold(value),
-            // Others are asked about next.
+            // Shared and unknown holders are resolved by a follow-up query.
             InspectVote::Held(..) | InspectVote::Free | InspectVote::Quarantined | InspectVote::Unknown => false,
         });
         let is_answered = self.state() != LockState::Unknown && missing < self.quorum.needed();
         self.holder().is_some() || self.is_complete() || (is_answered && !is_open)
     }
 
-    /// What this primary answered; `Unknown` while it has not.
+    /// Returns this primary's reply, or `Unknown` if it has not replied yet.
     pub fn vote(&self, node: NodeId) -> &InspectVote {
         self.votes[node.index()].as_ref().unwrap_or(&InspectVote::Unknown)
     }
@@ -98,7 +100,7 @@ impl InspectTally {
             .collect()
     }
 
-    /// The records that the primaries have shown.
+    /// Returns the record values that the primaries reported.
     pub fn values(&self) -> Vec<Bytes> {
         let value = |vote: &InspectVote| match vote {
             InspectVote::Held(Holder::Value(value), _) => Some(value.clone()),
@@ -129,8 +131,8 @@ impl InspectTally {
         })
     }
 
-    /// How long a majority will hold it, if nobody touches it; `None` unless one holder is seen on a quorum, or where
-    /// its record has no end.
+    /// Returns how long a quorum will keep the record unless it is extended or released. Returns `None` if no holder
+    /// was seen on a quorum, or if the record has no expiry.
     pub fn remaining(&self) -> Option<Duration> {
         let mut remaining: Vec<Duration> =
             self.held_by(self.holder()?).map(|remaining| remaining.unwrap_or(Duration::MAX)).collect();
@@ -138,7 +140,7 @@ impl InspectTally {
         remaining.get(self.quorum.needed() - 1).copied().filter(|remaining| *remaining < Duration::MAX)
     }
 
-    /// The remaining lives of the records with this value.
+    /// Returns the remaining lifetimes of the records with this value.
     fn held_by<'a>(&'a self, value: &'a [u8]) -> impl Iterator<Item = Option<Duration>> + 'a {
         self.quorum.nodes().filter_map(move |node| match self.vote(node) {
             InspectVote::Held(Holder::Value(other), remaining) if other == value => Some(*remaining),
@@ -153,7 +155,8 @@ mod tests {
 
     use super::*;
 
-    /// One letter for each primary: a, b hold · ? an unknown holder · f free · q quarantined · u unknown · . not heard of.
+    /// Builds a tally from one letter per primary: `a`, `b` holders; `e` holder `a` without expiry; `?` unknown holder;
+    /// `f` free; `q` quarantined; `u` unknown; `.` no reply yet.
     fn looked(votes: &str) -> InspectTally {
         let mut inspect = InspectTally::new(Quorum::majority(votes.len()).expect("1 to 9"));
         for (index, letter) in votes.chars().enumerate() {
@@ -209,9 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_holds_it_until_the_record_goes_that_makes_it_one() {
+    fn remaining_time_ends_when_the_quorum_is_lost() {
         let millis = |votes: &str| looked(votes).remaining().map(|remaining| remaining.as_millis());
-        // 100, 200 and 300 ms: at 200 one alone is left.
+        // The records live for 100, 200 and 300 ms, so only one is left after 200 ms.
         assert_eq!(millis("aaa"), Some(200));
         assert_eq!(millis("aaf"), Some(100));
         assert_eq!(millis("faa"), Some(200));
@@ -221,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn settled_is_what_no_further_answer_changes() {
+    fn settled_holder_is_not_changed_by_later_replies() {
         for votes in ["...", "a..", "f..", "af.", "uu.", "fu.", "aaff.", "aab..", "aabb.", "fff...", "abf.."] {
             assert!(!looked(votes).is_settled(), "{votes}");
         }
         for votes in ["aa.", "ff.", "??.", "fff..", "aaa..", "faff.", "auf", "uuu"] {
             assert!(looked(votes).is_settled(), "{votes}");
         }
-        // Whatever comes then, what it is does not change.
+        // No later reply changes the holder.
         for votes in ["aa.", "ff.", "aaa..", "fff..", "faff."] {
             let before = looked(votes);
             for letter in ["a", "b", "f", "u", "q"] {

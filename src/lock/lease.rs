@@ -1,26 +1,28 @@
-//! One lock that is kept by renewing it: when to renew, when it is lost, what may be put back.
+//! The state machine of a lease, a lock that the proxy renews: when to renew it, when it is lost, and where its record
+//! may be restored.
 //!
-//! A renewal is an extension that nobody asked for. It is due a third of the ttl after the last one began; one that did
-//! not settle is tried again soon, and each time a little later, as long as validity is left. A lease is lost when a
-//! renewal says so (N - Q + 1 primaries lack the record), or when the last confirmed validity has run out: that is a
-//! final state, whatever the primaries may still hold.
+//! A renewal is an extension that the proxy starts itself. It is due a third of the ttl after the previous one began.
+//! An inconclusive renewal is retried with exponential backoff while validity remains. A lease is lost when a renewal
+//! finds that N - Q + 1 primaries lack the record, or when the last confirmed validity expires. That state is final,
+//! whatever records the primaries may still hold.
 //!
-//! Renewing pauses while nothing has come from the client for too long, and stops when the lock has been kept for as
-//! long as it may be. Both are no end: the lock lives on for what was confirmed, and is lost then.
+//! Renewal pauses while the client has been silent for too long, and stops at the maximum lifetime. Neither ends the
+//! lease: the lock stays valid for the time already confirmed, and is lost after that.
 //!
-//! **Putting back.** After a renewal that was won, the record may be set again where it was found *absent in this very
-//! round*, on a primary that is quarantined, since its answers do not count until everything that it holds has expired,
-//! or is certain never to have run a `SET` of this token: none was sent there, or all were refused. A release that
-//! answered 1 has deleted the record on a quorum, each of which had run its `SET`: so none of those gets it again, and
-//! the others are too few. Where a `SET` was silent, its record may have been set *and released*, and putting it back
-//! would keep a released lock for ever (`search_tests` finds that history).
+//! **Restoring records.** After a successful renewal, the record may be set again on a primary that reported it *absent
+//! in that same round*, in two cases. Either the primary is quarantined, so its votes do not count until everything
+//! that it holds has expired. Or it has certainly never executed a `SET` of this token, because none was sent or all
+//! were refused. This is safe because a release that returned 1 deleted the record on a quorum of primaries that had
+//! all executed the `SET`: none of them gets the record back, and the rest are too few for a quorum. If a `SET` got no
+//! reply, the record may have been set *and released*, and restoring it would keep a released lock forever
+//! (`search_tests` finds that history).
 //!
-//! **Take-overs.** A grant by take-over rests on records whose token was replaced, and another grant of the same owner
-//! may count on those: its request may have been sent later and answered earlier, while this one lay in a balancer that
-//! stood still. So they are deleted only when the holder is certain to know of this grant, which nothing shows but the
-//! use of its token, or when all that was granted before has run out. Until then they end with their ttl.
+//! **Take-overs.** A grant by take-over depends on records whose token it replaced, and another grant of the same owner
+//! may depend on them too: its request may have been sent later but answered first, while this one was delayed in a
+//! stalled load balancer. Such records are therefore deleted only once the holder is known to have received this grant,
+//! which only the use of its token proves, or once all earlier grants have expired. Until then they are left to expire.
 //!
-//! Pure: the time and the randomness are arguments.
+//! The module is pure: the time and random numbers are passed as arguments.
 
 use std::time::Duration;
 
@@ -29,19 +31,20 @@ use super::tally::NodeSet;
 use super::time::{Drift, Moment, Ttl};
 use crate::limits::{RENEWAL_FRACTION, RENEWAL_RETRY_DOUBLINGS, RENEWAL_RETRY_FRACTION, RENEWAL_SLACK, SESSION_TTL_MS};
 
-/// The rules that the leases of one proxy keep.
+/// Settings that apply to all leases of a proxy.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseRules {
     pub drift: Drift,
-    /// For how long a lock is renewed; `None`: as long as its connection lives.
+    /// Maximum time for which a lock is renewed. `None` renews it for as long as its connection is open.
     pub max_lifetime: Option<Duration>,
-    /// How long a client may be silent before renewing pauses; `None`: for ever.
+    /// How long a client may be silent before renewal pauses. `None` means no limit.
     pub client_silence: Option<Duration>,
-    /// How long any lock lives that is not renewed: the longest ttl, with its drift.
+    /// Maximum lifetime of a lock that is not renewed: the maximum ttl plus its drift.
     pub longest: Duration,
 }
 
-/// What a quorum has confirmed: the lock lives for `ttl` from `started` on, and its holder may count on less.
+/// A lifetime that a quorum has confirmed: the records live for `ttl` from `started`. The holder's validity is shorter
+/// by the drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Confirmed {
     pub started: Moment,
@@ -49,37 +52,37 @@ pub struct Confirmed {
 }
 
 impl Confirmed {
-    /// When nothing is left of its validity.
+    /// Returns the moment at which the validity ends.
     fn until(self, drift: Drift) -> Moment {
         self.started.after(Duration::from_millis(self.ttl.as_millis().saturating_sub(drift.of(self.ttl))))
     }
 }
 
-/// What has become of a lease.
+/// The lifecycle state of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum LeaseStanding {
-    /// The lock was won; its holder has not received it.
+    /// The lock was acquired, but the client has not received the grant yet.
     Offered,
-    /// It is held, and renewed.
+    /// The lock is held and being renewed.
     Kept,
-    /// It was given back, or its connection has ended.
+    /// The lock was released, or its connection has closed.
     Ended,
-    /// It is held no longer, and never will be.
+    /// The lock is no longer held. This state is final.
     Lost,
 }
 
-/// What its keeper does next.
+/// The next action for the task that renews a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseStep {
-    /// Renew it now.
+    /// Renew the lease now.
     Renew,
-    /// Look again then.
+    /// Poll again at this moment.
     Sleep(Moment),
-    /// As `Sleep`; and before, as soon as the client says anything.
+    /// Poll again at this moment, or as soon as the client sends anything.
     Pause(Moment),
-    /// It has just been lost: notify its holder, withdraw it.
+    /// The lease has just been lost: notify its holder and withdraw the records.
     Lose,
-    /// Nothing, ever.
+    /// The lease has ended and needs no further action.
     Over,
 }
 
@@ -87,29 +90,29 @@ pub enum LeaseStep {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lease {
     standing: LeaseStanding,
-    /// What renewals ask for.
+    /// The ttl that renewals request.
     ttl: Ttl,
     /// The end of the validity that was confirmed last.
     until: Moment,
     /// When the next renewal is due.
     due: Moment,
-    /// No renewal begins from here on.
+    /// The end of the maximum lifetime. No renewal starts at or after this moment.
     latest: Moment,
-    /// A renewal has begun and has no verdict.
+    /// Whether a renewal is in flight.
     renewing: bool,
-    /// Renewals since the last confirmed one.
+    /// Number of inconclusive renewals since the last successful one.
     failures: u8,
     /// Primaries that certainly never ran a `SET` of the token.
     unset: NodeSet,
-    /// Primaries where a record of the same owner was taken over: other grants of that owner may rest on it.
+    /// Primaries on which a record of the same owner was taken over. Other grants of that owner may depend on it.
     taken_over: NodeSet,
-    /// Until when they may, unless the holder turns out to know of this one.
+    /// How long other grants may depend on those records. Reset once the holder uses this grant's token.
     taken_over_until: Moment,
 }
 
 impl Lease {
-    /// A lock that was won. `unset` are the primaries known so far never to have run a `SET` of its token, `taken_over`
-    /// those that were asked to take over a record of its owner.
+    /// Creates the lease for a newly acquired lock. `unset` are the primaries known so far never to have executed a
+    /// `SET` of its token, and `taken_over` are those that were sent a take-over.
     pub fn offered(won: Confirmed, unset: NodeSet, taken_over: NodeSet, rules: &LeaseRules) -> Self {
         Self {
             standing: LeaseStanding::Offered,
@@ -125,7 +128,7 @@ impl Lease {
         }
     }
 
-    /// Its holder has received it. False when it is over already: it was given back first.
+    /// Records that the client has received the grant. Returns false if the lease has already ended or been lost.
     pub fn hand_over(&mut self, now: Moment, rules: &LeaseRules) -> bool {
         if self.standing == LeaseStanding::Offered {
             self.standing = LeaseStanding::Kept;
@@ -135,7 +138,7 @@ impl Lease {
         self.standing == LeaseStanding::Kept
     }
 
-    /// What to do at `now`, when the client was heard last at `heard`.
+    /// Returns the action to take at `now`. `heard` is when the client last sent anything.
     pub fn poll(&mut self, now: Moment, heard: Moment, rules: &LeaseRules) -> LeaseStep {
         if self.standing != LeaseStanding::Kept {
             return if self.standing == LeaseStanding::Offered {
@@ -159,20 +162,21 @@ impl Lease {
         }
     }
 
-    /// When it has to be looked at next, whatever may hinder a renewal then; `None` when never.
+    /// Returns when the lease must next be polled, ignoring anything that may prevent a renewal then. Returns `None` if
+    /// it is not being renewed.
     pub fn next_look(&self) -> Option<Moment> {
         let at = if self.renewing { self.until } else { self.due.min(self.until) };
         (self.standing == LeaseStanding::Kept).then_some(at)
     }
 
-    /// A renewal begins; returns the ttl to ask for.
+    /// Starts a renewal, and returns the ttl to request.
     pub fn begin_renewal(&mut self, now: Moment) -> Ttl {
         self.renewing = true;
         self.due = now.after(third(self.ttl));
         self.ttl
     }
 
-    /// The renewal that began last has this verdict. True when the lock has just been lost.
+    /// Records the verdict of the latest renewal. Returns true if the lock has just been lost.
     pub fn renewed(
         &mut self,
         verdict: ExtendVerdict,
@@ -195,7 +199,7 @@ impl Lease {
         }
     }
 
-    /// A renewal has come to nothing. When it is to be tried again; `None` when never.
+    /// Records an inconclusive renewal. Returns when to retry, or `None` if the lease is not being renewed.
     pub fn unsettled(&mut self, now: Moment, random: u64) -> Option<Moment> {
         self.renewing = false;
         self.due = now.after(retry_delay(self.ttl, self.failures, random));
@@ -203,22 +207,23 @@ impl Lease {
         (self.standing == LeaseStanding::Kept).then_some(self.due)
     }
 
-    /// Somebody who knows the token had the lock extended: later renewals ask for this ttl. True when the lock has just
-    /// been lost: the answer came too late.
+    /// Records that a client extended the lock with its token. Later renewals request the new ttl. Returns true if the
+    /// lock has just been lost because the result arrived too late.
     pub fn extended(&mut self, asked: Confirmed, now: Moment, rules: &LeaseRules) -> bool {
         let is_lost = self.confirm(asked, now, rules);
-        // Or it could not be renewed in time.
+        // A ttl below the minimum could not be renewed in time.
         self.ttl = Ttl::from_millis(SESSION_TTL_MS).map_or(asked.ttl, |smallest| smallest.max(asked.ttl));
         self.due = asked.started.after(third(self.ttl));
         is_lost
     }
 
-    /// Somebody says that it was broken. The next renewal shows whether that is so, and is due now.
+    /// Makes a renewal due immediately, to verify a report that the lock was broken.
     pub fn doubt(&mut self, now: Moment) {
         self.due = self.due.min(now);
     }
 
-    /// It is over: given back, or left to its ttl. False when it was before.
+    /// Ends the lease because the lock was released or left to expire. Returns false if it had already ended or been
+    /// lost.
     pub fn end(&mut self) -> bool {
         let was_alive = self.is_alive();
         if was_alive {
@@ -227,7 +232,7 @@ impl Lease {
         was_alive
     }
 
-    /// It is known to be held no longer. False when that makes no difference.
+    /// Marks the lease as lost. Returns false if it had already ended or been lost.
     pub fn lose(&mut self) -> bool {
         let was_alive = self.is_alive();
         if was_alive {
@@ -236,7 +241,7 @@ impl Lease {
         was_alive
     }
 
-    /// Whether it is held as far as is known, or about to be.
+    /// Returns whether the lease has neither ended nor been lost.
     pub fn is_alive(&self) -> bool {
         matches!(self.standing, LeaseStanding::Offered | LeaseStanding::Kept)
     }
@@ -250,25 +255,27 @@ impl Lease {
         self.until
     }
 
-    /// Somebody has used the token: the holder knows of this grant, and has given up what it had before.
+    /// Records that a client used the token. This proves that the holder has received this grant and no longer relies
+    /// on an earlier one.
     pub fn used(&mut self) {
         self.taken_over_until = Moment::from_micros(0);
     }
 
-    /// Where the record must not be deleted at `now`: another grant of the owner may rest on it, also on a copy that a
-    /// refill has made.
+    /// Returns the primaries on which the record must not be deleted at `now`. After a take-over these are all of them:
+    /// another grant of the owner may depend on the record, or on a copy made by a refill.
     pub fn spared(&self, now: Moment) -> NodeSet {
         if self.taken_over_until <= now || self.taken_over.is_empty() { NodeSet::EMPTY } else { NodeSet::ALL }
     }
 
-    /// These primaries have turned out not to have run the `SET` that they were sent.
+    /// Records that these primaries turned out not to have executed the `SET` that they were sent.
     pub fn refused_at(&mut self, nodes: NodeSet) {
         self.unset = self.unset.union(nodes).without(self.taken_over);
     }
 
-    /// Where the record is to be set again, and for how long, after a renewal that was won in whose round the primaries
-    /// `lacking` answered that they have none, and those that `forgot` that, being quarantined. Each of the former is
-    /// asked once, unless it refuses.
+    /// After a successful renewal, returns the primaries on which to restore the record, and the ttl to use.
+    ///
+    /// `lacking` are the primaries that reported the record absent in that round, and `forgot` the quarantined ones
+    /// that did. A primary in `lacking` is tried only once, unless it refuses the `SET`.
     pub fn put_back(
         &mut self,
         lacking: NodeSet,
@@ -286,7 +293,8 @@ impl Lease {
         Some((nodes, left))
     }
 
-    /// An extension never shortens. And none revives what was lost before its answer came: true when that is so.
+    /// Applies a confirmed extension, which never shortens the validity. Returns true if the validity expired before
+    /// the confirmation arrived: the lease is then lost rather than revived.
     fn confirm(&mut self, asked: Confirmed, now: Moment, rules: &LeaseRules) -> bool {
         if self.standing == LeaseStanding::Kept && self.until <= now {
             self.standing = LeaseStanding::Lost;
@@ -299,13 +307,13 @@ impl Lease {
     }
 }
 
-/// How long after the beginning of one renewal the next is due.
+/// Returns the interval from the start of one renewal to the start of the next.
 fn third(ttl: Ttl) -> Duration {
     Duration::from_millis(ttl.as_millis()) / RENEWAL_FRACTION
 }
 
-/// How long after a renewal that did not settle it is tried again: between half of a bound and the bound, which
-/// doubles.
+/// Returns the delay before an inconclusive renewal is retried: exponential backoff, with jitter between half of the
+/// bound and the bound.
 fn retry_delay(ttl: Ttl, failures: u8, random: u64) -> Duration {
     let shortest = Duration::from_millis(ttl.as_millis()) / RENEWAL_RETRY_FRACTION;
     let bound = shortest * (1 << failures.min(RENEWAL_RETRY_DOUBLINGS));

@@ -1,11 +1,12 @@
-//! Every history of one lock of three primaries: a grant, two renewals, and a release through another proxy.
+//! Model checking of one lock on three primaries: a grant, two renewals, and a release through another proxy.
 //!
-//! One token, no time: whatever has left may be run at any later moment, or never; an answer may be lost; a request may
-//! turn out never to have left. The promise: once the release has answered 1, no quorum has the record ever again. What
-//! is not in the model is easier: an answer that comes late says less, and what is not known is not put back.
+//! The model has one token and no clock. A request that was sent may execute at any later point or never, a reply may
+//! be lost, and a request may turn out not to have been sent. The invariant is that once the release has returned 1, no
+//! quorum ever holds the record again. The cases that the model omits are easier: a late reply carries less
+//! information, and a record is never restored where its state is unknown.
 //!
-//! Breadth first, so that the history which breaks the promise is the shortest there is. Worlds that differ only in
-//! which primary is which are one, so that from step to step of a history two primaries may have changed places.
+//! The search is breadth first, so a counterexample is as short as possible. States that differ only in the order of
+//! the primaries are merged, so primaries may swap indices between the steps of a printed history.
 
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -15,7 +16,7 @@ mod world;
 
 use self::world::{Primary, Quarantine, Request, Step, World};
 
-/// A hash that costs little where nothing is optimised; nobody chooses worlds so that they collide.
+/// A hasher that is fast in unoptimized builds. It needs no collision resistance, since the inputs are not adversarial.
 #[derive(Debug, Default)]
 struct Cheap(u64);
 
@@ -31,7 +32,7 @@ impl Hasher for Cheap {
     }
 
     fn write_u64(&mut self, word: u64) {
-        // An odd constant whose bits are mixed.
+        // An odd constant with well-mixed bits.
         self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
@@ -40,18 +41,18 @@ impl Hasher for Cheap {
     }
 }
 
-/// What counts as a primary that never ran the `SET`.
+/// Which primaries the lease treats as never having executed the `SET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Knowledge {
-    /// The rule.
+    /// The real rule: only those for which that is certain.
     Certain,
-    /// A canary: one whose `SET` was silent, too.
+    /// A canary: also those that did not reply to the `SET`.
     Silent,
-    /// A canary: every one that lacks the record.
+    /// A canary: all that lack the record.
     Nothing,
 }
 
-/// What the search has seen: worlds, those in which the release had answered 1, those in which a record was put back.
+/// Search statistics: all states, those in which the release had returned 1, and those with a restore in flight.
 #[derive(Debug, Default)]
 struct Seen {
     worlds: usize,
@@ -59,11 +60,11 @@ struct Seen {
     put_back: usize,
 }
 
-/// Every world there is; or the shortest way to one that breaks the promise.
+/// Explores every reachable state. Returns the shortest history that violates the invariant, if there is one.
 fn search(knowledge: Knowledge, losses: u8, quarantine: Quarantine) -> Result<Seen, Vec<Step>> {
     let first = World::new(losses, quarantine);
     let mut known = HashSet::<World, BuildHasherDefault<Cheap>>::from_iter([first.clone()]);
-    // How each world came about: from which one, by what.
+    // For each state, its predecessor and the step that led to it.
     let mut origins = vec![(0, Step::Granted)];
     let mut to_visit = VecDeque::from([(0, first)]);
     let mut seen = Seen::default();
@@ -97,7 +98,7 @@ fn way(mut place: usize, origins: &[(usize, Step)]) -> Vec<Step> {
     steps
 }
 
-/// The promise is kept while so many memories are lost.
+/// Asserts that the invariant holds if primaries lose their data up to `losses` times.
 #[track_caller]
 fn is_kept_with(losses: u8) {
     let seen =
@@ -107,7 +108,7 @@ fn is_kept_with(losses: u8) {
 }
 
 #[test]
-fn a_lock_whose_release_answered_one_is_never_held_again() {
+fn released_lock_is_never_held_again() {
     is_kept_with(0);
 }
 
@@ -128,15 +129,15 @@ fn restore_wherever_absent_revives_a_released_lock() {
     println!("{} steps: {way:#?}", way.len());
 }
 
-/// Where a memory was lost the record is put back, whichever proxy had set it. A release that had counted on that
-/// primary before is over, and what the lease counted from then has run out, when the primary votes again.
+/// A record is restored on a primary that lost its data, whichever proxy had set it. By the time that primary votes
+/// again, any release that counted its earlier vote has finished, and the validity that the lease had then has expired.
 #[test]
 fn released_lock_stays_released_after_a_memory_loss() {
     is_kept_with(1);
 }
 
 #[test]
-fn a_quarantine_cut_short_lets_a_released_lock_be_held_again() {
+fn shortened_quarantine_revives_a_released_lock() {
     let way = search(Knowledge::Certain, 1, Quarantine::CutShort).expect_err("this is the canary");
     println!("{} steps: {way:#?}", way.len());
     assert!(way.iter().any(|step| matches!(step, Step::Returns(_))), "{way:#?}");

@@ -25,7 +25,7 @@ fn nodes(indexes: &[usize]) -> NodeSet {
     indexes.iter().map(|index| node(*index)).collect()
 }
 
-/// A lock of 30 seconds, delivered at once. Its validity ends at 29,698 ms.
+/// Returns a 30-second lease that was handed over immediately. Its validity ends at 29,698 ms.
 fn lease(rules: &LeaseRules) -> Lease {
     let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, NodeSet::EMPTY, rules);
     assert!(lease.hand_over(ms(0), rules));
@@ -41,7 +41,7 @@ fn a_renewal_is_due_a_third_of_the_ttl_after_the_last_one_began() {
     let mut lease = lease(&FOR_EVER);
     assert_eq!(poll(&mut lease, 0), LeaseStep::Sleep(ms(10_000)));
     assert_eq!(poll(&mut lease, 9_994), LeaseStep::Sleep(ms(10_000)));
-    // A little early, with others.
+    // A renewal may start slightly early, so that it can share a batch with others.
     assert_eq!(poll(&mut lease, 9_995), LeaseStep::Renew);
     assert_eq!(lease.begin_renewal(ms(10_000)), ttl(30_000));
     assert_eq!(poll(&mut lease, 10_001), LeaseStep::Sleep(ms(29_698)));
@@ -53,7 +53,7 @@ fn a_renewal_is_due_a_third_of_the_ttl_after_the_last_one_began() {
 fn unsettled_renewal_is_retried_while_validity_lasts() {
     let mut lease = lease(&FOR_EVER);
     let mut now = 10_000;
-    // Between a half and the whole of 1.25, 2.5, 5 and, from then on, 10 seconds.
+    // The delay is between half and all of a bound of 1.25, 2.5, 5 and then 10 seconds.
     for (bound_ms, random) in [(1_250, 0), (2_500, 1), (5_000, u64::MAX), (10_000, 7)] {
         assert_eq!(poll(&mut lease, now), LeaseStep::Renew);
         lease.begin_renewal(ms(now));
@@ -64,7 +64,7 @@ fn unsettled_renewal_is_retried_while_validity_lasts() {
         assert!(waits >= bound / 2 && waits <= bound, "{waits:?} of {bound:?}");
         now = due.as_micros() / 1_000;
     }
-    // What was confirmed stands to its end, and no longer.
+    // The confirmed validity holds until its end, and no longer.
     assert_eq!((lease.until(), poll(&mut lease, 29_697)), (ms(29_698), LeaseStep::Renew));
     assert_eq!(poll(&mut lease, 29_698), LeaseStep::Lose);
     assert_eq!((lease.is_lost(), poll(&mut lease, 29_699)), (true, LeaseStep::Over));
@@ -77,7 +77,7 @@ fn lock_absent_on_too_many_primaries_is_lost_for_good() {
     assert!(lease.renewed(ExtendVerdict::Lost, confirmed(10_000, 30_000), ms(10_001), 0, &FOR_EVER));
     assert_eq!(poll(&mut lease, 10_002), LeaseStep::Over);
     let until = lease.until();
-    // What is heard of it afterwards changes nothing, and is not reported a second time.
+    // Later results change nothing, and the loss is not reported again.
     assert!(!lease.renewed(ExtendVerdict::Extended, confirmed(10_000, 30_000), ms(10_003), 0, &FOR_EVER));
     assert!(!lease.extended(confirmed(10_003, 60_000), ms(10_003), &FOR_EVER));
     assert!(!lease.renewed(ExtendVerdict::Lost, confirmed(10_000, 30_000), ms(10_004), 0, &FOR_EVER));
@@ -86,7 +86,7 @@ fn lock_absent_on_too_many_primaries_is_lost_for_good() {
 }
 
 #[test]
-fn an_answer_behind_the_end_of_the_validity_revives_nothing() {
+fn reply_after_expiry_does_not_revive_the_lease() {
     for by_its_holder in [false, true] {
         let mut lease = lease(&FOR_EVER);
         lease.begin_renewal(ms(29_690));
@@ -110,14 +110,14 @@ fn rextend_changes_the_renewal_ttl_and_never_shortens() {
     assert!(!lease.renewed(ExtendVerdict::NoQuorum, confirmed(21_000, 60_000), ms(21_001), 0, &FOR_EVER));
     assert!(!lease.extended(confirmed(22_000, 600), ms(22_001), &FOR_EVER));
     assert_eq!((lease.until(), poll(&mut lease, 22_002)), (ms(60_398), LeaseStep::Sleep(ms(22_200))));
-    // As short as a session may be, and no shorter.
+    // The renewal ttl is clamped to the minimum session ttl.
     assert!(!lease.extended(confirmed(23_000, 4), ms(23_001), &FOR_EVER));
     assert_eq!((poll(&mut lease, 23_002), lease.ttl), (LeaseStep::Sleep(Moment::from_micros(23_033_333)), ttl(100)));
 }
 
-/// One record after the other is deleted, and each time it is said: the last look comes behind the last deletion.
+/// The records are deleted one by one, with a notice for each, so the last renewal must start after the last delete.
 #[test]
-fn a_doubted_lease_is_looked_at_once_more_each_time() {
+fn each_break_notice_triggers_another_renewal() {
     let mut lease = lease(&FOR_EVER);
     lease.doubt(ms(1_000));
     assert_eq!((lease.next_look(), poll(&mut lease, 1_000)), (Some(ms(1_000)), LeaseStep::Renew));
@@ -132,7 +132,7 @@ fn a_doubted_lease_is_looked_at_once_more_each_time() {
 }
 
 #[test]
-fn lock_at_max_lifetime_is_renewed_no_more() {
+fn renewal_stops_at_max_lifetime() {
     let rules = LeaseRules { max_lifetime: Some(Duration::from_secs(15)), ..FOR_EVER };
     let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, NodeSet::EMPTY, &rules);
     lease.hand_over(ms(100), &rules);
@@ -147,7 +147,7 @@ fn lock_at_max_lifetime_is_renewed_no_more() {
 }
 
 #[test]
-fn a_silent_clients_lock_is_not_renewed_until_it_speaks_again() {
+fn renewal_pauses_while_the_client_is_silent() {
     let rules = LeaseRules { client_silence: Some(Duration::from_secs(12)), ..FOR_EVER };
     let mut lease = lease(&rules);
     let at = |lease: &mut Lease, now, heard| lease.poll(ms(now), ms(heard), &rules);
@@ -158,11 +158,11 @@ fn a_silent_clients_lock_is_not_renewed_until_it_speaks_again() {
 }
 
 #[test]
-fn a_lock_that_nobody_was_told_of_is_not_renewed() {
+fn lease_is_not_renewed_before_hand_over() {
     let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, NodeSet::EMPTY, &FOR_EVER);
     assert_eq!(poll(&mut lease, 20_000), LeaseStep::Sleep(ms(29_698)));
     assert_eq!(poll(&mut lease, 40_000), LeaseStep::Sleep(ms(29_698)));
-    // The client gave it back before the proxy noted that it was handed over.
+    // The client released the lock before the proxy recorded the hand-over.
     let mut released = lease.clone();
     assert!(released.end() && !released.hand_over(ms(1), &FOR_EVER));
     assert_eq!(poll(&mut released, 10_000), LeaseStep::Over);
@@ -177,7 +177,7 @@ fn a_record_is_put_back_where_it_was_absent_and_never_set() {
     assert_eq!(lease.put_back(nodes(&[3]), NodeSet::EMPTY, asked, ms(10_001)), None, "no client received it");
     lease.hand_over(ms(0), &FOR_EVER);
     assert_eq!(lease.put_back(nodes(&[0, 1, 4]), NodeSet::EMPTY, asked, ms(10_001)), None);
-    // For what remains, with time to spare for nobody.
+    // The record is restored for the remaining ttl only, with no margin.
     assert_eq!(
         lease.put_back(nodes(&[0, 3, 4]), NodeSet::EMPTY, asked, Moment::from_micros(10_020_999)),
         Some((nodes(&[3]), ttl(29_980)))
@@ -205,10 +205,10 @@ fn forgotten_record_is_restored_each_time() {
     assert_eq!(lease.put_back(NodeSet::EMPTY, nodes(&[1]), asked, ms(10_022)), None, "a release wins");
 }
 
-/// What the owner had before may rest on what was taken over: until its holder is certain to have read of this grant,
-/// or everything that was granted before is over.
+/// The owner's previous grant may depend on the records that were taken over, until the holder is known to have
+/// received this grant or all earlier grants have expired.
 #[test]
-fn taken_over_record_is_spared_while_a_grant_may_rest_on_it() {
+fn taken_over_record_is_spared_while_a_grant_may_need_it() {
     let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, nodes(&[0, 1]), &FOR_EVER);
     assert_eq!(lease.spared(ms(500_000)), NodeSet::ALL, "no client received it");
     lease.hand_over(ms(100), &FOR_EVER);
@@ -230,11 +230,11 @@ fn retries_spread_over_their_range() {
     }
 }
 
-/// All that can happen to a lease, besides the passing of time.
+/// Every event that can affect a lease, apart from the passing of time.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     HandOver,
-    /// Looks, and begins the renewal that is due.
+    /// Polls the lease, and starts a renewal if one is due.
     Poll {
         heard: bool,
     },
@@ -264,13 +264,13 @@ const EVENTS: [Event; 14] = [
     Event::Lose,
 ];
 
-/// A lease and what its keeper knows of it.
+/// A lease under test, and the state that its renewal task would track.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Kept {
     lease: Lease,
     now: Moment,
     delivered: bool,
-    /// The renewal under way.
+    /// The renewal in flight.
     asked: Option<Confirmed>,
     over: bool,
     put_back_at_first: u8,
@@ -291,7 +291,7 @@ impl Kept {
         Self { lease, now: ms(0), delivered, asked: None, over, put_back_at_first: 0, refused_by_first: 0 }
     }
 
-    /// Lets `event` happen and checks what must hold whatever went before.
+    /// Applies `event`, and checks the invariants that must hold after any history.
     fn happen(&mut self, event: Event) {
         let before = self.lease.clone();
         let was_alive = before.is_alive();
@@ -344,13 +344,13 @@ impl Kept {
         assert_eq!(self.over, !self.lease.is_alive());
         assert!(was_alive || !self.lease.is_alive(), "it came back to life");
         assert!(self.lease.until() >= before.until(), "the granted validity is shortened");
-        // It is never sent there twice but after a refusal.
+        // A restore is sent to the same primary again only after a refusal.
         assert!(self.put_back_at_first <= 1 + self.refused_by_first);
     }
 }
 
 #[test]
-fn whatever_happens_in_whichever_order_a_lease_ends_once() {
+fn lease_ends_once_in_every_order_of_events() {
     let mut visited = HashSet::from([Kept::new()]);
     let mut generation = vec![Kept::new()];
     for _ in 0..6 {
@@ -361,7 +361,7 @@ fn whatever_happens_in_whichever_order_a_lease_ends_once() {
                     let mut next = kept.clone();
                     next.now = kept.now.after(Duration::from_millis(pause_ms));
                     next.happen(event);
-                    // What is over stays so, which is seen after one step more.
+                    // An ended lease must stay ended, and one further step is enough to check that.
                     if visited.insert(next.clone()) && !kept.over {
                         next_generation.push(next);
                     }
@@ -376,7 +376,7 @@ fn whatever_happens_in_whichever_order_a_lease_ends_once() {
 
 proptest! {
     #[test]
-    fn long_lives_keep_the_same_promises(events in prop::collection::vec((0_usize..EVENTS.len(), 0_u64..60), 1..200)) {
+    fn invariants_hold_in_long_random_histories(events in prop::collection::vec((0_usize..EVENTS.len(), 0_u64..60), 1..200)) {
         let mut kept = Kept::new();
         for (event, pause_ms) in events {
             kept.now = kept.now.after(Duration::from_millis(pause_ms));

@@ -1,4 +1,4 @@
-//! The worlds that the search goes through: three primaries, one token, and all that may happen next.
+//! The states and transitions of the lease model: three primaries and one token.
 
 use super::super::*;
 use super::Knowledge;
@@ -8,7 +8,7 @@ use crate::lock::{AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Extend
 const NODES: usize = 3;
 pub(super) const QUORUM: usize = 2;
 
-/// A request on its way to one primary. Each is run in its turn, or never.
+/// A request in flight to one primary. Requests execute in order, or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Request {
     Set,
@@ -16,24 +16,25 @@ pub(super) enum Request {
     PutBack,
 }
 
-/// Something that happens, at one primary or to the lock as a whole.
+/// A transition of the model, on one primary or for the lock as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Granted,
     RenewalBegins,
     RenewalEnds,
-    /// The request is run, and finds a record or none; its answer is heard or not.
+    /// The primary executes the request. The fields include what it found, and whether the reply is received.
     Runs(usize, Request, Found, bool),
-    /// Its answer is waited for no longer.
+    /// The request times out.
     Silent(usize, Request),
     Unsent(usize, Request),
-    /// The release through the other proxy is run, and finds a record or none; its answer is heard or not.
+    /// The primary executes the other proxy's release. The fields include what it found, and whether the reply is
+    /// received.
     Deletes(usize, Found, bool),
-    /// The release hears of nothing any more: its time is over.
+    /// The release times out, and counts no further replies.
     ReleaseEnds,
-    /// The memory is lost, and that is seen before anything that is answered from then on.
+    /// The primary loses its data. The loss is detected before any later reply is counted.
     Forgets(usize),
-    /// Its quarantine ends.
+    /// The primary's quarantine ends.
     Returns(usize),
 }
 
@@ -45,12 +46,12 @@ enum Set {
     Unsent,
 }
 
-/// What was found at one primary, as far as that was heard.
+/// What a request found on one primary, as far as the proxy knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Found {
     Record,
     Nothing,
-    /// Nothing, on a primary that is quarantined.
+    /// No record, on a quarantined primary.
     Forgotten,
     Unknown,
 }
@@ -61,23 +62,23 @@ impl From<bool> for Found {
     }
 }
 
-/// Requests on their way, the first in front, and whether their answer is still waited for. Never more than a `SET`
-/// and for each renewal two.
+/// The requests in flight, oldest first, and whether each reply is still awaited. There are at most five: the `SET`,
+/// and two per renewal.
 pub(super) type Sent = [Option<(Request, bool)>; 5];
 
-/// One primary, and what the proxy that holds the lock has heard of it.
+/// One primary, and what the proxy that holds the lock knows about it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Primary {
     record: bool,
     pub(super) sent: Sent,
-    /// It has forgotten, and is quarantined: what it answers does not count.
+    /// Whether it has lost its data and is quarantined, so that its replies do not count.
     is_out: bool,
-    /// It forgot when the release had begun.
+    /// Whether it lost its data after the release had begun.
     is_out_behind: bool,
     set: Option<Set>,
-    /// What the renewal under way came to.
+    /// Its reply to the current renewal.
     extended: Option<Found>,
-    /// What the release through the other proxy has deleted here, if it has been heard of.
+    /// Whether the other proxy's release counted a delete here. `None` until the release has received a reply.
     deleted: Option<bool>,
 }
 
@@ -85,36 +86,36 @@ pub(super) struct Primary {
 pub(super) struct World {
     pub(super) primaries: [Primary; NODES],
     lease: Option<Lease>,
-    /// Renewals that have begun.
+    /// Number of renewals started.
     renewals: u8,
-    /// One of them has not been judged.
+    /// Set while a renewal has no verdict.
     renewing: Option<Age>,
-    /// The release hears of nothing any more.
+    /// Whether the release has timed out.
     release_is_over: bool,
-    /// Of what the lease counts from.
+    /// When the round that confirmed the current validity began.
     age: Age,
-    /// The time of what the lease counts from is over.
+    /// Whether the current validity has expired.
     has_run_out: bool,
-    /// Memories that may yet be lost.
+    /// Number of data losses that may still occur.
     losses: u8,
     quarantine: Quarantine,
 }
 
-/// When something began.
+/// When a round began, relative to the end of the release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Age {
     BeforeReleaseWasOver,
     Unimportant,
 }
 
-/// How long a primary is out.
+/// How long a quarantine lasts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Quarantine {
-    /// The rule: `max_ttl` and `node_timeout`. There is no time here, but this order of things: a release that had begun
-    /// before the loss hears of nothing behind it for longer than `node_timeout`, and what the lease counted from by then
-    /// has run out `max_ttl` later.
+    /// The real rule: `max_ttl` plus `node_timeout`. The model has no clock, so this is expressed as an order of
+    /// events. A release that began before the data loss times out within `node_timeout`, and the validity that the
+    /// lease had by then expires `max_ttl` later. Only then does the quarantine end.
     Whole,
-    /// A canary: it ends at any moment.
+    /// A canary: the quarantine may end at any moment.
     CutShort,
 }
 
@@ -140,7 +141,8 @@ fn confirmed() -> Confirmed {
 }
 
 impl World {
-    /// The `SET` has been sent to all; so many memories may be lost.
+    /// Returns the initial state, in which the `SET` has been sent to all primaries. Up to `losses` data losses may
+    /// occur.
     pub(super) fn new(losses: u8, quarantine: Quarantine) -> Self {
         let mut primary = Primary::default();
         primary.send(Request::Set);
@@ -157,7 +159,8 @@ impl World {
         }
     }
 
-    /// The release has answered 1, and primaries that vote would still let the lock be renewed.
+    /// Returns whether the invariant is violated: the release has returned 1, but a quorum of voting primaries would
+    /// still renew the lock.
     pub(super) fn is_held_after_release(&self) -> bool {
         let records = self.primaries.iter().filter(|primary| primary.record && !primary.is_out).count();
         self.is_released() && records >= QUORUM && !self.has_run_out
@@ -167,7 +170,7 @@ impl World {
         self.primaries.iter().filter(|primary| primary.deleted == Some(true)).count() >= QUORUM
     }
 
-    /// All that may happen next.
+    /// Returns every possible next step, with the resulting state.
     pub(super) fn successors(&self, knowledge: Knowledge) -> Vec<(Step, Self)> {
         let mut next = Vec::new();
         for index in 0..NODES {
@@ -202,11 +205,11 @@ impl World {
         next
     }
 
-    /// The primary runs the request that was sent first, and its answer comes. One whose answer is lost is waited for
-    /// until its time is over, and run then.
+    /// Executes the primary's oldest request and delivers the reply. A lost reply is modelled as a request that times
+    /// out first and executes afterwards.
     fn run_next(&self, index: usize, knowledge: Knowledge, next: &mut Vec<(Step, Self)>) {
         let Some((request, waited)) = self.primaries[index].sent[0] else { return };
-        // A `SET` may also find somebody else's record, which is not of interest beyond that.
+        // A `SET` may also be refused because of another client's record, which is not otherwise modelled.
         let refusals: &[bool] = if request == Request::Set { &[false, true] } else { &[false] };
         for &refused in refusals {
             let mut world = self.clone();
@@ -221,7 +224,7 @@ impl World {
         }
     }
 
-    /// An answer is waited for no longer; or the request turns out never to have left.
+    /// Times out a request, or reports it as never sent.
     fn stop_waiting(&self, index: usize, knowledge: Knowledge, next: &mut Vec<(Step, Self)>) {
         for (place, sent) in self.primaries[index].sent.iter().enumerate() {
             let &Some((request, true)) = sent else { continue };
@@ -236,7 +239,7 @@ impl World {
         }
     }
 
-    /// The other proxy's compare-and-delete is run, whether it hears of that or not.
+    /// Executes the other proxy's compare-and-delete, both with and without delivery of the reply.
     fn release_at(&self, index: usize, next: &mut Vec<(Step, Self)>) {
         if self.lease.is_none() || self.primaries[index].deleted.is_some() {
             return;
@@ -246,7 +249,7 @@ impl World {
         if found {
             next.push((Step::Deletes(index, found.into(), false), world.clone()));
         }
-        // It counts where the primary votes, and is heard of in time.
+        // The delete counts only if the primary is not quarantined and the release has not timed out.
         world.primaries[index].deleted = Some(found && !self.primaries[index].is_out && !self.release_is_over);
         next.push((Step::Deletes(index, found.into(), true), world));
     }
@@ -270,7 +273,7 @@ impl World {
         }
     }
 
-    /// The answer has come: whether the record was there. `None`: it is not known.
+    /// Handles a reply. `found` is whether the record existed, or `None` if that is unknown.
     fn hear(&mut self, index: usize, request: Request, found: Option<bool>, knowledge: Knowledge) {
         let is_out = self.primaries[index].is_out;
         match (request, found.filter(|_| !is_out)) {
@@ -308,14 +311,15 @@ impl World {
         }
     }
 
-    /// The primary is known not to have run what was sent last, besides what is known when the lock is granted.
+    /// Tells the lease that the primary did not execute its latest `SET`. Before the grant this does nothing, since the
+    /// tally supplies that information.
     fn learn(&mut self, index: usize) {
         if let Some(lease) = &mut self.lease {
             lease.refused_at([node(index)].into_iter().collect());
         }
     }
 
-    /// The lock is granted, if the votes so far make it so.
+    /// Grants the lock if the votes so far are sufficient, and returns whether it did.
     fn grant(&mut self, knowledge: Knowledge) -> bool {
         let mut attempt = AcquireTally::new(quorum(QUORUM, NODES), None);
         for (index, primary) in self.primaries.iter().enumerate() {
@@ -350,7 +354,7 @@ impl World {
         }
     }
 
-    /// All primaries have been heard of, or given up.
+    /// Applies the renewal's verdict, once every primary has replied or timed out.
     fn judge_renewal(&mut self, knowledge: Knowledge) {
         let Some(age) = self.renewing.take() else { return };
         let Confirmed { started, ttl } = confirmed();
@@ -380,7 +384,7 @@ impl World {
         }
     }
 
-    /// The same world with its primaries in an order of their own.
+    /// Returns the same state with its primaries in canonical order.
     pub(super) fn sorted(mut self) -> Self {
         let unset = self.lease.as_ref().map_or(NodeSet::EMPTY, |lease| lease.unset);
         let mut order = std::array::from_fn::<usize, NODES, _>(|index| index);

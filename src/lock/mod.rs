@@ -1,8 +1,8 @@
-//! The core: what a lock is and when it is held.
+//! The core of the Redlock algorithm: lock names, validity, quorums, and one state machine per operation.
 //!
-//! Pure in the strict sense. Nothing here reads a clock, draws a random number, does I/O or logs; votes and the time
-//! are arguments. That is what lets the tests run every vote in every order, and the simulation run the code that
-//! production runs.
+//! The module is sans-I/O. It reads no clock, generates no random numbers, does no I/O and does not log; votes and the
+//! current time are passed as arguments. This lets the tests deliver every vote in every order, and lets the simulation
+//! run the same code as production.
 
 mod acquire;
 mod adopted_record;

@@ -1,7 +1,7 @@
-//! What is locked, by whom, and what signs it.
+//! Lock names, owners and tokens.
 //!
-//! Each is copied once, when it is read, and shared from there on. A slice would keep a whole read buffer alive for as long as
-//! somebody waits or a release is pending.
+//! Each is copied once, when it is parsed, and reference-counted from then on. A slice of the read buffer would keep
+//! the whole buffer alive for as long as a client waits or a release is pending.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,16 +12,17 @@ use crate::limits::{
     ADOPTED_VALUE_BYTES, HOLDER_BYTES, OWNER_BYTES, TOKEN_BYTES, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES,
 };
 
-/// What the proxy's own records begin with (behind the configured prefix); no lock may be named so.
+/// Prefix of the proxy's internal keys (after the configured prefix). Lock names must not start with it.
 pub const RESERVED_PREFIX: &[u8] = b"redlock-proxy:";
 
-/// Where a member keeps what it has promised and accepted of the next members (behind the configured prefix).
+/// Key (after the configured prefix) in which a member stores its promise and accepted proposal for a membership
+/// change.
 const CHANGE_KEY: &[u8] = b"redlock-proxy:change";
 
-/// What the key of a lock's fencing counter begins with (behind the configured prefix); the lock's name follows.
+/// Prefix of a lock's fencing counter key (after the configured prefix). The lock's name follows it.
 pub const FENCE_PREFIX: &[u8] = b"redlock-proxy:fence:";
 
-/// Why a name is not one.
+/// The reason why a lock name, owner, token or value is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameError {
     /// The resource's name is longer than the limit, which is given in bytes.
@@ -36,12 +37,12 @@ pub enum NameError {
     Value,
 }
 
-/// What is locked: the key as the client named it, without the configured prefix. Binary safe, may be empty.
+/// The name of a lock: the key as the client sent it, without the configured prefix. Binary safe, and may be empty.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Resource(Arc<[u8]>);
 
 impl Resource {
-    /// A name of at most `longest` bytes that is not one of the proxy's own.
+    /// Validates a lock name: it must have at most `longest` bytes and must not start with the reserved prefix.
     pub fn new(name: impl AsRef<[u8]>, longest: usize) -> Result<Self, NameError> {
         let name = name.as_ref();
         if name.len() > longest {
@@ -53,12 +54,13 @@ impl Resource {
         }
     }
 
-    /// A name of the proxy's own, which no client can say.
+    /// Creates a name without validation, for internal keys that clients cannot use.
     pub(super) fn internal(name: &[u8]) -> Self {
         Self(name.into())
     }
 
-    /// The choice of the next members, as if it were a lock: what is asked about it keeps its order.
+    /// Returns the key used to agree on a membership change. It is treated as a lock name so that operations on it stay
+    /// ordered.
     pub fn of_change() -> Self {
         Self(CHANGE_KEY.into())
     }
@@ -74,11 +76,13 @@ impl fmt::Debug for Resource {
     }
 }
 
-/// Who asks: a name that makes a retry safe (1 to 200 bytes), or the value that lock code gave for its own.
+/// The identity of a lock's requester: an `OWNER` name (1 to 200 bytes), which makes retries safe, or the value that a
+/// client supplied for an adopted lock.
 ///
-/// A value is used for many attempts, and is no secret among them, so it signs like a name: a record is the value, a colon
-/// and digits that are new for each attempt. Its digits are in upper case and begin with a letter, so that neither is ever
-/// taken for the other: `OWNER x` does not take over what the value `x` holds.
+/// Clients reuse one value for many attempts, so a value cannot serve as the token and is treated like a name: the
+/// record is the value, a colon, and hex digits that are unique to the attempt. After a value the digits are upper case
+/// and start with a letter, which keeps the two kinds apart: `OWNER x` does not take over a lock held with the value
+/// `x`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Owner {
     name: Arc<[u8]>,
@@ -89,7 +93,7 @@ pub struct Owner {
 enum OwnerKind {
     /// `OWNER name`
     Name,
-    /// The value of an adopted lock. Rivals may use the same one, so it takes nothing over.
+    /// The value of an adopted lock. Competing clients may use the same value, so it never takes a record over.
     Value,
 }
 
@@ -103,7 +107,7 @@ impl Owner {
         }
     }
 
-    /// The value of an adopted lock.
+    /// Creates an owner from the value of an adopted lock.
     pub fn of_value(value: impl AsRef<[u8]>) -> Result<Self, NameError> {
         let value = value.as_ref();
         if value.len() > ADOPTED_VALUE_BYTES {
@@ -116,19 +120,18 @@ impl Owner {
         &self.name
     }
 
-    /// Whether it gets what it holds already.
+    /// Returns whether this owner may take over a lock that it already holds.
     pub fn takes_over(&self) -> bool {
         self.kind != OwnerKind::Value
     }
 
-    /// Whether `value` is a record that this owner signed and takes over: the name, a colon and the hex digits, nothing
-    /// else.
+    /// Returns whether `value` is a record that this owner may take over: exactly its name, a colon and the hex digits.
     pub fn signed(&self, value: &[u8]) -> bool {
         self.takes_over() && split_signed(value, is_name_digits) == Some(self.as_bytes())
     }
 }
 
-/// What stands before the colon and the digits of a record.
+/// Returns the part of a record before the colon and the digits, or `None` if the record has another form.
 fn split_signed(record: &[u8], are_digits: impl Fn(&[u8]) -> bool) -> Option<&[u8]> {
     let (signer, digits) = record.split_at_checked(record.len().checked_sub(TOKEN_HEX_DIGITS)?)?;
     signer.strip_suffix(b":").filter(|_| are_digits(digits))
@@ -147,30 +150,31 @@ impl fmt::Debug for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
             OwnerKind::Name => write!(f, "Owner(\"{}\")", self.name.escape_ascii()),
-            // It opens the lock, as a token does.
+            // The value is enough to release the lock, so it is as secret as a token.
             OwnerKind::Value => f.write_str("Owner(<redacted>)"),
         }
     }
 }
 
-/// The token of a lock: a client that knows it may extend and release. Its `Debug` shows none of it.
+/// The secret that allows a client to extend and release a lock. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Token(Arc<[u8]>);
 
 impl Token {
-    /// A token that a client handed in: 1 to 256 bytes, whatever they are.
+    /// Validates a token sent by a client: 1 to 256 arbitrary bytes.
     pub fn new(token: impl AsRef<[u8]>) -> Result<Self, NameError> {
         let token = token.as_ref();
         if token.is_empty() || token.len() > TOKEN_BYTES { Err(NameError::Token) } else { Ok(Self(token.into())) }
     }
 
-    /// What a primary has shown. With the value of an adopted lock in it, that may be longer than what clients hand in.
+    /// Creates a token from a record read from a primary. The record may contain the value of an adopted lock, so it
+    /// may be longer than the tokens that clients send.
     pub fn of_record(record: impl AsRef<[u8]>) -> Result<Self, NameError> {
         let record = record.as_ref();
         if record.is_empty() || record.len() > HOLDER_BYTES { Err(NameError::Token) } else { Ok(Self(record.into())) }
     }
 
-    /// The token of a new attempt: 40 hex digits of `random`, behind `name:` when there is an owner.
+    /// Creates the token of a new attempt: `random` as 40 hex digits, preceded by `name:` if there is an owner.
     pub fn sign(owner: Option<&Owner>, random: [u8; TOKEN_RANDOM_BYTES]) -> Self {
         let is_value = owner.is_some_and(|owner| owner.kind == OwnerKind::Value);
         let ten = if is_value { b'A' } else { b'a' };
@@ -182,7 +186,7 @@ impl Token {
             *digit += if *digit < 10 { b'0' } else { ten - 10 };
         }
         if is_value {
-            // The first one says by being a letter whose they are.
+            // Force the first digit to be a letter, so that its case distinguishes a value from an owner's name.
             digits[0] = ten + (random[0] >> 4) % 6;
             AdoptedRecord::initialize(&mut digits);
         }
@@ -198,28 +202,28 @@ impl Token {
         Self(record.into())
     }
 
-    /// The token with something behind it.
+    /// Returns the token with `rest` appended.
     pub(super) fn followed_by(&self, rest: &[u8]) -> Self {
         Self([self.as_bytes(), rest].concat().into())
     }
 
-    /// The first so many bytes of the token.
+    /// Returns the first `length` bytes of the token.
     pub(super) fn cut(&self, length: usize) -> Self {
         Self(self.0[..length].into())
     }
 
-    /// The owner's name in a record's value that looks like a token signed for an owner.
+    /// Returns the owner's name if the record `value` has the form of a token with an owner.
     pub fn owner_in(value: &[u8]) -> Option<&[u8]> {
         split_signed(without_ending(value), is_name_digits).filter(|name| !name.is_empty() && name.len() <= OWNER_BYTES)
     }
 
-    /// The value in a record that was signed by one (see [`Owner::of_value`]).
+    /// Returns the client's value if `record` belongs to an adopted lock (see [`Owner::of_value`]).
     pub fn value_in(record: &[u8]) -> Option<&[u8]> {
         split_signed(record, is_value_digits)
     }
 }
 
-/// A lock's name and its token in one allocation: for what is kept for long, and often.
+/// A lock's name and token in a single allocation, to save memory where many are stored for a long time.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Packed {
     bytes: Box<[u8]>,
@@ -228,7 +232,7 @@ pub struct Packed {
 
 impl Packed {
     pub fn new(resource: &Resource, token: &Token) -> Self {
-        // No name is nearly as long (`limits::KEY_BYTES`).
+        // Names are far shorter than `u32::MAX` (see `limits::KEY_BYTES`).
         let resource_bytes = u32::try_from(resource.0.len()).unwrap_or(u32::MAX);
         Self { bytes: [resource.as_bytes(), token.as_bytes()].concat().into(), resource_bytes }
     }
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_forty_lower_case_hex_digits_behind_its_owner() {
+    fn token_is_the_owner_and_forty_lower_case_hex_digits() {
         let random: [u8; 20] = std::array::from_fn(|i| u8::try_from(i * 13).expect("small"));
         let plain = Token::sign(None, random);
         assert_eq!(plain.as_bytes(), b"000d1a2734414e5b6875828f9ca9b6c3d0ddeaf7");
@@ -283,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_knows_its_own_signature_and_no_other() {
+    fn owner_matches_only_its_own_tokens() {
         let random = [0xab; 20];
         assert!(owner("a").signed(Token::sign(Some(&owner("a")), random).as_bytes()));
         assert!(!owner("a").signed(Token::sign(None, random).as_bytes()));
@@ -296,9 +300,9 @@ mod tests {
     }
 
     #[test]
-    fn a_value_and_a_name_never_sign_for_each_other() {
+    fn value_tokens_and_owner_tokens_are_distinct() {
         let value = Owner::of_value(Bytes::from_static(b"a")).expect("short");
-        // The first digit is a letter whatever is drawn; the others, also behind a byte that looks like a colon, are not changed.
+        // The first digit is a letter for any random byte. The other digits are unchanged, even for 0x3a (a colon).
         for first in 0..=255 {
             let mut random = [0x3a; 20];
             random[0] = first;
@@ -312,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_be_empty_and_is_never_shown() {
+    fn value_may_be_empty_and_is_redacted() {
         let plain = Owner::of_value(Bytes::new()).expect("short");
         let token = Token::sign(Some(&plain), [7; 20]);
         assert_eq!(Token::value_in(token.as_bytes()), Some(b"".as_slice()));
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_bytes_split_elsewhere_are_another_lock() {
+    fn packed_equality_depends_on_the_name_boundary() {
         let pack = |name: &'static str, token: &'static str| {
             let resource = Resource::new(Bytes::from_static(name.as_bytes()), 4).expect("short");
             Packed::new(&resource, &Token::new(Bytes::from_static(token.as_bytes())).expect("short"))
@@ -356,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_never_shows_itself() {
+    fn token_debug_output_is_redacted() {
         let token = Token::sign(Some(&owner("worker")), [7; 20]);
         assert_eq!(format!("{token:?}"), "Token(<redacted>)");
     }

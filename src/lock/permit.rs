@@ -1,10 +1,11 @@
-//! Permits: a lock with room for several holders.
+//! Permits: a counting semaphore, which allows a fixed number of holders.
 //!
-//! Each permit is an ordinary lock of its own, whose name is made of the permit's number and the lock's name. Counting the
-//! holders on each primary would not do: with room for two on each of three primaries, three clients get two each.
+//! Each permit is an ordinary lock whose name combines the permit's number and the lock's name. Counting holders on
+//! each primary would be unsafe: with a limit of two on each of three primaries, three clients could get two votes
+//! each.
 //!
-//! A client says the lock's name and a token that ends in the permit's number; the record has the permit's name and the
-//! token without that.
+//! Clients use the lock's name and a token that ends in the permit's number. The record on a primary uses the permit's
+//! name and the token without that suffix.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -17,57 +18,57 @@ use super::name::{NameError, Owner, Resource, Token};
 use super::tally::Quorum;
 use crate::limits::{PERMITS, PERMITS_ASKED_AT_ONCE, TOKEN_HEX_DIGITS};
 
-/// What the key of a permit begins with (behind the configured prefix); its number, a colon and the lock's name follow.
+/// Prefix of a permit's key (after the configured prefix). The permit's number, a colon and the lock's name follow.
 pub const PERMIT_PREFIX: &[u8] = b"redlock-proxy:permit:";
 
-/// What the key of an owner's turn begins with; the owner's name, a colon and the lock's name follow.
+/// Prefix of the key that serializes an owner's attempts. The owner's name, a colon and the lock's name follow.
 const TURN_PREFIX: &[u8] = b"redlock-proxy:turn:";
 
-/// How many may hold one lock at a time: 1 to 1,024.
+/// Maximum number of concurrent holders of a lock: 1 to 1,024.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permits(NonZeroU16);
 
-/// What one primary said of some permits of a lock.
+/// A primary's reply to a read of a range of permits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PermitsVote {
-    /// The value of each permit's record, in the order in which they were asked for; `None` where there is none.
+    /// The value of each permit's record, in request order, or `None` if the permit is free.
     Holders(Vec<Option<Bytes>>),
     /// No usable answer.
     Unknown,
 }
 
-/// What the primaries that answered said of the permits of a lock, as far as they were asked.
+/// The replies collected so far for the permits of a lock.
 #[derive(Debug, Clone, Default)]
 pub struct PermitsSeen(Vec<PermitsPart>);
 
-/// Permits that were asked for together, and what each primary said of them.
+/// A range of permits that was read in one request, and each primary's reply.
 #[derive(Debug, Clone)]
 struct PermitsPart {
     numbers: Range<u16>,
     answers: Vec<Vec<Option<Bytes>>>,
 }
 
-/// Which permit to try for.
+/// The result of choosing a permit to acquire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PermitChoice {
-    /// This one seems to be free, or bears the owner's name.
+    /// This permit appears to be free, or is held by the same owner.
     Try(u16),
-    /// None is free, and nobody has a quorum for one of them: it may become free in a moment.
+    /// No permit is free, but the primaries disagree on the holder of one, so it may become free shortly.
     Split,
-    /// Each is held.
+    /// All permits are held.
     Held,
 }
 
 impl Permits {
-    /// `None` for a number out of range.
+    /// Returns `None` if `count` is out of range.
     pub fn new(count: i64) -> Option<Self> {
         u16::try_from(count).ok().filter(|count| *count <= PERMITS).and_then(NonZeroU16::new).map(Self)
     }
 
-    /// As many as there may be.
+    /// The maximum number of permits.
     pub const MOST: Self = Self(NonZeroU16::new(PERMITS).expect("more than none"));
 
-    /// The permits' numbers, in parts of which each is one question, beginning with the part that `random` says.
+    /// Splits the permit numbers into ranges of one request each. `random` selects the first range.
     pub fn parts(self, random: u64) -> impl Iterator<Item = Range<u16>> {
         let count = self.0.get().div_ceil(PERMITS_ASKED_AT_ONCE);
         let first = u16::try_from(random % u64::from(count)).unwrap_or(0);
@@ -79,25 +80,25 @@ impl Permits {
 }
 
 impl PermitsSeen {
-    /// What the primaries said of the permits with these numbers.
+    /// Creates a value from the primaries' replies for the permits in `numbers`.
     pub fn of(numbers: Range<u16>, answers: Vec<Vec<Option<Bytes>>>) -> Self {
         Self(vec![PermitsPart { numbers, answers }])
     }
 
-    /// Adds what one more primary said of them.
+    /// Adds another primary's reply for the most recently added range.
     pub fn answer(&mut self, holders: Vec<Option<Bytes>>) {
         if let Some(part) = self.0.last_mut() {
             part.answers.push(holders);
         }
     }
 
-    /// Adds what was said of others.
+    /// Adds the replies for other ranges.
     pub fn add(&mut self, others: Self) {
         self.0.extend(others.0);
     }
 
-    /// The next one to try for, of those that have not been `tried`: one that bears the owner's name, else a random one of those
-    /// that are free on most primaries.
+    /// Chooses a permit that is not in `tried`. Prefers one that the owner already holds, and otherwise picks at random
+    /// among those that are free on the most primaries.
     pub fn choose(&self, owner: Option<&Owner>, tried: &[u16], random: u64) -> PermitChoice {
         let untried = || self.numbers().filter(|number| !tried.contains(number));
         if let Some(own) = owner.and_then(|owner| self.own(owner)).filter(|own| !tried.contains(own)) {
@@ -108,7 +109,7 @@ impl PermitsSeen {
         let most = candidates.iter().map(|(_, free)| *free).max().unwrap_or(0);
         if most > 0 {
             candidates.retain(|(_, free)| *free == most);
-            // There is one at least.
+            // `candidates` is not empty, because `most` is its maximum.
             let place = usize::try_from(random % candidates.len() as u64).unwrap_or(0);
             return candidates.get(place).map_or(PermitChoice::Held, |(number, _)| PermitChoice::Try(*number));
         }
@@ -120,13 +121,13 @@ impl PermitsSeen {
         if untried().any(is_split) { PermitChoice::Split } else { PermitChoice::Held }
     }
 
-    /// The permits that a quorum shows to be held by one, and what signed their records.
+    /// Returns the number and the record of each permit that has a single holder on a quorum.
     pub fn held(&self, quorum: Quorum) -> Vec<(u16, Bytes)> {
         let holder = |number| self.most_seen(number).filter(|(_, count)| *count >= quorum.needed());
         self.numbers().filter_map(|number| holder(number).map(|(holder, _)| (number, holder.clone()))).collect()
     }
 
-    /// Whether no answer that is missing can change [what is held](Self::held).
+    /// Returns whether the outstanding replies can no longer change [which permits are held](Self::held).
     pub fn is_settled(&self, quorum: Quorum) -> bool {
         self.0.iter().all(|part| {
             let open = quorum.total() - part.answers.len().min(quorum.total());
@@ -137,7 +138,7 @@ impl PermitsSeen {
         })
     }
 
-    /// The permit that bears the owner's name, on more primaries than others that do.
+    /// Returns the permit that `owner` holds on the most primaries, if any.
     pub fn own(&self, owner: &Owner) -> Option<u16> {
         let bearing = |number: u16| self.holders(number).flatten().filter(|value| owner.signed(value)).count();
         let own = self.numbers().map(|number| (bearing(number), number)).filter(|(count, _)| *count > 0);
@@ -148,7 +149,7 @@ impl PermitsSeen {
         self.0.iter().flat_map(|part| part.numbers.clone())
     }
 
-    /// Who holds this permit, by each answer.
+    /// Returns the holder of this permit according to each reply.
     fn holders(&self, number: u16) -> impl Iterator<Item = Option<&Bytes>> {
         let part = self.0.iter().find(|part| part.numbers.contains(&number));
         part.into_iter().flat_map(move |part| {
@@ -157,7 +158,7 @@ impl PermitsSeen {
         })
     }
 
-    /// The holder of this permit that most answers show, and how many do.
+    /// Returns the most frequently reported holder of this permit, and the number of replies that report it.
     fn most_seen(&self, number: u16) -> Option<(&Bytes, usize)> {
         let seen = |holder| self.holders(number).filter(|other| *other == Some(holder)).count();
         self.holders(number).flatten().map(|holder| (holder, seen(holder))).max_by_key(|(_, count)| *count)
@@ -165,19 +166,19 @@ impl PermitsSeen {
 }
 
 impl Resource {
-    /// The lock that is this one's permit of that number.
+    /// Returns the name of this lock's permit with the given number.
     #[must_use]
     pub fn permit(&self, number: u16) -> Self {
         Self::internal(&[PERMIT_PREFIX, itoa::Buffer::new().format(number).as_bytes(), b":", self.as_bytes()].concat())
     }
 
-    /// What one try at a time of this owner for a permit of the lock holds meanwhile.
+    /// Returns the name of the internal lock that serializes this owner's attempts to acquire a permit of this lock.
     #[must_use]
     pub fn turn_of(&self, owner: &Owner) -> Self {
         Self::internal(&[TURN_PREFIX, owner.as_bytes(), b":", self.as_bytes()].concat())
     }
 
-    /// The lock, or the permit of one, whose record has this key on a primary. Locks have names of at most `longest` bytes.
+    /// Parses a key found on a primary as the name of a lock or a permit. Lock names have at most `longest` bytes.
     pub fn of_record(key: impl AsRef<[u8]>, longest: usize) -> Result<Self, NameError> {
         let record = Self::internal(key.as_ref());
         match record.as_permit() {
@@ -187,12 +188,12 @@ impl Resource {
         }
     }
 
-    /// Whether it is one of the permits of a lock.
+    /// Returns whether this is the name of a permit.
     pub fn is_permit(&self) -> bool {
         self.as_permit().is_some()
     }
 
-    /// The name by which clients know it: a permit's is that of its lock.
+    /// Returns the name that clients use. For a permit, that is the name of its lock.
     pub fn client_name(&self) -> Cow<'_, Self> {
         match self.as_permit() {
             Some((_, name)) => Cow::Owned(Self::internal(name)),
@@ -200,12 +201,12 @@ impl Resource {
         }
     }
 
-    /// The bytes of [that name](Self::client_name).
+    /// Returns the bytes of [the name that clients use](Self::client_name).
     pub fn lock_name(&self) -> &[u8] {
         self.as_permit().map_or(self.as_bytes(), |(_, name)| name)
     }
 
-    /// The token by which clients know a record's: a permit's ends in its number.
+    /// Converts a record's token to the token that clients use. For a permit, this appends its number.
     pub fn client_token<'a>(&self, token: &'a Token) -> Cow<'a, Token> {
         match self.as_permit() {
             Some((number, _)) => Cow::Owned(token.followed_by(&[b".", number].concat())),
@@ -213,7 +214,7 @@ impl Resource {
         }
     }
 
-    /// The digits of its number and the lock's name, if it is a permit.
+    /// If this is a permit, returns the digits of its number and the name of its lock.
     fn as_permit(&self) -> Option<(&[u8], &[u8])> {
         let rest = self.as_bytes().strip_prefix(PERMIT_PREFIX)?;
         let colon = rest.iter().position(|&byte| byte == b':')?;
@@ -221,7 +222,7 @@ impl Resource {
     }
 }
 
-/// The record's name and token for those that a client says.
+/// Converts the name and token that a client sent to those of the record on the primaries.
 pub fn record_of(resource: Resource, token: Token) -> (Resource, Token) {
     match split_token(token.as_bytes()) {
         Some((length, number)) => (resource.permit(number), token.cut(length)),
@@ -229,8 +230,8 @@ pub fn record_of(resource: Resource, token: Token) -> (Resource, Token) {
     }
 }
 
-/// The length of the record's token and the number behind it, if this is the token of a permit: 40 hex digits, whatever owner
-/// before them, a dot and the number.
+/// If `token` is a permit's token, returns the length of the record's token and the permit's number. The form is an
+/// optional owner, 40 hex digits, a dot and the number.
 fn split_token(token: &[u8]) -> Option<(usize, u16)> {
     let longest = PERMITS.ilog10() as usize + 2;
     let dot = token.len() - token.iter().rev().take(longest).position(|&byte| byte == b'.')? - 1;
@@ -238,7 +239,7 @@ fn split_token(token: &[u8]) -> Option<(usize, u16)> {
     let digits = record.len().checked_sub(TOKEN_HEX_DIGITS)?;
     let is_signed = record[digits..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
         && (digits == 0 || record[digits - 1] == b':');
-    // In the one form in which it is written.
+    // Accept only the canonical form: no sign and no leading zeros.
     let written = |value: &u16| *value < PERMITS && matches!(number, [b'0'] | [b'1'..=b'9', ..]);
     let number = std::str::from_utf8(number).ok()?.parse().ok().filter(written)?;
     is_signed.then_some((dot, number))

@@ -8,13 +8,13 @@ fn permits(count: i64) -> Permits {
     Permits::new(count).expect("in range")
 }
 
-/// One primary's answer: a letter for each holder, a dot for none.
+/// Builds one primary's reply: a letter for each held permit, and a dot for each free one.
 fn answer(letters: &'static str) -> Vec<Option<Bytes>> {
     let holder = |letter: u8| (letter != b'.').then(|| Bytes::copy_from_slice(&[letter]));
     letters.bytes().map(holder).collect()
 }
 
-/// What these primaries said of as many permits as there are letters.
+/// Builds the replies of several primaries, with one character per permit.
 fn seen(answers: &[&'static str]) -> PermitsSeen {
     let count = u16::try_from(answers[0].len()).expect("few");
     PermitsSeen::of(0..count, answers.iter().map(|letters| answer(letters)).collect())
@@ -37,7 +37,7 @@ fn permits_are_1_to_1024() {
 }
 
 #[test]
-fn each_permit_is_asked_for_once_wherever_it_begins() {
+fn ranges_cover_each_permit_once_from_any_start() {
     for count in [1, 255, 256, 257, 600, 1_024] {
         for random in 0..5 {
             let mut parts: Vec<Range<u16>> = permits(count).parts(random).collect();
@@ -77,7 +77,7 @@ fn permits_without_a_quorum_are_split() {
 fn owner_gets_its_own_permit_back() {
     let signed = Token::sign(Some(&owner("w")), [7; 20]);
     let record = Some(Bytes::copy_from_slice(signed.as_bytes()));
-    // One of a try that was given up is still there on one of them.
+    // A record of an abandoned attempt remains on one primary.
     let answers = vec![vec![record.clone(), record.clone(), None], vec![None, record, None]];
     let seen = PermitsSeen::of(0..3, answers);
     assert_eq!(seen.choose(Some(&owner("w")), &[], 0), PermitChoice::Try(1));
@@ -85,20 +85,21 @@ fn owner_gets_its_own_permit_back() {
 }
 
 #[test]
-fn permit_is_held_by_whom_a_quorum_shows() {
+fn permit_is_held_when_a_quorum_shows_one_holder() {
     let quorum = Quorum::majority(3).expect("three");
-    // a on a quorum, b and c on one each, d where one has not answered, and nobody.
+    // Permit 0 has a quorum, 1 is split between b and c, 2 has one record, 3 has a quorum without the third reply, and
+    // 4 is free.
     let (two, all) = (seen(&["abcd.", "ac.d."]), seen(&["abcd.", "ac.d.", ".b..."]));
     let held = |seen: &PermitsSeen| seen.held(quorum).into_iter().map(|(number, _)| number).collect::<Vec<_>>();
     assert_eq!((held(&two), held(&all)), (vec![0, 3], vec![0, 1, 3]));
-    // The third one may show b or c.
+    // The third reply may still give permit 1 to b or c.
     assert!(!two.is_settled(quorum) && all.is_settled(quorum));
     assert!(seen(&["a.", "a."]).is_settled(quorum) && !seen(&["a."]).is_settled(quorum));
     assert!(!seen(&["a.", ".."]).is_settled(quorum));
 }
 
 #[test]
-fn permits_are_told_apart_over_several_questions() {
+fn permit_numbers_are_preserved_across_ranges() {
     let quorum = Quorum::majority(1).expect("one");
     let mut all = PermitsSeen::of(256..258, vec![answer(".a")]);
     all.add(PermitsSeen::of(0..2, vec![answer("b.")]));
@@ -123,7 +124,7 @@ fn client_and_record_names_are_translated_both_ways() {
 }
 
 #[test]
-fn other_tokens_are_those_of_ordinary_locks() {
+fn tokens_without_a_valid_permit_suffix_are_unchanged() {
     let digits = "0123456789".repeat(4);
     let others = [
         "t",

@@ -1,9 +1,9 @@
-//! The promise of this module, read off its sources: no clock, no randomness, no I/O, no logging.
+//! Scans the sources of the `lock` module to check that it uses no clock, randomness, I/O or logging.
 
 use std::fs;
 use std::path::Path;
 
-/// Names that no line of the core may bear, wherever they come from.
+/// Identifiers that must not appear in the core's code, whichever crate they come from.
 const BANNED: &[&str] = &[
     "Instant",
     "SystemTime",
@@ -24,7 +24,7 @@ const BANNED: &[&str] = &[
     "dbg",
 ];
 
-/// The first offence of each line of `source`, up to its tests, which stand last.
+/// Returns the first violation on each line of `source`, up to its tests, which must come last.
 fn offences(source: &str) -> Vec<String> {
     let (code, tests) = source.split_once("#[cfg(test)]").unwrap_or((source, "\nmod"));
     let unread = (!tests.starts_with("\nmod") && !tests.starts_with("\n#[path")).then(|| format!("unread: `{tests}`"));
@@ -37,7 +37,7 @@ fn offence(line: &str) -> Option<String> {
     if let Some(banned) = words.find(|word| BANNED.contains(word)) {
         return Some(format!("`{banned}` in `{}`", line.trim()));
     }
-    // What the core may not do, no module that it names may do for it.
+    // The core must not do these things indirectly through another module either.
     let named = code.split_once("crate::")?.1;
     (!named.starts_with("limits::")).then(|| format!("`crate::{named}`"))
 }

@@ -1,10 +1,10 @@
-//! One release: a compare-and-delete on every primary.
+//! Vote counting for one release, which is a compare-and-delete on every primary.
 //!
 //! | class | when |
 //! |---|---|
-//! | D deleted | the record bore the token and is gone |
-//! | L lacks it | absent, another value or type |
-//! | U unknown | all else: silent, an error, **unsent** |
+//! | D deleted | the record held the token and was deleted |
+//! | L lacking | the key is absent, or has another value or type |
+//! | U unknown | everything else: no reply, an error, **unsent** |
 //!
 //! | # | condition | verdict |
 //! |---|---|---|
@@ -14,29 +14,29 @@
 
 use super::tally::{NodeId, NodeSet, Quorum};
 
-/// What one primary answered to a compare-and-delete.
+/// A primary's reply to a compare-and-delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReleaseVote {
-    /// The record bore the token and was deleted.
+    /// The record held the token and was deleted.
     Deleted,
     /// There was no record with this token.
     Lacking,
-    /// Nothing is known: silence, an error, or a request that never left (the record may well be there).
+    /// No reply, an error, or the request was never sent. The record may still exist.
     Unknown,
 }
 
-/// The end of a release.
+/// The outcome of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReleaseVerdict {
     /// This token held the lock, and holds it no longer.
     Released,
     /// This token did not hold the lock.
     NotHeld,
-    /// The answers do not settle it.
+    /// The votes are inconclusive.
     NoQuorum,
 }
 
-/// The state of one release. Pure: votes go in, the verdict comes out.
+/// The state machine of one release. It takes votes and returns the verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReleaseTally {
     quorum: Quorum,
@@ -47,7 +47,7 @@ pub struct ReleaseTally {
 }
 
 impl ReleaseTally {
-    /// A release that is about to ask all primaries.
+    /// Creates the tally for a release that is about to be sent to all primaries.
     pub fn new(quorum: Quorum) -> Self {
         Self {
             quorum,
@@ -63,7 +63,7 @@ impl ReleaseTally {
         self.deleted
     }
 
-    /// A primary's answer. The first one of each primary counts.
+    /// Records a primary's vote. Only the first vote of each primary counts.
     pub fn handle_vote(&mut self, node: NodeId, vote: ReleaseVote) {
         if !self.pending.contains(node) {
             return;
@@ -76,7 +76,7 @@ impl ReleaseTally {
         }
     }
 
-    /// The verdict, when there is one. Once given it stays.
+    /// Returns the verdict, or `None` if the release is undecided. A verdict is final.
     pub fn poll(&mut self) -> Option<ReleaseVerdict> {
         if self.verdict.is_none() {
             self.verdict = self.decide();
@@ -84,18 +84,18 @@ impl ReleaseTally {
         self.verdict
     }
 
-    /// The primaries that gave an answer which counts, for error texts.
+    /// Returns the primaries that gave a usable reply, for error messages.
     pub fn answered(&self) -> NodeSet {
         self.deleted.union(self.lacking)
     }
 
-    /// What this primary has said so far, in a word for logs.
+    /// Returns the name of this primary's current vote, for logs.
     pub fn vote_name(&self, node: NodeId) -> &'static str {
         let classes = [(self.deleted, "deleted"), (self.lacking, "absent"), (self.pending, "pending")];
         classes.into_iter().find(|(class, _)| class.contains(node)).map_or("silent", |(_, name)| name)
     }
 
-    /// Whether every primary has been heard of.
+    /// Returns whether every configured primary has a vote.
     pub fn is_complete(&self) -> bool {
         self.pending.is_empty()
     }

@@ -1,13 +1,13 @@
-//! The table of a release: its boundaries as text, and every vote in every order against a second reading of it.
+//! Tests of the release verdict table: its boundary cases, and every vote order against a reference model.
 
 use proptest::prelude::*;
 
 use super::super::walk_tests::{Walked, any_path, node, quorum, walk_every_order};
 use super::*;
 
-/// N, Q, the votes in the order in which they come, the verdict with the last of them; before it there is none.
+/// Columns: N, Q, the votes in order of arrival, and the verdict after the last vote. No earlier vote decides anything.
 ///
-/// d deleted · l lacks it · u unknown · . not answered yet
+/// Votes: `d` deleted; `l` lacking; `u` unknown; `.` no reply yet.
 const TABLE: &str = "
     1 1 .         wait
     1 1 d         released
@@ -71,7 +71,7 @@ const TABLE: &str = "
     9 5 ddddllllu no-quorum
     9 9 l........ not-held";
 
-/// The table, by counting, from what each primary was heard to say.
+/// The reference model: returns the verdict that the table requires for these votes.
 fn demanded(needed: usize, heard: &[Option<ReleaseVote>]) -> Option<ReleaseVerdict> {
     let count = |vote| heard.iter().filter(|heard| **heard == Some(vote)).count();
     if count(ReleaseVote::Deleted) >= needed {
@@ -85,7 +85,7 @@ fn demanded(needed: usize, heard: &[Option<ReleaseVote>]) -> Option<ReleaseVerdi
     }
 }
 
-/// One release and the test's notes about it.
+/// One release: the state machine under test and the model's state.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Round {
     needed: usize,
@@ -104,7 +104,7 @@ impl Walked for Round {
         Self { needed, heard: vec![None; total], verdict: None, machine: ReleaseTally::new(quorum(needed, total)) }
     }
 
-    /// Casts a vote, perhaps a second one of this primary; a verdict is looked for only when `is_polled`.
+    /// Casts a vote, possibly a duplicate from this primary. Polls for the verdict only if `is_polled` is true.
     fn count(&mut self, index: usize, vote: ReleaseVote, is_polled: bool) {
         self.heard[index].get_or_insert(vote);
         self.machine.handle_vote(node(index), vote);
@@ -139,7 +139,7 @@ proptest! {
     }
 }
 
-/// The release after `votes`, all but the last of which decided nothing.
+/// Returns the release after `votes`, asserting that only the last vote produced `verdict`.
 fn release_at(needed: usize, total: usize, votes: &str, verdict: Option<ReleaseVerdict>) -> ReleaseTally {
     let mut release = ReleaseTally::new(quorum(needed, total));
     let mut verdicts = vec![release.poll()];
@@ -180,14 +180,14 @@ fn verdict_comes_with_the_vote_that_decides_it() {
 
 #[test]
 fn release_with_unsent_is_not_answered_not_held() {
-    // A request that never left says nothing about the record, so it comes as unknown.
+    // An unsent request says nothing about the record, so its vote is `Unknown`.
     for votes in ["luu", "ulu", "uuu"] {
         release_at(2, 3, votes, Some(ReleaseVerdict::NoQuorum));
     }
 }
 
 #[test]
-fn a_late_answer_changes_no_release() {
+fn late_vote_does_not_change_the_verdict() {
     let mut release = release_at(2, 3, "ll.", Some(ReleaseVerdict::NotHeld));
     release.handle_vote(node(2), ReleaseVote::Deleted);
     release.handle_vote(node(0), ReleaseVote::Deleted);

@@ -1,11 +1,11 @@
-//! Shared locks: any number of holders beside each other, and none beside an exclusive one.
+//! Shared (read) locks: any number of concurrent holders, but none at the same time as an exclusive holder.
 //!
-//! On each primary the record is a sorted set under the lock's own name: a token for each holder, and when its lock ends by
-//! that server's clock. An exclusive attempt finds the key taken, whoever holds it, so primaries that show a set add up like
-//! one holder ([`Holder::Shared`](super::Holder::Shared)).
+//! On each primary the record is a sorted set under the lock's name, with one token per holder, scored by its expiry on
+//! that server's clock. An exclusive attempt is refused whichever readers are in the set, so all primaries that report
+//! a set count as one holder ([`Holder::Shared`](super::Holder::Shared)).
 //!
-//! Each holder is one attempt with a token of its own, and what makes it a holder is what makes any other: a quorum. The token
-//! says that it is one of a shared lock, so whoever extends, releases or withdraws it knows how.
+//! Each reader makes its own attempt with its own token, and needs a quorum like any other holder. The token is marked
+//! as shared, so an extension, release or withdrawal can select the right operation from the token alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,51 +16,52 @@ use super::name::{Owner, Token};
 use super::tally::Quorum;
 use crate::limits::{TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES};
 
-/// What the token of a shared lock ends with, behind its hex digits.
+/// Suffix of a shared lock's token, after the hex digits.
 const ENDING: &[u8] = b".shared";
 
 impl Token {
-    /// The token of a new attempt at a shared lock: as [`sign`](Self::sign) makes it, and `.shared`.
+    /// Creates the token of a new attempt at a shared lock: the result of [`sign`](Self::sign) followed by `.shared`.
     pub fn sign_shared(owner: Option<&Owner>, random: [u8; TOKEN_RANDOM_BYTES]) -> Self {
         Self::sign(owner, random).followed_by(ENDING)
     }
 
-    /// Whether it is the token of a shared lock, and its record a member of a set.
+    /// Returns whether this is the token of a shared lock, whose record is a member of a sorted set.
     pub fn is_shared(&self) -> bool {
         let Some(signed) = self.as_bytes().strip_suffix(ENDING) else { return false };
-        // Without a branch for each digit, which would be guessed wrong half of the time.
+        // Branch-free: a branch per random digit would be mispredicted half of the time.
         let are_hex =
             |digits: &[u8; TOKEN_HEX_DIGITS]| digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
         signed.last_chunk().is_some_and(are_hex)
     }
 }
 
-/// A record's value without what marks it as one of a shared lock.
+/// Strips the shared-lock suffix from a record's value, if present.
 pub(super) fn without_ending(value: &[u8]) -> &[u8] {
     value.strip_suffix(ENDING).unwrap_or(value)
 }
 
-/// What one primary said of the holders of a shared lock.
+/// A primary's reply to a query for the holders of a shared lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadersVote {
-    /// How many there are, and those whose locks last longest, with what is left of each. None where the lock is not shared.
+    /// The number of readers, and the tokens and remaining times of those that expire last. Empty if the lock is not
+    /// shared.
     Readers(usize, Vec<(Bytes, Duration)>),
     /// No usable answer.
     Unknown,
 }
 
-/// Who holds a shared lock, by what the primaries said.
+/// The holders of a shared lock according to the primaries' replies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Readers {
-    /// The tokens that a quorum shows, and for how long it will. Who holds it longest comes first.
+    /// The tokens that are on a quorum, each with the time for which it will stay on one, longest first.
     pub longest: Vec<(Bytes, Duration)>,
-    /// How many hold it. Where there are more than the primaries name, it is what a quorum of them counts.
+    /// The number of holders. If the replies list only some of them, this is the largest count that a quorum reaches.
     pub count: usize,
 }
 
 impl Readers {
-    /// Whether these answers show who holds it, whatever the others will be: a quorum has answered, and all who are named
-    /// are so by a quorum.
+    /// Returns whether the outstanding replies can no longer change the holders: a quorum has replied, and every listed
+    /// token is listed by a quorum.
     pub fn are_known(answers: &[ReadersVote], quorum: Quorum) -> bool {
         let (mut answered, mut named) = (0, BTreeMap::<&Bytes, usize>::new());
         for answer in answers {
@@ -73,7 +74,7 @@ impl Readers {
         answered >= quorum.needed() && named.values().all(|count| *count >= quorum.needed())
     }
 
-    /// Adds up the answers of all primaries.
+    /// Combines the replies of all primaries.
     pub fn of(answers: &[ReadersVote], quorum: Quorum) -> Self {
         let (mut counts, mut named) = (Vec::new(), BTreeMap::<&Bytes, Vec<Duration>>::new());
         let mut are_all_named = true;
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_token_is_known_by_its_end() {
+    fn shared_token_is_recognized_by_its_suffix() {
         let random = [0xab; 20];
         let shared = Token::sign_shared(None, random);
         assert_eq!(shared.as_bytes(), format!("{}.shared", "ab".repeat(20)).as_bytes());
@@ -129,7 +130,7 @@ mod tests {
         assert_eq!(Token::owner_in(Token::sign_shared(None, [1; 20]).as_bytes()), None);
     }
 
-    /// `a100 b200`, and how many more there are.
+    /// Builds a reply from a list such as `a100 b200` (token and milliseconds left), plus `more` unlisted readers.
     fn answer(readers: &str, more: usize) -> ReadersVote {
         let reader = |word: &str| {
             let left = Duration::from_millis(word[1..].parse().expect("a number"));
@@ -146,17 +147,17 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_a_shared_lock_is_seen_on_a_quorum() {
+    fn reader_counts_only_when_seen_on_a_quorum() {
         let all = [answer("a100 b300", 0), answer("a90 b310", 0), answer("a80", 0)];
         assert_eq!(found(&all), (2, "b300 a90".to_owned()));
-        // Three attempts, of which none has won.
+        // Three attempts, none of which has a quorum.
         assert_eq!(found(&[answer("a1", 0), answer("b1", 0), answer("c1", 0)]), (0, String::new()));
         assert_eq!(found(&[answer("a1", 0), ReadersVote::Unknown, answer("", 0)]), (0, String::new()));
         assert_eq!(found(&[]), (0, String::new()));
     }
 
     #[test]
-    fn readers_that_are_not_named_are_counted() {
+    fn unlisted_readers_are_counted() {
         let all = [answer("a9", 7), answer("a9", 5), answer("a9", 2)];
         assert_eq!(found(&all), (6, "a9".to_owned()));
     }

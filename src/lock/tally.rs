@@ -1,15 +1,15 @@
-//! Counting: which primaries, how many are enough.
+//! Primary indices, sets of primaries, and quorum sizes.
 
 use std::fmt;
 
 use crate::limits::PRIMARIES;
 
-/// One primary's place in the configured list, from 0.
+/// The zero-based index of a primary in the configured list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(u8);
 
 impl NodeId {
-    /// The place `index` of a set; sets have at most nine.
+    /// Returns `None` if `index` is out of range: a set has at most nine primaries.
     pub fn new(index: usize) -> Option<Self> {
         if index < PRIMARIES { u8::try_from(index).ok().map(Self) } else { None }
     }
@@ -25,7 +25,7 @@ pub struct NodeSet(u16);
 
 impl NodeSet {
     pub const EMPTY: Self = Self(0);
-    /// Every primary that a set may have.
+    /// The set of all possible primaries.
     pub const ALL: Self = Self((1 << PRIMARIES) - 1);
 
     pub fn insert(&mut self, node: NodeId) {
@@ -48,30 +48,30 @@ impl NodeSet {
         self.0.count_ones() as usize
     }
 
-    /// Those of `self` that are not in `other`.
+    /// Returns the primaries of `self` that are not in `other`.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// Those of both.
+    /// Returns the primaries that are in either set.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Those of `self` that are in `other` too.
+    /// Returns the primaries that are in both sets.
     #[must_use]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// The set as a mask, the first primary its lowest bit.
+    /// Returns the set as a bit mask, with the first primary in the lowest bit.
     pub const fn bits(self) -> u16 {
         self.0
     }
 
-    /// The set of a mask.
+    /// Creates a set from a bit mask.
     pub const fn from_bits(bits: u16) -> Self {
         Self(bits)
     }
@@ -100,24 +100,26 @@ impl fmt::Debug for NodeSet {
     }
 }
 
-/// How many of how many: integers, of the *members* of the set, never of those that happen to answer.
+/// The number of votes needed out of a total. The total is the number of *members* of the set, never the number of
+/// primaries that happen to reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Quorum {
     needed: u8,
     total: u8,
-    /// The members that are configured, by their places; all, but for while the configuration and the set differ.
+    /// The members that are in this proxy's configuration. This is all of them, except while the configuration and the
+    /// membership differ.
     nodes: NodeSet,
-    /// Whose members these are: votes that were given under different ones do not add up.
+    /// The membership generation. Votes cast under different generations cannot be combined.
     generation: u32,
 }
 
 impl Quorum {
-    /// The majority of `total` primaries: N/2 + 1. `None` unless there are 1 to 9.
+    /// Returns the majority of `total` primaries, N/2 + 1, or `None` unless `total` is 1 to 9.
     pub fn majority(total: usize) -> Option<Self> {
         Self::new(total / 2 + 1, total)
     }
 
-    /// `needed` of `total`; `None` unless that is at least a majority and possible.
+    /// Returns a quorum of `needed` out of `total`, or `None` if `needed` is less than a majority or more than `total`.
     pub fn new(needed: usize, total: usize) -> Option<Self> {
         if total == 0 || total > PRIMARIES || needed < total / 2 + 1 || needed > total {
             return None;
@@ -125,8 +127,9 @@ impl Quorum {
         Some(Self::unsound(u8::try_from(needed).ok()?, u8::try_from(total).ok()?))
     }
 
-    /// The majority of the members of this generation, as many as `total`, of which these are configured; and `more` than it
-    /// where there are so many. `None` unless there are 1 to 9, and no fewer than are configured.
+    /// Returns the quorum for a membership `generation` with `total` members, of which `nodes` are configured: a
+    /// majority plus `more`, capped at `total`. Returns `None` unless `total` is 1 to 9 and at least the size of
+    /// `nodes`.
     pub fn of_members(total: usize, more: usize, nodes: NodeSet, generation: u32) -> Option<Self> {
         Self::new(total.min(total / 2 + 1 + more), total).filter(|_| nodes.len() <= total).map(|quorum| Self {
             nodes,
@@ -135,7 +138,8 @@ impl Quorum {
         })
     }
 
-    /// A quorum that may be no majority: unsound, and here only so that the simulation can show that it notices.
+    /// Creates a quorum that may be less than a majority. This is unsound, and is public only to check that the
+    /// simulation detects the resulting violations.
     #[doc(hidden)]
     pub const fn unsound(needed: u8, total: u8) -> Self {
         Self { needed, total, nodes: NodeSet::from_bits((1 << total) - 1), generation: 0 }
@@ -149,36 +153,36 @@ impl Quorum {
         self.total as usize
     }
 
-    /// The number of primaries against which nothing can be won any more: N - Q + 1.
+    /// Returns the number of primaries whose refusal makes a quorum impossible: N - Q + 1.
     pub const fn blocking(self) -> usize {
         self.total() - self.needed() + 1
     }
 
-    /// The members that are configured, in the order of configuration.
+    /// Returns the configured members, in configuration order.
     pub fn nodes(self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter()
     }
 
-    /// All of it in one word, for a place that is read with every command.
+    /// Packs the quorum into one word, so that every command can read it with a single atomic load.
     pub const fn to_bits(self) -> u64 {
         let [low, high] = self.nodes.0.to_le_bytes();
         let [a, b, c, d] = self.generation.to_le_bytes();
         u64::from_le_bytes([self.needed, self.total, low, high, a, b, c, d])
     }
 
-    /// What [`to_bits`](Self::to_bits) has made of one.
+    /// The inverse of [`to_bits`](Self::to_bits).
     pub const fn from_bits(bits: u64) -> Self {
         let [needed, total, low, high, a, b, c, d] = bits.to_le_bytes();
         let nodes = NodeSet(u16::from_le_bytes([low, high]));
         Self { needed, total, nodes, generation: u32::from_le_bytes([a, b, c, d]) }
     }
 
-    /// How many members are not configured: nobody asks them, and they count as those that do not answer.
+    /// Returns the number of members that are not configured. They receive no requests and count as unresponsive.
     pub const fn absent(self) -> usize {
         self.total().saturating_sub(self.nodes.len())
     }
 
-    /// Whose members these are.
+    /// Returns the membership generation.
     pub const fn generation(self) -> u32 {
         self.generation
     }
@@ -188,7 +192,7 @@ impl Quorum {
 mod tests {
     use super::*;
 
-    /// N, majority, the number of primaries that may be lost, the number that blocks. From Redlock's definition, by hand.
+    /// Columns: N, majority, tolerated failures, blocking number. Derived from Redlock's definition, not from the code.
     const TABLE: &str = "
         1 1 0 1
         2 2 0 1
@@ -250,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_set_is_a_set() {
+    fn node_set_supports_set_operations() {
         let node = |index| NodeId::new(index).expect("below nine");
         let mut set: NodeSet = [node(0), node(8), node(3)].into_iter().collect();
         assert_eq!((set.len(), set.contains(node(8)), set.contains(node(1))), (3, true, false));

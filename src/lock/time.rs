@@ -1,19 +1,20 @@
-//! Time as the lock core knows it: integers, and `now` always an argument.
+//! Time arithmetic for the lock core. All values are integers, and `now` is always passed as an argument.
 //!
 //! validity = ttl - elapsed - drift (<https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/>).
-//! Every rounding goes against the holder: elapsed and drift are rounded up to whole milliseconds.
+//! Rounding never favours the holder: elapsed time and drift are rounded up to whole milliseconds.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::limits::{DRIFT_MARGIN_MS, MAX_TTL_MS, NODE_TIMEOUT_TTL_FRACTION, RECORD_MS, ROUND_LONGEST};
 
-/// A point on the proxy's monotonic clock, in microseconds since some start. Comparable only within one process.
+/// A point on the proxy's monotonic clock, in microseconds since an arbitrary origin. Comparable only within one
+/// process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(u64);
 
 impl Moment {
-    /// No clock gets there.
+    /// A moment that is never reached.
     pub const END: Self = Self(u64::MAX);
 
     pub const fn from_micros(micros: u64) -> Self {
@@ -24,7 +25,7 @@ impl Moment {
         self.0
     }
 
-    /// How long after `earlier` this moment is; zero when it is not.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -36,18 +37,18 @@ impl Moment {
     }
 }
 
-/// A lock's time to live: 1 ms up to the largest `max_ttl_ms` that configuration allows, and what the record of an
-/// adopted lock has more.
+/// A lock's time to live: from 1 ms up to the largest configurable `max_ttl_ms`, plus the extra lifetime that the
+/// record of an adopted lock needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl(NonZeroU64);
 
 impl Ttl {
-    /// `None` for 0 and for more than any configuration allows.
+    /// Returns `None` if `millis` is 0 or exceeds what any configuration allows.
     pub fn from_millis(millis: u64) -> Option<Self> {
         if millis > RECORD_MS { None } else { NonZeroU64::new(millis).map(Self) }
     }
 
-    /// The nearest ttl that is in range.
+    /// Clamps `millis` to the valid range.
     pub fn clamped(millis: u64) -> Self {
         Self(NonZeroU64::new(millis.min(RECORD_MS)).unwrap_or(NonZeroU64::MIN))
     }
@@ -56,14 +57,15 @@ impl Ttl {
         self.0.get()
     }
 
-    /// How long one primary is waited for: `node_timeout`, never over a tenth of the ttl or the longest round, never under 1 ms.
+    /// Returns the timeout for one primary: `node_timeout`, capped at a tenth of the ttl (but at least 1 ms) and at the
+    /// maximum duration of a round.
     pub fn node_timeout(self, node_timeout: Duration) -> Duration {
         let tenth = Duration::from_millis((self.as_millis() / NODE_TIMEOUT_TTL_FRACTION).max(1));
         node_timeout.min(tenth).min(ROUND_LONGEST)
     }
 }
 
-/// The allowance for clocks that run at different rates: a share of the ttl, and 2 ms for the primaries' rounding.
+/// The clock drift allowance: a fraction of the ttl, plus 2 ms for rounding on the primaries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Drift {
     parts_per_million: u32,
@@ -75,7 +77,8 @@ impl Drift {
         Self { parts_per_million, margin_ms: DRIFT_MARGIN_MS }
     }
 
-    /// No allowance at all: unsound, and here only so that the simulation can show that it notices.
+    /// No drift allowance. This is unsound, and exists only to check that the simulation detects the resulting
+    /// violations.
     #[doc(hidden)]
     pub const fn unsound_none() -> Self {
         Self { parts_per_million: 0, margin_ms: 0 }
@@ -87,29 +90,30 @@ impl Drift {
         (ttl.as_millis() * u64::from(self.parts_per_million)).div_ceil(1_000_000) + self.margin_ms
     }
 
-    /// How long records must live, in milliseconds, so that their client may count on them for `asked` from an answer on that
-    /// comes after `taken`: the shortest time of which that much is left.
+    /// Returns the shortest record lifetime, in milliseconds, that leaves `asked_ms` of validity after a round that
+    /// took `taken_ms`.
     pub fn life_for(self, asked_ms: u64, taken_ms: u64) -> u64 {
         let needed = asked_ms.saturating_add(taken_ms).saturating_add(self.margin_ms);
-        // Of so much the share is left: parts per million are below half a million.
+        // The fraction of the lifetime that remains after drift, in parts per million. Drift is at most one half.
         let rest = u64::from(1_000_000 - self.parts_per_million.min(999_999));
         let whole = u128::from(needed) * 1_000_000 / u128::from(rest);
         let mut life = u64::try_from(whole).unwrap_or(u64::MAX);
-        // The share is rounded up, which takes one more at most.
+        // Drift is rounded up, so at most one more millisecond is needed.
         while self.left_of(life, taken_ms) < asked_ms {
             life += 1;
         }
         life
     }
 
-    /// What a client may count on, in milliseconds, of records that live for so long: the inverse of [`life_for`](Self::life_for).
+    /// Returns the validity, in milliseconds, that records with a lifetime of `life_ms` have after a round that took
+    /// `taken_ms`. The inverse of [`life_for`](Self::life_for).
     pub fn left_of(self, life_ms: u64, taken_ms: u64) -> u64 {
         let share = (u128::from(life_ms) * u128::from(self.parts_per_million)).div_ceil(1_000_000);
         let share = u64::try_from(share).unwrap_or(u64::MAX);
         life_ms.saturating_sub(share).saturating_sub(self.margin_ms).saturating_sub(taken_ms)
     }
 
-    /// How far two clocks may drift apart in this time, without the margin for rounding.
+    /// Returns how far two clocks may drift apart during `time`, excluding the rounding margin.
     pub fn during(self, time: Duration) -> Duration {
         let micros = (time.as_micros() * u128::from(self.parts_per_million)).div_ceil(1_000_000);
         Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
@@ -117,19 +121,19 @@ impl Drift {
 
     /// The smallest ttl that leaves any validity, in milliseconds.
     pub fn smallest_ttl_ms(self) -> u64 {
-        // At half of the ttl, the largest share, 6 ms leave a millisecond.
+        // The search is short: even at the maximum drift, half of the ttl, 6 ms leave one millisecond.
         (1..=*MAX_TTL_MS.end())
             .find(|&millis| Ttl::from_millis(millis).is_some_and(|ttl| self.of(ttl) < millis))
             .unwrap_or(u64::MAX)
     }
 }
 
-/// How long a holder may count on its lock, in milliseconds. Never zero: where nothing is left there is no validity.
+/// How long a holder may rely on its lock, in milliseconds. Never zero: an expired lock has no `Validity`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Validity(NonZeroU64);
 
 impl Validity {
-    /// What is left at `now` of a lock whose attempt began at `started`; `None` when nothing is.
+    /// Returns the validity remaining at `now` for an attempt that began at `started`, or `None` if it has expired.
     pub fn at(now: Moment, started: Moment, ttl: Ttl, drift: Drift) -> Option<Self> {
         let elapsed_ms = u64::try_from(now.since(started).as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
         let spent = elapsed_ms.saturating_add(drift.of(ttl));
@@ -154,7 +158,7 @@ mod tests {
     const DRIFT: Drift = Drift::from_parts_per_million(10_000);
 
     #[test]
-    fn drift_is_a_share_of_the_ttl_rounded_up_and_two_milliseconds() {
+    fn drift_is_a_rounded_up_fraction_of_the_ttl_plus_2_ms() {
         assert_eq!(DRIFT.of(ttl(30_000)), 302);
         assert_eq!(DRIFT.of(ttl(1)), 3);
         assert_eq!(DRIFT.of(ttl(100)), 3);
@@ -185,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn validity_never_exceeds_what_is_left_and_never_grows(
+        fn validity_fits_in_the_ttl_and_never_grows(
             ttl_ms in 1_u64..=86_400_000,
             ppm in 0_u32..=500_000,
             started in 0_u64..1_000_000_000_000,
@@ -204,12 +208,12 @@ mod tests {
         }
 
         #[test]
-        fn records_live_for_what_was_asked_and_no_longer(asked in 1_u64..86_400_000, taken in 0_u64..10_000, ppm in 0_u32..=500_000) {
+        fn life_for_is_the_shortest_sufficient_lifetime(asked in 1_u64..86_400_000, taken in 0_u64..10_000, ppm in 0_u32..=500_000) {
             let drift = Drift::from_parts_per_million(ppm);
             let life = drift.life_for(asked, taken);
             prop_assert_eq!(drift.left_of(life, taken), asked);
             prop_assert!(drift.left_of(life - 1, taken) < asked);
-            // As it is counted when the reply is written.
+            // The result matches the validity that is computed when the reply is written.
             if let Some(ttl) = Ttl::from_millis(life) {
                 let validity = Validity::at(Moment::from_micros(taken * 1_000), Moment::from_micros(0), ttl, drift);
                 prop_assert_eq!(validity.map(Validity::as_millis), Some(asked));
