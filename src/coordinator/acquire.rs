@@ -1,8 +1,8 @@
-//! RLOCK and RMLOCK: all of the keys or none, with one token. RLOCK is the case of one key.
+//! RLOCK and RMLOCK: acquire all of the keys or none, with one token. RLOCK is the single-key case.
 //!
-//! Each key has a round of its own; they run side by side, and what they ask of one primary travels together. The first
-//! that cannot be won decides for all, and every record is withdrawn by the drop of the attempt. So no lock is ever held
-//! while another is waited for, and two commands on overlapping keys cannot block each other for good.
+//! Each key has its own round. The rounds run concurrently, and their requests to one primary are sent in one batch.
+//! The first round that fails decides the attempt, and dropping the attempt withdraws all of its records. No lock is
+//! held while waiting for another, so two commands with overlapping keys cannot deadlock.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -27,47 +27,47 @@ use crate::lock::{
 };
 use crate::primary::{Ballot, NoVoteReason, Ticket, WallClock, operation};
 
-/// What to take, for how long, for whom.
+/// A request to acquire one or more locks.
 #[derive(Debug, Clone)]
 pub struct AcquireRequest {
-    /// At least one, none twice. `fence` and `permits` go with one alone.
+    /// One or more distinct keys. `fence` and `permits` require a single key.
     pub resources: Resources,
     pub ttl: Ttl,
     pub owner: Option<Owner>,
-    /// Whether others may hold it at the same time, if they say so as well. Its owner's name is a label then, and takes nothing
-    /// over.
+    /// Whether to acquire a shared lock, which other shared holders may hold at the same time. The owner's name is then
+    /// only a label, and takes nothing over.
     pub shared: bool,
     /// Whether a fencing token is wanted.
     pub fence: bool,
-    /// How many may hold it at a time; `None`: one, as any other lock.
+    /// Maximum number of concurrent holders, or `None` for an ordinary lock.
     pub permits: Option<Permits>,
-    /// How long to wait in the queue; zero: not at all.
+    /// How long to wait in the queue. Zero means not to wait.
     pub wait: Duration,
 }
 
 impl AcquireRequest {
-    /// What a command asks of the primaries. `SESSION` is none of that: see [`Grant::bind`].
+    /// Creates a request from a command's options. `SESSION` is handled separately, by [`Grant::bind`].
     pub fn new(resources: Resources, ttl: Ttl, options: Options) -> Self {
         let Options { owner, wait, shared, fence, permits, session: _ } = options;
         Self { resources, ttl, owner, shared, fence, permits, wait }
     }
 
-    /// Whose records it may take over.
+    /// Returns the owner whose records this request may take over, if any.
     pub(super) fn successor(&self) -> Option<&Owner> {
         self.owner.as_ref().filter(|owner| owner.takes_over() && !self.shared)
     }
 
-    /// The first of its keys.
+    /// Returns the first key.
     pub fn resource(&self) -> &Resource {
         self.resources.first().expect("a request names a key")
     }
 
-    /// Whether it came as RMLOCK, which has counters of its own.
+    /// Returns whether the command was RMLOCK, which has its own counters.
     pub(super) fn is_several(&self) -> bool {
         matches!(self.resources, Resources::Several(_))
     }
 
-    /// A lock without any option.
+    /// Creates a request for one lock with no options.
     pub fn plain(resource: Resource, ttl: Ttl) -> Self {
         Self {
             resources: Resources::One(resource),
@@ -81,28 +81,28 @@ impl AcquireRequest {
     }
 }
 
-/// The end of [`Coordinator::acquire`].
+/// The result of [`Coordinator::acquire`].
 #[derive(Debug)]
 pub enum Acquired<G = Grant> {
     Granted(G),
-    /// Another holds it, or nobody does and the votes split to the end.
+    /// Another client holds the lock, or every attempt ended in a split vote.
     Refused,
     NoQuorum(NoQuorum),
-    /// As many wait already as may.
+    /// The limit on waiters has been reached.
     TooManyWaiters,
-    /// The proxy is about to end: nobody waits any more.
+    /// The proxy is shutting down, and its wait queues are closed.
     ShuttingDown,
-    /// It waited, and its client's stream has ended: no lock is taken for it.
+    /// The client disconnected while waiting. No lock was acquired.
     ClientLeft,
-    /// It waited, and its client's connection is about to be closed.
+    /// The wait was cancelled because the client's connection is about to be closed.
     WaitCancelled,
 }
 
 impl Coordinator {
-    /// Takes the lock: by at most `attempts` attempts, or in the queue. A client that has left gets one attempt, and no
-    /// take-over.
+    /// Acquires the lock, either with at most `attempts` attempts or by waiting in the queue. A client that has
+    /// disconnected gets one attempt and no take-over.
     pub async fn acquire(self: Arc<Self>, request: AcquireRequest, client: Arc<ClientPresence>) -> Acquired {
-        // Both boxed: usually nobody waits.
+        // Both queue paths are boxed to keep this future small: usually there are no waiters.
         if !request.wait.is_zero() {
             return Box::pin(self.acquire_in_queue(request, client)).await;
         }
@@ -141,8 +141,10 @@ impl Coordinator {
         }
     }
 
-    /// Asks all primaries for all keys. `first`: nothing was waited for before it. `asks_ttl`: they are to say for how long what
-    /// is in the way still lives.
+    /// Starts an attempt by sending the request for every key to every primary.
+    ///
+    /// `first` is true if no other attempt or wait preceded it. If `asks_ttl` is true, the primaries also report the
+    /// remaining ttl of a conflicting record.
     pub(super) fn start_attempt(self: &Arc<Self>, request: &AcquireRequest, first: bool, asks_ttl: bool) -> Attempt {
         clock::read_once(|| {
             let (ttl, number) = (request.ttl, request.fence.then(|| self.fence_clock()));
@@ -151,7 +153,7 @@ impl Coordinator {
             for KeyAttempt { resource, round, .. } in attempt.keys() {
                 for (id, node) in self.nodes(round.quorum) {
                     let (resource, token, ticket) = (resource.clone(), attempt.token.clone(), round.acquire_ticket(id));
-                    // Nobody but the same owner could end the record between the two.
+                    // Only a take-over by the same owner can replace the record between the SET and the raise.
                     let raise =
                         number.map(|number| self.raise(number, request.successor().is_some(), round.raise_ticket(id)));
                     node.submit(operation::Acquire { resource, token, ttl, raise, asks_ttl, ticket }.into(), timeout);
@@ -161,7 +163,7 @@ impl Coordinator {
         })
     }
 
-    /// An attempt that takes nothing but what its owner has.
+    /// Makes an attempt that reads the keys instead of setting them, so it can only take over the owner's own records.
     pub(super) async fn look(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Decided {
         if let Some(permits) = request.permits {
             return self.look_for_own_permit(request, permits, client).await;
@@ -179,7 +181,7 @@ impl Coordinator {
         self.decide(attempt, client).await
     }
 
-    /// An attempt with a new token that has asked nobody yet. Its validity runs from now.
+    /// Creates an attempt with a new token, without sending anything. Its validity is counted from now.
     pub(super) fn new_attempt(
         self: &Arc<Self>,
         request: &AcquireRequest,
@@ -210,7 +212,7 @@ impl Coordinator {
         Attempt { coordinator: Arc::clone(self), token, key, more_keys, kept: false, first }
     }
 
-    /// Brings the attempt to its end; unless it is granted, it is withdrawn.
+    /// Runs the attempt to completion. Unless it is granted, it is withdrawn.
     pub(super) async fn decide(&self, attempt: Attempt, client: &ClientPresence) -> Decided {
         let (key, verdict) = self.drive(&attempt, client).await;
         let decided = match verdict {
@@ -226,8 +228,8 @@ impl Coordinator {
         decided
     }
 
-    /// Waits for the attempt's verdict, and the key that has decided it. Takes own records over, or raises a larger number, when
-    /// that is what it takes.
+    /// Waits for the attempt's verdict, and returns it with the key that decided it. Sends take-overs and fencing
+    /// retries as needed.
     pub(super) async fn drive<'a>(
         &self,
         attempt: &'a Attempt,
@@ -242,7 +244,7 @@ impl Coordinator {
                     let found: Vec<_> = attempt.keys().map(|key| key.round.own_records()).collect();
                     if client.has_left_by_now().await {
                         match key.round.abandon() {
-                            // It was won meanwhile, which says nothing of the other keys.
+                            // This key was won in the meantime, but the other keys may not have been.
                             AcquireVerdict::Granted if !attempt.more_keys.is_empty() => {
                                 return (key, AcquireVerdict::Abandoned);
                             }
@@ -273,8 +275,10 @@ impl Coordinator {
         }
     }
 
-    /// Takes the former record over where the quorum did not need it. No release would delete it there: it would hold a refill up
-    /// while the lock is held, and be copied afterwards. Before the client hears of its grant, so that its release goes behind.
+    /// Takes over the owner's previous record on the primaries that the quorum did not need.
+    ///
+    /// Otherwise no release would delete it there: it would delay a refill while the lock is held, and be copied
+    /// afterwards. This must run before the client receives the grant, so that its release is ordered after it.
     fn follow_up(&self, key: &KeyAttempt, token: &Token) {
         let ttl = key.round.window.ttl;
         for (id, found) in key.round.follow_up() {
@@ -287,8 +291,11 @@ impl Coordinator {
         }
     }
 
-    /// The lower median of the primaries' clocks. Only a starting point: the order of numbers rests on the counters. A
-    /// primary whose clock was never seen was never connected: when none was, there is no lock to be had either.
+    /// Returns the lower median of the primaries' clocks, as the initial fencing number. Ordering depends on the
+    /// counters, not on this value.
+    ///
+    /// A clock is unknown only if its primary was never connected. If none ever was, the lock cannot be acquired
+    /// anyway, so the fallback is harmless.
     fn fence_clock(&self) -> FenceNumber {
         let now = self.clock.now();
         let clocks = self.nodes.iter().filter_map(|node| node.wall_clock(now));
@@ -305,7 +312,7 @@ impl Coordinator {
         Box::new(operation::CounterRaise { number, retention: self.rules.fence_retention, reads_record, ticket })
     }
 
-    /// Raises a new number, where the lock was granted.
+    /// Sends a fencing retry to primaries that granted the lock.
     fn raise_anew(&self, key: &KeyAttempt, token: &Token, number: FenceNumber, nodes: NodeSet) {
         for id in nodes.iter() {
             let raise = self.raise(number, true, key.round.raise_anew_ticket(id, number));
@@ -317,7 +324,7 @@ impl Coordinator {
         }
     }
 
-    /// Counts how a command has ended, and makes its answer of that.
+    /// Finishes an acquire command: sends follow-up take-overs, updates the counters, and converts the result.
     pub(super) fn counted(&self, request: &AcquireRequest, decided: Decided) -> Acquired {
         let (counters, several) = (&*self.counters, request.is_several());
         if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
@@ -350,33 +357,33 @@ impl Coordinator {
     }
 }
 
-/// The end of an attempt. What was not granted has been withdrawn.
+/// The result of an attempt. Unless it was granted, it has already been withdrawn.
 pub(super) enum Decided {
     Granted(Attempt),
     Held,
     Split,
-    /// With one of the other verdicts, and the error for the client.
+    /// Any other verdict, with the error for the client.
     Unsettled(AcquireVerdict, NoQuorum),
 }
 
-/// One attempt's token on the primaries. Unless it becomes somebody's lock, it is withdrawn when this is dropped:
-/// on every way out, a cancelled one included.
+/// A guard for one attempt's token on the primaries. Unless the lock is handed to the client, dropping the guard
+/// withdraws the token. This covers every exit path, including cancellation.
 pub(super) struct Attempt {
     coordinator: Arc<Coordinator>,
     pub(super) token: Token,
-    /// Apart from the others, so that one key takes no memory of its own.
+    /// The first key. It is stored inline so that a single-key attempt needs no allocation for it.
     pub(super) key: KeyAttempt,
     more_keys: Box<[KeyAttempt]>,
     pub(super) kept: bool,
-    /// Nothing was waited for before it: no other attempt, and no place in the queue.
+    /// Whether no other attempt and no wait in a queue preceded this attempt.
     first: bool,
 }
 
-/// The part of an attempt that is about one key.
+/// The state of an attempt for one of its keys.
 pub(super) struct KeyAttempt {
     pub(super) resource: Resource,
     pub(super) round: Arc<AcquireRound>,
-    /// What binds it to its connection.
+    /// The lease, if the lock is bound to a connection.
     lease: Option<Arc<BoundLock>>,
 }
 
@@ -385,8 +392,10 @@ impl Attempt {
         once(&self.key).chain(&self.more_keys)
     }
 
-    /// What there is to do, and for which key. Nothing is taken over before every key has a quorum in sight: a take-over that
-    /// comes to nothing must not have cost the owner its former grants.
+    /// Returns the next action and the key that it applies to.
+    ///
+    /// No take-over starts until every key can reach a quorum: an attempt that then fails must not have cost the owner
+    /// its previous grants.
     fn poll_work(&self, waker: &Waker) -> Poll<(&KeyAttempt, Work)> {
         let (mut next, mut is_open) = ((&self.key, Work::Done(AcquireVerdict::Granted)), false);
         for key in self.keys() {
@@ -415,7 +424,8 @@ impl Drop for Attempt {
     }
 }
 
-/// A lock, or several as one, that was won and not yet handed over. Dropped without [`hand_over`](Self::hand_over), it is withdrawn.
+/// One or more locks that were acquired but not yet handed to the client. Dropping it without calling
+/// [`hand_over`](Self::hand_over) withdraws them.
 pub struct Grant(pub(super) Attempt);
 
 impl Grant {
@@ -428,43 +438,43 @@ impl Grant {
         self.0.key.round.fence().map(FenceNumber::value)
     }
 
-    /// What the holder may count on at `now`; `None` when nothing is left.
+    /// Returns the validity remaining at `now`, or `None` if it has expired.
     pub fn validity(&self, now: Moment) -> Option<Validity> {
         self.0.key.round.window.validity(now)
     }
 
-    /// When the attempt that won it began.
+    /// Returns when the winning attempt began.
     pub fn started(&self) -> Moment {
         self.0.key.round.window.started
     }
 
-    /// Whether the first attempt won it: nothing but the primaries' answers was waited for.
+    /// Returns whether the first attempt succeeded, so that the client waited only for the primaries' replies.
     pub fn is_first_attempt(&self) -> bool {
         self.0.first
     }
 
-    /// The first of its keys.
+    /// Returns the first key.
     pub fn resource(&self) -> &Resource {
         &self.0.key.resource
     }
 
-    /// All of its keys.
+    /// Returns all keys.
     pub fn resources(&self) -> impl Iterator<Item = &Resource> {
         self.0.keys().map(|key| &key.resource)
     }
 
-    /// The keys that its owner held already.
+    /// Returns the keys that the owner already held and that were taken over.
     pub fn taken_over(&self) -> impl Iterator<Item = &Resource> {
         self.0.keys().filter(|key| key.round.took_over()).map(|key| &key.resource)
     }
 
-    /// Whether its owner held the lock already.
+    /// Returns whether any key was taken over.
     pub fn took_over(&self) -> bool {
         self.taken_over().next().is_some()
     }
 
-    /// Binds it to the connection that has the slots, one for each key: from its handing over on it is renewed. `notify`: its
-    /// loss is reported.
+    /// Binds the locks to the connection that reserved `slots`, one slot per key. Renewal starts at hand-over. If
+    /// `notify` is true, a loss is reported to the client.
     pub fn bind(&mut self, slots: impl IntoIterator<Item = LockSlot>, notify: bool) {
         let Attempt { coordinator, token, key, more_keys, .. } = &mut self.0;
         for (key, slot) in once(key).chain(more_keys).zip(slots) {
@@ -472,7 +482,8 @@ impl Grant {
         }
     }
 
-    /// The client has it: from here on it lives until it is released or expires, or is renewed, if it is bound.
+    /// Marks the grant as delivered to the client. The lock now lasts until it is released or expires, and is renewed
+    /// if it is bound.
     pub fn hand_over(mut self) {
         self.0.kept = true;
         for lease in self.0.keys().filter_map(|key| key.lease.as_ref()) {
@@ -480,14 +491,15 @@ impl Grant {
         }
     }
 
-    /// Nothing was left of it when its reply was to be written: withdraws it and returns the reason for the client.
+    /// Withdraws a grant whose validity expired before the reply could be written, and returns the error for the
+    /// client.
     pub fn too_late(self) -> NoQuorum {
         self.0.coordinator.counters.rlock_too_late.increment();
         self.0.coordinator.explain(self.0.key.round.report(), true)
     }
 }
 
-/// Receives the answers to take-overs behind a grant, which belong to no round.
+/// The ballot for take-overs sent after a grant. They belong to no round, and their replies are ignored.
 struct FollowUp;
 
 impl Ballot<TakeOverVote> for FollowUp {
@@ -495,7 +507,7 @@ impl Ballot<TakeOverVote> for FollowUp {
         true
     }
 
-    /// A release may have gone behind it by then.
+    /// Never resent: a release may have been sent in the meantime.
     fn may_repeat(&self, _node: NodeId) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! Whether the client that an operation runs for is still there.
+//! Tracks whether the client that started an operation is still connected.
 
 use std::pin::pin;
 use std::sync::OnceLock;
@@ -8,30 +8,31 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
-/// Shows operations whether their client is still there, and whether it may be kept waiting.
+/// Lets operations check whether their client has disconnected, or whether its waits have been cancelled.
 #[derive(Debug, Default)]
 pub struct ClientPresence {
     left: AtomicBool,
     wait_cancelled: AtomicBool,
     notify: Notify,
     searches: Mutex<()>,
-    /// By which those who wait for the primaries are told apart.
+    /// The ID that identifies this client in admission control.
     number: OnceLock<u64>,
 }
 
 impl ClientPresence {
-    /// The client's stream has ended. What is under way is finished, nothing further begins, and waits are cancelled.
+    /// Records EOF on the client's connection. Operations in flight finish, no further attempts start, and waits are
+    /// cancelled.
     pub fn leave(&self) {
         self.left.store(true, Ordering::Release);
         self.cancel_wait();
     }
 
-    /// Its turn among what it has asked for that is done for one client after the other: others are not behind all of that.
+    /// Serializes this client's permit scans, so that other clients queue behind at most one of them.
     pub(super) async fn turn_to_search(&self) -> MutexGuard<'_, ()> {
         self.searches.lock().await
     }
 
-    /// The client's number, the `next` one where it has none yet.
+    /// Returns the client's ID, assigning one with `next` on first use.
     pub(super) fn number(&self, next: impl FnOnce() -> u64) -> u64 {
         *self.number.get_or_init(next)
     }
@@ -40,25 +41,26 @@ impl ClientPresence {
         self.left.load(Ordering::Acquire)
     }
 
-    /// Whether the client has left, when everything that has come from the client by now has been looked at. Runs in the client's own
-    /// task.
+    /// Returns whether the client has disconnected, after letting the session read all input that has arrived so far.
+    /// Must run in the client's own task.
     ///
-    /// A request may have lain in a balancer that stood still, with the end of the client's stream right behind it.
-    /// What the client has asked for elsewhere since must not be taken over on its behalf.
+    /// A request may have been delayed in a stalled load balancer, with the client's EOF directly behind it. Such a
+    /// request must not take over a lock that the client has since acquired through another proxy.
     pub(super) async fn has_left_by_now(&self) -> bool {
-        // The runtime asks the system what has come before it goes on with a task that yields; by the second time the
-        // task has looked at its socket.
+        // The runtime polls for I/O before it resumes a task that yielded. After the second yield, the task has read
+        // its socket.
         for _ in 0..2 {
             if self.has_left() {
                 return true;
             }
-            // With a waker of its own: a bare yield ends at the next poll, which the session may make at once.
+            // Give the yield its own waker: a bare yield completes at the next poll, which the session may make
+            // immediately.
             FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
         }
         self.has_left()
     }
 
-    /// Its connection is about to be closed: it waits for nothing any more.
+    /// Cancels all current and future waits, because the connection is about to be closed.
     pub fn cancel_wait(&self) {
         self.wait_cancelled.store(true, Ordering::Release);
         self.notify.notify_waiters();
@@ -68,10 +70,10 @@ impl ClientPresence {
         self.wait_cancelled.load(Ordering::Acquire)
     }
 
-    /// Waits until the client waits for nothing any more.
+    /// Completes when the client's waits are cancelled.
     pub async fn wait_cancelled(&self) {
         let mut notified = pin!(self.notify.notified());
-        // Listening before the look: what happens in between is heard.
+        // Register before checking the flag, so that a notification in between is not lost.
         notified.as_mut().enable();
         if !self.is_wait_cancelled() {
             notified.await;
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_waits_hears_that_the_client_leaves_whenever_it_came() {
+    async fn disconnect_cancels_current_and_later_waits() {
         let client = Arc::new(ClientPresence::default());
         let early = tokio::spawn({
             let client = Arc::clone(&client);
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_called_off_has_not_left() {
+    async fn cancelling_a_wait_does_not_mark_the_client_as_gone() {
         let client = ClientPresence::default();
         client.cancel_wait();
         client.wait_cancelled().await;

@@ -1,7 +1,7 @@
-//! What the log says of decisions: at debug, one line for each attempt, extension and release, with the verdict and
-//! what each primary said, and one for each beginning and end of a wait.
+//! Debug logging of decisions: one line per attempt, extension and release, with the verdict and each primary's vote,
+//! and one line at the start and at the end of each wait.
 //!
-//! Nothing of it is gathered while debug is off. No line has a token: the owner is the part of it that is no secret.
+//! Nothing is collected unless debug logging is enabled. Tokens are secret and never logged; only their owner part is.
 
 use std::fmt::Write;
 
@@ -17,7 +17,7 @@ use crate::primary::{NoVoteReasons, Question};
 use crate::telemetry::text;
 
 impl Coordinator {
-    /// The end of an attempt, a line for each of these keys.
+    /// Logs the verdict of an attempt, one line per key.
     pub(super) fn log_attempt<'a>(
         &self,
         keys: impl IntoIterator<Item = &'a KeyAttempt>,
@@ -50,7 +50,7 @@ impl Coordinator {
         }
     }
 
-    /// A client was answered by what the wait queue knows, without an attempt.
+    /// Logs that a client was answered from the wait queue's last result, without an attempt of its own.
     pub(super) fn log_answer_of_queue(&self, resources: &[Resource], outcome: &Outcome) {
         if tracing::enabled!(tracing::Level::DEBUG) {
             let verdict = match outcome {
@@ -102,7 +102,7 @@ impl Coordinator {
         }
     }
 
-    /// A record that may be left of something that was not granted, or was given back, is deleted.
+    /// Logs the withdrawal of the records of a failed attempt or a lost lock.
     pub(super) fn log_withdrawal(&self, targets: NodeSet, resource: &Resource, token: &Token) {
         if !targets.is_empty() && tracing::enabled!(tracing::Level::DEBUG) {
             let primaries: Vec<&str> = targets.iter().map(|node| self.nodes[node.index()].address()).collect();
@@ -140,7 +140,7 @@ impl Coordinator {
         u64::try_from(self.clock.now().since(started).as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// `ADDRESS vote, ADDRESS vote`; the reason in place of the vote where there is none.
+    /// Formats `ADDRESS vote, ADDRESS vote`. For a primary that did not vote, shows the reason instead.
     fn votes(&self, reasons: &NoVoteReasons, vote_name: impl Fn(NodeId) -> &'static str) -> String {
         let mut votes = String::new();
         for (id, node) in self.nodes(self.quorum()) {
@@ -155,7 +155,7 @@ impl Coordinator {
     }
 }
 
-/// The owner's name in its token; a token without one says nothing of its client.
+/// Returns the owner's name in a token, if any. The rest of a token does not identify its client.
 fn owner_of(token: &Token) -> Option<String> {
     Token::owner_in(token.as_bytes()).map(text)
 }

@@ -1,4 +1,13 @@
-//! REXTEND and RMEXTEND: a lock lives longer, and its record comes back where a primary has forgotten it.
+//! REXTEND and RMEXTEND: extend a lock, and restore its record on primaries that have lost it.
+//!
+//! A primary that restarts empty may not vote until every lock that it may have lost has expired. A lock that keeps
+//! being extended never expires, so unless its record is restored, the restart of another primary would take the lock
+//! from its holder. A successful extension therefore sets the record again on each quarantined primary that reported it
+//! absent in that same round.
+//!
+//! Restoring must not undo a release. A release through this proxy first removes the extension from `Restoring`, so it
+//! either prevents the restore or is queued after it. A lock released through another proxy can reappear only on the
+//! quarantined primary, where it expires with its ttl.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,25 +27,25 @@ use crate::lock::{
 };
 use crate::primary::{Ballot, Count, NoVoteReason, NoVoteReasons, Question, Ticket, operation};
 
-/// The end of [`Coordinator::extend`].
+/// The result of [`Coordinator::extend`].
 #[derive(Debug)]
 pub enum Extended {
     Extended(Extension),
-    /// The token holds the lock no longer.
+    /// The token no longer holds the lock.
     Lost,
     NoQuorum(NoQuorum),
 }
 
-/// The end of [`Coordinator::extend_several`].
+/// The result of [`Coordinator::extend_several`].
 #[derive(Debug)]
 pub enum ExtendedSeveral {
     Extended(Vec<Extension>),
-    /// The token holds one of them no longer.
+    /// The token no longer holds at least one of the locks.
     Lost,
     NoQuorum(NoQuorum),
 }
 
-/// A lock that lives longer: its new validity, to be read when the reply is written.
+/// A successful extension. Its validity is computed when the reply is written.
 pub struct Extension {
     coordinator: Arc<Coordinator>,
     round: Arc<Question<Extending>>,
@@ -50,12 +59,13 @@ impl Extension {
         self.lease.as_ref().is_some_and(|lease| lease.lock().lease.is_lost())
     }
 
-    /// What the holder may count on at `now`; `None` when nothing is left.
+    /// Returns the validity remaining at `now`, or `None` if it has expired.
     pub fn validity(&self, now: Moment) -> Option<Validity> {
         self.window.validity(now)
     }
 
-    /// Nothing was left when the reply was to be written: the validity granted before stands.
+    /// Returns the error for an extension whose validity expired before the reply could be written. The previous
+    /// validity still holds.
     pub fn too_late(self) -> NoQuorum {
         self.coordinator.explain(self.round.report(), true)
     }
@@ -67,7 +77,7 @@ impl fmt::Debug for Extension {
     }
 }
 
-/// The votes of an extension, with the time that they have to come in.
+/// The tally of an extension, with the time window in which its votes must arrive.
 pub(super) struct Extending {
     pub(super) votes: ExtendTally,
     pub(super) window: ValidityWindow,
@@ -99,14 +109,14 @@ impl Question<Extending> {
         self.answer(|extending| extending.verdict().unwrap_or(ExtendVerdict::NoQuorum))
     }
 
-    /// Who gave an answer that counts, and what was wrong with the others.
+    /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
     pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
         (self.with(|extending| extending.votes.answered()), self.reasons())
     }
 }
 
 impl Coordinator {
-    /// Lets the lock live for at least `ttl` from now, if `token` holds it.
+    /// Extends the lock to at least `ttl` from now, if `token` holds it.
     pub async fn extend(self: Arc<Self>, resource: Resource, token: Token, ttl: Ttl) -> Extended {
         let lease = self.leases.find(&resource, &token);
         if let Some(lease) = &lease {
@@ -156,7 +166,7 @@ impl Coordinator {
         }
     }
 
-    /// Lets all these locks live for at least `ttl` from now, where `token` holds them.
+    /// Extends each of these locks that `token` holds to at least `ttl` from now.
     pub async fn extend_several(
         self: Arc<Self>,
         resources: Arc<[Resource]>,
@@ -180,7 +190,7 @@ impl Coordinator {
         }
     }
 
-    /// Asks all to let the record live longer.
+    /// Sends the extension to all primaries.
     pub(super) fn submit_extension(
         &self,
         resource: &Resource,
@@ -198,24 +208,14 @@ impl Coordinator {
     }
 }
 
-// Records that come back on a primary that has forgotten them, when a client extends its lock.
-//
-// A primary that starts again empty is kept from voting until every lock that it may have forgotten has ended. A lock that is
-// extended does not end: unless its record comes back meanwhile, the next restart takes the lock from its holder. So an
-// extension that was won sets the record again where a quarantined primary has said, in that very round, that it has none.
-//
-// That must not undo a release. One through this proxy is queued behind the record, or keeps it from being set: whoever
-// releases takes the extension off the list first. What another proxy has released could come back on the quarantined primary
-// alone, and ends there with its ttl.
-
-/// The extensions under way after which records may be set again; each with a number of its own.
+/// The in-flight extensions that may restore their records afterwards, each with a unique number.
 #[derive(Debug, Default)]
 pub(super) struct Restoring {
     latest: AtomicU64,
     extensions: Mutex<HashMap<(Resource, Token), u64>>,
 }
 
-/// One of them. Off the list when this is dropped.
+/// A guard for one entry of `Restoring`. Dropping it removes the entry.
 pub(super) struct Restore {
     coordinator: Arc<Coordinator>,
     name: (Resource, Token),
@@ -223,9 +223,9 @@ pub(super) struct Restore {
 }
 
 impl Restoring {
-    /// The lock is being released: its record comes back nowhere.
+    /// Cancels any pending restore of a lock that is being released.
     pub(super) fn forget(&self, resource: &Resource, token: &Token) {
-        // None was ever begun: as long as all primaries vote there is nothing to look for.
+        // Fast path: no entry is ever added as long as all primaries vote.
         if self.latest.load(Ordering::Acquire) > 0 {
             let mut extensions = self.lock();
             if !extensions.is_empty() {
@@ -240,7 +240,8 @@ impl Restoring {
 }
 
 impl Coordinator {
-    /// Sets a record again on these primaries. The caller keeps every release of it waiting meanwhile, so that it goes behind.
+    /// Sets a record again on these primaries. The caller must block releases of the lock during the call, so that they
+    /// are queued after it.
     pub(super) fn put_back(&self, record: &(Resource, Token), nodes: NodeSet, ttl: Ttl, held: Option<Arc<BoundLock>>) {
         let ballot: Arc<dyn Ballot<AcquireVote>> = Arc::new(PutBack { held, counters: Arc::clone(&self.counters) });
         for node in nodes.iter() {
@@ -249,14 +250,15 @@ impl Coordinator {
         }
     }
 
-    /// An extension is about to begin. `None` while every primary votes: then none has forgotten anything.
+    /// Registers an extension that is about to start. Returns `None` if every primary votes, since then none has lost
+    /// any records.
     pub(super) fn may_restore(self: &Arc<Self>, resource: &Resource, token: &Token) -> Option<Restore> {
         let now = self.clock.now();
         if self.nodes.iter().all(|node| node.wall_clock(now).is_some_and(|clock| clock.votes)) {
             return None;
         }
         let number = self.restoring.latest.fetch_add(1, Ordering::AcqRel) + 1;
-        // Copied out of the read buffer: a primary that is silent lets it wait.
+        // Owned by the guard, which may live until a silent primary times out.
         let name = (resource.clone(), token.clone());
         self.restoring.lock().insert(name.clone(), number);
         Some(Restore { coordinator: Arc::clone(self), name, number })
@@ -264,7 +266,8 @@ impl Coordinator {
 }
 
 impl Restore {
-    /// The extension was won: sets the record again where it was forgotten, once every primary has been heard of.
+    /// After a successful extension, waits until every primary has a vote and then restores the record where it was
+    /// lost.
     pub(super) fn when_complete(self, round: Arc<Question<Extending>>, asked: Confirmed) {
         tokio::spawn(async move {
             round.complete().await;
@@ -276,7 +279,7 @@ impl Restore {
         let Self { coordinator, name, number } = self;
         let forgot = round.with(|extending| extending.votes.forgot());
         let Some(ttl) = left(asked, coordinator.clock.now()).filter(|_| !forgot.is_empty()) else { return };
-        // Held until all is queued, so that a release goes behind it.
+        // Hold the mutex until all requests are queued, so that a release is queued after them.
         let extensions = coordinator.restoring.lock();
         if extensions.get(name) == Some(number) {
             coordinator.put_back(name, forgot, ttl, None);
@@ -293,32 +296,32 @@ impl Drop for Restore {
     }
 }
 
-/// For how long the record is to live: no longer than those that were extended.
+/// Returns the ttl for a restored record, which must not outlive the records that were extended.
 fn left(asked: Confirmed, now: Moment) -> Option<Ttl> {
     let elapsed_ms = u64::try_from(now.since(asked.started).as_millis()).unwrap_or(u64::MAX);
     Ttl::from_millis(asked.ttl.as_millis().saturating_sub(elapsed_ms))
 }
 
-/// Receives the answers to a record that is put back, which belong to no round.
+/// The ballot for the requests that restore a record. They belong to no round.
 struct PutBack {
-    /// The lock, where it is bound to a connection: its next renewal may try again.
+    /// The lease, if the lock is bound to a connection. Its next renewal may retry a refused restore.
     held: Option<Arc<BoundLock>>,
     counters: Arc<Counters>,
 }
 
 impl Ballot<AcquireVote> for PutBack {
-    /// Always: a release goes behind it.
+    /// Always allowed: any release is queued after this request.
     fn may_send(&self, _node: NodeId) -> bool {
         true
     }
 
-    /// A release may have gone behind it by then.
+    /// Never resent: a release may have been sent in the meantime.
     fn may_repeat(&self, _node: NodeId) -> bool {
         false
     }
 
     fn cast(&self, node: NodeId, vote: AcquireVote, _trouble: Option<NoVoteReason>) {
-        // Where the primary was silent it may have run, so it is not repeated.
+        // A silent primary may have executed the SET, so it is not marked for a retry.
         if let (Some(held), AcquireVote::Held(_) | AcquireVote::Unsent) = (&self.held, vote) {
             held.refused_at([node].into_iter().collect());
         }

@@ -1,15 +1,17 @@
-//! The gate before everything new that the primaries are to be asked.
+//! Admission control for new work on the primaries.
 //!
-//! An attempt at a lock that comes too late has cost the primaries as much as one that is granted, and its withdrawal as
-//! much again: more clients than the primaries can serve would keep them busy with what nobody waits for any more. So a
-//! round begins only when a quorum of them has room for it. Who finds none waits here, where nothing has begun: no token
-//! lies anywhere, no time-out and no validity run, and who goes leaves nothing behind.
+//! An attempt that completes too late costs the primaries as much as one that is granted, and its withdrawal costs as
+//! much again. Without a limit, overload would keep them busy with requests whose clients have already given up. A
+//! round therefore starts only when a quorum of primaries has capacity for it. Other requests wait here, before
+//! anything has started: no token is stored, the round's timeout and validity are not running, and a cancelled request
+//! leaves nothing to clean up.
 //!
-//! Releases, withdrawals, renewals, extensions, take-overs and raises never wait here: they end work, or keep a lock that is
-//! held.
+//! Releases, withdrawals, renewals, extensions, take-overs and raises bypass the gate, because they finish work or keep
+//! a held lock alive.
 //!
-//! Who has nobody before him and finds room passes without a lock. The others stand in the [`GateOrder`]; whichever of them
-//! hears first of room at the primaries lets in as many as there is room for.
+//! Fast path: if the queue is empty and a quorum has capacity, a request is admitted without taking the mutex.
+//! Otherwise it waits in the [`GateOrder`]. The first waiter to be notified of free capacity admits as many requests as
+//! fit.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, HashMap};
@@ -28,15 +30,15 @@ use crate::limits::{GATE_LIST_PATIENCE, GATE_PACE_KNOWN, GATE_PACE_MEMORY, GATE_
 use crate::lock::{Moment, NodeSet, Resource};
 use crate::primary::{LockNode, NO_REASONS, NoVoteReason};
 
-/// Where new rounds wait until the primaries have room.
+/// Queues new rounds until the primaries have capacity.
 pub(super) struct Gate {
-    /// Whoever waits hears whether it may enter.
+    /// The waiters. Each is sent true when it is admitted, or false when it is rejected.
     order: Mutex<GateOrder<oneshot::Sender<bool>>>,
-    /// How many wait: who finds nobody does not take the mutex.
+    /// Number of waiters, which the fast path reads without taking the mutex.
     waiting: AtomicUsize,
-    /// For how many keys somebody may enter who has not asked the primaries yet.
+    /// Number of keys that have been admitted but not yet submitted to the primaries.
     entering: AtomicUsize,
-    /// Notified when there may be room.
+    /// Notified when capacity may have become available.
     on_room: Arc<Notify>,
     clients: AtomicU64,
     key_numbers: RandomState,
@@ -80,7 +82,7 @@ impl Gate {
     }
 }
 
-/// Somebody who waits at the gate. Dropping it leaves nothing behind.
+/// A request that waits at the gate. Dropping it removes it from the queue, or returns the capacity reserved for it.
 struct Waiting<'a> {
     gate: &'a Gate,
     place: GatePlace,
@@ -97,22 +99,24 @@ impl Drop for Waiting<'_> {
         self.answer.close();
         if self.may_enter || self.answer.try_recv() == Ok(true) {
             self.gate.entering.fetch_sub(self.keys, Ordering::Release);
-            // Its request is among the primaries' own before another task hears this, or there is none: how much room there is
-            // has to be looked at again.
+            // By the time another task handles this notification, the request has been submitted to the primaries or
+            // never will be. Either way, capacity must be checked again.
             self.gate.on_room.notify_one();
         }
     }
 }
 
 impl Coordinator {
-    /// Waits until the primaries have room for something new about these locks, which has to begin at once then. Refused when
-    /// that takes longer than `node_timeout_ms`, or is known to.
+    /// Waits until the primaries have capacity for a new round on these locks. The caller must then start the round
+    /// immediately.
+    ///
+    /// Fails if the wait exceeds `node_timeout_ms`, or is predicted to.
     pub async fn enter(&self, client: &ClientPresence, resources: &[Resource]) -> Result<(), NoQuorum> {
-        // Boxed, since usually nobody waits.
+        // Boxed to keep this future small: usually there is no wait.
         if self.passes_gate() { Ok(()) } else { Box::pin(self.wait_at_gate(client, resources, None)).await }
     }
 
-    /// Waits for room until this moment, for who waits with WAIT.
+    /// Waits for capacity until `deadline`. Used for requests with WAIT.
     pub(super) async fn enter_until(
         &self,
         client: &ClientPresence,
@@ -122,12 +126,12 @@ impl Coordinator {
         if self.passes_gate() { Ok(()) } else { Box::pin(self.wait_at_gate(client, resources, Some(deadline))).await }
     }
 
-    /// Waits for room, for who only looks at a lock.
+    /// Waits for capacity for a read of one lock.
     pub async fn enter_to_look(&self, client: &ClientPresence, resource: &Resource) -> Result<(), NoQuorum> {
         self.enter(client, std::slice::from_ref(resource)).await.inspect_err(|reason| self.count_busy(reason))
     }
 
-    /// Waits for room, for who looks at one lock after the other, and has time.
+    /// Waits for capacity for one read of a listing, which reads many locks in turn and has a longer timeout.
     pub async fn enter_to_list(&self, client: &ClientPresence, resource: &Resource) -> Result<(), NoQuorum> {
         let entering = self.enter_until(client, std::slice::from_ref(resource), Instant::now() + GATE_LIST_PATIENCE);
         entering.await.inspect_err(|reason| self.count_busy(reason))
@@ -143,7 +147,8 @@ impl Coordinator {
         self.gate.waiting.load(Ordering::Acquire) == 0 && self.has_room()
     }
 
-    /// Whether a quorum has room for one more, or there is none that could vote: then the round says so at once.
+    /// Returns whether a quorum has capacity for another round. Also returns true if too few primaries can vote at all,
+    /// so that the round fails immediately with the right error.
     fn has_room(&self) -> bool {
         let (quorum, entering) = (self.quorum(), self.gate.entering.load(Ordering::Acquire));
         let (mut voting, mut with_room) = (0, 0);
@@ -176,7 +181,8 @@ impl Coordinator {
         }
     }
 
-    /// Lets in as many as there is room for, and refuses those for whom there will be none in time.
+    /// Admits as many waiters as there is capacity for, and rejects those that would not be admitted before their
+    /// timeout.
     fn let_in(&self) {
         let Gate { entering, .. } = &self.gate;
         let next = |order: &mut GateOrder<_>| {
@@ -186,7 +192,7 @@ impl Coordinator {
             && let Some((keys, waiter)) = self.gate.change(next)
         {
             if waiter.send(true).is_err() {
-                // It has just gone.
+                // The waiter was cancelled in the meantime.
                 entering.fetch_sub(keys, Ordering::Release);
             }
         }
@@ -195,10 +201,11 @@ impl Coordinator {
         }
     }
 
-    /// Why somebody has waited in vain: the primaries are busy, or so many answer nothing that the others are no quorum.
+    /// Returns the error for a wait that timed out: either the primaries are busy, or too few are responding to form a
+    /// quorum.
     fn why_no_room(&self) -> NoQuorum {
         let (quorum, timeout) = (self.quorum(), self.rules.node_timeout);
-        // Less than the whole wait: what took the room may have been written only after that began.
+        // Shorter than the whole wait: the requests that use up the capacity may have been written after it began.
         let silence = timeout * 3 / 4;
         let (mut answering, mut reasons) = (NodeSet::EMPTY, NO_REASONS);
         for (id, node) in self.nodes(quorum) {
@@ -215,50 +222,49 @@ impl Coordinator {
     }
 }
 
-/// Counts a command that was not settled: here, unless the primaries were busy.
+/// Counts a failed command: in `busy_refused` if the primaries were busy, and in `otherwise` if not.
 pub(super) fn count_unsettled(counters: &Counters, reason: &NoQuorum, otherwise: &Counter) {
     if reason.is_busy() { &counters.busy_refused } else { otherwise }.increment();
 }
 
-// In which order those enter who wait at the gate, and for whom there is no place in time.
-//
-// Start-time fair queueing, by clients and by keys: each has an account of what it was given a place for, and enters when
-// its turn by both has come. So one client with thousands of requests, or one key that thousands ask for, has as much as
-// any other, and not as much more as it asks for.
-//
-// Who waits for no longer than `node_timeout_ms` and who waits with WAIT stand in two lines that take turns. In one, those
-// who can wait would leave no place in time for those who can't.
-//
-// Pure: the time is an argument.
-
-/// What one key costs, on the accounts.
+/// The cost of one key, in virtual time.
 const KEY: u64 = 1 << 20;
 
-/// Who asks, and for what.
+/// The client and the keys of a waiting request.
 #[derive(Debug, Clone)]
 pub(super) struct Asking {
-    /// The client's number.
+    /// The client's ID.
     pub(super) client: u64,
-    /// The keys, each as a number that it has for all.
+    /// The hashes of the keys. A key has the same hash for all clients.
     pub(super) keys: Box<[u64]>,
-    /// Whether it waits with WAIT.
+    /// Whether the request has a long deadline (WAIT or a listing) instead of `node_timeout_ms`.
     pub(super) is_patient: bool,
 }
 
-/// Where somebody waits.
+/// Identifies a waiter's position at the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GatePlace {
     is_patient: bool,
     turn: GateRank,
 }
 
-/// Who is less comes first: by the accounts, and where these are even by arrival.
+/// A waiter's virtual start time, then its arrival number to break ties. The smallest rank is admitted first.
 type GateRank = (u64, u64);
 
-/// The order of those who wait at the gate. `W` reaches who waits.
+/// Decides the order in which waiters are admitted, and which are rejected early. `W` is the handle used to wake a
+/// waiter.
+///
+/// This is start-time fair queueing over both clients and keys. Each has an account that is charged for its requests,
+/// and a request is admitted when its turn has come on all of its accounts. A client with thousands of requests, or a
+/// key that thousands of clients request, therefore gets the same share as any other.
+///
+/// Requests that wait for at most `node_timeout_ms` and requests with WAIT are in two queues that are served
+/// alternately. In a single queue, the long waiters would make the short ones time out.
+///
+/// The type is pure: the time is passed as an argument.
 #[derive(Debug)]
 pub(super) struct GateOrder<W> {
-    /// Who waits shortly, and who with WAIT.
+    /// The queue of short waits, then the queue of long waits.
     lines: [GateQueue<W>; 2],
     arrivals: u64,
     pace: Pace,
@@ -267,15 +273,15 @@ pub(super) struct GateOrder<W> {
 #[derive(Debug)]
 struct GateQueue<W> {
     waiting: BTreeMap<GateRank, (Asking, W)>,
-    /// How many keys they ask for.
+    /// Total number of keys in the waiting requests.
     keys: usize,
-    /// How far those have come whose account is not ahead.
+    /// The virtual time. An account that is not ahead of it counts as equal to it.
     now: u64,
-    /// How far the others are.
+    /// The virtual finish time of each account.
     accounts: HashMap<Account, u64>,
-    /// With so many accounts it is looked which of them are not ahead any more.
+    /// When `accounts` grows beyond this size, the accounts that are no longer ahead of `now` are removed.
     swept_at: usize,
-    /// For how many keys somebody has entered, or would have if somebody had waited.
+    /// Number of keys admitted from this queue, plus the turns that it skipped while empty.
     entered: usize,
 }
 
@@ -290,7 +296,7 @@ impl<W> GateOrder<W> {
         Self { lines: [GateQueue::new(), GateQueue::new()], arrivals: 0, pace: Pace::new() }
     }
 
-    /// How many wait.
+    /// Returns the number of waiters.
     pub(super) fn len(&self) -> usize {
         self.lines.iter().map(|line| line.waiting.len()).sum()
     }
@@ -304,13 +310,13 @@ impl<W> GateOrder<W> {
         let others = self.lines[usize::from(!is_patient)].entered;
         let line = &mut self.lines[usize::from(is_patient)];
         if line.waiting.is_empty() {
-            // What it left to the others while nobody stood in it is not made up for.
+            // A queue earns no credit while it is empty.
             line.entered = line.entered.max(others);
         }
         GatePlace { is_patient, turn: line.join(number, asking, waiter) }
     }
 
-    /// Who enters next, and for how many keys.
+    /// Removes the next waiter to admit, and returns it with its number of keys.
     pub(super) fn next(&mut self, now: Moment) -> Option<(usize, W)> {
         let [short, patient] = &mut self.lines;
         let is_short = !short.waiting.is_empty() && (patient.waiting.is_empty() || short.entered <= patient.entered);
@@ -319,12 +325,13 @@ impl<W> GateOrder<W> {
         Some((keys, waiter))
     }
 
-    /// Takes back a place, and what it cost. `None`: it has come to its turn already.
+    /// Removes a waiter and refunds its cost. Returns `None` if it has already been admitted or rejected.
     pub(super) fn leave(&mut self, GatePlace { is_patient, turn }: GatePlace) -> Option<W> {
         self.lines[usize::from(is_patient)].leave(turn)
     }
 
-    /// Somebody for whom there is no place within `patience`, which is how long those without WAIT have: the last of them.
+    /// Load shedding: removes the last short waiter if, at the measured rate, it would not be admitted within
+    /// `patience`, the timeout of requests without WAIT.
     pub(super) fn pop_hopeless(&mut self, patience: Duration) -> Option<W> {
         let [short, patient] = &self.lines;
         let places = self.pace.keys_within(patience)?;
@@ -360,7 +367,8 @@ impl<W> GateQueue<W> {
         let among = self.waiting.len() as u64;
         let ((begins, _), (asking, waiter)) = self.waiting.pop_first()?;
         let keys = asking.keys.len();
-        // It goes on as well while newcomers are all that enters: else nobody who had a place before would have another.
+        // Advance virtual time even if only new accounts are admitted, or accounts that were served before would
+        // starve.
         self.now = begins.max(self.now + KEY * keys as u64 / among);
         self.keys -= keys;
         self.entered += keys;
@@ -380,7 +388,7 @@ impl<W> GateQueue<W> {
         Some(waiter)
     }
 
-    /// Where nobody waits, nobody is ahead of anybody.
+    /// Resets all accounts once the queue is empty.
     fn rest(&mut self) {
         if self.waiting.is_empty() {
             self.accounts = HashMap::new();
@@ -389,19 +397,20 @@ impl<W> GateQueue<W> {
     }
 }
 
-/// What a place costs on each account.
+/// Returns the accounts that a request is charged to, and the cost for each.
 fn costs(asking: &Asking) -> impl Iterator<Item = (Account, u64)> {
     let client = (Account::Client(asking.client), KEY * asking.keys.len() as u64);
     std::iter::once(client).chain(asking.keys.iter().map(|key| (Account::Key(*key), KEY)))
 }
 
-/// For how many keys somebody enters in a time, while somebody waits. What was long ago counts little.
+/// The admission rate in keys per unit of time, as an exponentially weighted average. It is measured only while there
+/// are waiters.
 #[derive(Debug)]
 struct Pace {
     keys: f64,
-    /// In how many microseconds.
+    /// The weighted time, in microseconds, in which `keys` were admitted.
     within: f64,
-    /// When somebody entered last, or began to wait while nobody did.
+    /// The time of the last admission, or when the first waiter joined an empty gate.
     last: Moment,
 }
 
@@ -416,7 +425,7 @@ impl Pace {
 
     #[expect(clippy::cast_precision_loss, reason = "neither keys nor microseconds are that many")]
     fn note(&mut self, keys: usize, now: Moment) {
-        // A machine that stood still for a moment is not slow.
+        // Cap the interval, so that a brief stall of the machine does not look like a low rate.
         let passed = now.since(self.last).min(GATE_STANDSTILL).as_micros() as f64;
         let kept = (-passed / GATE_PACE_MEMORY.as_micros() as f64).exp();
         self.keys = self.keys * kept + keys as f64;
@@ -424,7 +433,8 @@ impl Pace {
         self.last = now;
     }
 
-    /// `None`: it was not measured for long enough.
+    /// Estimates how many keys are admitted in `time`. Returns `None` if the rate has not been measured for long
+    /// enough.
     #[expect(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,

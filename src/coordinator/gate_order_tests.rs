@@ -1,4 +1,4 @@
-//! Who enters when, and who hears at once that there is no place in time.
+//! Tests of the gate's admission order and load shedding.
 
 use proptest::prelude::*;
 
@@ -18,7 +18,7 @@ fn patient(client: u64, key: u64) -> Asking {
     Asking { is_patient: true, ..asks(client, &[key]) }
 }
 
-/// Those who wait bear their client's number.
+/// A gate order in which each waiter's handle is its client ID.
 type Numbered = GateOrder<u64>;
 
 impl Numbered {
@@ -31,21 +31,21 @@ impl Numbered {
         self.come(asking);
     }
 
-    /// The clients of the next so many who enter.
+    /// Admits up to `count` waiters, and returns their client IDs.
     fn enter(&mut self, count: usize) -> Vec<u64> {
         (0..count).map_while(|_| self.next(at(0))).map(|(_, client)| client).collect()
     }
 }
 
 #[test]
-fn those_who_come_once_enter_as_they_came() {
+fn single_requests_are_admitted_in_arrival_order() {
     let mut order = Numbered::new();
     (1..=5).for_each(|client| order.comes(asks(client, &[client])));
     assert_eq!(order.enter(9), [1, 2, 3, 4, 5]);
 }
 
 #[test]
-fn client_with_thousands_of_requests_stands_before_nobody() {
+fn busy_client_does_not_delay_other_clients() {
     let mut order = Numbered::new();
     (0..5_000).for_each(|key| order.comes(asks(1, &[key])));
     assert_eq!(order.enter(10), [1; 10]);
@@ -55,7 +55,7 @@ fn client_with_thousands_of_requests_stands_before_nobody() {
 }
 
 #[test]
-fn key_that_thousands_ask_for_stands_before_nobody() {
+fn hot_key_does_not_delay_other_keys() {
     let mut order = Numbered::new();
     (0..5_000).for_each(|client| order.comes(asks(client, &[1])));
     order.enter(10);
@@ -65,7 +65,7 @@ fn key_that_thousands_ask_for_stands_before_nobody() {
 }
 
 #[test]
-fn several_keys_cost_as_much_as_one_after_the_other() {
+fn multi_key_request_is_charged_per_key() {
     let mut order = Numbered::new();
     for round in 0..50 {
         order.come(asks(1, &[round * 4, round * 4 + 1, round * 4 + 2, round * 4 + 3]));
@@ -75,9 +75,9 @@ fn several_keys_cost_as_much_as_one_after_the_other() {
     assert!((19..=22).contains(&first), "{first} of 100 entries, each for four keys");
 }
 
-/// Newcomers have no account, and there may be more of them than can enter.
+/// New clients have no account yet, and may arrive faster than they can be admitted.
 #[test]
-fn newcomers_without_end_hold_up_nobody_for_ever() {
+fn stream_of_new_clients_starves_no_waiter() {
     let mut order = Numbered::new();
     (0..3).for_each(|key| order.comes(asks(1, &[key])));
     let mut entered = 0;
@@ -89,7 +89,7 @@ fn newcomers_without_end_hold_up_nobody_for_ever() {
 }
 
 #[test]
-fn who_waits_with_wait_and_who_does_not_take_turns() {
+fn long_and_short_waits_are_admitted_alternately() {
     let mut order = Numbered::new();
     (0..1_000).for_each(|client| order.comes(patient(client, client)));
     assert_eq!(order.enter(500).len(), 500);
@@ -98,7 +98,7 @@ fn who_waits_with_wait_and_who_does_not_take_turns() {
 }
 
 #[test]
-fn place_that_was_left_has_cost_nothing() {
+fn leaving_refunds_the_cost() {
     let mut order = Numbered::new();
     let places: Vec<_> = (0..100).map(|key| order.come(asks(1, &[key]))).collect();
     order.come(asks(2, &[200]));
@@ -111,9 +111,9 @@ fn place_that_was_left_has_cost_nothing() {
     assert_eq!(order.enter(9), [2, 1, 2]);
 }
 
-/// One enters each millisecond, and more than 500 want to within 500 ms.
+/// One waiter is admitted per millisecond, and more than 500 need admission within 500 ms.
 #[test]
-fn last_in_the_order_hear_at_once_that_there_is_no_place() {
+fn excess_waiters_are_shed_from_the_back() {
     let mut order = Numbered::new();
     (0..400).for_each(|key| order.comes(asks(1, &[key])));
     for ms in 1..=200 {
@@ -130,7 +130,7 @@ fn last_in_the_order_hear_at_once_that_there_is_no_place() {
 }
 
 #[test]
-fn nobody_is_refused_at_once_by_a_short_standstill() {
+fn short_stall_does_not_trigger_load_shedding() {
     let mut order = Numbered::new();
     (0..850).for_each(|client| order.comes(asks(client, &[client])));
     let entered = (1..=500).filter_map(|ms| order.next(at(ms))).count();
@@ -140,9 +140,9 @@ fn nobody_is_refused_at_once_by_a_short_standstill() {
 }
 
 proptest! {
-    /// Whatever comes and goes: everybody enters once, and what is known of them is gone with them.
+    /// For any sequence of operations, each waiter is admitted at most once, and no state remains after the last one.
     #[test]
-    fn everybody_enters_once_or_leaves(steps in prop::collection::vec((0..4_u8, 0..5_u64, 0..5_u64, any::<bool>()), 0..200)) {
+    fn every_waiter_is_admitted_once_or_leaves(steps in prop::collection::vec((0..4_u8, 0..5_u64, 0..5_u64, any::<bool>()), 0..200)) {
         let (mut order, mut here, mut arrivals) = (GateOrder::new(), Vec::new(), 0_u64);
         for (step, client, key, is_patient) in steps {
             match step {

@@ -1,4 +1,4 @@
-//! Who begins what when the primaries have no room, on a paused clock.
+//! Tests of admission control against mock primaries with limited capacity, on a paused clock.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -15,10 +15,10 @@ use crate::entropy::SystemEntropy;
 use crate::lock::{AcquireVote, InspectVote, Moment, ReleaseVote, Token, Ttl};
 use crate::primary::{Operation, WallClock};
 
-/// A primary that answers when it is told to.
+/// A mock primary that replies only when the test tells it to.
 #[derive(Default)]
 struct Node {
-    /// How many operations it takes on at a time; `None`: it is not there.
+    /// Maximum number of operations in flight, or `None` if the primary is unreachable.
     places: Mutex<Option<usize>>,
     asked: Mutex<Vec<Operation>>,
     on_room: OnceLock<Arc<Notify>>,
@@ -39,7 +39,7 @@ impl Node {
         self.asked.lock().expect("no panic").len()
     }
 
-    /// Answers everything that it was asked.
+    /// Replies to all pending operations.
     fn answer(&self) {
         let asked = std::mem::take(&mut *self.asked.lock().expect("no panic"));
         for operation in asked {
@@ -71,7 +71,8 @@ impl LockNode for Node {
     }
 
     fn silent_for(&self) -> Duration {
-        // A busy proxy writes its first request some time after the next one has begun to wait.
+        // Less than the full timeout: a busy proxy writes the first request some time after the next one has begun to
+        // wait.
         if self.is_silent.load(Ordering::Relaxed) { Duration::from_millis(450) } else { Duration::ZERO }
     }
 
@@ -90,7 +91,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// Three primaries with so many places each.
+    /// Creates three primaries, each with a capacity of `places` operations.
     fn new(places: usize) -> Self {
         let nodes: [Arc<Node>; 3] = Default::default();
         let flag = |(key, value): (&str, &str)| Flag {
@@ -125,7 +126,7 @@ impl Stage {
         AcquireRequest { wait, ..AcquireRequest::plain(resource(key), Ttl::from_millis(10_000).expect("a ttl")) }
     }
 
-    /// A client of its own asks for a lock.
+    /// Requests a lock as a new client.
     fn asks(&self, key: &'static str) -> JoinHandle<Acquired> {
         self.asks_and_waits(key, Duration::ZERO)
     }
@@ -134,7 +135,7 @@ impl Stage {
         tokio::spawn(Arc::clone(&self.coordinator).acquire(Self::request(key, wait), Arc::default()))
     }
 
-    /// How many questions lie at each primary, when everybody has done what can be done now.
+    /// Lets all runnable tasks make progress, and returns the number of pending operations on each primary.
     async fn asked(&self) -> [usize; 3] {
         for _ in 0..20 {
             tokio::task::yield_now().await;
@@ -160,7 +161,7 @@ async fn sleep(ms: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempt_begins_only_when_a_quorum_has_room() {
+async fn attempt_starts_only_when_a_quorum_has_capacity() {
     let stage = Stage::new(1);
     let first = stage.asks("a");
     assert_eq!(stage.asked().await, [1; 3]);
@@ -181,7 +182,7 @@ async fn attempt_begins_only_when_a_quorum_has_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_many_enter_as_there_is_room_for() {
+async fn admissions_match_the_free_capacity() {
     let stage = Stage::new(4);
     let all: Vec<_> = ["a", "b", "c", "d", "e", "f", "g", "h", "i"].into_iter().map(|key| stage.asks(key)).collect();
     for asked in [4, 4, 1] {
@@ -194,7 +195,7 @@ async fn as_many_enter_as_there_is_room_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_goes_while_it_waits_leaves_nothing_behind() {
+async fn cancelled_waiter_sends_nothing_to_the_primaries() {
     let stage = Stage::new(1);
     let first = stage.asks("a");
     let (gone, next) = (stage.asks("b"), stage.asks("c"));
@@ -211,9 +212,9 @@ async fn who_goes_while_it_waits_leaves_nothing_behind() {
     assert!(is_granted(&next.await.expect("no panic")));
 }
 
-/// Its future was woken, and is dropped before it runs.
+/// The admitted waiter's future is woken, but dropped before it runs.
 #[tokio::test(start_paused = true)]
-async fn who_goes_when_it_may_enter_leaves_its_place_to_the_next() {
+async fn cancelled_admission_passes_its_slot_to_the_next_waiter() {
     let stage = Stage::new(1);
     let first = stage.asks("a");
     stage.asked().await;
@@ -224,7 +225,7 @@ async fn who_goes_when_it_may_enter_leaves_its_place_to_the_next() {
     let next = stage.asks("c");
     stage.asked().await;
     stage.answer();
-    // Whoever hears of the room lets in the first, which does nothing.
+    // The notified task admits the first waiter, which is never polled.
     assert_eq!((stage.asked().await, stage.coordinator.gate.entering.load(Ordering::Relaxed)), ([0; 3], 1));
     drop(gone);
     assert_eq!((stage.asked().await, stage.coordinator.gate.entering.load(Ordering::Relaxed)), ([1; 3], 0));
@@ -233,7 +234,7 @@ async fn who_goes_when_it_may_enter_leaves_its_place_to_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_finds_no_room_in_time_is_told_busy() {
+async fn admission_timeout_returns_a_busy_error() {
     let stage = Stage::new(1);
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let began = stage.coordinator.clock.now();
@@ -258,9 +259,9 @@ async fn who_finds_no_room_in_time_is_told_busy() {
     assert!(is_granted(&patient.await.expect("no panic")), "WAIT is a patience of its own");
 }
 
-/// Its turn at the primaries comes later than who asks for the same lock without WAIT may wait for.
+/// The head is admitted only after a request for the same lock without WAIT has timed out.
 #[tokio::test(start_paused = true)]
-async fn head_of_a_queue_waits_for_room_as_long_as_its_client_does() {
+async fn queue_head_waits_for_capacity_until_its_deadline() {
     let stage = Stage::new(1);
     let _first = stage.asks("a");
     stage.asked().await;
@@ -271,7 +272,7 @@ async fn head_of_a_queue_waits_for_room_as_long_as_its_client_does() {
     assert!(reason.to_string().starts_with("NOQUORUM busy: "), "{reason}");
     let Acquired::NoQuorum(reason) = short.await.expect("no panic") else { panic!("there was no room") };
     assert!(reason.to_string().starts_with("NOQUORUM busy: "), "{reason}");
-    // Six node time-outs; the round that takes the room may last five seconds in all.
+    // Six node timeouts. The round that occupies the capacity may last five seconds in total.
     sleep(3_000).await;
     assert_eq!(stage.asked().await, [1; 3], "it has asked nothing yet");
     stage.answer();
@@ -281,7 +282,7 @@ async fn head_of_a_queue_waits_for_room_as_long_as_its_client_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiter_whose_client_leaves_is_not_kept_by_full_primaries() {
+async fn disconnect_shortens_the_wait_for_capacity() {
     let stage = Stage::new(1);
     let _first = stage.asks("a");
     stage.asked().await;
@@ -291,13 +292,13 @@ async fn waiter_whose_client_leaves_is_not_kept_by_full_primaries() {
     stage.asked().await;
     let began = stage.coordinator.clock.now();
     client.leave();
-    // What was sent before is tried once, as a command without WAIT.
+    // A request sent before the disconnect is tried once, like a command without WAIT.
     assert!(matches!(waiting.await.expect("no panic"), Acquired::NoQuorum(_)));
     assert!(stage.coordinator.clock.now().since(began) <= Duration::from_millis(501));
 }
 
 #[tokio::test(start_paused = true)]
-async fn primaries_that_answer_nothing_are_not_called_busy() {
+async fn unresponsive_primaries_are_not_reported_as_busy() {
     let stage = Stage::new(1);
     stage.nodes[..2].iter().for_each(|node| node.is_silent.store(true, Ordering::Relaxed));
     let _first = stage.asks("a");
@@ -311,7 +312,7 @@ async fn primaries_that_answer_nothing_are_not_called_busy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_quorum_that_could_vote_nobody_waits_to_hear_so() {
+async fn gate_opens_when_too_few_primaries_can_vote() {
     let stage = Stage::new(1);
     let _first = stage.asks("a");
     stage.asked().await;

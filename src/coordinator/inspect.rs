@@ -1,4 +1,4 @@
-//! A look at a lock over all primaries: asks each, decides nothing.
+//! Reads a lock's state from all primaries, without changing it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,41 +11,41 @@ use crate::lock::{
 };
 use crate::primary::{Count, Question, operation};
 
-/// What the primaries said of one lock.
+/// The state of one lock according to the primaries.
 #[derive(Debug)]
 pub struct Inspection {
     pub state: LockState,
     /// `None` unless it is held.
     pub mode: Option<LockMode>,
-    /// Who holds it. Of a shared lock those who hold it longest, in that order; of permits one.
+    /// The holders. For a shared lock, those that expire last, longest first. For permits, just one of them.
     pub holders: Vec<LockHolder>,
-    /// How many do.
+    /// The total number of holders.
     pub count: usize,
-    /// What each primary said.
+    /// Each primary's reply.
     pub inspect: InspectTally,
     /// The primaries' addresses, in the order of configuration.
     pub addresses: Vec<(NodeId, String)>,
 }
 
-/// Somebody who holds a lock.
+/// A holder of a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockHolder {
-    /// What the primaries know it by: the lock, or one of its permits.
+    /// The name of the record on the primaries: the lock itself, or one of its permits.
     pub resource: Resource,
     pub token: Bytes,
-    /// How long a quorum shows it yet; `None`: for ever.
+    /// How long the record will stay on a quorum, or `None` if it has no expiry.
     pub remaining: Option<Duration>,
-    /// The number of the client to whose connection the lock is bound, if that is one of this proxy's.
+    /// The ID of the client whose connection the lock is bound to, if that client is connected to this proxy.
     pub client: Option<u64>,
 }
 
-/// The records of one lock, as the primaries show them.
+/// Collects the primaries' records of one lock.
 pub(super) struct Records {
     pub(super) inspect: InspectTally,
     is_enough: IsEnough,
 }
 
-/// Whether a look at a lock needs no further answers.
+/// A predicate that returns true when a read needs no further replies.
 type IsEnough = fn(&InspectTally, Quorum) -> bool;
 
 impl Count for Records {
@@ -67,8 +67,8 @@ impl Count for Vec<ReadersVote> {
 }
 
 impl Coordinator {
-    /// Asks every primary who holds the lock, and waits for all of them, each for as long as an attempt would. Where nobody
-    /// does, permits may be held.
+    /// Reads the lock from every primary and waits for all replies, with the same timeout as an attempt. If the lock is
+    /// free, also checks whether any of its permits are held.
     pub async fn inspect(self: Arc<Self>, resource: Resource, client: &ClientPresence) -> Inspection {
         let found = self.inspect_record(&resource, |seen, _| seen.is_complete()).await;
         if found.state != LockState::Free {
@@ -79,7 +79,7 @@ impl Coordinator {
         };
         for (number, _) in &permits {
             let permit = self.inspect_record(&resource.permit(*number), |seen, _| seen.is_complete()).await;
-            // Else it has been released since.
+            // A permit that is no longer held was released after the scan.
             if permit.state == LockState::Held {
                 return Inspection { count: permits.len(), ..permit };
             }
@@ -87,12 +87,13 @@ impl Coordinator {
         found
     }
 
-    /// Who holds a lock that is no permit, or a permit by its own name. No primary is waited for that makes no difference.
+    /// Returns the holders of exactly this name, without scanning its permits. Does not wait for replies that cannot
+    /// change the result.
     pub async fn holders_of(&self, resource: &Resource) -> Inspection {
         self.inspect_record(resource, |seen, _| seen.is_settled()).await
     }
 
-    /// Asks all primaries for their record of the lock.
+    /// Sends a read of the lock's record to all primaries.
     pub(super) fn ask_for_records(&self, resource: &Resource, is_enough: IsEnough) -> Arc<Question<Records>> {
         let records = |quorum| Records { inspect: InspectTally::new(quorum), is_enough };
         self.ask_all(records, self.rules.node_timeout, |ticket| operation::Inspect {
@@ -125,7 +126,7 @@ impl Coordinator {
         Inspection { state, mode, holders, count, inspect, addresses }
     }
 
-    /// Who holds a shared lock.
+    /// Returns the holders of a shared lock.
     async fn readers(&self, resource: &Resource) -> Readers {
         let operation = |ticket| operation::InspectReaders { resource: resource.clone(), ticket };
         let question = self.ask_all(|_| Vec::<ReadersVote>::new(), self.rules.node_timeout, operation);

@@ -1,8 +1,20 @@
-//! The locks of this proxy that are bound to connections, by name and by the time of their next renewal.
+//! Session locks, which are bound to a connection: their registry, and the single task that renews them all.
 //!
-//! This is memory only: the primaries decide who holds a lock. Each lock has a mutex of its own, under which it is
-//! renewed, put back and given up, so that those requests come before the release that ends it. Only the mutex of the
-//! timers is ever taken beside it.
+//! The registry is only local state: the primaries decide who holds a lock. Each lock has its own mutex, under which
+//! renewals and restores are submitted. A release through this proxy ends the lease under the same mutex before it
+//! submits anything, so no renewal or restore is ever queued after a release. Of this module's other mutexes, only the
+//! timers' is taken while it is held. Renewals that are due together are submitted together, so that each link writes
+//! them as one batch.
+//!
+//! The way a connection ends decides what happens to its locks. QUIT and RESET release them. EOF proves nothing about
+//! the client, because load balancers and tunnels close connections cleanly while the client keeps working. Renewal
+//! then stops, and the locks expire with their last confirmed validity, unless `session.release_on_close` declares that
+//! clients connect directly.
+//!
+//! A lock that is lost, or released for a client that may not know about it, is withdrawn from all primaries. The
+//! exception is a lock acquired by take-over, which is left to expire as long as another grant of the same owner may
+//! depend on its records. If a renewal finds a lock gone, a release through another proxy may be in progress. The
+//! withdrawal is delayed until that release has reached all records, or it would report that the lock was not held.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -26,7 +38,7 @@ use crate::lock::{Confirmed, ExtendVerdict, Lease, LeaseStep, Moment, NodeSet, P
 use crate::primary::Question;
 use crate::telemetry::text;
 
-/// Room for one more lock of a connection, within the limits.
+/// A reservation for one session lock, counted against the limits until it is dropped.
 #[derive(Debug)]
 pub struct LockSlot {
     taken: Arc<AtomicUsize>,
@@ -43,14 +55,14 @@ impl Drop for LockSlot {
 /// A lock that is bound to a connection.
 #[derive(Debug)]
 pub(super) struct BoundLock {
-    /// Key and token, packed since there are many of them.
+    /// The key and the token, packed to save memory.
     pub(super) name: Packed,
     pub(super) session: Arc<LockSession>,
-    /// Whether the client wants to hear of its loss.
+    /// Whether to notify the client if the lock is lost.
     pub(super) notify: bool,
     number: u64,
-    /// Primaries that have turned out not to have run a `SET` of the token, as a mask. Outside of the mutex, since votes
-    /// may come while it is held.
+    /// Bit mask of the primaries known not to have executed a `SET` of the token. It is outside the mutex because votes
+    /// may arrive while that is held.
     refused: AtomicU16,
     state: Mutex<BoundLockState>,
 }
@@ -58,9 +70,9 @@ pub(super) struct BoundLock {
 #[derive(Debug)]
 pub(super) struct BoundLockState {
     pub(super) lease: Lease,
-    /// Whether the counters include it.
+    /// Whether the lock is included in the `session_locks` gauge.
     pub(super) is_counted: bool,
-    /// Its key among the timers; the end of time when it has none.
+    /// The lock's deadline in the timer map, or `Moment::END` if it has no timer.
     timed: Moment,
     slot: Option<LockSlot>,
 }
@@ -81,7 +93,7 @@ impl BoundLock {
     }
 }
 
-/// A lock, compared by its name.
+/// A lock that is hashed and compared by its key and token.
 #[derive(Debug)]
 pub(super) struct ByName(pub(super) Arc<BoundLock>);
 
@@ -105,26 +117,26 @@ impl PartialEq for ByName {
 
 impl Eq for ByName {}
 
-/// The locks that are bound to connections, by name and by their next renewal.
+/// The session locks of this proxy, indexed by name and by the time of their next renewal.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     bound: DashSet<ByName>,
-    /// How many are in `bound`, so that looking one up costs nothing where there are none.
+    /// The size of `bound`, so that lookups can be skipped when it is empty.
     count: AtomicUsize,
-    /// How many slots are taken.
+    /// Number of reserved slots.
     slots: Arc<AtomicUsize>,
     numbers: AtomicU64,
-    /// Those whose clients want to hear of a loss, by the hash of the name that clients know the lock by.
+    /// The locks with NOTIFY, indexed by the hash of the name that clients use.
     listening: Mutex<BTreeMap<(u64, u64), Arc<BoundLock>>>,
     hasher: RandomState,
     timers: Mutex<BTreeMap<(Moment, u64), Arc<BoundLock>>>,
-    /// Notified when another timer is the first.
+    /// Notified when a new timer becomes the earliest.
     first_timer_changed: Notify,
 }
 
 impl Leases {
-    /// A slot for one more lock of this connection; `None` when that would be more than `most` in all, or
-    /// `most_of_session`.
+    /// Reserves a slot for a lock of this connection. Returns `None` if the proxy already has `most` slots, or the
+    /// connection has `most_of_session`.
     pub(super) fn reserve(&self, session: &Arc<LockSession>, most: usize, most_of_session: usize) -> Option<LockSlot> {
         if !take_slot(&self.slots, most) {
             return None;
@@ -151,7 +163,7 @@ impl Leases {
         held
     }
 
-    /// Stops the timer of a lock that is over, and frees its slot.
+    /// Cancels the timer of a lock that has ended, and frees its slot.
     pub(super) fn retire(&self, held: &Arc<BoundLock>) {
         if held.notify {
             self.listening().remove(&self.place_of(held));
@@ -178,7 +190,8 @@ impl Leases {
         self.bound.get(&Packed::new(resource, token)).map(|bound| Arc::clone(&bound.0))
     }
 
-    /// The locks of this name, as clients know it, whose clients want to hear of a loss. Rarely another one is among them.
+    /// Returns the locks with NOTIFY whose client-visible name is `resource`. A hash collision may occasionally add
+    /// another lock.
     pub(super) fn listening_to(&self, resource: &Resource) -> Vec<Arc<BoundLock>> {
         let hash = self.hasher.hash_one(resource);
         self.listening().range((hash, 0)..=(hash, u64::MAX)).map(|(_, held)| Arc::clone(held)).collect()
@@ -189,7 +202,7 @@ impl Leases {
         (self.hasher.hash_one(resource.client_name().as_ref()), held.number)
     }
 
-    /// Locks that are held, at most so many.
+    /// Returns up to `most` of the locks that are currently held.
     pub(super) fn some(&self, most: usize) -> Vec<BoundLockView> {
         let view = |bound: &Arc<BoundLock>| {
             let until = Some(bound.lock()).filter(|state| state.is_counted).map(|state| state.lease.until())?;
@@ -199,7 +212,7 @@ impl Leases {
         self.bound.iter().filter_map(|bound| view(&bound.0)).take(most).collect()
     }
 
-    /// Sets the timer of a lock to the next time that its lease asks for.
+    /// Sets a lock's timer to the next time at which its lease must be polled.
     pub(super) fn set_timer(&self, held: &Arc<BoundLock>, state: &mut BoundLockState) {
         let at = state.lease.next_look();
         self.set_timer_at(held, state, at);
@@ -223,12 +236,13 @@ impl Leases {
         }
     }
 
-    /// The time of the first timer.
+    /// Returns the deadline of the earliest timer.
     pub(super) fn next(&self) -> Option<Moment> {
         self.timers().first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Takes the locks that are due, and with them those that are due soon; at most so many.
+    /// Removes and returns up to `most` locks whose timers are due. If any is due, those due shortly afterwards are
+    /// included, so that they share a batch.
     pub(super) fn take_due(&self, now: Moment, most: usize) -> Vec<Arc<BoundLock>> {
         let mut timers = self.timers();
         let mut due = Vec::new();
@@ -243,7 +257,7 @@ impl Leases {
         due
     }
 
-    /// Waits until the first timer is another one.
+    /// Waits until a new timer becomes the earliest.
     pub(super) async fn first_timer_changed(&self) {
         self.first_timer_changed.notified().await;
     }
@@ -257,26 +271,23 @@ impl Leases {
     }
 }
 
-// A connection as its locks see it: which locks are bound to it, when its client last sent something, which locks were
-// lost.
-
-/// A lock that was lost and whose holder wants to hear of it.
+/// A lost lock whose holder asked to be notified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     pub resource: Resource,
     pub token: Token,
 }
 
-/// The connection that locks are bound to.
+/// The per-connection state of session locks: the bound locks, the lost locks, and the client's last activity.
 #[derive(Debug)]
 pub struct LockSession {
-    /// The number of its client.
+    /// The client's ID.
     client: u64,
     /// When its client last sent something, in microseconds of [`Moment`]'s clock.
     heard: AtomicU64,
-    /// A renewal waits for the client to send something.
+    /// Whether a renewal is paused until the client sends something.
     paused: AtomicBool,
-    /// The slots taken: its locks, and those that it is about to take.
+    /// Number of reserved slots: locks that are held or being acquired.
     slots: AtomicUsize,
     state: Mutex<LockSessionState>,
     /// Notified when there is a loss to report.
@@ -286,15 +297,15 @@ pub struct LockSession {
 #[derive(Debug, Default)]
 struct LockSessionState {
     bound: HashSet<ByName>,
-    /// Lost locks, the oldest first. They are reported as lost for as long as the connection lives.
+    /// Lost locks, oldest first. They are reported as lost for as long as the connection is open.
     lost: VecDeque<Arc<BoundLock>>,
     untold: Vec<Loss>,
-    /// Its connection has ended.
+    /// Whether the connection has closed.
     has_left: bool,
 }
 
 impl LockSession {
-    /// A connection of the client with this number, which has just sent something.
+    /// Creates the state for the client with this ID, with `now` as its last activity.
     pub fn new(client: u64, now: Moment) -> Arc<Self> {
         Arc::new(Self {
             client,
@@ -306,12 +317,12 @@ impl LockSession {
         })
     }
 
-    /// The number of its client.
+    /// Returns the client's ID.
     pub fn client(&self) -> u64 {
         self.client
     }
 
-    /// Whether a lock is bound to it, or about to be.
+    /// Returns whether the connection holds or is acquiring a session lock.
     pub fn has_locks(&self) -> bool {
         self.slots.load(Ordering::Relaxed) > 0
     }
@@ -321,7 +332,7 @@ impl LockSession {
         self.notify.notified().await;
     }
 
-    /// Takes the losses that have not been reported, of locks with NOTIFY.
+    /// Takes the unreported losses of locks with NOTIFY.
     pub fn take_losses(&self) -> Vec<Loss> {
         std::mem::take(&mut self.lock().untold)
     }
@@ -330,19 +341,19 @@ impl LockSession {
         Moment::from_micros(self.heard.load(Ordering::SeqCst))
     }
 
-    /// Notes that the client has sent something. True when a renewal waits for that.
+    /// Records client activity. Returns true if a renewal was paused waiting for it.
     pub(super) fn hear(&self, now: Moment) -> bool {
         self.heard.store(now.as_micros(), Ordering::SeqCst);
         self.paused.swap(false, Ordering::SeqCst)
     }
 
-    /// Notes that a renewal waits for the client to send something. What came meanwhile shows in
-    /// [`heard`](Self::heard).
+    /// Records that a renewal is paused until the client sends something. The caller must then check
+    /// [`heard`](Self::heard) again, to catch activity in between.
     pub(super) fn pause(&self) {
         self.paused.store(true, Ordering::SeqCst);
     }
 
-    /// Takes a slot, unless `most` are taken.
+    /// Reserves a slot. Returns false if `most` are already reserved.
     pub(super) fn take_slot(&self, most: usize) -> bool {
         take_slot(&self.slots, most)
     }
@@ -363,8 +374,8 @@ impl LockSession {
         self.lock().bound.iter().map(|bound| Arc::clone(&bound.0)).collect()
     }
 
-    /// Moves a lock to the lost ones, of which `most` are kept, and reports it if NOTIFY was given. Returns the one that
-    /// had to make room.
+    /// Moves a lock to the list of lost locks, which holds at most `most`, and reports the loss if NOTIFY was given.
+    /// Returns the lock to forget: the one evicted from the list, or this one if the connection has closed.
     pub(super) fn lose(&self, held: &Arc<BoundLock>, most: usize) -> Option<Arc<BoundLock>> {
         let mut state = self.lock();
         state.bound.remove(&held.name);
@@ -382,7 +393,7 @@ impl LockSession {
         forgotten
     }
 
-    /// Ends the session, and returns its lost locks, since nobody can ask for them any more.
+    /// Marks the connection as closed, and returns its lost locks, which no longer need to be remembered.
     pub(super) fn leave(&self) -> VecDeque<Arc<BoundLock>> {
         let mut state = self.lock();
         state.has_left = true;
@@ -390,51 +401,36 @@ impl LockSession {
     }
 
     fn lock(&self) -> MutexGuard<'_, LockSessionState> {
-        // Each change is a whole one.
+        // Poisoning can be ignored: no update leaves the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Counts one more, unless there are `most`.
+/// Increments `slots`. Returns false, without incrementing, if it has reached `most`.
 pub(super) fn take_slot(slots: &AtomicUsize, most: usize) -> bool {
     slots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| (taken < most).then_some(taken + 1)).is_ok()
 }
 
-// Renews the locks that are bound to connections, all in one task.
-//
-// Renewals that are due together are submitted together, so that each link writes them as one batch. A renewal, or
-// putting a record back, is submitted under the mutex of its lock. A release through this proxy ends the lease under
-// the same mutex before it submits anything, so nothing is ever renewed or put back behind a release.
-//
-// How a connection ends decides what becomes of its locks. QUIT and RESET release them. The end of a stream says
-// nothing about the client: balancers and tunnels close connections in good order while the client works on. Renewing
-// stops then, and the locks end with the validity that was confirmed last; unless `session.release_on_close` says that
-// clients connect directly.
-//
-// A lock that is lost, or given up by a client that may not know of it, is withdrawn from all primaries except those
-// where a record of its owner was taken over: another grant of that owner may rest on them. A lock that a renewal
-// finds gone may be in the middle of a release through another proxy. Withdrawing waits until that proxy has found all
-// records, or it would answer that the lock was not held.
-
-/// A renewal under way.
+/// A renewal in flight.
 struct Renewal {
     held: Arc<BoundLock>,
     asked: Confirmed,
     round: Arc<Question<Extending>>,
 }
 
-/// What is left to do behind the verdict of a renewal.
+/// The work that remains after a renewal's verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rest {
-    /// It was won: once every primary has answered or timed out, the record is put back where it is missing.
+    /// The renewal succeeded. Once every primary has replied or timed out, restore the record where it is missing.
     PutBack,
-    /// It was lost: what is left is withdrawn when a release through another proxy has had its answer.
+    /// The lock was lost. Withdraw the remaining records once a concurrent release through another proxy has had time
+    /// to finish.
     Withdraw,
 }
 
 /// Locks that are bound to connections.
 impl Coordinator {
-    /// Reserves room for one more lock of this connection; `None` at the limit.
+    /// Reserves a slot for a session lock of this connection. Returns `None` if a limit has been reached.
     pub fn reserve(&self, session: &Arc<LockSession>) -> Option<LockSlot> {
         let room = &self.session_room;
         let slot = self.leases.reserve(session, room.most(), room.most_of_connection());
@@ -444,7 +440,7 @@ impl Coordinator {
         slot
     }
 
-    /// Notes that the client has sent something: renewals that waited for that go on.
+    /// Records client activity, and resumes renewals that were paused waiting for it.
     pub fn hear(&self, session: &LockSession) {
         let now = self.clock.now();
         if session.hear(now) {
@@ -454,12 +450,12 @@ impl Coordinator {
         }
     }
 
-    /// Releases all locks of a connection: its client has said QUIT or RESET.
+    /// Releases all locks of a connection, as QUIT and RESET do.
     pub fn release_all(&self, session: &LockSession) {
         session.bound().iter().for_each(|held| self.release_bound(held));
     }
 
-    /// Ends the locks of a connection whose stream has ended in good order, once all that came before has been run.
+    /// Ends the locks of a connection after a clean EOF. Call this once all of its earlier commands have run.
     pub fn stream_ended(&self, session: &LockSession) {
         if self.rules.sessions.release_on_close {
             self.release_all(session);
@@ -467,7 +463,8 @@ impl Coordinator {
         self.abandon_all(session);
     }
 
-    /// Leaves the locks of a connection to their ttl: the client may be alive and count on them.
+    /// Stops renewing the locks of a connection and lets them expire, since the client may still be alive and rely on
+    /// them.
     pub fn abandon_all(&self, session: &LockSession) {
         for held in session.bound() {
             self.end_lease(&held);
@@ -477,21 +474,21 @@ impl Coordinator {
         }
     }
 
-    /// The end of a bound lock's confirmed validity; `None` when the lock is over or was never bound.
+    /// Returns the end of a session lock's confirmed validity, or `None` if the lock has ended or was never bound.
     pub fn bound_until(&self, resource: &Resource, token: &Token) -> Option<Moment> {
         let held = self.leases.find(resource, token)?;
         let state = held.lock();
         state.lease.is_alive().then(|| state.lease.until())
     }
 
-    /// The number of the client that this lock is bound to.
+    /// Returns the ID of the client that this lock is bound to.
     pub(super) fn client_of(&self, resource: &Resource, token: &Token) -> Option<u64> {
         let held = self.leases.find(resource, token)?;
         let is_alive = held.lock().lease.is_alive();
         is_alive.then(|| held.session.client())
     }
 
-    /// Drops the former lock of a connection that has taken over its own.
+    /// Ends the connection's previous lease on `resource` after it has taken its own lock over with the new `token`.
     pub fn succeed(&self, session: &LockSession, resource: &Resource, token: &Token) {
         for held in session.bound() {
             if held.name.resource() == resource.as_bytes() && held.name.token() != token.as_bytes() {
@@ -500,9 +497,10 @@ impl Coordinator {
         }
     }
 
-    /// Renews the locks that are due, for ever.
+    /// Runs the renewal loop. Never returns.
     pub async fn keep_leases(self: Arc<Self>) {
-        // Only what has no verdict takes a place: a slow minority must not keep the others' locks waiting.
+        // Only undecided renewals count against the limit, so that a slow minority of primaries cannot delay other
+        // locks.
         let (mut undecided, mut decided) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
             if let Some(room @ 1..) = RENEWALS_AT_ONCE.checked_sub(undecided.len()) {
@@ -533,8 +531,8 @@ impl Coordinator {
         }
     }
 
-    /// Takes a step for one lock. A bug that shows there must not end the renewing of all others: the lock is looked at
-    /// again like one whose renewal has not settled.
+    /// Runs `step` for one lock and catches panics, so that a bug cannot stop the renewal of all other locks. After a
+    /// panic the lock is retried as after an inconclusive renewal.
     fn guard<R>(&self, held: &Arc<BoundLock>, step: impl FnOnce() -> Option<R>) -> Option<R> {
         catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|_| {
             tracing::error!(key = text(held.name.resource()), "internal error while the lock of a session was renewed");
@@ -545,8 +543,8 @@ impl Coordinator {
         })
     }
 
-    /// Binds the lock that an attempt has won to the connection of the slot. It is not renewed before it is handed
-    /// over, but a release ends it from here on.
+    /// Binds a newly acquired lock to the slot's connection. It is not renewed until it is handed over, but a release
+    /// can end it from now on.
     pub(super) fn bind(
         &self,
         slot: LockSlot,
@@ -564,7 +562,7 @@ impl Coordinator {
         held
     }
 
-    /// Starts renewing a lock: the client has its reply.
+    /// Starts renewing a lock once the client has been sent the grant.
     pub(super) fn hand_over_bound(&self, held: &Arc<BoundLock>) {
         let mut state = held.lock();
         if state.lease.hand_over(self.clock.now(), &self.lease_rules()) {
@@ -574,7 +572,7 @@ impl Coordinator {
         }
     }
 
-    /// Stops renewing the lock. False when it was over before.
+    /// Stops renewing the lock. Returns false if it had already ended or been lost.
     pub(super) fn end_lease(&self, held: &Arc<BoundLock>) -> bool {
         let was_alive = held.lock().lease.end();
         if was_alive {
@@ -593,14 +591,16 @@ impl Coordinator {
         }
     }
 
-    /// The primaries where the record may be deleted although its holder has not asked for that.
+    /// Returns the primaries on which the record may be deleted without an explicit release by its holder.
     fn deletable(&self, held: &BoundLock) -> NodeSet {
         let spared = held.lock().lease.spared(self.clock.now());
         self.quorum().nodes().collect::<NodeSet>().without(spared)
     }
 
-    /// Another proxy says that a lock of this name was broken. Which one, and whether it was, the primaries know: a renewal
-    /// asks them at once, where the client wants to hear of a loss. Any other lock's next renewal shows it early enough.
+    /// Handles another proxy's notice that a lock of this name was broken.
+    ///
+    /// Only the primaries know whether that is true, and for which token, so locks with NOTIFY are renewed immediately
+    /// to find out. For other locks the next regular renewal is soon enough.
     pub(super) fn doubt(&self, resource: &Resource) {
         for held in self.leases.listening_to(resource) {
             let mut state = held.lock();
@@ -609,7 +609,7 @@ impl Coordinator {
         }
     }
 
-    /// Notes that a client has extended the lock. True when the lock has been lost meanwhile.
+    /// Records that a client has extended the lock. Returns true if the lock was lost in the meantime.
     pub(super) fn extended_bound(&self, held: &Arc<BoundLock>, asked: Confirmed) -> bool {
         let mut state = held.lock();
         let is_lost = state.lease.extended(asked, self.clock.now(), &self.lease_rules());
@@ -623,7 +623,7 @@ impl Coordinator {
         state.lease.is_lost()
     }
 
-    /// Notes that a client has found the lock gone.
+    /// Marks the lock as lost after a client's extension found it gone.
     pub(super) fn lose_bound(&self, held: &Arc<BoundLock>) {
         if held.lock().lease.lose() {
             self.report_loss(held, GONE);
@@ -631,7 +631,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether the lock has been lost. Notices when its validity is over.
+    /// Returns whether the lock is lost. If its validity has just expired, also reports the loss and withdraws it.
     pub(super) fn is_lost(&self, held: &Arc<BoundLock>) -> bool {
         let mut state = held.lock();
         let step = state.lease.poll(self.clock.now(), held.session.heard(), &self.lease_rules());
@@ -644,13 +644,13 @@ impl Coordinator {
         is_lost
     }
 
-    /// Does what a lock needs now; returns its renewal when one has begun.
+    /// Handles a lock whose timer has fired. Returns the renewal, if one was started.
     fn look_at(&self, held: &Arc<BoundLock>) -> Option<Renewal> {
         let mut state = held.lock();
         let mut step = self.poll(held, &mut state);
         if let LeaseStep::Pause(_) = step {
             held.session.pause();
-            // What came before the pause has woken nobody.
+            // Poll again: activity just before the pause flag was set has triggered no wake-up.
             step = self.poll(held, &mut state);
         }
         match step {
@@ -707,7 +707,7 @@ impl Coordinator {
         (verdict == ExtendVerdict::Extended).then_some(Rest::PutBack)
     }
 
-    /// Puts the record back where it is missing after a renewal, if that cannot undo a release.
+    /// Restores the record where a renewal found it missing, if that cannot undo a release.
     fn put_back_renewed(&self, renewal: &Renewal) {
         let Renewal { held, asked, round } = renewal;
         let (lacking, forgot) = round.with(|round| (round.votes.lacking(), round.votes.forgot()));
@@ -727,7 +727,7 @@ impl Coordinator {
         tracing::warn!(key, client = held.session.client(), reason, "the lock of a session is lost");
     }
 
-    /// Deletes what is left of a lock that was lost.
+    /// Deletes the remaining records of a lost lock.
     fn withdraw_lost(&self, held: &BoundLock) {
         let (resource, token) = held.name.unpack();
         self.withdraw(self.deletable(held), &resource, &token, true);
@@ -750,7 +750,7 @@ async fn verdict_of(renewal: Renewal) -> (Renewal, ExtendVerdict) {
     (renewal, verdict.unwrap_or(ExtendVerdict::NoQuorum))
 }
 
-/// Waits until it is time for what remains. No release is waited for longer than `timeout` by its proxy.
+/// Waits until the remaining work is due. `timeout` is the longest that another proxy waits for the votes of a release.
 async fn time_of(rest: Rest, renewal: Renewal, timeout: Duration) -> (Rest, Renewal) {
     match rest {
         Rest::PutBack => renewal.round.complete().await,
@@ -759,7 +759,7 @@ async fn time_of(rest: Rest, renewal: Renewal, timeout: Duration) -> (Rest, Rene
     (rest, renewal)
 }
 
-/// Sleeps for so long; for ever when that is `None`.
+/// Sleeps for `wait`, or forever if it is `None`.
 async fn passed(wait: Option<Duration>) {
     match wait {
         Some(wait) => tokio::time::sleep(wait).await,
@@ -772,7 +772,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seats_are_as_many_as_there_are() {
+    fn session_slots_are_limited_and_reusable() {
         let session = LockSession::new(1, Moment::from_micros(0));
         assert!(session.take_slot(2) && session.take_slot(2) && !session.take_slot(2) && session.has_locks());
         session.free_slot();

@@ -1,11 +1,14 @@
-//! Drives lock operations over the primaries: asks all at once, waits for the verdict, cleans up.
+//! Runs lock operations against the primaries: sends each request to all of them concurrently, waits for the verdict,
+//! and cleans up.
 //!
-//! The decisions are `lock`'s; the bytes are `primary`'s. What is here is the order of things: an attempt is made with
-//! a token of its own, the verdict leaves with the vote that decides it, and whatever was not won is withdrawn from
-//! every primary that may hold it, by the drop of a value, so that no way out can forget it.
+//! The `lock` module counts the votes and the `primary` module does the I/O; this module sequences them. Each attempt
+//! has its own token, and its verdict is returned as soon as the deciding vote arrives. An attempt that is not granted
+//! is withdrawn from every primary that may hold its token. A `Drop` implementation does that, so no code path can skip
+//! it.
 //!
-//! `acquire`, `extend`, `release` and `inspect` are the commands. Who wants to wait stands in `wait_queues`, of which only the
-//! heads make attempts (`waiting`); `notices` is what proxies tell each other about them.
+//! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join
+//! `wait_queues`, where only the head of each queue makes attempts (`waiting`). `notices` implements the messages that
+//! proxies exchange about their queues.
 
 mod adopted;
 mod notices;
@@ -59,7 +62,7 @@ use crate::primary::{Count, LockNode, Operation, Question, Ticket};
 pub struct Coordinator {
     nodes: Box<[Arc<dyn LockNode>]>,
     rules: Rules,
-    /// [`Rules::longest`], which every release needs.
+    /// Cached [`Rules::longest`], which every release needs.
     longest: Duration,
     clock: Clock,
     entropy: Arc<dyn Entropy>,
@@ -70,12 +73,12 @@ pub struct Coordinator {
     leases: Leases,
     restoring: Restoring,
     session_room: SessionRoom,
-    /// When somebody may look through all permits of a lock again; held by who does.
+    /// Held during a scan of all permits of a lock. Contains the earliest time for the next read of a scan.
     permit_searches: tokio::sync::Mutex<Instant>,
 }
 
 impl Coordinator {
-    /// `nodes` are in the order of configuration, as many as `rules.quorum` counts.
+    /// Creates a coordinator. `nodes` must be in configuration order, and their number must match `rules.quorum`.
     pub fn new(
         nodes: Vec<Arc<dyn LockNode>>,
         rules: Rules,
@@ -83,7 +86,7 @@ impl Coordinator {
         entropy: Arc<dyn Entropy>,
         counters: Arc<Counters>,
     ) -> Arc<Self> {
-        // A proxy that only relays has none, and asks for no lock.
+        // A relay-only proxy has no primaries and never requests a lock.
         assert!(
             nodes.is_empty() || nodes.len() == rules.quorum.total(),
             "one node for each primary that the quorum counts"
@@ -110,7 +113,7 @@ impl Coordinator {
         })
     }
 
-    /// False where the proxy only relays.
+    /// Returns false for a relay-only proxy.
     pub fn has_primaries(&self) -> bool {
         !self.nodes.is_empty()
     }
@@ -119,7 +122,7 @@ impl Coordinator {
         self.clock
     }
 
-    /// Puts one question to all primaries.
+    /// Sends one request to all primaries, and returns the round that collects the replies.
     fn ask_all<C: Count, O: Into<Operation>>(
         &self,
         count: impl FnOnce(Quorum) -> C,
@@ -136,7 +139,7 @@ impl Coordinator {
         question
     }
 
-    /// Has one primary do something for a lock of this ttl, which bounds how long the answer is waited for.
+    /// Sends an operation to one primary. The lock's `ttl` bounds the timeout.
     fn submit(&self, node: NodeId, operation: impl Into<Operation>, ttl: Ttl) {
         self.nodes[node.index()].submit(operation.into(), ttl.node_timeout(self.rules.node_timeout));
     }
@@ -150,7 +153,7 @@ impl Coordinator {
         LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest }
     }
 
-    /// The quorum by which a round that begins now is to count, to its end.
+    /// Returns the current quorum. A round keeps the quorum that it started with.
     fn quorum(&self) -> Quorum {
         self.nodes.first().and_then(|node| node.quorum()).unwrap_or(self.rules.quorum)
     }
@@ -161,9 +164,7 @@ impl Coordinator {
     }
 }
 
-// What rounds go by.
-
-/// The numbers that rounds go by; keys of the same names in the configuration.
+/// The coordinator's settings. Most correspond to configuration keys of the same name.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     pub quorum: Quorum,
@@ -172,44 +173,46 @@ pub struct Rules {
     pub attempts: u32,
     pub retry_delay: Duration,
     pub node_timeout: Duration,
-    /// How long a fencing counter is kept that is not used.
+    /// How long an unused fencing counter is kept.
     pub fence_retention: Duration,
     pub queues: QueueLimits,
-    /// Random, so that this proxy's notices can be distinguished from those of others.
+    /// A random ID that distinguishes this proxy's notices from those of other proxies.
     pub sender: u64,
     pub sessions: SessionRules,
 }
 
 impl Rules {
-    /// How long any record lives that is not renewed: `max_ttl_ms` and its drift, or what an adopted lock's has more.
+    /// Returns the maximum lifetime of a record that is not renewed: `max_ttl_ms` plus its drift, or the lifetime of an
+    /// adopted lock's record if that is longer.
     fn longest(&self) -> Duration {
         let plain = self.max_ttl.as_millis() + self.drift.of(self.max_ttl);
         Duration::from_millis(plain.max(self.longest_adopted_record(self.max_ttl).as_millis()))
     }
 
-    /// How long the record of an adopted lock may live, whose client counts on `max_ttl` from the answer on, where another's
-    /// counts on less than its record's life, from the question on.
+    /// Returns the maximum lifetime of an adopted lock's record. Its client relies on the full `max_ttl` counted from
+    /// the reply, whereas other clients rely on less than the record's lifetime counted from the request.
     ///
-    /// What comes on top is covered by a quarantine, since that lasts for `max_ttl`, its drift and `node_timeout`: a primary ran
-    /// the SET, forgot it, and votes again when the client, whose answer came within `node_timeout`, has ended.
+    /// A quarantine covers the extra time, because it lasts for `max_ttl`, its drift and `node_timeout`. The client's
+    /// reply came within `node_timeout` of the SET, so a primary that executed the SET and then lost it does not vote
+    /// again before the client's lock has expired.
     fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
         let taking_ms = u64::try_from(self.node_timeout.as_millis()).unwrap_or(u64::MAX);
         Ttl::from_millis(self.drift.life_for(max_ttl.as_millis(), taking_ms)).unwrap_or(max_ttl)
     }
 }
 
-/// The numbers for locks that are bound to connections.
+/// Settings for session locks, which are bound to a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionRules {
-    /// How long one is renewed; `None`: as long as its connection lives.
+    /// Maximum time for which a lock is renewed. `None` renews it for as long as its connection is open.
     pub max_lifetime: Option<Duration>,
-    /// How long its client may be silent before renewing pauses; `None`: for ever.
+    /// How long a client may be silent before renewal pauses. `None` means no limit.
     pub client_silence: Option<Duration>,
-    /// Whether the end of a client's stream releases its locks, as its goodbye does.
+    /// Whether EOF on a client's connection releases its locks, as QUIT does.
     pub release_on_close: bool,
-    /// Most of them.
+    /// Maximum number of session locks on this proxy.
     pub most: usize,
-    /// Most of one connection.
+    /// Maximum number of session locks per connection.
     pub most_of_connection: usize,
 }
 
@@ -221,9 +224,7 @@ impl SessionRules {
     }
 }
 
-// How many may wait, and how many locks may be bound to connections: what can change while they do.
-
-/// Room for locks that are bound to connections.
+/// The limits on session locks, which can be changed at run time.
 #[derive(Debug)]
 struct SessionRoom {
     most: AtomicUsize,
@@ -235,19 +236,19 @@ impl SessionRoom {
         Self { most: rules.most.into(), most_of_connection: rules.most_of_connection.into() }
     }
 
-    /// In all.
+    /// Returns the maximum number of session locks on this proxy.
     fn most(&self) -> usize {
         self.most.load(Ordering::Relaxed)
     }
 
-    /// For one connection.
+    /// Returns the maximum number of session locks per connection.
     fn most_of_connection(&self) -> usize {
         self.most_of_connection.load(Ordering::Relaxed)
     }
 }
 
 impl Coordinator {
-    /// From now on there may be so many waiters and session locks. Those that there are stay.
+    /// Updates the limits on waiters and session locks. Existing waiters and locks are not affected.
     pub fn set_limits(&self, limits: &Limits) {
         self.queues.set_limits(QueueLimits { waiters: limits.waiters, waiters_per_key: limits.waiters_per_key });
         self.session_room.most.store(limits.session_locks, Ordering::Relaxed);
@@ -255,29 +256,27 @@ impl Coordinator {
     }
 }
 
-// What is held and waited for at this proxy, for those who look on.
-
-/// A lock that is bound to a connection.
+/// A snapshot of a lock that is bound to a connection, for monitoring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BoundLockView {
     pub resource: Resource,
     pub token: Token,
-    /// The number of the client whose connection it is.
+    /// The ID of the client that owns the connection.
     pub client: u64,
-    /// The end of what was confirmed last; it is renewed long before.
+    /// The end of the last confirmed validity. The lock is renewed well before then.
     pub until: Moment,
 }
 
 impl Coordinator {
-    /// The locks that most clients wait for, and how many do; at most so many. Among very many queues, not all are looked at:
-    /// the waiters have to be served meanwhile.
+    /// Returns up to `most` locks with the longest wait queues, and the length of each queue. If there are very many
+    /// queues only some are examined, because the scan blocks the waiters.
     pub fn longest_queues(&self, most: usize) -> Vec<(Resource, usize)> {
         let mut queues = self.queues.longest(most, QUEUES_LOOKED_AT);
         queues.sort_unstable_by(|(one, few), (other, many)| many.cmp(few).then_with(|| one.cmp(other)));
         queues
     }
 
-    /// Locks that are bound to connections, at most so many, by name.
+    /// Returns up to `most` locks that are bound to connections, sorted by name.
     pub fn bound_locks(&self, most: usize) -> Vec<BoundLockView> {
         let mut locks = self.leases.some(most);
         locks.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));

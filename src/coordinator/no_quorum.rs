@@ -1,4 +1,4 @@
-//! Why a lock command was not settled, in words: the `NOQUORUM` error.
+//! Builds the `NOQUORUM` error, which explains why a lock command could not be decided.
 
 use std::fmt;
 
@@ -8,18 +8,18 @@ use crate::limits::NOQUORUM_LINE_BYTES;
 use crate::lock::{AcquireVerdict, NodeId, NodeSet, Quorum};
 use crate::primary::{NoVoteReason, NoVoteReasons};
 
-/// What a quorum has not done, although it answered.
+/// The reason for a failure even though a quorum replied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lacking {
-    /// Some have the record and some do not, and those that are silent decide.
+    /// Some primaries have the record and some do not, so the result depends on those that did not reply.
     Agreement,
-    /// It answered by members of the set that are not the newest.
+    /// Some replies were given under an outdated membership.
     Members,
-    /// Nothing was left of the ttl.
+    /// The validity had expired.
     Time,
-    /// The lock was won, and its fencing number not accepted.
+    /// The lock was won, but no quorum accepted its fencing number.
     Number,
-    /// The owner's records were found, and not taken over.
+    /// The owner's records were found but not taken over.
     TakeOver,
 }
 
@@ -35,19 +35,19 @@ impl Lacking {
     }
 }
 
-/// Why nothing was settled: the text of the `-NOQUORUM` error, one line of at most 1,024 bytes.
+/// The `-NOQUORUM` error: one line of at most 1,024 bytes that explains why a command could not be decided.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoQuorum {
     line: String,
-    /// It may be different in a moment: the members of the set are changing.
+    /// Whether the failure is transient because a membership change is in progress.
     is_passing: bool,
-    /// The primaries had no room for it, so that nothing was begun.
+    /// Whether admission control rejected the command before anything was sent.
     is_busy: bool,
 }
 
 impl NoQuorum {
-    /// `NOQUORUM 1 of 3 primaries answered, 2 needed: ADDR reason; ADDR reason`. Where enough have answered, `lacking` says what
-    /// it is that so many did not do: `2 of 3 primaries answered, 2 needed that agree`.
+    /// Formats `NOQUORUM 1 of 3 primaries answered, 2 needed: ADDR reason; ADDR reason`. If enough primaries replied,
+    /// `lacking` adds what was missing: `2 of 3 primaries answered, 2 needed that agree`.
     pub(super) fn new(answered: usize, quorum: Quorum, lacking: Lacking, reasons: &[(String, String)]) -> Self {
         let (total, needed) = (quorum.total(), quorum.needed());
         let mut line = format!("NOQUORUM {answered} of {total} primaries answered, {needed} needed");
@@ -65,13 +65,13 @@ impl NoQuorum {
         Self { line, is_passing: false, is_busy: false }
     }
 
-    /// The primaries had no room for it.
+    /// Returns the error for a command that admission control rejected.
     pub(super) fn busy() -> Self {
         let line = "NOQUORUM busy: the primaries have more to do than they can, so this was not begun; ask again later";
         Self { line: line.to_owned(), is_passing: false, is_busy: true }
     }
 
-    /// Notes whether it may be different in a moment.
+    /// Sets whether the failure is transient.
     pub(super) fn passing(self, is_passing: bool) -> Self {
         Self { is_passing, ..self }
     }
@@ -95,7 +95,7 @@ impl fmt::Display for NoQuorum {
     }
 }
 
-/// Whether some primary did not count since the members of the set are changing.
+/// Returns whether some primary's vote did not count because a membership change is in progress.
 fn is_passing(no_votes: &NoVoteReasons) -> bool {
     no_votes
         .iter()
@@ -103,13 +103,13 @@ fn is_passing(no_votes: &NoVoteReasons) -> bool {
         .any(|reason| matches!(reason, NoVoteReason::MembersUnknown | NoVoteReason::MembersChanged))
 }
 
-/// What was missing where enough have answered and no more is known.
+/// Returns the default explanation for a failure in which enough primaries replied.
 fn lacking_of(no_votes: &NoVoteReasons) -> Lacking {
     if is_passing(no_votes) { Lacking::Members } else { Lacking::Agreement }
 }
 
 impl Coordinator {
-    /// Why an attempt that ended with this verdict, which is neither granted nor refused, came to nothing.
+    /// Returns the error for an attempt that was neither granted nor refused.
     pub(super) async fn why_not(&self, round: &AcquireRound, verdict: AcquireVerdict) -> NoQuorum {
         let (answered, _) = round.report();
         match verdict {
@@ -120,7 +120,7 @@ impl Coordinator {
                 self.lacking(answered, Lacking::TakeOver, &[reason])
             }
             _ => {
-                // The error names what is wrong with each primary: those that were not lost yet are waited for.
+                // The error gives a reason for each primary, so wait for the outstanding votes.
                 round.complete().await;
                 let (answered, no_votes) = round.report();
                 let mut reasons = self.reasons(answered, &no_votes, false);
@@ -134,8 +134,8 @@ impl Coordinator {
         }
     }
 
-    /// The error text of a round: who answered, what was wrong with the others. In a round that was won too late that
-    /// is what is wrong with those that answered.
+    /// Builds the error for a round from the primaries that replied and the reasons why the others did not. If
+    /// `too_late` is true, those that replied are listed as late.
     pub(super) fn explain(&self, (answered, no_votes): (NodeSet, NoVoteReasons), too_late: bool) -> NoQuorum {
         let lacking = if too_late { Lacking::Time } else { lacking_of(&no_votes) };
         self.lacking(answered, lacking, &self.reasons(answered, &no_votes, too_late)).passing(is_passing(&no_votes))
@@ -157,7 +157,7 @@ impl Coordinator {
         reasons
     }
 
-    /// The error text where the answers did not settle who holds the lock.
+    /// Builds the error for replies that do not determine who holds the lock.
     pub(super) fn no_quorum(&self, answered: NodeSet, reasons: &[(String, String)]) -> NoQuorum {
         self.lacking(answered, Lacking::Agreement, reasons)
     }
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_noquorum_that_enough_answered_says_what_they_lacked() {
+    fn error_names_what_a_responding_quorum_lacked() {
         let quorum = Quorum::majority(3).expect("a size");
         let reasons = [("c:1".to_owned(), "connection lost".to_owned())];
         for (answered, lacking, line) in [

@@ -1,4 +1,17 @@
-//! Notices between proxies, about their wait queues and about locks that were broken: sent and received.
+//! Sends and receives notices: pub/sub messages between proxies about their wait queues and about broken locks.
+//!
+//! Notices are only an optimization: losing one costs time, never a lock. A proxy with a queue announces it
+//! (*waiting*). A proxy that releases a lock for which another proxy is waiting adds a notice to the release
+//! (*released*). Locks without waiters on other proxies cost nothing extra.
+//!
+//! Notices also prevent writer starvation. Overlapping readers can block an exclusive waiter forever, because one of
+//! them always holds the lock. Within one proxy the FIFO queue prevents that. Across proxies, the writer's proxy
+//! repeats a *kept out* notice until the writer has had its turn (*let in*), and from the first notice on the other
+//! proxies admit no new readers. Readers that were already waiting are still admitted, or a stream of writers would
+//! starve them in turn.
+//!
+//! Both of these notices are delivered through every primary, and a copy may arrive late. A writer therefore counts as
+//! kept out while that is the latest notice on as many primaries as are required for a release notice.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,14 +26,14 @@ use crate::primary::operation::Announce;
 use crate::primary::{Notice, NoticeKind, NoticeReceiver};
 
 impl Coordinator {
-    /// Announces to other proxies the queues in which this waiter is first, unless that was done within `pause`.
+    /// Announces this waiter's queues to other proxies, except those already announced within the last `pause`.
     pub(super) fn announce(&self, place: &QueuePosition<'_>, pause: Duration) {
         for resource in place.announce(self.clock.now(), pause) {
             self.publish(NoticeKind::Waiting, &resource);
         }
     }
 
-    /// Tells the other proxies that a lock was ended which may be bound to a connection of theirs.
+    /// Notifies other proxies that a lock was broken, since it may be bound to one of their connections.
     pub(super) fn tell_of_break(&self, resource: &Resource) {
         self.publish(NoticeKind::Broken, &resource.client_name());
     }
@@ -34,7 +47,7 @@ impl Coordinator {
         }
     }
 
-    /// What goes behind each withdrawal of a lock that another proxy waits for.
+    /// Returns the notice to publish after each delete of the lock, or `None` if no other proxy is waiting for it.
     pub(super) fn notice_of_release(&self, resource: &Resource, now: Moment) -> Option<Arc<[u8]>> {
         let resource = resource.client_name();
         if !self.queues.others_wait_for(&resource, now) {
@@ -45,19 +58,19 @@ impl Coordinator {
         Some(Notice { kind: NoticeKind::Released, sender, resource }.encode()[..].into())
     }
 
-    /// The proxy is about to end: nobody waits in the queue from here on.
+    /// Closes the wait queues at shutdown: ends all waits and rejects new ones.
     pub fn close_queues(&self) {
         self.queues.close();
     }
 
-    /// How many wait for this lock.
+    /// Returns the number of waiters for this lock.
     pub fn waiters(&self, resource: &Resource) -> usize {
         self.queues.waiters_for(resource)
     }
 }
 
-/// What other proxies know of a waiter that the holders of a shared lock keep out. They let others in again when this is
-/// dropped.
+/// A guard that tells other proxies that readers are blocking an exclusive waiter. Dropping it tells them to admit
+/// readers again.
 pub(super) struct KeptOutNotice<'a> {
     coordinator: &'a Coordinator,
     resources: Resources,
@@ -65,7 +78,7 @@ pub(super) struct KeptOutNotice<'a> {
 }
 
 impl<'a> KeptOutNotice<'a> {
-    /// The waiter is kept out: says so, unless that was done a moment ago.
+    /// Publishes that the waiter is kept out, unless `former` did so recently.
     pub(super) fn say(former: Option<Self>, coordinator: &'a Coordinator, place: &QueuePosition<'_>) -> Self {
         let now = coordinator.clock.now();
         let mut notice = match former {
@@ -86,7 +99,7 @@ impl Drop for KeptOutNotice<'_> {
 }
 
 impl NoticeReceiver for Coordinator {
-    /// This proxy's own notices are known by their sender.
+    /// Ignores this proxy's own notices, which are recognized by their sender ID.
     fn hear_notice(&self, notice: Notice, node: NodeId) {
         if notice.sender != self.rules.sender {
             self.counters.notices_received.increment();
@@ -103,27 +116,20 @@ impl NoticeReceiver for Coordinator {
     }
 }
 
-// What is remembered of the locks that other proxies wait for, by their notices.
-//
-// All of it is convenience: a notice that is lost costs time, never a lock. A proxy with a queue says so (*waiting*);
-// a proxy that releases a lock for which another one waits adds a notice to the release (*released*). Proxies that
-// nobody waits behind pay nothing.
-//
-// Pure: the time is an argument.
-
-/// What other proxies have said of the locks that they wait for.
+/// The locks that other proxies are waiting for, according to their notices. The type is pure: the time is passed as an
+/// argument.
 #[derive(Debug)]
 pub(super) struct Others {
     locks: HashMap<Resource, WantedElsewhere>,
     next_sweep: Moment,
 }
 
-/// What is known of those who wait for one lock at other proxies.
+/// The waiters for one lock on other proxies.
 #[derive(Debug, Default)]
 struct WantedElsewhere {
-    /// Until when somebody counts as waiting, unless it is said again.
+    /// When the last *waiting* notice expires.
     until: Option<Moment>,
-    /// How often the lock went to a waiter of ours since we last heard that another had it.
+    /// Number of consecutive grants to local waiters since another proxy last reported a release.
     wins: u32,
     kept_out: Vec<KeptOutAt>,
 }
@@ -139,35 +145,35 @@ impl Others {
         Self { locks: HashMap::new(), next_sweep: Moment::from_micros(0) }
     }
 
-    /// Another proxy says that it waits for the lock.
+    /// Records another proxy's notice that it is waiting for the lock.
     pub(super) fn note(&mut self, resource: Resource, now: Moment) {
         if let Some(other) = self.entry(resource, now) {
             other.until = Some(now.after(OTHERS_REMEMBERED_FOR));
         }
     }
 
-    /// Whether another proxy has said of late that it waits for the lock.
+    /// Returns whether another proxy has recently announced that it is waiting for the lock.
     pub(super) fn wait_for(&mut self, resource: &Resource, now: Moment) -> bool {
         self.sweep(now);
         self.locks.get(resource).is_some_and(|other| other.until > Some(now))
     }
 
-    /// The lock went to a waiter of ours.
+    /// Records that a local waiter acquired the lock.
     pub(super) fn won(&mut self, resource: &Resource) {
         if let Some(other) = self.locks.get_mut(resource) {
             other.wins += u32::from(other.until.is_some());
         }
     }
 
-    /// The lock was in others' hands: they have had their turn.
+    /// Records that another proxy has held the lock, which resets the count of consecutive local grants.
     pub(super) fn had_their_turn(&mut self, resource: &Resource) {
         if let Some(other) = self.locks.get_mut(resource) {
             other.wins = 0;
         }
     }
 
-    /// Whether it is the others' turn, since the lock has gone to waiters of ours so many times in a row; asked once
-    /// each.
+    /// Returns whether local waiters have won so often in a row that another proxy should get a turn. Returning true
+    /// resets the count.
     pub(super) fn are_due(&mut self, resource: &Resource, now: Moment) -> bool {
         let Some(other) = self.locks.get_mut(resource) else { return false };
         let due = other.wins >= WINS_IN_A_ROW && other.until > Some(now);
@@ -181,14 +187,14 @@ impl Others {
         self.locks.len()
     }
 
-    /// Where something is to be noted of a lock; `None` when there is no room for another.
+    /// Returns the entry for a lock, creating it if necessary, or `None` if the table is full.
     fn entry(&mut self, resource: Resource, now: Moment) -> Option<&mut WantedElsewhere> {
         self.sweep(now);
         let has_room = self.locks.len() < OTHERS_REMEMBERED || self.locks.contains_key(&resource);
         has_room.then(|| self.locks.entry(resource).or_default())
     }
 
-    /// Forgets, now and then, what is too old.
+    /// Removes expired entries, unless that was done recently.
     fn sweep(&mut self, now: Moment) {
         if now >= self.next_sweep {
             self.locks.retain(|_, other| {
@@ -203,42 +209,29 @@ impl Others {
     }
 }
 
-/// How long a queue holds back when it is the others' turn: as long as some round trips, and the more the more luck.
+/// Returns how long a queue pauses to give other proxies a turn: four round trips, clamped to 2 to 50 ms, plus up to as
+/// much again in jitter.
 pub(super) fn hold_back(round_trip: Duration, random: u64) -> Duration {
     let shortest = (round_trip * 4).clamp(Duration::from_millis(2), Duration::from_millis(50));
     let range_micros = u64::try_from(shortest.as_micros()).unwrap_or(u64::MAX);
     shortest + Duration::from_micros(random % range_micros)
 }
 
-// Exclusive waiters at other proxies that the holders of a shared lock keep out.
-//
-// Holders that come one after the other without a pause keep an exclusive waiter out for ever, since one of them is always
-// there. On one proxy the queue sees to that: nobody overtakes. Between proxies a notice does: the waiter's proxy says that it
-// is kept out, again and again until it has had its turn. From the first notice on no further shared holder is let in here.
-//
-// Who waited here before that notice came goes in all the same. Without that, exclusive waiters that come one after the other
-// would keep the others out for ever.
-//
-// Both notices come over each primary, and one of them may be late: a waiter counts as kept out while so many primaries have
-// said so last that they would be believed about a release.
-//
-// Pure: the time is an argument.
-
-/// A proxy at which somebody is kept out.
+/// Another proxy on which readers are blocking an exclusive waiter.
 #[derive(Debug)]
 struct KeptOutAt {
     sender: u64,
-    /// The primaries over which that was heard last.
+    /// The primaries through which the latest notice from that proxy was *kept out*.
     over: NodeSet,
-    /// The first place in the queues of this proxy that is behind it.
+    /// The first place in the local queues over which the remote waiter has priority.
     place: u64,
-    /// When it is forgotten, unless it is heard of again.
+    /// When this entry expires, unless the notice is repeated.
     until: Moment,
 }
 
 impl Others {
-    /// Somebody is kept out at this proxy, as is heard over a primary. `place` is the next in the queues here; `enough` primaries
-    /// are believed.
+    /// Records a *kept out* notice from the proxy `sender`, received through the primary `node`. `place` is the next
+    /// place in the local queues, and `enough` is the number of primaries that must deliver the notice.
     pub(super) fn note_kept_out(
         &mut self,
         resource: Resource,
@@ -252,7 +245,7 @@ impl Others {
         if elsewhere.iter().all(|other| other.sender != sender) && elsewhere.len() < KEPT_OUT_AT {
             elsewhere.push(KeptOutAt { sender, over: NodeSet::EMPTY, place, until: now });
         }
-        // There are too many already.
+        // The sender is missing only if the list is full.
         let Some(other) = elsewhere.iter_mut().find(|other| other.sender == sender) else { return };
         if other.over.len() < enough {
             other.place = place;
@@ -261,7 +254,8 @@ impl Others {
         other.until = now.after(OTHERS_REMEMBERED_FOR);
     }
 
-    /// It has had its turn there, or waits no more, as is heard over a primary.
+    /// Records a *let in* notice, received through the primary `node`: the writer on `sender` has had its turn or
+    /// stopped waiting.
     pub(super) fn let_in(&mut self, resource: &Resource, (sender, node): (u64, NodeId)) {
         if let Some(wanted) = self.locks.get_mut(resource) {
             let elsewhere = &mut wanted.kept_out;
@@ -273,7 +267,7 @@ impl Others {
         }
     }
 
-    /// Whether somebody elsewhere comes before who stands at this place here.
+    /// Returns whether a writer on another proxy has priority over the local waiter at `place`.
     pub(super) fn comes_before(&self, resource: &Resource, place: u64, enough: usize, now: Moment) -> bool {
         let elsewhere = self.locks.get(resource).into_iter().flat_map(|wanted| &wanted.kept_out);
         elsewhere.into_iter().any(|other| other.until > now && other.over.len() >= enough && other.place <= place)
@@ -294,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_elsewhere_is_remembered_for_a_while() {
+    fn waiting_notice_expires_unless_repeated() {
         let mut others = Others::new();
         let job = resource(b"job");
         others.note(job.clone(), at(0));
@@ -302,13 +296,13 @@ mod tests {
         others.note(job.clone(), at(4_900));
         assert!(others.wait_for(&job, at(9_000)));
         assert!(!others.wait_for(&job, at(9_900)));
-        // Two sweeps later nothing is left of it, whatever is asked for.
+        // A later sweep removes the entry, whichever lock is queried.
         others.wait_for(&resource(b"other"), at(20_000));
         assert_eq!(others.len(), 0);
     }
 
     #[test]
-    fn no_more_are_remembered_than_there_is_room_for() {
+    fn number_of_remembered_locks_is_bounded() {
         let mut others = Others::new();
         for number in 0..OTHERS_REMEMBERED + 10 {
             others.note(resource(number.to_string().as_bytes()), at(0));
@@ -321,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn after_so_many_wins_in_a_row_it_is_the_others_turn_once() {
+    fn consecutive_local_wins_give_other_proxies_one_turn() {
         let mut others = Others::new();
         let job = resource(b"job");
         (0..2 * WINS_IN_A_ROW).for_each(|_| others.won(&job));
@@ -363,13 +357,13 @@ mod kept_out_tests {
         Resource::new(Bytes::from_static(name.as_bytes()), 10).expect("a short name")
     }
 
-    /// Over the first primary, which is enough.
+    /// A notice from `sender` through the first primary, which is enough in these tests.
     fn from(sender: u64) -> (u64, NodeId) {
         (sender, NodeId::new(0).expect("the first"))
     }
 
     #[test]
-    fn a_late_notice_of_one_primary_keeps_nobody_back() {
+    fn late_notice_from_one_primary_blocks_no_reader() {
         let (mut kept_out, job) = (Others::new(), resource("job"));
         let over = |index| (1, NodeId::new(index).expect("few"));
         kept_out.note_kept_out(job.clone(), over(0), 5, 2, at(0));
@@ -385,12 +379,12 @@ mod kept_out_tests {
     }
 
     #[test]
-    fn who_is_kept_out_elsewhere_comes_before_later_ones_until_let_in() {
+    fn remote_writer_precedes_later_readers_until_let_in() {
         let (mut kept_out, job) = (Others::new(), resource("job"));
         kept_out.note_kept_out(job.clone(), from(1), 5, 1, at(0));
         assert!(!kept_out.comes_before(&job, 4, 1, at(1)), "it waited before");
         assert!(kept_out.comes_before(&job, 5, 1, at(1)) && !kept_out.comes_before(&resource("other"), 5, 1, at(1)));
-        // It says so again, and has not come later for that.
+        // A repeated notice keeps the writer's original priority.
         kept_out.note_kept_out(job.clone(), from(1), 9, 1, at(2));
         assert!(kept_out.comes_before(&job, 5, 1, at(LASTS_MS + 1)));
         kept_out.note_kept_out(job.clone(), from(2), 9, 1, at(3));
@@ -401,13 +395,13 @@ mod kept_out_tests {
     }
 
     #[test]
-    fn a_proxy_that_is_heard_of_no_more_keeps_nobody_back() {
+    fn silent_proxy_stops_blocking_readers() {
         let (mut kept_out, job) = (Others::new(), resource("job"));
         kept_out.note_kept_out(job.clone(), from(1), 0, 1, at(0));
         assert!(
             kept_out.comes_before(&job, 0, 1, at(LASTS_MS - 1)) && !kept_out.comes_before(&job, 0, 1, at(LASTS_MS))
         );
-        // When it is back, those who have come meanwhile go first.
+        // When the proxy returns, readers that arrived in the meantime go first.
         kept_out.note_kept_out(job.clone(), from(1), 7, 1, at(LASTS_MS));
         assert!(
             !kept_out.comes_before(&job, 6, 1, at(LASTS_MS + 1)) && kept_out.comes_before(&job, 7, 1, at(LASTS_MS + 1))
@@ -417,7 +411,7 @@ mod kept_out_tests {
     }
 
     #[test]
-    fn no_more_locks_are_remembered_than_there_is_room_for() {
+    fn kept_out_entries_are_bounded() {
         let mut kept_out = Others::new();
         for number in 0..OTHERS_REMEMBERED + 10 {
             let name = Resource::new(number.to_string(), 10).expect("a short name");

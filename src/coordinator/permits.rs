@@ -1,14 +1,14 @@
-//! RLOCK … PERMITS: a lock with room for several holders.
+//! RLOCK … PERMITS: a counting semaphore.
 //!
-//! A look at the primaries shows which permits are free, then one of them is taken as any other lock. Those who look at the same
-//! time choose at random, so that they seldom meet; who does meet somebody goes on with the next.
+//! An attempt first reads which permits are free, and then acquires one like any other lock. Clients choose at random
+//! so that concurrent attempts rarely collide. After a collision, the client tries another permit.
 //!
-//! An owner that asks again gets the permit that it has. Two of its tries that are under way at the same time, through two proxies,
-//! would each find another one free. So an owner's tries go one after the other: each holds a lock of its own meanwhile, for a few
-//! round trips.
+//! An owner that retries gets the permit that it already holds. Two concurrent attempts of one owner through different
+//! proxies could each find a different free permit, so an owner's attempts are serialized: each holds an internal lock,
+//! the owner's *turn*, for a few round trips.
 //!
-//! There may be a thousand permits, and no look is worth that others wait for it. So a primary is asked about a part of them at a
-//! time, and where all have to be looked through, that is done for one client after the other.
+//! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
+//! ranges, and full scans run for one client at a time.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -27,19 +27,19 @@ use crate::lock::{
 };
 use crate::primary::{Count, operation};
 
-/// A look at some permits of a lock.
+/// Collects the replies to a read of a range of permits.
 struct PermitsLook {
     until: LookUntil,
     seen: PermitsSeen,
     answered: NodeSet,
 }
 
-/// When a look ends, at the latest when nobody is left who could answer.
+/// The condition that ends a read early. It always ends once every primary has replied or timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LookUntil {
-    /// A quorum has answered: whether a permit is free shows when it is taken.
+    /// A quorum has replied. This is enough to choose a permit, because acquiring it shows whether it is really free.
     Quorum,
-    /// No answer that is missing can change what is held.
+    /// The outstanding replies can no longer change which permits are held.
     Settled,
 }
 
@@ -56,7 +56,7 @@ impl Count for PermitsLook {
 }
 
 impl Coordinator {
-    /// Tries for a permit until it has one, or none is free.
+    /// Tries permits until one is acquired or none is free.
     pub(super) async fn try_for_permit(
         self: &Arc<Self>,
         request: &AcquireRequest,
@@ -94,7 +94,7 @@ impl Coordinator {
                 Err(reason) => return Decided::Unsettled(AcquireVerdict::NoQuorum, reason),
             }
             if request.successor().is_some() && parts.peek().is_some() {
-                // Its own may be among the others.
+                // Read all ranges first: the owner may already hold a permit in a later one.
                 continue;
             }
             match self.try_for_one_of(request, &std::mem::take(&mut seen), first, client).await {
@@ -110,7 +110,7 @@ impl Coordinator {
         if is_split { Decided::Split } else { Decided::Held }
     }
 
-    /// Tries for one of the permits that were looked at.
+    /// Tries to acquire one of the permits in `seen`.
     async fn try_for_one_of(
         self: &Arc<Self>,
         request: &AcquireRequest,
@@ -140,8 +140,11 @@ impl Coordinator {
         }
     }
 
-    /// Waits until no other try of this owner is under way, through whichever proxy, and keeps others waiting until what is
-    /// returned ends. `None`: one that takes so long is no longer waited for, since its proxy may have died.
+    /// Acquires the owner's turn: waits until no other attempt of this owner is in flight on any proxy, and blocks
+    /// further ones until the returned attempt is released.
+    ///
+    /// Returns `Ok(None)` if the client disconnects or the wait times out. The proxy that holds the turn may have died,
+    /// so the caller continues without it.
     async fn take_turn(
         self: &Arc<Self>,
         request: &AcquireRequest,
@@ -149,7 +152,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Result<Option<Attempt>, Decided> {
         let node_timeout_ms = u64::try_from(self.rules.node_timeout.as_millis()).unwrap_or(u64::MAX);
-        // As long as a lock has to live so that its attempts may wait for a primary for all of `node_timeout_ms`.
+        // The shortest ttl that still allows an attempt to wait the full `node_timeout_ms` for a primary.
         let ttl = Ttl::from_millis(node_timeout_ms.saturating_mul(NODE_TIMEOUT_TTL_FRACTION));
         let ttl = ttl.map_or(request.ttl, |ttl| ttl.min(request.ttl));
         let turn = AcquireRequest::plain(request.resource().turn_of(owner), ttl);
@@ -167,13 +170,14 @@ impl Coordinator {
         }
     }
 
-    /// The owner's next try may begin.
+    /// Releases the owner's turn, so that its next attempt can start.
     fn end_turn(&self, mut turn: Attempt) {
         turn.kept = true;
         self.submit_releases(turn.key.round.close().iter(), &turn.key.resource, &turn.token, false);
     }
 
-    /// Takes over the permit that the owner holds already, if there is one. Boxed, since that asks for one as for any other lock.
+    /// Takes over the permit that the owner already holds, if any. The future is boxed because this recurses through
+    /// `look`.
     pub(super) fn look_for_own_permit<'a>(
         self: &'a Arc<Self>,
         request: &'a AcquireRequest,
@@ -196,7 +200,7 @@ impl Coordinator {
         })
     }
 
-    /// The permits of a lock that are held, and by whom: all that there may be are looked through.
+    /// Scans all possible permits of a lock, and returns the number and the record of each one that is held.
     pub(super) async fn held_permits(
         &self,
         resource: &Resource,
@@ -214,7 +218,7 @@ impl Coordinator {
         Ok(held)
     }
 
-    /// What the primaries say of the permits with these numbers.
+    /// Reads the permits in `numbers` from the primaries.
     async fn look_at_permits(
         &self,
         resource: &Resource,
@@ -238,7 +242,7 @@ impl Coordinator {
     }
 }
 
-/// The request for one permit of a lock, which is an ordinary lock.
+/// Returns the request for one permit, which is acquired like an ordinary lock.
 fn of_permit(request: &AcquireRequest, number: u16) -> AcquireRequest {
     AcquireRequest { resources: Resources::One(request.resource().permit(number)), permits: None, ..request.clone() }
 }

@@ -1,18 +1,15 @@
-//! Who waits for which lock, in which order.
+//! The FIFO order of the waiters for each lock.
 //!
-//! Each lock that somebody waits for has a queue. A waiter joins the queues of all its locks at once, and may try for
-//! them when it is the head of each. Positions come from one sequence for all queues, so two waiters can never block
-//! each other.
+//! Each lock with waiters has a queue. A waiter joins the queues of all its locks atomically, and may make an attempt
+//! when it is the head of all of them. Positions come from one sequence for all queues, so two waiters cannot deadlock.
 //!
-//! A client that comes back may get its former position ([`KeptPlaces`]), and the head of the
-//! queue loses its turn to it. An attempt that is under way ends first, so that there is never more than one for a
-//! lock.
+//! A client that retries may get its previous position back ([`KeptPlaces`]) and displace the head. An attempt in
+//! flight finishes first, so there is never more than one attempt per lock.
 //!
-//! A queue remembers how its last attempt ended, which answers clients that ask without waiting. It also remembers
-//! whether it was woken since that attempt began: the lock may have become free then, which is worth another attempt by
-//! the next head.
+//! A queue stores the outcome of its last attempt, which is used to answer requests without WAIT. It also records
+//! whether it was woken since that attempt began: the lock may have become free, so the next head should try again.
 //!
-//! Pure: events come in, and the handles of the waiters to notify come out.
+//! The module is pure: methods take events, and return the handles of the waiters to notify.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque};
@@ -25,33 +22,33 @@ use crate::command::Resources;
 use crate::limits::PLACE_KEPT_FOR;
 use crate::lock::{Moment, NodeId, NodeSet, Owner, Resource};
 
-/// How many may wait.
+/// Limits on the number of waiters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueLimits {
-    /// In all queues together.
+    /// Maximum number of waiters in all queues together.
     pub waiters: usize,
-    /// In one queue.
+    /// Maximum number of waiters in one queue.
     pub waiters_per_key: usize,
 }
 
-/// A waiter's place: the smaller, the earlier it came.
+/// Identifies a waiter and orders it: smaller IDs are served first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WaiterId {
     pub(super) place: u64,
-    /// Which request of those that stand there.
+    /// The arrival number, which orders requests that share a place.
     arrival: u64,
 }
 
-/// There are as many waiters as there may be.
+/// The limit on waiters has been reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Full;
 
-/// The outcome of an attempt, as clients that do not wait get it.
+/// The outcome of an attempt, as reported to requests without WAIT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Somebody holds it.
+    /// The lock is held.
     Refused,
-    /// A waiter has it who shares it.
+    /// A waiter acquired the lock in shared mode.
     Shared,
     NoQuorum(NoQuorum),
 }
@@ -62,35 +59,35 @@ pub(super) struct LastAttempt {
     pub(super) outcome: Outcome,
     /// When it began.
     pub(super) tried_at: Moment,
-    /// When the lock will be free by itself, as far as is known.
+    /// When the lock will expire, if known.
     pub(super) free_at: Option<Moment>,
 }
 
-/// What the head of a queue decides by.
+/// The combined state of a waiter's queues, from which the head decides when to try.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueueState {
-    /// Something may have become free since the last attempt began.
+    /// Whether one of the locks may have become free since the last attempt began.
     pub(super) woken: bool,
-    /// `None`: no attempt has been made in one of its queues.
+    /// The last attempt, or `None` if one of the queues has not had one yet.
     pub(super) last: Option<LastAttempt>,
 }
 
-/// A queue, as clients that do not wait see it.
+/// The state of a queue as seen by a request without WAIT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum QueueView {
-    /// There is none.
+    /// The lock has no queue.
     NoQueue,
-    /// Its last attempt ended so.
+    /// The outcome of the queue's last attempt.
     Known(Outcome),
-    /// Its first attempt is under way.
+    /// The queue's first attempt is in flight or about to start.
     Awaited,
 }
 
-/// Who waits for which lock, in which order. `W` notifies a waiter.
+/// The wait queues of all locks. `W` is the handle used to wake a waiter.
 #[derive(Debug)]
 pub(super) struct QueueOrder<W> {
     by_resource: HashMap<Resource, Queue>,
-    /// In the order of their positions.
+    /// All waiters, ordered by position.
     waiters: BTreeMap<WaiterId, QueueEntry<W>>,
     kept: KeptPlaces,
     limits: QueueLimits,
@@ -100,13 +97,13 @@ pub(super) struct QueueOrder<W> {
 #[derive(Debug, Default)]
 struct Queue {
     waiters: BTreeSet<WaiterId>,
-    /// How many of them want the lock alone.
+    /// Number of waiters that want the lock exclusively.
     exclusive: usize,
-    /// The waiter that makes an attempt: the head, or the one that was when the attempt began.
+    /// The waiter with an attempt in flight. It was the head when the attempt began.
     trying: Option<WaiterId>,
     last: Option<LastAttempt>,
     woken: bool,
-    /// The primaries from which a release was heard of since the last attempt began.
+    /// The primaries that delivered a release notice since the last attempt began.
     heard: NodeSet,
     announced_at: Option<Moment>,
 }
@@ -114,9 +111,9 @@ struct Queue {
 #[derive(Debug)]
 struct QueueEntry<W> {
     resources: Resources,
-    /// Whether it wants its locks together with others.
+    /// Whether the waiter wants a shared lock.
     shares: bool,
-    /// Finds its position when its client comes back.
+    /// The key under which its position is kept in case the client retries.
     claim: Option<Arc<PlaceClaim>>,
     handle: W,
 }
@@ -127,13 +124,13 @@ impl<W: Clone> QueueOrder<W> {
         Self { by_resource: HashMap::new(), waiters: BTreeMap::new(), kept, limits, next: 0 }
     }
 
-    /// From now on so many may wait. Those that wait stay.
+    /// Updates the limits. Existing waiters are not affected.
     pub(super) fn set_limits(&mut self, limits: QueueLimits) {
         self.limits = limits;
     }
 
-    /// Joins these queues, at their ends or where this owner was when it left. Returns the heads that are not heads any
-    /// more.
+    /// Joins these queues, at the back or at this owner's previous position. Returns the new waiter's ID and the heads
+    /// that it displaced.
     pub(super) fn join(
         &mut self,
         resources: Resources,
@@ -166,7 +163,7 @@ impl<W: Clone> QueueOrder<W> {
         Ok((id, self.handles(&overtaken)))
     }
 
-    /// All that those wait for whose turn a waiter has taken by joining.
+    /// Returns all locks of the heads that the waiter `id` displaced when it joined.
     pub(super) fn overtaken_by(&self, id: WaiterId) -> Vec<Resource> {
         let first_two = |queue: &Queue| {
             let mut waiters = queue.waiters.iter().copied();
@@ -177,8 +174,8 @@ impl<W: Clone> QueueOrder<W> {
         heads.flat_map(|(_, former)| self.resources(former).iter().cloned().collect::<Vec<_>>()).collect()
     }
 
-    /// Leaves the queues for good. `last` is the attempt that won the lock, if one did. Returns the waiters whose turn
-    /// it is now.
+    /// Leaves the queues and gives up the position. `last` is the attempt that acquired the lock, if any. Returns the
+    /// waiters that may now make an attempt.
     pub(super) fn leave(&mut self, id: WaiterId, last: Option<&LastAttempt>) -> Vec<W> {
         let Some(entry) = self.waiters.remove(&id) else { return Vec::new() };
         if let Some(claim) = &entry.claim {
@@ -214,7 +211,7 @@ impl<W: Clone> QueueOrder<W> {
                     queue.last = Some(last.clone());
                     queue.woken = false;
                 }
-                // Its attempt gives back what it has taken.
+                // An attempt in flight is withdrawn, which may free the lock.
                 None => queue.woken |= was_trying,
             }
         }
@@ -226,7 +223,8 @@ impl<W: Clone> QueueOrder<W> {
         waiters.iter().filter_map(|id| self.waiters.get(id)).map(|waiter| waiter.handle.clone()).collect()
     }
 
-    /// Whether it is this waiter's turn: it is the head of each of its queues, and nobody else makes an attempt there.
+    /// Returns whether this waiter may make an attempt: it is the head of all its queues, and no other waiter has an
+    /// attempt in flight there.
     pub(super) fn is_first(&self, id: WaiterId) -> bool {
         self.waiters.get(&id).is_some_and(|waiter| {
             let is_free = |queue: &Queue| queue.trying.is_none_or(|trying| trying == id);
@@ -234,7 +232,7 @@ impl<W: Clone> QueueOrder<W> {
         })
     }
 
-    /// What is known of the locks of a waiter.
+    /// Returns the combined state of the waiter's queues.
     pub(super) fn queue_state(&self, id: WaiterId) -> QueueState {
         let queues = || self.waiters.get(&id).into_iter().flat_map(|waiter| self.queues_of(&waiter.resources));
         let mut all: Option<LastAttempt> = None;
@@ -242,10 +240,10 @@ impl<W: Clone> QueueOrder<W> {
             all = match (all, &queue.last) {
                 (_, None) => return QueueState { woken: queues().any(|queue| queue.woken), last: None },
                 (None, Some(last)) => Some(last.clone()),
-                // All of the locks are needed, so the last one to become free counts. The oldest attempt knows the
-                // least.
+                // All locks are needed, so use the latest expiry. Use the oldest attempt's time, since its information
+                // is the most stale.
                 (Some(all), Some(last)) => Some(LastAttempt {
-                    // One that others share is no more than the others.
+                    // Any other outcome takes precedence over `Shared`.
                     outcome: if last.outcome == Outcome::Shared { all.outcome } else { last.outcome.clone() },
                     tried_at: all.tried_at.min(last.tried_at),
                     free_at: all.free_at.zip(last.free_at).map(|(one, other)| one.max(other)),
@@ -255,7 +253,7 @@ impl<W: Clone> QueueOrder<W> {
         QueueState { woken: queues().any(|queue| queue.woken), last: all }
     }
 
-    /// Begins an attempt. False when it is not this waiter's turn any more.
+    /// Starts an attempt. Returns false if it is no longer this waiter's turn.
     pub(super) fn begin(&mut self, id: WaiterId) -> bool {
         let is_first = self.is_first(id);
         let resources = if is_first { self.resources(id) } else { Resources::None };
@@ -269,7 +267,8 @@ impl<W: Clone> QueueOrder<W> {
         is_first
     }
 
-    /// Ends an attempt that did not win. Returns the waiters that came back meanwhile and whose turn it is.
+    /// Records a failed attempt. Returns the waiters that reclaimed an earlier position in the meantime and may now
+    /// make an attempt.
     pub(super) fn end(&mut self, id: WaiterId, last: &LastAttempt) -> Vec<W> {
         let mut next = BTreeSet::new();
         for resource in self.resources(id).iter() {
@@ -291,7 +290,8 @@ impl<W: Clone> QueueOrder<W> {
         self.is_first(first).then(|| self.waiters.get(&first)).flatten().map(|waiter| waiter.handle.clone())
     }
 
-    /// Notes that a primary has deleted a record of the lock. Once `enough` of them have, the lock may be free.
+    /// Records that a primary has deleted a record of the lock. Once `enough` primaries have, returns the waiter to
+    /// wake.
     pub(super) fn hear(&mut self, resource: &Resource, node: NodeId, enough: usize) -> Option<W> {
         let queue = self.by_resource.get_mut(resource)?;
         queue.heard.insert(node);
@@ -316,20 +316,21 @@ impl<W: Clone> QueueOrder<W> {
         self.waiters.values().map(|waiter| &waiter.handle)
     }
 
-    /// What clients that do not wait are answered.
+    /// Returns the state of the lock's queue for a request without WAIT.
     pub(super) fn view(&self, resource: &Resource) -> QueueView {
         let Some(queue) = self.by_resource.get(resource) else { return QueueView::NoQueue };
         match &queue.last {
             Some(last) => QueueView::Known(last.outcome.clone()),
             None if queue.trying.is_some() => QueueView::Awaited,
             None if queue.waiters.first().is_some_and(|first| self.is_first(*first)) => QueueView::Awaited,
-            // The head waits for another lock and has not tried for this one. It still comes before the client that
-            // asks.
+            // The head is waiting for another lock and has not tried this one, but it still has priority over the new
+            // request.
             None => QueueView::Known(Outcome::Refused),
         }
     }
 
-    /// The locks that were not announced to other proxies within `pause`; they count as announced from here on.
+    /// Returns the waiter's locks that were not announced to other proxies within the last `pause`, and marks them as
+    /// announced.
     pub(super) fn announce(&mut self, id: WaiterId, now: Moment, pause: Duration) -> Vec<Resource> {
         let Some(waiter) = self.waiters.get(&id) else { return Vec::new() };
         let mut untold = Vec::new();
@@ -348,7 +349,7 @@ impl<W: Clone> QueueOrder<W> {
         self.waiters.get(&id).map_or(Resources::None, |waiter| waiter.resources.clone())
     }
 
-    /// The longest queues among the first `looked_at`, at most so many.
+    /// Returns up to `most` of the longest queues, examining at most `looked_at` queues.
     pub(super) fn longest(&self, most: usize, looked_at: usize) -> Vec<(Resource, usize)> {
         let mut longest = BinaryHeap::new();
         for (resource, queue) in self.by_resource.iter().take(looked_at) {
@@ -360,27 +361,27 @@ impl<W: Clone> QueueOrder<W> {
         longest.into_iter().map(|Reverse((waiters, resource))| (resource.clone(), waiters)).collect()
     }
 
-    /// Whether somebody waits for one of these locks who wants it alone.
+    /// Returns whether any of these locks has an exclusive waiter.
     pub(super) fn has_exclusive(&self, resources: &[Resource]) -> bool {
         resources.iter().any(|resource| self.by_resource.get(resource).is_some_and(|queue| queue.exclusive > 0))
     }
 
-    /// The place of who comes next.
+    /// Returns the place that the next new waiter will get.
     pub(super) fn next_place(&self) -> u64 {
         self.next
     }
 
-    /// How many wait for this lock.
+    /// Returns the number of waiters for this lock.
     pub(super) fn waiters_for(&self, resource: &Resource) -> usize {
         self.by_resource.get(resource).map_or(0, |queue| queue.waiters.len())
     }
 
-    /// How many wait.
+    /// Returns the total number of waiters.
     pub(super) fn waiters(&self) -> usize {
         self.waiters.len()
     }
 
-    /// How many locks are waited for.
+    /// Returns the number of locks that have waiters.
     pub(super) fn queues(&self) -> usize {
         self.by_resource.len()
     }
@@ -390,18 +391,7 @@ impl<W: Clone> QueueOrder<W> {
     }
 }
 
-// The places in the queue of clients that may come back.
-//
-// Client libraries give up a read after some seconds, close the connection and ask again. A waiter that has given its
-// owner's name is known then, and gets its former place. While it is away nobody waits for it: all that is kept
-// is a number. One owner that asks twice for the same locks waits in one place with both requests, the later one
-// behind the earlier, since the earlier may be one of which its client has let go unnoticed.
-//
-// A place is good for one turn: who was served begins at the end of the queue again.
-//
-// Pure: the time is an argument.
-
-/// By whom, and for what, a place is claimed.
+/// The owner and the locks that identify a kept place.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct PlaceClaim {
     owner: Owner,
@@ -414,23 +404,32 @@ impl PlaceClaim {
     }
 }
 
-/// The places in the queues of clients that may come back.
+/// Keeps the queue positions of clients that may retry.
+///
+/// Client libraries time out a read after a few seconds, close the connection and send the command again. A waiter with
+/// an owner name is recognized then, and gets its previous place. Only the number is kept, so an absent waiter blocks
+/// no other. Two requests of one owner for the same locks share one place, in order of arrival, since the client may
+/// have abandoned the earlier one without the proxy noticing.
+///
+/// A place is valid for one grant: an owner that was served starts at the back of the queue again.
+///
+/// The type is pure: the time is passed as an argument.
 #[derive(Debug)]
 pub(super) struct KeptPlaces {
     of_claims: HashMap<Arc<PlaceClaim>, KeptPlace>,
-    /// Who has left, the earliest first, and until when its place is kept; those who are back are among them for as
-    /// long.
+    /// The claims of waiters that left, oldest first, with the expiry of each place. An entry stays until its expiry
+    /// even if the waiter returns.
     away: VecDeque<(Moment, Arc<PlaceClaim>)>,
-    /// Most that are remembered as away.
+    /// Maximum length of `away`.
     most: usize,
 }
 
 #[derive(Debug)]
 struct KeptPlace {
     place: u64,
-    /// How many requests stand there.
+    /// Number of requests waiting at this place.
     waiting: usize,
-    /// When it is given up, if nobody does.
+    /// When the place expires if no request is waiting at it.
     until: Moment,
 }
 
@@ -439,7 +438,7 @@ impl KeptPlaces {
         Self { of_claims: HashMap::new(), away: VecDeque::new(), most }
     }
 
-    /// Somebody comes: returns its former place, or `new` if it has none.
+    /// Registers a waiter, and returns its previous place, or `new` if it has none.
     pub(super) fn enter(&mut self, claim: &Arc<PlaceClaim>, new: u64, now: Moment) -> u64 {
         self.expire(now);
         if let Some(kept) = self.of_claims.get_mut(claim) {
@@ -450,7 +449,7 @@ impl KeptPlaces {
         new
     }
 
-    /// Who stood there leaves unserved, and may be back.
+    /// Records that a waiter left without the lock, and keeps its place in case it returns.
     pub(super) fn keep(&mut self, claim: &Arc<PlaceClaim>, place: u64, now: Moment) {
         self.expire(now);
         let Some(kept) = self.of_claims.get_mut(claim).filter(|kept| kept.place == place) else { return };
@@ -466,7 +465,7 @@ impl KeptPlaces {
         }
     }
 
-    /// Who stood there was served.
+    /// Discards the place of a waiter that was served.
     pub(super) fn give_up(&mut self, claim: &Arc<PlaceClaim>, place: u64) {
         if self.of_claims.get(claim).is_some_and(|kept| kept.place == place) {
             self.of_claims.remove(claim);
@@ -508,7 +507,7 @@ mod kept_places_tests {
     const KEPT_MS: u64 = PLACE_KEPT_FOR.as_secs() * 1_000;
 
     #[test]
-    fn who_comes_back_in_time_has_its_place_as_often_as_it_does() {
+    fn returning_in_time_keeps_the_place_repeatedly() {
         let mut places = KeptPlaces::new(10);
         let me = claim("me", "a");
         assert_eq!(places.enter(&me, 1, at(0)), 1);
@@ -522,7 +521,7 @@ mod kept_places_tests {
     }
 
     #[test]
-    fn another_owner_and_another_lock_have_places_of_their_own() {
+    fn places_are_per_owner_and_lock() {
         let mut places = KeptPlaces::new(10);
         assert_eq!(places.enter(&claim("me", "a"), 1, at(0)), 1);
         assert_eq!(places.enter(&claim("you", "a"), 2, at(0)), 2);
@@ -531,21 +530,21 @@ mod kept_places_tests {
     }
 
     #[test]
-    fn a_place_is_good_for_one_turn() {
+    fn place_is_valid_for_one_grant() {
         let mut places = KeptPlaces::new(10);
         let me = claim("me", "a");
         places.enter(&me, 1, at(0));
         places.enter(&me, 2, at(0));
         places.give_up(&me, 1);
         assert_eq!(places.enter(&me, 3, at(0)), 3);
-        // The second request of before leaves, which is no matter of the new place.
+        // The second request at the old place leaves, which does not affect the new place.
         places.keep(&me, 1, at(1));
         places.keep(&me, 3, at(1));
         assert_eq!(places.enter(&me, 4, at(2)), 3);
     }
 
     #[test]
-    fn no_more_places_are_kept_than_there_is_room_for() {
+    fn number_of_kept_places_is_bounded() {
         let mut places = KeptPlaces::new(1);
         let (one, other) = (claim("one", "a"), claim("other", "a"));
         places.enter(&one, 1, at(0));

@@ -1,4 +1,4 @@
-//! The queues against a model without any: a list of waiters, gone through from its front for every question.
+//! Tests of the wait queues, including a comparison with a reference model that scans a plain list of waiters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,11 +38,11 @@ fn no_quorum(tried_at: u64) -> LastAttempt {
     LastAttempt { outcome: Outcome::NoQuorum(reason), tried_at: at(tried_at), free_at: None }
 }
 
-/// Queues of waiters that are notified by their numbers.
+/// Wait queues in which each waiter's handle is a number.
 type Numbered = QueueOrder<u32>;
 
 impl Numbered {
-    /// At the end of its queues.
+    /// Joins at the back of the queues for `keys`.
     fn come(&mut self, keys: &str, number: u32) -> WaiterId {
         self.join(resources(keys), None, false, at(0), number).expect("room").0
     }
@@ -53,7 +53,7 @@ fn owner(name: &'static str) -> Owner {
 }
 
 #[test]
-fn who_comes_back_stands_before_who_came_later() {
+fn returning_owner_precedes_later_waiters() {
     let mut queues = Numbered::new(LIMITS);
     let me = owner("me");
     let (first, _) = queues.join(resources("a"), Some(&me), false, at(0), 1).expect("room");
@@ -65,13 +65,13 @@ fn who_comes_back_stands_before_who_came_later() {
     assert_eq!(overtaken, [2]);
     assert!(queues.is_first(back) && !queues.begin(next));
     assert_eq!(queues.leave(back, Some(&refused(30, None))), [2]);
-    // Who was served begins at the end.
+    // An owner that was served starts at the back.
     let (again, overtaken) = queues.join(resources("a"), Some(&me), false, at(31), 5).expect("room");
     assert!(overtaken.is_empty() && again > last);
 }
 
 #[test]
-fn an_attempt_under_way_is_finished_before_who_comes_back_tries() {
+fn returning_owner_waits_for_the_attempt_in_flight() {
     let mut queues = Numbered::new(LIMITS);
     let me = owner("me");
     let (first, _) = queues.join(resources("ab"), Some(&me), false, at(0), 1).expect("room");
@@ -86,7 +86,7 @@ fn an_attempt_under_way_is_finished_before_who_comes_back_tries() {
 }
 
 #[test]
-fn whoever_comes_first_is_first_in_each_of_its_queues() {
+fn earlier_waiter_is_ahead_in_all_of_its_queues() {
     let mut queues = Numbered::new(LIMITS);
     let first = queues.come("a", 1);
     let both = queues.come("ab", 2);
@@ -117,7 +117,7 @@ fn early_wake_up_is_kept_for_the_next_head_waiter() {
 }
 
 #[test]
-fn who_leaves_during_an_attempt_leaves_the_lock_to_be_tried_for() {
+fn leaving_during_an_attempt_wakes_the_next_waiter() {
     let mut queues = Numbered::new(LIMITS);
     let first = queues.come("a", 1);
     let next = queues.come("a", 2);
@@ -131,7 +131,7 @@ fn who_leaves_during_an_attempt_leaves_the_lock_to_be_tried_for() {
 }
 
 #[test]
-fn who_wins_leaves_word_of_it() {
+fn winning_attempt_is_recorded_for_the_next_waiter() {
     let mut queues = Numbered::new(LIMITS);
     let first = queues.come("ab", 1);
     let next = queues.come("b", 2);
@@ -154,7 +154,7 @@ fn newcomer_is_refused_while_the_head_waits_for_another() {
 }
 
 #[test]
-fn multi_lock_outlook_uses_the_latest_expiry() {
+fn multi_lock_state_uses_the_latest_expiry() {
     let mut queues = Numbered::new(LIMITS);
     let one = queues.come("a", 1);
     let other = queues.come("b", 2);
@@ -170,7 +170,7 @@ fn multi_lock_outlook_uses_the_latest_expiry() {
 }
 
 #[test]
-fn a_release_is_believed_when_enough_primaries_tell_of_it() {
+fn release_notice_needs_enough_distinct_primaries() {
     let node = |index| NodeId::new(index).expect("below nine");
     let mut queues = Numbered::new(LIMITS);
     let first = queues.come("a", 1);
@@ -186,7 +186,7 @@ fn a_release_is_believed_when_enough_primaries_tell_of_it() {
 }
 
 #[test]
-fn others_are_told_once_and_again_after_a_pause() {
+fn announcement_is_repeated_only_after_the_pause() {
     let second = Duration::from_secs(1);
     let mut queues = Numbered::new(LIMITS);
     let one = queues.come("a", 1);
@@ -200,18 +200,18 @@ fn others_are_told_once_and_again_after_a_pause() {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// For one of three owners, or nobody in particular.
+    /// A waiter joins, with one of three owners or with none.
     Join(String, Option<usize>),
-    /// One of those who are there, perhaps in the middle of an attempt; served or to be back.
+    /// A waiter leaves, possibly during an attempt. It was either served or may return.
     Leave(Index, bool),
-    /// Somebody begins an attempt, if it is its turn, or ends the one that it makes.
+    /// A waiter starts an attempt if it is its turn, or finishes the one that it has in flight.
     Try(Index, bool),
     Win(Index),
     Wake(char),
     WakeAll,
 }
 
-/// Half of them want their locks together with others.
+/// Half of the waiters want shared locks.
 fn shares(number: u32) -> bool {
     number.is_multiple_of(2)
 }
@@ -247,14 +247,14 @@ impl Person {
 
 #[derive(Debug, Default)]
 struct Model {
-    /// In the order of their places.
+    /// The waiters, ordered by position.
     people: Vec<Person>,
-    /// Of every key that somebody waits for: the last attempt, and whether it was woken since one began.
+    /// For every key with waiters: the last attempt, and whether the queue was woken since an attempt began.
     known: BTreeMap<char, (Option<LastAttempt>, bool)>,
 }
 
 impl Model {
-    /// Nobody who wants one of its locks stands before it or makes an attempt.
+    /// Returns whether no waiter with an overlapping key is ahead of this one or has an attempt in flight.
     fn is_first(&self, place: usize) -> bool {
         let person = &self.people[place];
         let is_in_the_way = |(at, other): (usize, &Person)| (at < place || other.trying) && other.meets(person);
@@ -275,7 +275,7 @@ impl Model {
         person
     }
 
-    /// Returns those whom a newcomer with this place has overtaken.
+    /// Inserts a waiter at its position, and returns the heads that it displaced.
     fn insert(&mut self, newcomer: Person) -> Vec<u32> {
         let firsts = newcomer.keys.chars().filter_map(|key| self.first_for(key));
         let mut overtaken: Vec<usize> = firsts.filter(|place| self.people[*place].id > newcomer.id).collect();
@@ -293,7 +293,7 @@ impl Model {
 
 proptest! {
     #[test]
-    fn queues_do_what_a_list_of_waiters_would(steps in prop::collection::vec(step(), 0..80)) {
+    fn queues_match_the_list_model(steps in prop::collection::vec(step(), 0..80)) {
         let mut queues = Numbered::new(LIMITS);
         let mut model = Model::default();
         for (now, step) in (1_u64..).zip(steps) {

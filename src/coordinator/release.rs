@@ -1,4 +1,4 @@
-//! What ends a record: RUNLOCK and RMUNLOCK, the withdrawal of what was not granted or was lost, and RBREAK.
+//! Operations that delete records: RUNLOCK, RMUNLOCK, RBREAK, and the withdrawal of failed attempts and lost locks.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::lock::{
 };
 use crate::primary::{Count, NoVoteReasons, Question, operation};
 
-/// The end of [`Coordinator::release`].
+/// The result of [`Coordinator::release`].
 #[derive(Debug)]
 pub enum Released {
     Released,
@@ -20,10 +20,10 @@ pub enum Released {
     NoQuorum(NoQuorum),
 }
 
-/// The end of [`Coordinator::release_several`].
+/// The result of [`Coordinator::release_several`].
 #[derive(Debug)]
 pub enum ReleasedSeveral {
-    /// So many were held, and are not any more.
+    /// The number of locks that the token held and that were released.
     Released(usize),
     NoQuorum(NoQuorum),
 }
@@ -42,17 +42,18 @@ impl Question<ReleaseTally> {
         self.answer(|release| release.poll().unwrap_or(ReleaseVerdict::NoQuorum))
     }
 
-    /// Who gave an answer that counts, and what was wrong with the others.
+    /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
     pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
         (self.with(ReleaseTally::answered), self.reasons())
     }
 }
 
 impl Coordinator {
-    /// Deletes `token`'s records, everywhere, sooner or later; the verdict says whether it held the lock.
+    /// Releases the lock, and returns whether `token` held it. On unreachable primaries the delete is retried in the
+    /// background.
     pub async fn release(self: Arc<Self>, resource: Resource, token: Token) -> Released {
         if let Some(lease) = self.leases.find(&resource, &token)
-            // Before anything is submitted: no renewal comes behind it.
+            // End the lease before submitting anything, so that no renewal is queued after the release.
             && !self.end_lease(&lease)
             && self.is_lost(&lease)
         {
@@ -69,7 +70,7 @@ impl Coordinator {
         released
     }
 
-    /// Deletes the token's records of all these keys, and returns how many it held.
+    /// Releases all of these locks, and returns how many of them `token` held.
     pub async fn release_several(self: Arc<Self>, resources: Arc<[Resource]>, token: Token) -> ReleasedSeveral {
         let releases = resources.iter().map(|resource| Arc::clone(&self).release(resource.clone(), token.clone()));
         let mut count = 0;
@@ -84,7 +85,7 @@ impl Coordinator {
         unsettled.map_or(ReleasedSeveral::Released(count), ReleasedSeveral::NoQuorum)
     }
 
-    /// Deletes `token`'s records where no lease has to be ended, or that has been done.
+    /// Deletes `token`'s records. The caller must already have ended the lease, if there is one.
     pub(super) async fn release_records(&self, resource: Resource, token: Token) -> Released {
         let (verdict, round) = self.release_round(&resource, &token).await;
         match verdict {
@@ -106,13 +107,13 @@ impl Coordinator {
         (verdict, round)
     }
 
-    /// Asks all primaries to delete the record.
+    /// Sends the compare-and-delete to all primaries.
     pub(super) fn submit_release(&self, resource: &Resource, token: &Token) -> Arc<Question<ReleaseTally>> {
         self.restoring.forget(resource, token);
         let quorum = self.quorum();
         let round = Question::new(ReleaseTally::new(quorum), quorum);
         let now = self.clock.now();
-        // By then every record that was asked for until now has expired.
+        // Retry until every record requested so far must have expired.
         let until = now.after(self.longest);
         let notice = self.notice_of_release(resource, now);
         for (id, node) in self.nodes(quorum) {
@@ -121,20 +122,21 @@ impl Coordinator {
             let release = operation::Release { resource, token, until, notice, ticket };
             node.submit(release.into(), self.rules.node_timeout);
         }
-        // What the head of the queue asks for now goes behind.
+        // Wake the head of the queue only now, so that its attempt is queued after the deletes.
         self.queues.released(&resource.client_name());
         round
     }
 
-    /// Takes back what an attempt may have left. When that was a lock which others have seen held, they are notified.
+    /// Deletes the records that an attempt may have left on `targets`. If `was_won` is true, other clients may have
+    /// seen the lock held, so waiters are notified.
     pub(super) fn withdraw(&self, targets: NodeSet, resource: &Resource, token: &Token, was_won: bool) {
         self.counters.withdrawals_sent.add(targets.len() as u64);
         self.log_withdrawal(targets, resource, token);
         self.submit_releases(targets.iter(), resource, token, was_won);
     }
 
-    /// Has the record deleted there, sooner or later; nobody waits for the answers. When others have seen the lock held,
-    /// they are notified.
+    /// Deletes the record on `targets` in the background, without waiting for replies. If `was_won` is true, waiters
+    /// are notified.
     pub(super) fn submit_releases(
         &self,
         targets: impl Iterator<Item = NodeId>,
@@ -144,7 +146,7 @@ impl Coordinator {
     ) {
         self.restoring.forget(resource, token);
         let now = self.clock.now();
-        // By then every record that was asked for until now has expired.
+        // Retry until every record requested so far must have expired.
         let until = now.after(self.longest);
         let notice = if was_won { self.notice_of_release(resource, now) } else { None };
         for id in targets {
@@ -158,11 +160,11 @@ impl Coordinator {
     }
 }
 
-// Ending a lock that somebody else holds, since its holder does not.
-
 impl Coordinator {
-    /// Looks who holds the lock, and releases it if that `is_meant`. The holder is notified of the loss where it asked for
-    /// it, by the other proxies' notice if its connection is theirs.
+    /// RBREAK: finds the lock's holder, and releases the lock if `is_meant` accepts its token.
+    ///
+    /// A holder that asked for NOTIFY is told of the loss. If it is connected to another proxy, a notice informs that
+    /// proxy.
     pub async fn break_lock(
         self: Arc<Self>,
         resource: Resource,
@@ -194,7 +196,7 @@ impl Coordinator {
                 Released::NotHeld
             };
         };
-        // Before anything is submitted: no renewal comes behind it.
+        // End the lease before submitting anything, so that no renewal is queued after the release.
         if let Some(held) = self.leases.find(&resource, &token)
             && held.lock().lease.lose()
         {
@@ -210,7 +212,7 @@ impl Coordinator {
         released
     }
 
-    /// A look that no quorum has answered.
+    /// Returns the error for a read that did not reach a quorum.
     fn unanswered(&self, found: &InspectTally) -> NoQuorum {
         let (mut answered, mut reasons) = (NodeSet::EMPTY, Vec::new());
         for (id, node) in self.nodes(self.quorum()) {

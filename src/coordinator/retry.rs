@@ -1,9 +1,8 @@
-//! How long to wait before the next attempt.
+//! Backoff between attempts.
 //!
-//! At a lock that nobody holds: two clients that split the votes and come back in step split them again. So each
-//! waits a random time, drawn from a range that doubles with every attempt ([`Backoff`]). At one that is held: the
-//! waiter that is first in the queue usually hears of its release, and tries again now and then for when it does not
-//! ([`Retry`]).
+//! After a split vote, two clients that retry in lockstep would split the votes again. Each therefore waits for a
+//! random time from a range that doubles with every attempt ([`Backoff`]). When the lock is held, the head of the queue
+//! is usually notified of its release, and also polls in case it is not ([`Retry`]).
 
 use std::time::Duration;
 
@@ -11,10 +10,10 @@ use tokio::time::Instant;
 
 use crate::limits::{MEMBERS_SETTLE, QUEUE_RETRY_FIRST, QUEUE_RETRY_LONGEST};
 
-/// The largest number of doublings: past it the range stays as it is.
+/// Maximum number of times that the range doubles.
 const DOUBLINGS: u32 = 6;
 
-/// The waits between the attempts of one command. Pure: the randomness is an argument.
+/// Exponential backoff with full jitter between the attempts of one command. The caller supplies the random numbers.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     longest: Duration,
@@ -22,12 +21,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// `longest` is the upper end of the first wait's range.
+    /// `longest` is the upper bound of the first delay.
     pub const fn new(longest: Duration) -> Self {
         Self { longest, doublings: 0 }
     }
 
-    /// The next wait: uniform between 1 ms and the range's upper end, which then doubles.
+    /// Returns the next delay, uniform between 1 ms and the upper bound, and then doubles the bound.
     pub fn next(&mut self, random: u64) -> Duration {
         let upper = self.longest.saturating_mul(1 << self.doublings);
         self.doublings = (self.doublings + 1).min(DOUBLINGS);
@@ -37,7 +36,7 @@ impl Backoff {
     }
 }
 
-/// The waits while the members of the set are changing, which takes them a few round trips.
+/// Backoff for retries during a membership change, which takes a few round trips.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settling {
     doublings: u32,
@@ -45,7 +44,7 @@ pub(super) struct Settling {
 }
 
 impl Settling {
-    /// The next wait; `None` when that was done for long enough.
+    /// Returns the next delay, or `None` once the time allowed for retries has passed.
     pub(super) fn next(&mut self) -> Option<Duration> {
         let is_patient = self.began.get_or_insert_with(Instant::now).elapsed() < MEMBERS_SETTLE;
         is_patient.then(|| {
@@ -55,7 +54,7 @@ impl Settling {
         })
     }
 
-    /// Waits a moment. False when that was done for long enough.
+    /// Sleeps for the next delay. Returns false, without sleeping, once the time allowed for retries has passed.
     pub(super) async fn pause(&mut self) -> bool {
         let Some(wait) = self.next() else { return false };
         tokio::time::sleep(wait).await;
@@ -63,7 +62,7 @@ impl Settling {
     }
 }
 
-/// The waits between the attempts of a queue's first, as long as nothing is heard. Pure: the randomness is an argument.
+/// The polling backoff of a queue's head while no release is reported. The caller supplies the random numbers.
 #[derive(Debug, Clone)]
 pub(super) struct Retry {
     longest: Duration,
@@ -74,7 +73,7 @@ impl Retry {
         Self { longest: QUEUE_RETRY_FIRST }
     }
 
-    /// The next wait: between half and all of a length that doubles up to [`QUEUE_RETRY_LONGEST`].
+    /// Returns the next delay: between half and all of a bound that doubles up to [`QUEUE_RETRY_LONGEST`].
     pub(super) fn next(&mut self, random: u64) -> Duration {
         let half = self.longest / 2;
         self.longest = (self.longest * 2).min(QUEUE_RETRY_LONGEST);
@@ -91,7 +90,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_wait_lies_in_its_range_and_both_ends_are_reached(longest_ms in 1_u64..=10_000, random in any::<u64>()) {
+        fn backoff_stays_in_its_range_and_reaches_both_bounds(longest_ms in 1_u64..=10_000, random in any::<u64>()) {
             let mut backoff = Backoff::new(Duration::from_millis(longest_ms));
             for attempt in 0..12 {
                 let upper = Duration::from_millis(longest_ms << attempt.min(DOUBLINGS));

@@ -1,9 +1,9 @@
-//! One attempt over all primaries: the meeting point of the task that waits for a verdict and the links that bring
-//! the votes.
+//! The shared state of one acquire attempt, between the task that waits for the verdict and the links that deliver the
+//! votes.
 //!
-//! A vote is counted in the task that brought it, under a lock that is held for a few comparisons; the waiting task is
-//! woken once, when there is something for it to do. What arrives later is counted as well (it shows where a token may
-//! still lie) but changes no verdict.
+//! Each vote is counted by the task that received it, under a mutex that is held for a few comparisons. The waiting
+//! task is woken only when it has something to do. Votes that arrive after the verdict are still counted, because they
+//! show which primaries may hold the token, but they never change it.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -19,7 +19,7 @@ use crate::lock::{
 };
 use crate::primary::{Ballot, NO_REASONS, NoVoteReason, NoVoteReasons, Ticket, Watched};
 
-/// When something began and how long it counts: what a validity is made of.
+/// The inputs from which a validity is computed: the start time, the ttl and the drift.
 #[derive(Debug, Clone, Copy)]
 pub struct ValidityWindow {
     pub started: Moment,
@@ -28,60 +28,61 @@ pub struct ValidityWindow {
 }
 
 impl ValidityWindow {
-    /// What is left at `now`.
+    /// Returns the validity remaining at `now`, or `None` if it has expired.
     pub fn validity(&self, now: Moment) -> Option<Validity> {
         Validity::at(now, self.started, self.ttl, self.drift)
     }
 
-    /// Whether votes come too late at `now`, whatever is left of the ttl.
+    /// Returns whether the round has exceeded its maximum duration. Votes no longer count then, even if validity
+    /// remains.
     pub(super) fn is_overdue(&self, now: Moment) -> bool {
         now > self.started.after(ROUND_LONGEST)
     }
 }
 
-/// What the task that drives an attempt must do.
+/// The next action for the task that drives an attempt.
 pub(super) enum Work {
     /// Take over the [owner's records](AcquireRound::own_records).
     TakeOver,
-    /// Raise this new number on these primaries.
+    /// Raise this new fencing number on these primaries.
     Raise(FenceNumber, NodeSet),
     Done(AcquireVerdict),
 }
 
-/// One attempt at a lock.
+/// One attempt to acquire one key.
 pub(super) struct AcquireRound {
     pub(super) window: ValidityWindow,
     pub(super) quorum: Quorum,
     clock: Clock,
-    /// Whether the state has a forecast.
+    /// Whether the state has a forecast. Stored here so that it can be checked without the mutex.
     foresees: bool,
     state: Watched<AcquireState>,
 }
 
 struct AcquireState {
     core: AcquireTally,
-    /// The quorum.
+    /// Number of votes needed for a quorum.
     needed: usize,
-    /// Own records to be taken over which the driving task has not fetched yet.
+    /// Records of the same owner to take over, which the driving task has not fetched yet.
     to_take_over: Vec<(NodeId, Bytes)>,
-    /// The number that the grant is to have, where one is wanted.
+    /// The fencing state, if a fencing token was requested.
     fence: Option<Box<Fence>>,
-    /// A number to be raised which the driving task has not fetched yet.
+    /// A fencing number to raise, which the driving task has not fetched yet.
     to_raise: Option<(FenceNumber, NodeSet)>,
-    /// The number of a grant.
+    /// The fencing token of the grant, once it is settled.
     fenced: Option<FenceNumber>,
     verdict: Option<AcquireVerdict>,
-    /// Where a request has left.
+    /// Primaries to which a request was sent.
     sent: NodeSet,
-    /// Where a take-over may have left.
+    /// Primaries to which a take-over may have been sent.
     take_overs_sent: NodeSet,
-    /// No request may leave any more.
+    /// Whether further requests are forbidden.
     closed: bool,
-    /// Boxed, since usually there are none.
+    /// The reasons why primaries did not vote. Boxed, since usually there are none.
     reasons: Option<Box<NoVoteReasons>>,
-    /// When what was in the way ends by itself; for who waits in the queue.
+    /// When the conflicting records expire. Tracked only for the head of a wait queue.
     forecast: Option<Box<Forecast>>,
-    /// Who wants to know, once every primary has been heard of, where the token was never set.
+    /// Called once every primary has a vote, with the primaries that never stored the token.
     on_complete: Option<OnComplete>,
 }
 
@@ -123,7 +124,7 @@ impl AcquireRound {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<AcquireVote>>, node)
     }
 
-    /// The ticket of a question that takes nothing.
+    /// Returns a ticket for a read, which does not set the key.
     pub(super) fn look_ticket(self: &Arc<Self>, node: NodeId) -> Ticket<InspectVote> {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<InspectVote>>, node)
     }
@@ -132,33 +133,33 @@ impl AcquireRound {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<TakeOverVote>>, node)
     }
 
-    /// The ticket of a raise behind a request that can be a vote.
+    /// Returns a ticket for the raise that directly follows a SET or take-over.
     pub(super) fn raise_ticket(self: &Arc<Self>, node: NodeId) -> Ticket<RaiseVote> {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<RaiseVote>>, node)
     }
 
-    /// The ticket of a raise of a new number.
+    /// Returns a ticket for a fencing retry with the larger `number`.
     pub(super) fn raise_anew_ticket(self: &Arc<Self>, node: NodeId, number: FenceNumber) -> Ticket<RaiseVote> {
         Ticket::new(Arc::new(DrawnAnew { round: Arc::clone(self), number }), node)
     }
 
-    /// The number to be raised behind the take-over of records on these primaries; `None` when none is wanted.
+    /// Returns the number to raise after a take-over on `nodes`, or `None` if no fencing token was requested.
     pub(super) fn number_for_take_over(
         &self,
         nodes: NodeSet,
         clock: impl FnOnce() -> FenceNumber,
     ) -> Option<FenceNumber> {
-        // The clocks are read before the lock is taken.
+        // Read the primaries' clocks without holding the mutex.
         let clock = self.state.with(|state| state.fence.is_some()).then(clock)?;
         self.state.with(|state| state.fence.as_mut().map(|fence| fence.for_take_over(nodes, clock)))
     }
 
-    /// The number of the grant, if it has one.
+    /// Returns the grant's fencing token, if it has one.
     pub(super) fn fence(&self) -> Option<FenceNumber> {
         self.state.with(|state| state.fenced)
     }
 
-    /// What there is to do. Where that is nothing, `waker` is woken when there is.
+    /// Returns the next action. If there is none yet, `waker` is woken when there is one.
     pub(super) fn work(&self, waker: &Waker) -> Option<Work> {
         self.state.poll(waker, |state| match state.verdict {
             Some(verdict) => Some(Work::Done(verdict)),
@@ -167,17 +168,17 @@ impl AcquireRound {
         })
     }
 
-    /// The owner's records that are to be taken over, each given once.
+    /// Returns the owner's records to take over. Each is returned only once.
     pub(super) fn own_records(&self) -> Vec<(NodeId, Bytes)> {
         self.state.with(|state| std::mem::take(&mut state.to_take_over))
     }
 
-    /// Waits until every primary has been heard of: those that are silent are, when their time is over.
+    /// Waits until every primary has replied or timed out.
     pub(super) async fn complete(&self) {
         self.state.wait(|state| state.core.is_complete().then_some(())).await;
     }
 
-    /// Ends the attempt: its client has left. The verdict that stands from then on.
+    /// Ends the attempt because its client has disconnected, and returns the final verdict.
     pub(super) fn abandon(&self) -> AcquireVerdict {
         self.state.with(|state| {
             state.core.abandon();
@@ -185,11 +186,11 @@ impl AcquireRound {
         })
     }
 
-    /// Lets no further request leave, and says where the token may lie and must be withdrawn.
+    /// Prevents further requests, and returns the primaries from which the token must be withdrawn.
     pub(super) fn close(&self) -> NodeSet {
         self.state.with(|state| {
             state.closed = true;
-            // A take-over that was only planned is no reason to leave records behind.
+            // A take-over that was planned but never sent must not prevent the withdrawal.
             for node in state.core.taken_over().without(state.take_overs_sent).iter() {
                 state.core.handle_take_over_vote(node, TakeOverVote::Unsent);
             }
@@ -198,33 +199,34 @@ impl AcquireRound {
         })
     }
 
-    /// Whether a quorum bore the token, in time or not, with a number or without: others may have seen the lock held.
+    /// Returns whether a quorum stored the token, even if too late or without a fencing token. If so, other clients may
+    /// have seen the lock held.
     pub(super) fn was_won(&self) -> bool {
         self.state.with(|state| state.core.granted().len() >= state.needed)
     }
 
-    /// Whether holders of a shared lock are in the way.
+    /// Returns whether any primary reported a shared lock.
     pub(super) fn meets_readers(&self) -> bool {
         self.state.with(|state| state.core.meets_readers())
     }
 
-    /// What this primary has said so far, in a word for logs.
+    /// Returns the name of this primary's current vote, for logs.
     pub(super) fn vote_name(&self, node: NodeId) -> &'static str {
         self.state.with(|state| state.core.vote_name(node))
     }
 
-    /// When what was in the way will be gone, by the answers so far.
+    /// Returns the expiry times of the conflicting records, from the replies so far.
     pub(super) fn forecast(&self) -> Forecast {
         self.state.with(|state| state.forecast.as_deref().cloned().unwrap_or(Forecast::UNKNOWN))
     }
 
-    /// Where the token certainly was never set, as far as is known by now, and where a record was to be taken over.
+    /// Returns the primaries known so far never to have stored the token, and those that were sent a take-over.
     pub(super) fn never_set(&self) -> (NodeSet, NodeSet) {
         self.state.with(|state| (state.core.never_set(), state.core.taken_over()))
     }
 
-    /// Reports to `on_complete`, once every primary has been heard of, where the token was never set. At once when that is
-    /// so.
+    /// Calls `on_complete` with the primaries that never stored the token, once every primary has a vote. If that is
+    /// already the case, calls it immediately.
     pub(super) fn when_complete(&self, on_complete: impl FnOnce(NodeSet) + Send + 'static) {
         let known = self.state.with(|state| {
             if state.core.is_complete() {
@@ -238,12 +240,12 @@ impl AcquireRound {
         }
     }
 
-    /// The record that a quorum has shown in place of this attempt's.
+    /// Returns the other holder's record, if a quorum reported the same one.
     pub(super) fn holder(&self) -> Option<Bytes> {
         self.state.with(|state| state.core.holder())
     }
 
-    /// Where the records that were taken over may still lie.
+    /// Returns the take-overs to send to the remaining primaries that may still hold a replaced record.
     pub(super) fn follow_up(&self) -> Vec<(NodeId, Bytes)> {
         self.state.with(|state| state.core.follow_up())
     }
@@ -252,20 +254,20 @@ impl AcquireRound {
         self.state.with(|state| state.core.took_over())
     }
 
-    /// Whether the lock was won, and no number for it.
+    /// Returns whether the lock was won but its fencing token was not settled.
     pub(super) fn lacks_number(&self) -> bool {
         self.state
             .with(|state| state.fence.is_some() && state.fenced.is_none() && state.core.granted().len() >= state.needed)
     }
 
-    /// How many primaries gave an answer that counts, and what was wrong with the others.
+    /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
     pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
         self.state.with(|state| (state.core.answered(), state.reasons.as_deref().cloned().unwrap_or(NO_REASONS)))
     }
 }
 
 impl AcquireState {
-    /// Asks the core for the next step; returns the verdict, or `Abandoned` while there is none.
+    /// Advances the tally. Returns the verdict, or `Abandoned` if there is none yet.
     fn poll(&mut self, round: &AcquireRound) -> AcquireVerdict {
         let ValidityWindow { started, ttl, drift } = round.window;
         match self.core.poll(round.clock.now(), started, ttl, drift) {
@@ -273,8 +275,9 @@ impl AcquireState {
             AcquireStep::TakeOver(found) => self.to_take_over.extend(found),
             AcquireStep::Done(AcquireVerdict::Granted) if self.fence.is_some() => return self.poll_fence(round),
             AcquireStep::Done(verdict) => {
-                // Once it is lost, what has not left yet must not: it would only have to be withdrawn again. A won one
-                // is the safer for every record, and one without a quorum wants to hear from all, to say what is wrong.
+                // Once the attempt is lost, drop its unsent requests: they would only have to be withdrawn. Keep
+                // sending after a grant, where every extra record adds safety, and after `NoQuorum`, whose error
+                // reports on every primary.
                 self.closed |= !matches!(verdict, AcquireVerdict::Granted | AcquireVerdict::NoQuorum);
                 self.verdict = Some(verdict);
             }
@@ -282,7 +285,7 @@ impl AcquireState {
         self.verdict.unwrap_or(AcquireVerdict::Abandoned)
     }
 
-    /// The lock is won: asks for the next step towards its number.
+    /// Advances the fencing state machine after the lock has been won.
     fn poll_fence(&mut self, round: &AcquireRound) -> AcquireVerdict {
         let (granted, outstanding) = (self.core.granted(), self.core.outstanding());
         let is_left = round.window.validity(round.clock.now()).is_some();
@@ -292,7 +295,8 @@ impl AcquireState {
                 self.verdict = Some(AcquireVerdict::Granted);
             }
             Some(FenceStep::Raise(number, nodes)) => {
-                // The same number may go to one more before the driving task has fetched it; a larger one never does.
+                // More primaries may be added for the same number before the driving task fetches it. A larger number
+                // is never chosen in that time.
                 let waiting = self.to_raise.map_or(NodeSet::EMPTY, |(_, waiting)| waiting);
                 self.to_raise = Some((number, waiting.iter().chain(nodes.iter()).collect()));
             }
@@ -335,7 +339,7 @@ impl AcquireRound {
         }
     }
 
-    /// Counts the answer to the raise of a new number.
+    /// Counts a reply to a fencing retry.
     fn count_raise(&self, node: NodeId, reason: Option<NoVoteReason>, vote: impl FnOnce(&mut Fence)) {
         self.state.change(|state| {
             state.note_reason(node, reason);
@@ -350,7 +354,7 @@ impl AcquireRound {
         });
     }
 
-    /// Notes when the record that is in the way will be gone: so long after now.
+    /// Records that the conflicting record on `node` expires `left` from now.
     fn note_left(&self, node: NodeId, left: Option<Duration>) {
         self.state.with(|state| {
             if let Some(forecast) = &mut state.forecast {
@@ -369,14 +373,12 @@ impl AcquireRound {
     }
 }
 
-// How the votes of an attempt are cast, one kind of request after the other.
-
 impl Ballot<AcquireVote> for AcquireRound {
     fn may_send(&self, node: NodeId) -> bool {
         AcquireRound::may_send(self, node)
     }
 
-    /// Not when it is decided: who has the lock may have released it already.
+    /// No resend after the verdict: the holder may already have released the lock.
     fn may_repeat(&self, _node: NodeId) -> bool {
         self.state.with(|state| !state.closed && state.verdict.is_none())
     }
@@ -391,7 +393,7 @@ impl Ballot<AcquireVote> for AcquireRound {
 
     fn cast(&self, node: NodeId, vote: AcquireVote, reason: Option<NoVoteReason>) {
         if self.foresees && vote == AcquireVote::Granted {
-            // If it is not won, it is given back at once.
+            // If the attempt fails, this record is withdrawn immediately, so the key counts as free now.
             self.note_left(node, Some(Duration::ZERO));
         }
         self.count(node, reason, |core| core.handle_vote(node, vote));
@@ -403,7 +405,7 @@ impl Ballot<AcquireVote> for AcquireRound {
 }
 
 impl Ballot<InspectVote> for AcquireRound {
-    /// Who only looks leaves nothing that would have to be withdrawn.
+    /// A read leaves nothing to withdraw, so it is not recorded as sent.
     fn may_send(&self, _node: NodeId) -> bool {
         self.state.with(|state| !state.closed)
     }
@@ -416,7 +418,7 @@ impl Ballot<InspectVote> for AcquireRound {
         self.window.is_overdue(self.clock.now())
     }
 
-    /// Where nothing is found nobody is seen to hold the lock, and who only looks does not get it either.
+    /// A free key counts as held by an unknown holder: it shows no holder, but a read does not acquire it either.
     fn cast(&self, node: NodeId, vote: InspectVote, reason: Option<NoVoteReason>) {
         let vote = match vote {
             InspectVote::Held(holder, _) => AcquireVote::Held(holder),
@@ -440,7 +442,8 @@ impl Ballot<RaiseVote> for AcquireRound {
         self.window.is_overdue(self.clock.now())
     }
 
-    /// Comes before the vote that it stands behind; a silent one shows in that.
+    /// This is called before the vote of the SET or take-over that the raise follows. That vote also reports a missing
+    /// reply.
     fn cast(&self, node: NodeId, vote: RaiseVote, _reason: Option<NoVoteReason>) {
         if let RaiseVote::Raised(before, ours) = vote {
             self.state.with(|state| state.fence.as_mut().map(|fence| fence.handle_first(node, before, ours)));
@@ -449,7 +452,7 @@ impl Ballot<RaiseVote> for AcquireRound {
 }
 
 impl Ballot<TakeOverVote> for AcquireRound {
-    /// Nothing is signed for an attempt that has failed: the former grant may rest on that record.
+    /// A failed attempt must not take a record over: the owner's previous grant may depend on it.
     fn may_send(&self, node: NodeId) -> bool {
         self.state.with(|state| {
             let may = !state.closed && state.verdict.is_none_or(|verdict| verdict == AcquireVerdict::Granted);
@@ -473,14 +476,14 @@ impl Ballot<TakeOverVote> for AcquireRound {
     }
 }
 
-/// The raise of a new number.
+/// The ballot for a fencing retry with a larger number.
 struct DrawnAnew {
     round: Arc<AcquireRound>,
     number: FenceNumber,
 }
 
 impl Ballot<RaiseVote> for DrawnAnew {
-    /// It can do no harm, wherever it arrives.
+    /// A raise is harmless on any primary at any time.
     fn may_send(&self, _node: NodeId) -> bool {
         true
     }

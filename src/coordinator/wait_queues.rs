@@ -1,7 +1,7 @@
-//! The wait queues of this proxy, shared by all its clients, and what is known of the queues of other proxies.
+//! The wait queues of this proxy, shared by all of its clients, and what it knows about the queues of other proxies.
 //!
-//! One mutex guards them. It is held for a few look-ups, never across a wait, and waiters are notified after it. A
-//! proxy on which nobody waits does not take it: two counters beside it are enough.
+//! One mutex guards all of it. It is held for a few lookups and never across an await, and waiters are notified after
+//! it is released. A proxy without waiters does not take it: two atomic counters provide a fast path.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,13 +19,13 @@ use crate::counters::Counters;
 use crate::lock::{Moment, NodeId, NodeSet, Owner, Quorum, Resource};
 use crate::primary::{Notice, NoticeKind};
 
-/// The wait queues of this proxy, as all its clients share them.
+/// The wait queues of this proxy, shared by all of its clients.
 #[derive(Debug)]
 pub(super) struct WaitQueues {
     state: Mutex<AllQueues>,
-    /// How many queues there are.
+    /// Number of queues.
     queues: AtomicUsize,
-    /// How many locks are known to be waited for at other proxies.
+    /// Number of locks known to have waiters on other proxies.
     others: AtomicUsize,
     quorum: Quorum,
     clock: Clock,
@@ -36,13 +36,13 @@ pub(super) struct WaitQueues {
 struct AllQueues {
     queues: QueueOrder<Arc<Notify>>,
     others: Others,
-    /// Clients that ask without waiting, while the first attempt of a queue is under way.
+    /// Requests without WAIT that are waiting for the result of a queue's first attempt.
     asking: HashMap<Resource, Vec<oneshot::Sender<Outcome>>>,
-    /// The primaries that report releases.
+    /// The primaries on which this proxy is subscribed to notices.
     subscribed: NodeSet,
-    /// How long an attempt takes, by the last one.
+    /// The duration of the last attempt.
     round_trip: Duration,
-    /// Nobody waits any more: the proxy is about to end.
+    /// Whether the queues are closed because the proxy is shutting down.
     closed: bool,
 }
 
@@ -53,12 +53,12 @@ pub(super) enum NoPlace {
     Closed,
 }
 
-/// The answer of a queue to a client that does not wait.
+/// A queue's answer to a request without WAIT.
 pub(super) enum QueueAnswer {
     /// There is no queue.
     NoQueue,
     Known(Outcome),
-    /// Comes when the first attempt has ended; an error when the queue is gone before.
+    /// The outcome is sent when the first attempt finishes. The channel closes if the queue disappears before then.
     Later(oneshot::Receiver<Outcome>),
 }
 
@@ -76,20 +76,21 @@ impl WaitQueues {
         Self { state: Mutex::new(state), queues, others, quorum, clock, counters }
     }
 
-    /// From now on so many may wait.
+    /// Updates the limits on waiters.
     pub(super) fn set_limits(&self, limits: QueueLimits) {
         self.lock().queues.set_limits(limits);
     }
 
-    /// Whether anybody waits here.
+    /// Returns whether this proxy has any waiters.
     ///
-    /// A release asks this after its deletions are in the links' inboxes. A waiter whose request went in before one of
-    /// them is seen here, by the inbox's own mutex. One whose request went in behind all of them finds the lock free.
+    /// A release calls this after putting its deletes in the links' inboxes, so no wake-up is lost. If a waiter's
+    /// request entered an inbox before one of the deletes, that inbox's mutex makes the waiter visible here. If it
+    /// entered after all of them, it finds the lock free.
     pub(super) fn has_queues(&self) -> bool {
         self.queues.load(Ordering::Acquire) > 0
     }
 
-    /// Joins the queues for these locks: at their ends, unless this owner was in them a moment ago.
+    /// Joins the queues for these locks: at the back, or at the owner's previous position if it left only recently.
     pub(super) fn join(
         &self,
         resources: Resources,
@@ -104,7 +105,8 @@ impl WaitQueues {
             let joined = state.queues.join(resources, owner, shares, now, Arc::clone(&notify));
             let (id, overtaken) = joined.map_err(|Full| NoPlace::Full)?;
             if !overtaken.is_empty() && !state.asking.is_empty() {
-                // Whose turn that was, makes no attempt at its other locks for now either.
+                // The displaced head will not attempt its other locks for now, so answer the requests that await its
+                // result.
                 let resources = state.queues.overtaken_by(id);
                 state.report(&resources, None);
             }
@@ -114,7 +116,7 @@ impl WaitQueues {
         Ok(QueuePosition { queues: self, id, notify, is_served: false })
     }
 
-    /// What the queues for these locks answer a client that does not wait.
+    /// Returns the answer of these locks' queues to a request without WAIT.
     pub(super) fn ask(&self, resources: &[Resource]) -> QueueAnswer {
         if !self.has_queues() {
             return QueueAnswer::NoQueue;
@@ -135,7 +137,7 @@ impl WaitQueues {
         answer
     }
 
-    /// Whether anybody waits for one of these locks.
+    /// Returns whether any of these locks has a waiter.
     pub(super) fn are_there(&self, resources: &[Resource]) -> bool {
         self.has_queues() && {
             let state = self.lock();
@@ -143,12 +145,13 @@ impl WaitQueues {
         }
     }
 
-    /// Whether somebody waits here for one of these locks who wants it alone.
+    /// Returns whether any of these locks has an exclusive waiter on this proxy.
     pub(super) fn has_exclusive(&self, resources: &[Resource]) -> bool {
         self.has_queues() && self.lock().queues.has_exclusive(resources)
     }
 
-    /// Whether somebody elsewhere is kept out of one of these locks, and comes before who asks for it now to share it.
+    /// Returns whether a writer on another proxy is blocked on one of these locks, and so has priority over a new
+    /// reader.
     pub(super) fn others_are_kept_out(&self, resources: &[Resource]) -> bool {
         self.are_kept_out(resources, QueueOrder::next_place)
     }
@@ -161,12 +164,12 @@ impl WaitQueues {
         }
     }
 
-    /// How many wait for this lock.
+    /// Returns the number of waiters for this lock.
     pub(super) fn waiters_for(&self, resource: &Resource) -> usize {
         if self.has_queues() { self.lock().queues.waiters_for(resource) } else { 0 }
     }
 
-    /// The longest queues among the first `looked_at`, at most so many.
+    /// Returns up to `most` of the longest queues, examining at most `looked_at` queues.
     pub(super) fn longest(&self, most: usize, looked_at: usize) -> Vec<(Resource, usize)> {
         if self.has_queues() { self.lock().queues.longest(most, looked_at) } else { Vec::new() }
     }
@@ -176,7 +179,7 @@ impl WaitQueues {
         self.others.load(Ordering::Relaxed) > 0 && self.change(|state| state.others.wait_for(resource, now))
     }
 
-    /// The lock was released through this proxy: the head of its queue tries for it.
+    /// Wakes the head of the lock's queue after a release through this proxy.
     pub(super) fn released(&self, resource: &Resource) {
         if self.has_queues() {
             let first = self.change(|state| state.queues.wake(resource));
@@ -184,7 +187,7 @@ impl WaitQueues {
         }
     }
 
-    /// Another proxy's notice came from a primary.
+    /// Handles another proxy's notice, received from the primary `node`.
     pub(super) fn hear(&self, notice: Notice, node: NodeId, now: Moment) {
         let Notice { kind, sender, resource } = notice;
         match kind {
@@ -209,13 +212,13 @@ impl WaitQueues {
                 });
                 notify_all(first);
             }
-            // Its release is reported like any other.
+            // The release that goes with it has its own notice.
             NoticeKind::Broken => {}
         }
     }
 
-    /// This primary reports releases from here on, or does not any more. Earlier releases may have been missed, so the
-    /// head of every queue tries once more.
+    /// Records that the subscription to this primary's notices has started or ended. When it starts, earlier releases
+    /// may have been missed, so the head of every queue is woken.
     pub(super) fn subscribed(&self, node: NodeId, reports: bool) {
         let firsts = self.change(|state| {
             if reports {
@@ -228,7 +231,7 @@ impl WaitQueues {
         notify_all(firsts);
     }
 
-    /// Nobody waits from here on.
+    /// Closes the queues: wakes all waiters and rejects new ones.
     pub(super) fn close(&self) {
         let everybody: Vec<_> = self.change(|state| {
             state.closed = true;
@@ -255,12 +258,14 @@ impl WaitQueues {
 }
 
 impl AllQueues {
-    /// How many primaries are believed: a quorum, or those that report at all, if they are fewer.
+    /// Returns how many primaries must deliver a notice before it takes effect: a quorum, or all subscribed primaries
+    /// if there are fewer.
     fn enough(&self, quorum: Quorum) -> usize {
         self.subscribed.len().min(quorum.needed())
     }
 
-    /// Answers the clients that ask about these locks. `last` is the last attempt of a queue that is gone.
+    /// Answers the requests without WAIT that await a result for these locks. `last` is used if the queue no longer
+    /// exists.
     fn report(&mut self, resources: &[Resource], last: Option<&LastAttempt>) {
         if self.asking.is_empty() {
             return;
@@ -281,7 +286,7 @@ impl AllQueues {
     }
 }
 
-/// Outside of the mutex, since the waiters may run at once.
+/// Wakes waiters. Call this without holding the mutex, since they may run immediately.
 fn notify_all(waiters: impl IntoIterator<Item = Arc<Notify>>) {
     waiters.into_iter().for_each(|notify| notify.notify_one());
 }
@@ -292,17 +297,17 @@ pub(super) struct QueuePosition<'a> {
     queues: &'a WaitQueues,
     id: WaiterId,
     notify: Arc<Notify>,
-    /// It is not kept for a client that comes back.
+    /// Whether the waiter was served, in which case its position is not kept for a retry.
     is_served: bool,
 }
 
-/// How things stand for a waiter.
+/// A waiter's status in its queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
     /// Other waiters come first.
     Behind,
     First,
-    /// Nobody waits any more.
+    /// The queues are closed because the proxy is shutting down.
     Closed,
 }
 
@@ -316,7 +321,7 @@ impl QueuePosition<'_> {
         }
     }
 
-    /// Waits until something may have changed. Nothing that happens between two waits is missed.
+    /// Waits until the waiter's status may have changed. Notifications between two calls are not lost.
     pub(super) async fn called(&self) {
         self.notify.notified().await;
     }
@@ -334,7 +339,7 @@ impl QueuePosition<'_> {
         self.queues.lock().queues.announce(self.id, now, pause)
     }
 
-    /// How long to hold back, when it is the turn of another proxy's queue.
+    /// Returns how long to pause if it is the turn of another proxy's queue.
     pub(super) fn hold_back(&self, now: Moment, random: impl FnOnce() -> u64) -> Option<Duration> {
         if self.queues.others.load(Ordering::Relaxed) == 0 {
             return None;
@@ -347,17 +352,17 @@ impl QueuePosition<'_> {
         due.then(|| hold_back(round_trip, random()))
     }
 
-    /// Whether somebody elsewhere is kept out by who shares the locks, and comes before this waiter.
+    /// Returns whether a writer on another proxy is blocked by readers, and has priority over this waiter.
     pub(super) fn others_are_kept_out(&self) -> bool {
         self.queues.are_kept_out(&self.resources(), |_| self.id.place)
     }
 
-    /// Begins an attempt. False when a waiter has come back to a position before this one.
+    /// Starts an attempt. Returns false if a returning waiter has reclaimed a position ahead of this one.
     pub(super) fn begin(&self) -> bool {
         self.queues.lock().queues.begin(self.id)
     }
 
-    /// Ends an attempt that did not win, after so long.
+    /// Records a failed attempt, which lasted for `took`.
     pub(super) fn end(&self, last: &LastAttempt, took: Duration) {
         let mut state = self.queues.lock();
         state.round_trip = took;
@@ -368,12 +373,12 @@ impl QueuePosition<'_> {
         notify_all(next);
     }
 
-    /// Leaves without a trace: the owner had the lock already.
+    /// Leaves the queues without recording a result or keeping the position, because the owner already held the lock.
     pub(super) fn served(mut self) {
         self.is_served = true;
     }
 
-    /// Leaves with the lock, after so long.
+    /// Leaves the queues after a successful attempt, which lasted for `took`.
     pub(super) fn won(self, last: &LastAttempt, took: Duration) {
         let resources = self.resources();
         let firsts = self.queues.change(|state| {

@@ -1,9 +1,10 @@
-//! Waiting for a lock.
+//! Waiting for a lock (the WAIT option).
 //!
-//! Only the head of a queue asks the primaries ([`HeadWaiter`]), so a thousand waiters cost as
-//! much as one. The others sleep until it is their turn or their time is up.
+//! Only the head of a queue sends requests to the primaries ([`HeadWaiter`]), so a thousand waiters cost as much as
+//! one. The others sleep until they become the head or time out.
 //!
-//! A waiter is a future in its client's task, not a task. Dropping it leaves the queue and notifies the next waiter.
+//! A waiter is a future in its client's task, not a separate task. Dropping it leaves the queue and notifies the next
+//! waiter.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,10 +24,10 @@ use crate::counters::ErrorKind;
 use crate::limits::QUEUE_ANNOUNCED_FOR;
 use crate::lock::{AcquireVerdict, Forecast, Moment, Resource};
 
-/// What a client waits for.
+/// The state of a waiting request.
 struct Waiter {
     request: AcquireRequest,
-    /// It outlasts the times in which another one is the head.
+    /// Stored here so that it survives periods in which another waiter is the head.
     estimate: ExpiryEstimate,
 }
 
@@ -39,29 +40,29 @@ impl From<Outcome> for Decided {
     }
 }
 
-/// The end of a waiter.
+/// The result of a wait.
 pub(super) enum Waited {
     Won(Attempt),
-    /// Its time was over.
+    /// The wait timed out.
     Expired(Outcome),
-    /// Its client left, or its connection is about to be closed. Nobody knows whether it would have got the lock in
-    /// time.
+    /// The client disconnected, or its connection is about to be closed. It is unknown whether it would have acquired
+    /// the lock in time.
     Abandoned,
     NoPlace(NoPlace),
 }
 
 impl Coordinator {
-    /// RLOCK … WAIT: takes the lock in the queue. The future is small, since thousands of them may sleep.
+    /// RLOCK … WAIT: waits in the queue for the lock. The future is kept small, since thousands of them may be pending.
     pub fn acquire_in_queue(
         self: Arc<Self>,
         request: AcquireRequest,
         client: Arc<ClientPresence>,
     ) -> impl Future<Output = Acquired> + Send + use<> {
-        // Made before the future, which would keep the arguments beside it.
+        // Built outside the future, which would otherwise store the arguments as well.
         let mut waiter = Waiter { request, estimate: ExpiryEstimate::default() };
         async move {
             if client.is_wait_cancelled() {
-                // It is tried once, but a refusal is no answer to it: the client wanted to wait.
+                // Make one attempt, but report a refusal as a cancelled wait: the client asked to wait.
                 waiter.request.wait = Duration::ZERO;
                 return match Box::pin(self.acquire(waiter.request, Arc::clone(&client))).await {
                     Acquired::Refused => wait_cancelled(&client),
@@ -93,8 +94,11 @@ impl Coordinator {
         }
     }
 
-    /// RLOCK without WAIT where there is a queue: answered as the queue's last attempt was, without one of its own. But
-    /// an owner takes over what it holds already. `None`: there is no queue any more, nor a word of it.
+    /// Answers a request without WAIT from the last result of the lock's queue, instead of making an attempt. An owner
+    /// still takes over a lock that it already holds.
+    ///
+    /// Returns `None` if the caller must make its own attempt: the queue is gone and left no result, or the request can
+    /// share the lock with its current holders.
     pub(super) async fn answer_from_queue(
         self: &Arc<Self>,
         request: &AcquireRequest,
@@ -109,7 +113,7 @@ impl Coordinator {
                 return Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
             }
             match self.look(request, client).await {
-                // For a client that has left that was its one try.
+                // A client that has disconnected gets only this one attempt.
                 Decided::Held | Decided::Split if !client.has_left() => {}
                 decided => return Some(decided),
             }
@@ -122,14 +126,15 @@ impl Coordinator {
         Some(outcome.into())
     }
 
-    /// Takes over what the waiter's owner holds already. An owner never waits for its own lock.
+    /// Takes over the lock if the waiter's owner already holds it. An owner never waits for its own lock.
     async fn take_own(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Option<Attempt> {
         request.successor()?;
         self.enter_until(client, &request.resources, Instant::now() + request.wait).await.ok()?;
         if let Decided::Granted(attempt) = self.look(request, client).await { Some(attempt) } else { None }
     }
 
-    /// Makes one attempt for the head of a queue; `first` when nothing was waited for before it. Dropping it withdraws that.
+    /// Makes one attempt for the head of a queue. `first` is true if no wait preceded it. Dropping the future withdraws
+    /// the attempt.
     async fn attempt_for(
         self: &Arc<Self>,
         Waiter { request, estimate }: &mut Waiter,
@@ -145,9 +150,10 @@ impl Coordinator {
         self.decide(attempt, client).await
     }
 
-    /// Waits in the queues for what the waiter wants, and lets it try when it is the head of each.
+    /// Joins the queues of the waiter's locks, and makes attempts whenever it is the head of all of them.
     ///
-    /// The future is small, since thousands of them may sleep. What only the head needs, or what happens only once, is boxed.
+    /// The future is kept small, since thousands of them may be pending. Steps that only the head takes, or that run
+    /// only once, are boxed.
     #[expect(clippy::manual_async_fn, reason = "an async function would keep its arguments twice")]
     fn wait_in_queue<'a>(
         self: &'a Arc<Self>,
@@ -196,20 +202,20 @@ impl Coordinator {
         }
     }
 
-    /// The outcome for a waiter whose time is up before it was the head.
+    /// Leaves the queues, and returns the outcome for a waiter that timed out before it became the head.
     async fn outcome_when_leaving(&self, place: QueuePosition<'_>) -> Outcome {
         let resources = place.resources();
         drop(place);
         self.outcome_of_queues(&resources).await.unwrap_or(Outcome::Refused)
     }
 
-    /// The last outcome of the queues for these locks; `None` when there are none, or they are gone before an attempt
-    /// has ended.
+    /// Returns the last outcome of the queues for these locks, or `None` if there are no queues or they disappear
+    /// before an attempt has finished.
     pub(super) async fn outcome_of_queues(&self, resources: &[Resource]) -> Option<Outcome> {
         match self.queues.ask(resources) {
             QueueAnswer::NoQueue => None,
             QueueAnswer::Known(outcome) => Some(outcome),
-            // The attempt itself may wait for the primaries to have room, and for longer than who asks here.
+            // The head's attempt may be held up by admission control for longer than this caller can wait.
             QueueAnswer::Later(outcome) => match timeout(2 * self.rules.node_timeout, outcome).await {
                 Ok(outcome) => outcome.ok(),
                 Err(_) => Some(Outcome::NoQuorum(NoQuorum::busy())),
@@ -222,67 +228,65 @@ fn wait_cancelled(client: &ClientPresence) -> Acquired {
     if client.has_left() { Acquired::ClientLeft } else { Acquired::WaitCancelled }
 }
 
-// The head of a wait queue: it tries until it has the lock or its time is up.
-//
-// After a refusal it sleeps until the lock may be free: after a release through this proxy, or one that another proxy
-// reports; when the records in the way expire; and after some time in any case, since notices get lost and libraries
-// send none. The next head goes on from what the queue knows and does not ask again. A head whose predecessor comes
-// back waits behind it.
-
-/// A record with a remaining ttl of 1 ms may live for all of it.
+/// Margin for rounding: a record with a remaining ttl of 1 ms may live for that whole millisecond.
 const EXPIRY_ROUNDING: Duration = Duration::from_millis(1);
 
-/// The upper end of the first pause of who is crowded out; it doubles with every attempt.
+/// Upper bound of the first backoff after a collision with other woken waiters. It doubles with every attempt.
 const CROWD_PAUSE: Duration = Duration::from_millis(1);
 
 /// Why the head stops sleeping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WakeReason {
-    /// Something was released.
+    /// A release was reported.
     Woken,
-    /// It may have become free by itself, or it is time to have a look.
+    /// The lock may have expired, or it is time to poll.
     Due,
     TimeUp,
     WaitCancelled,
     Closed,
-    /// A waiter has come back to a position before this one.
+    /// A returning waiter has reclaimed a position ahead of this one.
     Overtaken,
 }
 
-/// Whether an attempt may begin.
+/// The result of waiting for admission before an attempt.
 enum AttemptEntry {
     Free,
-    /// The primaries had no room for it until the time was up.
+    /// The primaries had no capacity before the deadline.
     Refused(NoQuorum),
     Cancelled,
-    /// It is not the head any more.
+    /// The waiter is no longer the head.
     Lost(Turn),
 }
 
-/// How the time at the head of a queue ends.
+/// The reason why a waiter stops being the head of a queue.
 enum HeadOutcome<'a> {
-    /// With the end of the wait.
+    /// The wait has ended.
     ToTheEnd(Waited),
-    /// It is another waiter's turn now.
+    /// Another waiter has become the head.
     Overtaken(QueuePosition<'a>),
 }
 
-/// A waiter that is the head of each of its queues.
+/// A waiter that is the head of each of its queues. It makes attempts until it acquires the lock or times out.
+///
+/// After a refusal it sleeps until the lock may be free: a release through this proxy or reported by another one, or
+/// the expiry of the conflicting records. It also polls, because notices can be lost and Redlock libraries send none.
+/// The next head continues from the queue's last result instead of querying the primaries again. If an earlier waiter
+/// returns to its position, the head waits behind it.
 struct HeadWaiter<'a, 'c> {
     coordinator: &'a Arc<Coordinator>,
     place: QueuePosition<'a>,
     waiter: &'c mut Waiter,
     client: &'c ClientPresence,
     deadline: Instant,
-    /// It was the head from the start. What its client has sent is tried once, also when the client has left.
+    /// Whether it was the head on arrival. If so, it makes one attempt even if the client has disconnected.
     at_once: bool,
     has_tried: bool,
     patience: Patience,
-    /// The members of the set are changing.
+    /// Backoff during a membership change.
     settling: Settling,
-    /// It was woken and refused: by others that want some of its locks as well, and were woken with it.
+    /// Backoff after it was woken and then refused, because waiters with overlapping keys were woken at the same time.
     crowd: Option<Backoff>,
-    /// Others share the lock that it wants alone.
+    /// Set once readers have blocked this exclusive waiter.
     kept_out: Option<KeptOutNotice<'a>>,
 }
 
@@ -313,9 +317,9 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
 
     async fn run(mut self) -> HeadOutcome<'a> {
         let mut reason = WakeReason::Woken;
-        // What the queue knows, and when to try again at the latest.
+        // The queue's last attempt, and the latest time for the next one.
         let last = self.place.queue_state().last;
-        // Neighbours that share the lock go in together.
+        // Consecutive readers acquire the lock together, without waiting for a release.
         let last = last.filter(|last| last.outcome != Outcome::Shared || !self.waiter.request.shared);
         let mut known = last.map(|last| {
             let retry_at = last.tried_at.after(self.patience.retry.next(self.coordinator.entropy.jitter()));
@@ -340,7 +344,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
             if reason == WakeReason::Woken {
                 self.give_way().await;
             }
-            // What a client sent before it left is tried once and answered.
+            // A request that the client sent before disconnecting is still attempted once and answered.
             let is_owed = self.at_once && !self.has_tried;
             if !is_owed && self.client.is_wait_cancelled() {
                 return HeadOutcome::ToTheEnd(Waited::Abandoned);
@@ -379,24 +383,24 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         }
     }
 
-    /// Leaves the queues with the lock, and tells the next waiter when it ends unless it is released before.
+    /// Leaves the queues after acquiring the lock, and records its expiry for the next waiter.
     fn won(self, tried_at: Moment, took: Duration) {
         let request = &self.waiter.request;
         let outcome = if request.shared { Outcome::Shared } else { Outcome::Refused };
-        // Another permit may be free: the next waiter tries at once.
+        // Another permit may be free, so the next waiter tries immediately.
         let held_ms = if request.permits.is_some() { 0 } else { request.ttl.as_millis() };
         let free_at = Some(self.coordinator.clock.now().after(Duration::from_millis(held_ms)));
         self.place.won(&LastAttempt { outcome, tried_at, free_at }, took);
     }
 
-    /// What the queue is to know of an attempt that was not won, and how long to wait for the next at most.
+    /// Returns the outcome to record for a failed attempt, and the maximum delay before the next one.
     fn not_won(&mut self, tried: Decided, was_woken: bool) -> (Outcome, Duration) {
         let jitter = || self.coordinator.entropy.jitter();
         if let Decided::Unsettled(_, reason) = tried {
             let Some(wait) = reason.is_passing().then(|| self.settling.next()).flatten() else {
                 return (Outcome::NoQuorum(reason), self.patience.retry.next(jitter()));
             };
-            // It says nothing of the lock: what was known before stands.
+            // A transient failure reveals nothing about the lock, so keep the previous outcome.
             return (self.place.queue_state().last.map_or(Outcome::NoQuorum(reason), |last| last.outcome), wait);
         }
         self.settling = Settling::default();
@@ -428,7 +432,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
             if self.place.queue_state().woken {
                 return WakeReason::Woken;
             }
-            // Until it has made an attempt, what its predecessor knew counts.
+            // Before its own first attempt, use the previous head's estimate.
             let free_at = if self.has_tried { self.waiter.estimate.free_at() } else { last.free_at };
             let due = free_at.map_or(retry_at, |free_at| retry_at.min(free_at.after(EXPIRY_ROUNDING)));
             let now = self.coordinator.clock.now();
@@ -440,14 +444,14 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
                 biased;
                 () = &mut wait_cancelled => return WakeReason::WaitCancelled,
                 () = self.place.called() => {}
-                // The last of the answers may show an earlier end.
+                // Late replies may show an earlier expiry.
                 () = &mut heard_all, if !has_heard_all => has_heard_all = true,
                 () = &mut timer => {}
             }
         }
     }
 
-    /// Leaves the lock to the queue of another proxy for a moment, when it is that one's turn.
+    /// Pauses briefly if it is the turn of another proxy's queue, so that it can acquire the lock.
     async fn hold_back(&self) {
         let Coordinator { clock, entropy, .. } = &**self.coordinator;
         if let Some(pause) = self.place.hold_back(clock.now(), || entropy.jitter()) {
@@ -455,8 +459,9 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         }
     }
 
-    /// Who wants several locks is in the way of others that want some of them, as long as it tries. What each withdraws wakes
-    /// the others: without a pause they would try in step, and nobody would ever have all of his.
+    /// Randomized backoff against livelock between multi-key waiters. While one is attempting, it blocks others with
+    /// overlapping keys, and its withdrawal wakes them. Without a pause they would retry in lockstep, and none would
+    /// ever get all of its keys.
     async fn give_way(&mut self) {
         if let Some(crowd) = self.crowd.as_mut().filter(|_| self.waiter.request.is_several()) {
             let pause = crowd.next(self.coordinator.entropy.jitter());
@@ -474,7 +479,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         }
     }
 
-    /// Waits until the primaries have room for an attempt, for as long as its client does.
+    /// Waits until the primaries have capacity for an attempt, or until the client's deadline.
     async fn enter(&self, is_owed: bool) -> AttemptEntry {
         let resources = self.waiter.request.resources.clone();
         let mut entering = pin!(self.coordinator.enter_until(self.client, &resources, self.deadline));
@@ -493,15 +498,15 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         if !is_owed {
             return AttemptEntry::Cancelled;
         }
-        // It is tried as a command that does not wait.
+        // The wait was cancelled, so admit the one remaining attempt like a command without WAIT.
         self.coordinator
             .enter(self.client, &resources)
             .await
             .map_or_else(AttemptEntry::Refused, |()| AttemptEntry::Free)
     }
 
-    /// Makes an attempt; returns how long that took. `None` when the client leaves meanwhile, unless the attempt
-    /// `is_owed` to it.
+    /// Makes an attempt, and returns its result and duration. Returns `None` if the wait is cancelled in the meantime,
+    /// unless `is_owed` requires the attempt to finish.
     async fn attempt(&mut self, is_owed: bool) -> Option<(Decided, Duration)> {
         self.has_tried = true;
         if self.waiter.request.shared && self.place.others_are_kept_out() {
@@ -521,7 +526,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
     }
 }
 
-/// The waits between attempts, which grow.
+/// The backoff between attempts, for a held lock and for split votes.
 struct Patience {
     retry: Retry,
     split: Backoff,
@@ -533,19 +538,19 @@ impl Patience {
     }
 }
 
-// When the locks that the head of a queue waits for will expire, unless they are released before.
-
-/// What the last attempt has learnt, and still learns from late answers, since a verdict does not wait for all
-/// primaries. Earlier attempts fill in the primaries that it has not heard from.
+/// Estimates when the locks that the head of a queue waits for will expire, unless they are released first.
+///
+/// The estimate comes from the last attempt, including replies that arrive after its verdict. Earlier attempts fill in
+/// the primaries that have not replied to it.
 #[derive(Default)]
 struct ExpiryEstimate {
-    /// One for each lock.
+    /// For each lock, the last attempt's round and the forecast from earlier attempts.
     locks: Box<[(Arc<AcquireRound>, Forecast)]>,
 }
 
 impl ExpiryEstimate {
-    /// The next attempt, begun at `now`: one round for each lock. What was expected for later than that is still
-    /// expected.
+    /// Switches to a new attempt that began at `now`, with one round per lock. Keeps the earlier expiry times that are
+    /// still in the future.
     fn renew(self, rounds: impl Iterator<Item = Arc<AcquireRound>>, now: Moment) -> Self {
         let mut former = self.locks.into_iter().map(|(round, older)| round.forecast().or(&older).later_than(now));
         Self { locks: rounds.map(|round| (round, former.next().unwrap_or(Forecast::UNKNOWN))).collect() }
@@ -559,7 +564,7 @@ impl ExpiryEstimate {
         all?.into_iter().max()
     }
 
-    /// Whether holders of a shared lock were in the way of the last attempt.
+    /// Returns whether the last attempt found a shared lock.
     fn meets_readers(&self) -> bool {
         self.locks.iter().any(|(round, _)| round.meets_readers())
     }
