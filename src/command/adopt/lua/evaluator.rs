@@ -1,0 +1,371 @@
+//! Walks the syntax tree, within a budget of steps and a bounded depth.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use super::library::global;
+use super::tree::{Expression, ExpressionId, Statement};
+use super::value::{LuaTable, LuaValue, first, truncated};
+use super::{Halt, Lua, gaps, too_deep};
+use crate::command::adopt::one_key::OneKey;
+use crate::limits::{SCRIPT_DEPTH, SCRIPT_STEP_BYTES, SCRIPT_STEPS};
+use crate::protocol::Reply;
+
+/// How a block ends.
+enum BlockEnd {
+    Onward,
+    Break,
+    Return(Vec<LuaValue>),
+}
+
+pub(super) struct Evaluation<'a, 'key> {
+    lua: &'a Lua,
+    pub(super) key: &'a mut OneKey<'key>,
+    variables: Vec<LuaValue>,
+    /// KEYS and ARGV are the first two.
+    pub(super) tables: Vec<LuaTable>,
+    steps: usize,
+    depth: usize,
+    /// The line that an error would name.
+    pub(super) line: usize,
+}
+
+impl<'a, 'key> Evaluation<'a, 'key> {
+    pub(super) fn new(lua: &'a Lua, [keys, arguments]: [&[Bytes]; 2], key: &'a mut OneKey<'key>) -> Self {
+        let list = |words: &[Bytes]| LuaTable::of(words.iter().cloned().map(LuaValue::Text).collect());
+        let variables = vec![LuaValue::Nil; lua.variables.len()];
+        Self { lua, key, variables, tables: vec![list(keys), list(arguments)], steps: 0, depth: 0, line: 1 }
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), Halt> {
+        self.steps += steps;
+        if self.steps > SCRIPT_STEPS {
+            return Err(Halt::Unsupported(format!("it takes more than {SCRIPT_STEPS} steps")));
+        }
+        Ok(())
+    }
+
+    /// Whatever is done with a text takes as long as the text is.
+    fn pay_for(&mut self, value: &LuaValue) -> Result<(), Halt> {
+        self.spend(if let LuaValue::Text(text) = value { text.len() / SCRIPT_STEP_BYTES } else { 0 })
+    }
+
+    /// Every way on which the evaluation calls itself leads through here, and so does every turn of a loop.
+    pub(super) fn deeper<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Halt>) -> Result<T, Halt> {
+        if self.depth == SCRIPT_DEPTH {
+            return Err(Halt::Unsupported(too_deep()));
+        }
+        self.spend(1)?;
+        self.depth += 1;
+        let ended = run(self);
+        self.depth -= 1;
+        ended
+    }
+
+    pub(super) fn error(&self, text: &str) -> Halt {
+        Halt::Error(format!("ERR user_script:{}: {text}", self.line))
+    }
+
+    /// The error for an operand of the wrong kind, which names where it came from.
+    fn misuse(&self, deed: &str, mut from: ExpressionId, value: &LuaValue) -> Halt {
+        while let Expression::Parentheses(inner) = self.lua.expressions[from.0].0 {
+            from = inner;
+        }
+        let (origin, name): (_, &[u8]) = match &self.lua.expressions[from.0].0 {
+            Expression::Variable { place, is_outer } => {
+                (if *is_outer { "upvalue" } else { "local" }, &self.lua.variables[*place])
+            }
+            Expression::Constant(LuaValue::Table(place)) => ("global", if *place == 0 { b"KEYS" } else { b"ARGV" }),
+            Expression::Index(_, key) => match &self.lua.expressions[key.0].0 {
+                Expression::Constant(LuaValue::Text(name)) => ("field", name),
+                _ => ("field", b"?"),
+            },
+            _ => return self.error(&format!("attempt to {deed} a {} value", value.kind())),
+        };
+        self.error(&format!(
+            "attempt to {deed} {origin} '{}' (a {} value)",
+            String::from_utf8_lossy(name),
+            value.kind()
+        ))
+    }
+
+    pub(super) fn keep(&mut self, table: LuaTable) -> LuaValue {
+        self.tables.push(table);
+        LuaValue::Table(self.tables.len() - 1)
+    }
+
+    /// `{ok = text}`, `{err = text}`
+    pub(super) fn keep_line(&mut self, name: &'static str, text: impl Into<Bytes>) -> LuaValue {
+        self.keep(LuaTable { list: Vec::new(), fields: [(name.into(), LuaValue::Text(text.into()))].into() })
+    }
+
+    pub(super) fn length(&mut self, table: usize) -> Result<usize, Halt> {
+        self.spend(self.tables[table].list.len())?;
+        let list = &self.tables[table].list;
+        let length = list.iter().take_while(|value| **value != LuaValue::Nil).count();
+        if list.iter().skip(length).all(|value| *value == LuaValue::Nil) { Ok(length) } else { Err(gaps()) }
+    }
+
+    fn bind(&mut self, variables: &[usize], values: Vec<LuaValue>) -> Result<(), Halt> {
+        let mut values = values.into_iter();
+        for place in variables {
+            self.variables[*place] = values.next().unwrap_or_default();
+        }
+        self.spend(variables.len())
+    }
+
+    pub(super) fn returned(&mut self, body: &[Statement]) -> Result<Vec<LuaValue>, Halt> {
+        Ok(if let BlockEnd::Return(values) = self.block(body)? { values } else { Vec::new() })
+    }
+
+    fn block(&mut self, block: &[Statement]) -> Result<BlockEnd, Halt> {
+        self.deeper(|run| {
+            for statement in block {
+                match run.statement(statement)? {
+                    BlockEnd::Onward => {}
+                    end => return Ok(end),
+                }
+            }
+            Ok(BlockEnd::Onward)
+        })
+    }
+
+    fn statement(&mut self, statement: &Statement) -> Result<BlockEnd, Halt> {
+        match statement {
+            Statement::Local(variables, values) => {
+                let values = self.all(values)?;
+                self.bind(variables, values).map(|()| BlockEnd::Onward)
+            }
+            Statement::Assign(targets, values) => self.assign(targets, values).map(|()| BlockEnd::Onward),
+            Statement::Call(call) => self.values(*call).map(|_| BlockEnd::Onward),
+            Statement::If(branches, otherwise) => {
+                for (condition, block) in branches {
+                    if self.value(*condition)?.is_true() {
+                        return self.block(block);
+                    }
+                }
+                self.block(otherwise)
+            }
+            Statement::Count(variables, bounds, body) => {
+                let bounds: Result<Vec<_>, _> = bounds.iter().map(|bound| Ok(self.value(*bound)?.number())).collect();
+                let (begin, end, step) = match bounds?[..] {
+                    [Some(begin), Some(end)] => (begin, end, 1.0),
+                    [Some(begin), Some(end), Some(step)] => (begin, end, step),
+                    _ => return Err(Halt::Unsupported("it counts by what is no number".to_owned())),
+                };
+                let mut number = begin - step;
+                self.repeat(variables, body, |_| {
+                    number += step;
+                    (if step > 0.0 { number <= end } else { number >= end }).then(|| vec![LuaValue::Number(number)])
+                })
+            }
+            Statement::Each { variables, list, is_whole, body } => {
+                // In which order `pairs` gives names is left open.
+                let table = match self.value(*list)? {
+                    LuaValue::Table(table) if !is_whole || self.tables[table].fields.is_empty() => table,
+                    _ => return Err(Halt::Unsupported("it loops over what is no list".to_owned())),
+                };
+                let mut indexes = (1..).map(LuaValue::count);
+                self.length(table)?;
+                self.repeat(variables, body, |run| {
+                    let index = indexes.next()?;
+                    let value = run.tables[table].get(&index);
+                    (value != LuaValue::Nil).then(|| vec![index, value])
+                })
+            }
+            Statement::Break => Ok(BlockEnd::Break),
+            Statement::Return(values) => self.all(values).map(BlockEnd::Return),
+        }
+    }
+
+    fn repeat(
+        &mut self,
+        variables: &[usize],
+        body: &[Statement],
+        mut next: impl FnMut(&Self) -> Option<Vec<LuaValue>>,
+    ) -> Result<BlockEnd, Halt> {
+        while let Some(values) = next(self) {
+            self.bind(variables, values)?;
+            match self.block(body)? {
+                BlockEnd::Onward => {}
+                BlockEnd::Break => break,
+                end @ BlockEnd::Return(_) => return Ok(end),
+            }
+        }
+        Ok(BlockEnd::Onward)
+    }
+
+    /// Everything is evaluated before anything is assigned.
+    fn assign(&mut self, targets: &[ExpressionId], values: &[ExpressionId]) -> Result<(), Halt> {
+        let mut indexed = Vec::new();
+        for target in targets {
+            if let Expression::Index(table, key) = self.lua.expressions[target.0].0 {
+                indexed.push((table, self.value(table)?, self.value(key)?));
+            }
+        }
+        let mut values = self.all(values)?;
+        values.resize(targets.len(), LuaValue::Nil);
+        for (target, value) in targets.iter().zip(values).rev() {
+            if let Expression::Variable { place, .. } = self.lua.expressions[target.0].0 {
+                self.variables[place] = value;
+            } else if let Some((from, table, key)) = indexed.pop() {
+                let LuaValue::Table(table) = table else { return Err(self.misuse("index", from, &table)) };
+                self.tables[table].set(key, value)?;
+            }
+        }
+        self.spend(targets.len())
+    }
+
+    /// One value of each, and all of the last.
+    fn all(&mut self, expressions: &[ExpressionId]) -> Result<Vec<LuaValue>, Halt> {
+        let Some((last, others)) = expressions.split_last() else { return Ok(Vec::new()) };
+        let mut values = Vec::new();
+        for other in others {
+            values.push(self.value(*other)?);
+        }
+        values.extend(self.values(*last)?);
+        Ok(values)
+    }
+
+    fn value(&mut self, expression: ExpressionId) -> Result<LuaValue, Halt> {
+        self.values(expression).map(first)
+    }
+
+    fn values(&mut self, expression: ExpressionId) -> Result<Vec<LuaValue>, Halt> {
+        let (expression, line) = &self.lua.expressions[expression.0];
+        let values = self.deeper(|run| run.expression(expression, *line))?;
+        values.iter().try_for_each(|value| self.pay_for(value))?;
+        self.line = *line;
+        Ok(values)
+    }
+
+    fn expression(&mut self, expression: &Expression, line: usize) -> Result<Vec<LuaValue>, Halt> {
+        let value = match *expression {
+            Expression::Constant(ref value) => value.clone(),
+            Expression::Variable { place, .. } => self.variables[place].clone(),
+            Expression::Parentheses(inner) => self.value(inner)?,
+            Expression::Index(from, key) => match (self.value(from)?, self.value(key)?) {
+                (LuaValue::Table(table), key) => self.tables[table].get(&key),
+                (LuaValue::Text(_), key) => key.text().and_then(|name| global(b"string", &name)).unwrap_or_default(),
+                (other, _) => return Err(self.misuse("index", from, &other)),
+            },
+            Expression::Call(from, ref arguments) => {
+                let (function, arguments) = (self.value(from)?, self.all(arguments)?);
+                self.line = line;
+                let LuaValue::Function(builtin) = function else { return Err(self.misuse("call", from, &function)) };
+                return self.call(builtin, &arguments);
+            }
+            Expression::Method(builtin, ref from) => {
+                let arguments = self.all(from)?;
+                self.line = line;
+                return match from.first().zip(arguments.first()) {
+                    Some((from, other)) if !matches!(other, LuaValue::Text(_)) => {
+                        Err(self.misuse("index", *from, other))
+                    }
+                    _ => self.call(builtin, &arguments),
+                };
+            }
+            Expression::LocalCall(function, ref arguments) => {
+                let (function, arguments) = (&self.lua.functions[function], self.all(arguments)?);
+                self.bind(&function.parameters, arguments)?;
+                return self.returned(&function.body);
+            }
+            Expression::Unary(operator, operand) => self.unary(operator, operand, line)?,
+            Expression::Binary(operator, left, right) => self.binary(operator, [left, right], line)?,
+            Expression::Table(ref entries) => self.table(entries)?,
+        };
+        Ok(vec![value])
+    }
+
+    fn table(&mut self, entries: &[(Option<ExpressionId>, ExpressionId)]) -> Result<LuaValue, Halt> {
+        let mut table = LuaTable::default();
+        for (count, (key, value)) in (1..).zip(entries) {
+            match key.map(|key| self.value(key)).transpose()? {
+                Some(key @ LuaValue::Text(_)) => table.set(key, self.value(*value)?)?,
+                Some(_) => return Err(Halt::Unsupported("it writes a table with keys that are no names".to_owned())),
+                None if count == entries.len() => table.list.extend(self.values(*value)?),
+                None => table.list.push(self.value(*value)?),
+            }
+        }
+        Ok(self.keep(table))
+    }
+
+    fn unary(&mut self, operator: &str, from: ExpressionId, line: usize) -> Result<LuaValue, Halt> {
+        let value = self.value(from)?;
+        self.line = line;
+        Ok(match (operator, &value) {
+            ("not", _) => LuaValue::Boolean(!value.is_true()),
+            ("#", LuaValue::Text(text)) => LuaValue::count(text.len()),
+            ("#", LuaValue::Table(table)) => LuaValue::count(self.length(*table)?),
+            ("#", _) => return Err(self.misuse("get length of", from, &value)),
+            _ => LuaValue::Number(-value.number().ok_or_else(|| self.misuse("perform arithmetic on", from, &value))?),
+        })
+    }
+
+    fn binary(&mut self, operator: &str, from: [ExpressionId; 2], line: usize) -> Result<LuaValue, Halt> {
+        let left = self.value(from[0])?;
+        if operator == if left.is_true() { "or" } else { "and" } {
+            return Ok(left);
+        }
+        let right = self.value(from[1])?;
+        self.line = line;
+        let text = |from, value: &LuaValue| value.text().ok_or_else(|| self.misuse("concatenate", from, value));
+        let number =
+            |from, value: &LuaValue| value.number().ok_or_else(|| self.misuse("perform arithmetic on", from, value));
+        Ok(match operator {
+            "and" | "or" => right,
+            "==" | "~=" => LuaValue::Boolean((left == right) == (operator == "==")),
+            "<" | "<=" => self.is_less(&left, &right, operator == "<=")?,
+            ">" | ">=" => self.is_less(&right, &left, operator == ">=")?,
+            ".." => LuaValue::Text([text(from[0], &left)?, text(from[1], &right)?].concat().into()),
+            _ => {
+                let (left, right) = (number(from[0], &left)?, number(from[1], &right)?);
+                LuaValue::Number(match operator {
+                    "+" => left + right,
+                    "-" => left - right,
+                    "*" => left * right,
+                    "/" => left / right,
+                    "%" => left - (left / right).floor() * right,
+                    _ => left.powf(right),
+                })
+            }
+        })
+    }
+
+    fn is_less(&self, left: &LuaValue, right: &LuaValue, or_equal: bool) -> Result<LuaValue, Halt> {
+        let order = match (left, right) {
+            (LuaValue::Number(left), LuaValue::Number(right)) => left.partial_cmp(right),
+            (LuaValue::Text(left), LuaValue::Text(right)) => left.partial_cmp(right),
+            _ if left.kind() == right.kind() => {
+                return Err(self.error(&format!("attempt to compare two {} values", left.kind())));
+            }
+            _ => return Err(self.error(&format!("attempt to compare {} with {}", left.kind(), right.kind()))),
+        };
+        Ok(LuaValue::Boolean(order.is_some_and(if or_equal { Ordering::is_le } else { Ordering::is_lt })))
+    }
+
+    /// What the client is told of the value that the script returns.
+    pub(super) fn reply(&mut self, value: &LuaValue) -> Result<Reply, Halt> {
+        self.pay_for(value)?;
+        let table = match value {
+            LuaValue::Nil | LuaValue::Boolean(false) | LuaValue::Function(_) => return Ok(Reply::Null),
+            LuaValue::Boolean(true) => return Ok(Reply::Integer(1)),
+            LuaValue::Number(number) => return Ok(Reply::Integer(truncated(*number))),
+            LuaValue::Text(text) => return Ok(Reply::Bulk(text.clone())),
+            LuaValue::Table(table) => &self.tables[*table],
+        };
+        if let Some(text) = table.line("err") {
+            return self.spend(text.len() / SCRIPT_STEP_BYTES).map(|()| Reply::Error(text.into()));
+        }
+        if let Some(text) = table.line("ok") {
+            return self.spend(text.len() / SCRIPT_STEP_BYTES).map(|()| Reply::Status(text.into()));
+        }
+        let of_resp3 = ["map", "set", "double", "big_number", "verbatim_string"];
+        if let Some(name) = of_resp3.iter().find(|name| table.fields.contains_key(name.as_bytes())) {
+            return Err(Halt::Unsupported(format!("it answers with a `{name}`")));
+        }
+        let parts: Vec<_> = table.list.iter().take_while(|part| **part != LuaValue::Nil).cloned().collect();
+        parts.iter().map(|part| self.deeper(|run| run.reply(part))).collect::<Result<_, _>>().map(Reply::Array)
+    }
+}

@@ -1,0 +1,366 @@
+//! A recursive descent parser with bounded depth. It resolves every name, so an unsupported one is refused before the script runs.
+
+use bytes::Bytes;
+
+use super::lexer::{Lexeme, lexemes};
+use super::library::global;
+use super::tree::{Expression, ExpressionId, LocalFunction, Statement};
+use super::value::LuaValue;
+use super::{Lua, not_lua, too_deep};
+use crate::command::printable;
+use crate::limits::SCRIPT_DEPTH;
+
+/// How much of a name a refusal shows, in bytes.
+const NAME_BYTES: usize = 40;
+
+/// Parses a script, or returns why it is refused.
+pub(super) fn parse(text: &Bytes) -> Result<Lua, String> {
+    let mut lexemes = lexemes(text)?;
+    lexemes.reverse();
+    let mut parser = LuaParser { lexemes, line: 1, ..LuaParser::default() };
+    parser.lua.body = parser.block()?;
+    if parser.lexemes.is_empty() { Ok(Lua { text: text.clone(), ..parser.lua }) } else { Err(parser.unexpected()) }
+}
+
+/// What a name that the script has declared stands for.
+#[derive(Clone, Copy)]
+enum Declared {
+    Variable(usize),
+    Function(usize),
+    /// The function that is being read.
+    Unfinished,
+}
+
+/// How tightly `not`, `-` and `#` bind what follows.
+const UNARY_BINDING: u8 = 8;
+
+/// How tightly an operator binds to its left, and to its right.
+fn binding(operator: &str) -> Option<(u8, u8)> {
+    Some(match operator {
+        "or" => (1, 1),
+        "and" => (2, 2),
+        "<" | ">" | "<=" | ">=" | "~=" | "==" => (3, 3),
+        ".." => (5, 4),
+        "+" | "-" => (6, 6),
+        "*" | "/" | "%" => (7, 7),
+        "^" => (10, 9),
+        _ => return None,
+    })
+}
+
+#[derive(Default)]
+struct LuaParser {
+    /// What is left, the next one last.
+    lexemes: Vec<(Lexeme, usize)>,
+    /// The line of the word that was taken last.
+    line: usize,
+    lua: Lua,
+    scope: Vec<(Bytes, Declared)>,
+    /// Where the variables of the function begin that is being read.
+    first_own: usize,
+    is_in_loop: bool,
+    depth: usize,
+}
+
+impl LuaParser {
+    /// The keyword or sign that comes next; empty where something else does.
+    fn coming(&self) -> &'static str {
+        if let Some((Lexeme::Fixed(word), _)) = self.lexemes.last() { word } else { "" }
+    }
+
+    fn take(&mut self) -> Option<Lexeme> {
+        let (lexeme, line) = self.lexemes.pop()?;
+        self.line = line;
+        Some(lexeme)
+    }
+
+    fn accept(&mut self, word: &str) -> bool {
+        self.coming() == word && self.take().is_some()
+    }
+
+    fn demand(&mut self, word: &str) -> Result<(), String> {
+        if self.accept(word) { Ok(()) } else { Err(self.unexpected()) }
+    }
+
+    fn unexpected(&self) -> String {
+        match self.coming() {
+            word @ ("while" | "repeat" | "function" | "...") => format!("it uses `{word}`"),
+            _ => not_lua(self.lexemes.last().map_or(self.line, |(_, line)| *line)),
+        }
+    }
+
+    fn name(&mut self) -> Result<Bytes, String> {
+        let Some((Lexeme::Name(name), _)) = self.lexemes.last().cloned() else { return Err(self.unexpected()) };
+        self.take();
+        Ok(name)
+    }
+
+    /// One or more, with commas between them.
+    fn list<T>(&mut self, one: fn(&mut Self) -> Result<T, String>) -> Result<Vec<T>, String> {
+        let mut all = vec![one(self)?];
+        while self.accept(",") {
+            all.push(one(self)?);
+        }
+        Ok(all)
+    }
+
+    /// Every way on which the parser calls itself leads through here.
+    fn deeper<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+        if self.depth == SCRIPT_DEPTH {
+            return Err(too_deep());
+        }
+        let declared = self.scope.len();
+        self.depth += 1;
+        let read = read(self);
+        self.depth -= 1;
+        self.scope.truncate(declared);
+        read
+    }
+
+    fn declare(&mut self, names: Vec<Bytes>) -> Vec<usize> {
+        let places = self.lua.variables.len()..self.lua.variables.len() + names.len();
+        self.scope.extend(names.iter().cloned().zip(places.clone().map(Declared::Variable)));
+        self.lua.variables.extend(names);
+        places.collect()
+    }
+
+    fn declared(&self, name: &Bytes) -> Option<Declared> {
+        self.scope.iter().rev().find(|(other, _)| other == name).map(|(_, declared)| *declared)
+    }
+
+    fn add(&mut self, expression: Expression) -> ExpressionId {
+        self.add_on(self.line, expression)
+    }
+
+    fn add_on(&mut self, line: usize, expression: Expression) -> ExpressionId {
+        self.lua.expressions.push((expression, line));
+        ExpressionId(self.lua.expressions.len() - 1)
+    }
+
+    fn is_at_end_of_block(&self) -> bool {
+        self.lexemes.is_empty() || matches!(self.coming(), "end" | "else" | "elseif")
+    }
+
+    fn block(&mut self) -> Result<Vec<Statement>, String> {
+        self.deeper(|parser| {
+            let mut block = Vec::new();
+            while !parser.is_at_end_of_block() && !matches!(block.last(), Some(Statement::Return(_) | Statement::Break))
+            {
+                if let [.., (Lexeme::Fixed("function"), _), (Lexeme::Fixed("local"), _)] = parser.lexemes[..] {
+                    parser.function()?;
+                } else {
+                    block.push(parser.statement()?);
+                }
+                parser.accept(";");
+            }
+            Ok(block)
+        })
+    }
+
+    /// A block up to its `end`, and the variables that it begins with.
+    fn body(&mut self, names: Vec<Bytes>, is_in_loop: bool) -> Result<(Vec<usize>, Vec<Statement>), String> {
+        let was_in_loop = std::mem::replace(&mut self.is_in_loop, is_in_loop);
+        let body = self.deeper(|parser| Ok((parser.declare(names), parser.block()?)))?;
+        self.is_in_loop = was_in_loop;
+        self.demand("end").map(|()| body)
+    }
+
+    fn function(&mut self) -> Result<(), String> {
+        self.demand("local")?;
+        self.demand("function")?;
+        let name = self.name()?;
+        self.demand("(")?;
+        let parameters = if self.coming() == ")" { Vec::new() } else { self.list(Self::name)? };
+        self.demand(")")?;
+        self.scope.push((name.clone(), Declared::Unfinished));
+        let outer = std::mem::replace(&mut self.first_own, self.lua.variables.len());
+        let (parameters, body) = self.body(parameters, false)?;
+        self.first_own = outer;
+        self.scope.push((name, Declared::Function(self.lua.functions.len())));
+        self.lua.functions.push(LocalFunction { parameters, body });
+        Ok(())
+    }
+
+    fn statement(&mut self) -> Result<Statement, String> {
+        if self.accept("local") {
+            let names = self.list(Self::name)?;
+            let values = if self.accept("=") { self.list(Self::expression)? } else { Vec::new() };
+            Ok(Statement::Local(self.declare(names), values))
+        } else if self.accept("if") {
+            let mut branches = Vec::new();
+            while branches.is_empty() || self.accept("elseif") {
+                let condition = self.expression()?;
+                self.demand("then")?;
+                branches.push((condition, self.block()?));
+            }
+            let otherwise = if self.accept("else") { self.block()? } else { Vec::new() };
+            self.demand("end").map(|()| Statement::If(branches, otherwise))
+        } else if self.accept("do") {
+            Ok(Statement::If(Vec::new(), self.body(Vec::new(), self.is_in_loop)?.1))
+        } else if self.accept("for") {
+            self.for_loop()
+        } else if self.is_in_loop && self.accept("break") {
+            Ok(Statement::Break)
+        } else if self.accept("return") {
+            let is_bare = self.is_at_end_of_block() || self.coming() == ";";
+            Ok(Statement::Return(if is_bare { Vec::new() } else { self.list(Self::expression)? }))
+        } else {
+            self.call_or_assignment()
+        }
+    }
+
+    fn call_or_assignment(&mut self) -> Result<Statement, String> {
+        let targets = self.list(Self::suffixed)?;
+        let of = |target: &ExpressionId| &self.lua.expressions[target.0].0;
+        if let [call] = &targets[..]
+            && matches!(of(call), Expression::Call(..) | Expression::Method(..) | Expression::LocalCall(..))
+        {
+            return Ok(Statement::Call(*call));
+        }
+        if !targets.iter().all(|target| matches!(of(target), Expression::Variable { .. } | Expression::Index(..))) {
+            return Err(not_lua(self.line));
+        }
+        self.demand("=")?;
+        Ok(Statement::Assign(targets, self.list(Self::expression)?))
+    }
+
+    fn for_loop(&mut self) -> Result<Statement, String> {
+        let names = self.list(Self::name)?;
+        if names.len() == 1 && self.accept("=") {
+            let bounds = self.list(Self::expression)?;
+            self.demand("do")?;
+            let (variables, body) = self.body(names, true)?;
+            return Ok(Statement::Count(variables, bounds, body));
+        }
+        self.demand("in")?;
+        let iterator = self.name()?;
+        if !matches!(&*iterator, b"ipairs" | b"pairs") || self.declared(&iterator).is_some() {
+            return Err("it loops by something else than `ipairs` or `pairs`".to_owned());
+        }
+        let [list] = self.arguments()?[..] else { return Err(not_lua(self.line)) };
+        self.demand("do")?;
+        let (variables, body) = self.body(names, true)?;
+        Ok(Statement::Each { variables, list, is_whole: iterator == "pairs", body })
+    }
+
+    fn expression(&mut self) -> Result<ExpressionId, String> {
+        self.operation(0)
+    }
+
+    /// An expression whose operators bind more tightly than that.
+    fn operation(&mut self, than: u8) -> Result<ExpressionId, String> {
+        self.deeper(|parser| {
+            let mut left = parser.operand()?;
+            while let Some((_, to_right)) = binding(parser.coming()).filter(|(to_left, _)| *to_left > than) {
+                let operator = parser.coming();
+                parser.take();
+                let right = parser.operation(to_right)?;
+                left = parser.add(Expression::Binary(operator, left, right));
+            }
+            Ok(left)
+        })
+    }
+
+    fn operand(&mut self) -> Result<ExpressionId, String> {
+        let expression = match self.lexemes.last().cloned() {
+            Some((Lexeme::Fixed(operator @ ("not" | "-" | "#")), _)) => {
+                self.take();
+                Expression::Unary(operator, self.operation(UNARY_BINDING)?)
+            }
+            Some((Lexeme::Constant(value), _)) => {
+                self.take();
+                Expression::Constant(value)
+            }
+            Some((Lexeme::Fixed("{"), _)) => self.table()?,
+            _ => return self.suffixed(),
+        };
+        Ok(self.add(expression))
+    }
+
+    fn table(&mut self) -> Result<Expression, String> {
+        self.demand("{")?;
+        let mut entries = Vec::new();
+        while self.coming() != "}" {
+            let key = match self.lexemes[..] {
+                [.., (Lexeme::Fixed("="), _), (Lexeme::Name(_), _)] => Some(self.field()?),
+                [.., (Lexeme::Fixed("["), _)] => Some(self.between("[", "]")?),
+                _ => None,
+            };
+            if key.is_some() {
+                self.demand("=")?;
+            }
+            entries.push((key, self.expression()?));
+            if !self.accept(",") && !self.accept(";") {
+                break;
+            }
+        }
+        self.demand("}").map(|()| Expression::Table(entries))
+    }
+
+    /// A name that stands for its own text.
+    fn field(&mut self) -> Result<ExpressionId, String> {
+        self.name().map(|name| self.add(Expression::Constant(LuaValue::Text(name))))
+    }
+
+    fn between(&mut self, open: &str, close: &str) -> Result<ExpressionId, String> {
+        self.demand(open)?;
+        let inner = self.expression()?;
+        self.demand(close).map(|()| inner)
+    }
+
+    /// A name or parentheses, and the indexes and calls behind it.
+    fn suffixed(&mut self) -> Result<ExpressionId, String> {
+        let begin = if self.coming() == "(" { Expression::Parentheses(self.between("(", ")")?) } else { self.named()? };
+        let mut left = self.add(begin);
+        loop {
+            let line = self.line;
+            let expression = if self.accept(".") {
+                Expression::Index(left, self.field()?)
+            } else if self.coming() == "[" {
+                Expression::Index(left, self.between("[", "]")?)
+            } else if self.accept(":") {
+                let name = self.name()?;
+                let Some(LuaValue::Function(method)) = global(b"string", &name) else { return Err(uses(&name)) };
+                Expression::Method(method, [vec![left], self.arguments()?].concat())
+            } else if self.coming() == "(" || self.is_at_bare_argument() {
+                Expression::Call(left, self.arguments()?)
+            } else {
+                return Ok(left);
+            };
+            left = self.add_on(line, expression);
+        }
+    }
+
+    fn named(&mut self) -> Result<Expression, String> {
+        let name = self.name()?;
+        Ok(match (self.declared(&name), global(b"", &name)) {
+            (Some(Declared::Variable(place)), _) => Expression::Variable { place, is_outer: place < self.first_own },
+            (Some(Declared::Function(place)), _) => Expression::LocalCall(place, self.arguments()?),
+            (Some(Declared::Unfinished), _) => return Err("a function of it calls itself".to_owned()),
+            (None, Some(value)) => Expression::Constant(value),
+            (None, None) if self.accept(".") => {
+                let member = self.name()?;
+                Expression::Constant(global(&name, &member).ok_or_else(|| uses(&[&*name, &*member].join(&b'.')))?)
+            }
+            (None, None) => return Err(uses(&name)),
+        })
+    }
+
+    /// A text or a table is an argument without parentheses, too.
+    fn is_at_bare_argument(&self) -> bool {
+        matches!(self.lexemes.last(), Some((Lexeme::Fixed("{") | Lexeme::Constant(LuaValue::Text(_)), _)))
+    }
+
+    fn arguments(&mut self) -> Result<Vec<ExpressionId>, String> {
+        if self.is_at_bare_argument() {
+            return Ok(vec![self.operand()?]);
+        }
+        self.demand("(")?;
+        let arguments = if self.coming() == ")" { Vec::new() } else { self.list(Self::expression)? };
+        self.demand(")").map(|()| arguments)
+    }
+}
+
+fn uses(name: &[u8]) -> String {
+    format!("it uses `{}`", printable(name, NAME_BYTES))
+}

@@ -1,0 +1,144 @@
+//! Lua's values, and the conversions between numbers and strings.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::library::Builtin;
+use super::{Halt, gaps};
+
+#[derive(Clone, PartialEq, Default)]
+pub(super) enum LuaValue {
+    #[default]
+    Nil,
+    Boolean(bool),
+    Number(f64),
+    Text(Bytes),
+    /// By its place in `Evaluation::tables`, from which none is ever removed.
+    Table(usize),
+    Function(Builtin),
+}
+
+impl LuaValue {
+    #[expect(clippy::cast_precision_loss, reason = "Lua has no other numbers")]
+    pub(super) fn integer(number: i64) -> Self {
+        Self::Number(number as f64)
+    }
+
+    pub(super) fn count(count: usize) -> Self {
+        Self::integer(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+
+    pub(super) fn is_true(&self) -> bool {
+        !matches!(self, Self::Nil | Self::Boolean(false))
+    }
+
+    pub(super) fn kind(&self) -> &'static str {
+        match self {
+            Self::Nil => "nil",
+            Self::Boolean(_) => "boolean",
+            Self::Number(_) => "number",
+            Self::Text(_) => "string",
+            Self::Table(_) => "table",
+            Self::Function(_) => "function",
+        }
+    }
+
+    /// A text stands for its number wherever one is needed.
+    pub(super) fn number(&self) -> Option<f64> {
+        match self {
+            Self::Number(number) => Some(*number),
+            Self::Text(text) => number_in(text),
+            _ => None,
+        }
+    }
+
+    /// A number stands for its text wherever one is needed, in 14 digits.
+    pub(super) fn text(&self) -> Option<Bytes> {
+        match self {
+            Self::Number(number) => Some(written(*number, 14).into()),
+            Self::Text(text) => Some(text.clone()),
+            _ => None,
+        }
+    }
+
+    /// Which element of a list it names, counted from 0.
+    fn position(&self) -> Option<usize> {
+        match self {
+            Self::Number(number) if number.fract() == 0.0 => usize::try_from(truncated(*number)).ok()?.checked_sub(1),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn first(values: Vec<LuaValue>) -> LuaValue {
+    values.into_iter().next().unwrap_or_default()
+}
+
+pub(super) fn number_in(text: &[u8]) -> Option<f64> {
+    let text = str::from_utf8(text.trim_ascii()).ok()?;
+    let Some((sign @ ("0" | "+0" | "-0"), digits)) = text.split_once(['x', 'X']) else { return text.parse().ok() };
+    let number = digits.chars().try_fold(0.0, |sum, digit| Some(sum * 16.0 + f64::from(digit.to_digit(16)?)))?;
+    (!digits.is_empty()).then_some(if sign == "-0" { -number } else { number })
+}
+
+/// Without its fraction; what has no room is the smallest integer, as on servers on x86.
+#[expect(clippy::cast_possible_truncation, reason = "that is what it is for")]
+pub(super) fn truncated(number: f64) -> i64 {
+    if number.abs() < 2_f64.powi(63) { number as i64 } else { i64::MIN }
+}
+
+/// As C's `%g` writes a number with so many digits.
+pub(super) fn written(number: f64, digits: u8) -> String {
+    let scientific = format!("{number:.*e}", usize::from(digits) - 1);
+    let Some((mantissa, Ok(exponent))) = scientific.split_once('e').map(|(one, other)| (one, other.parse::<i32>()))
+    else {
+        let sign = if number.is_sign_negative() { "-" } else { "" };
+        return format!("{sign}{}", if number.is_nan() { "nan" } else { "inf" });
+    };
+    let trimmed = |text: &str| {
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
+    };
+    match usize::try_from(i32::from(digits) - 1 - exponent) {
+        Ok(decimals) if exponent >= -4 => trimmed(&format!("{number:.decimals$}")),
+        _ => format!("{}e{exponent:+03}", trimmed(mantissa)),
+    }
+}
+
+/// A list, and values by name.
+#[derive(Default)]
+pub(super) struct LuaTable {
+    pub(super) list: Vec<LuaValue>,
+    pub(super) fields: BTreeMap<Bytes, LuaValue>,
+}
+
+impl LuaTable {
+    pub(super) fn of(list: Vec<LuaValue>) -> Self {
+        Self { list, fields: BTreeMap::new() }
+    }
+
+    pub(super) fn get(&self, key: &LuaValue) -> LuaValue {
+        let found = match key {
+            LuaValue::Text(name) => self.fields.get(name),
+            other => other.position().and_then(|position| self.list.get(position)),
+        };
+        found.cloned().unwrap_or_default()
+    }
+
+    pub(super) fn set(&mut self, key: LuaValue, value: LuaValue) -> Result<(), Halt> {
+        match (key.position(), key) {
+            (_, LuaValue::Text(name)) => drop(self.fields.insert(name, value)),
+            (Some(position), _) if position == self.list.len() => self.list.push(value),
+            (position, _) => *position.and_then(|position| self.list.get_mut(position)).ok_or_else(gaps)? = value,
+        }
+        Ok(())
+    }
+
+    /// The text of `ok` or `err`, by which a table is a status or an error.
+    pub(super) fn line(&self, name: &str) -> Option<String> {
+        match self.fields.get(name.as_bytes())? {
+            LuaValue::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
+            _ => None,
+        }
+    }
+}
