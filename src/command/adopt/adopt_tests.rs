@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 
 use super::KeyChange::{Nothing, Release, Renew, Take};
+use super::one_key::WRITING;
 use super::*;
 use crate::limits::{SCRIPT_BYTES, SCRIPTS_KEPT};
 use crate::protocol::{Beginning, RequestDelimiter, encode_request};
@@ -63,6 +64,9 @@ fn a_lock_is_changed_by_its_value_or_by_its_key() {
         ("DEL lock:a", Release, Release),
         ("unlink lock:a", Release, Release),
         ("GETDEL lock:a", Release, Release),
+        ("GETEX lock:a", Nothing, Nothing),
+        ("GETEX lock:a px 5", Renew(5), Renew(5)),
+        ("GETEX lock:a EXAT 5", Release, Release),
         ("DELEX lock:a", Release, Release),
         ("DELEX lock:a ifeq me", Release, Nothing),
         ("DELIFEQ lock:a me", Release, Nothing),
@@ -180,6 +184,11 @@ fn what_is_no_lock_is_refused_with_key_reason_and_setting() {
         ("SET lock:a me", "without an expiry"),
         ("SET lock:a you PX 5", "another value"),
         ("SET lock:a you IFEQ me PX 5", "another value"),
+        ("GETEX lock:a PERSIST", "without an expiry"),
+        ("EVAL #!js\nreturn 1 lock:a", "first line"),
+        ("EVAL return(1//0) 1 lock:a", "divides by zero"),
+        ("EVAL pcall(redis.call,'hincrby',KEYS[1],'a',1) 1 lock:a", "HINCRBY cannot"),
+        ("EVAL return{pcall(cjson.decode,'me')} 1 lock:a", "error message of a library function"),
         ("INCR lock:a", "INCR is not run"),
         ("RENAME a lock:a", "RENAME is not run"),
         ("DEL a lock:a", "DEL is not run"),
@@ -215,12 +224,26 @@ fn no_script_runs_for_long_or_grows() {
         ("local s = 'ab' for i = 1, 60 do s = s .. s end", "steps"),
         ("for i, v in ipairs(ARGV) do table.insert(ARGV, v) end", "steps"),
         ("local t = {1} for i = 1, 40 do t = {t, t} end return t", "steps"),
+        ("pcall(function() for i = 1, 1e18 do end end)", "steps"),
+        ("return unpack({}, 1, 1e9)", "steps"),
+        ("local s = 'ab' for i = 1, 12 do s = s .. s end return table.concat({1, 2, 3}, s, 1, 999)", "steps"),
+        ("local s = 'ab' for i = 1, 60 do s = string.format('%q', s .. s) end", "steps"),
+        ("local function f() pcall(f) end", "calls itself"),
         ("local t = {} t[1] = t return t", "nested"),
         ("local t = {} t[1e9] = 1", "gaps"),
         (&" ".repeat(SCRIPT_BYTES + 1), "longer"),
     ] {
         let error = script(text).expect_err(text).to_string();
         assert!(error.contains(reason), "{text}: {error}");
+    }
+}
+
+#[test]
+fn at_most_200_locals_are_in_scope() {
+    for declaration in ["local a ", "local function f() end "] {
+        assert_eq!(script(&format!("do {0} end {0}", declaration.repeat(200))), Ok(Nothing));
+        let error = script(&declaration.repeat(201)).expect_err(declaration).to_string();
+        assert!(error.contains("more than 200 local variables"), "{error}");
     }
 }
 
@@ -244,13 +267,18 @@ fn no_nesting_overflows_the_stack() {
             ("", "if 1 then ", "", " end"),
             ("", "for i=1,1 do ", "", " end"),
             ("", "local function f() ", "", " end"),
-            ("local function f() end ", "local function g() f() end local function f() g() end ", "f()", ""),
+            ("", "pcall(function() ", "", " end)"),
+            ("pcall(", "pcall,", "type)", ""),
         ] {
             let count = (SCRIPT_BYTES - 40) / (open.len() + close.len());
             let text = [begin, &open.repeat(count), middle, &close.repeat(count)].concat();
             let error = script(&text).expect_err(open).to_string();
             assert!(error.contains("nested"), "{open} {close}: {error}");
         }
+        let calls = "local function g() f() end local function f() g() end ".repeat(90);
+        assert!(
+            script(&format!("local function f() end {calls} f()")).is_err_and(|it| it.to_string().contains("nested"))
+        );
         assert!(script(&format!("cjson.decode('{}')", "[".repeat(9_000))).is_err());
     };
     std::thread::Builder::new().stack_size(1 << 20).spawn(all).expect("a thread").join().expect("no panic");

@@ -21,9 +21,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use self::lua::Lua;
+use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange, Publication};
-use self::one_key::{OneKey, WRITING};
+use self::one_key::{OneKey, writes};
 pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
 use super::relayed::Places;
 use super::{CommandError, Resources, glob, integer, printable};
@@ -35,6 +35,9 @@ const SHOWN_BYTES: usize = 128;
 
 /// Longest name of a command, and longest word that says where its keys are.
 const NAME_BYTES: usize = 20;
+
+/// The commands that run a script.
+const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 
 /// Which keys are adopted, and which scripts the operator has described.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -65,11 +68,11 @@ impl Adopt {
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
         let (command, key) = (request.first().ok_or(CommandError::Syntax)?, self.key_in(request));
         let mut words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        let (name, instructions) = match command.to_ascii_lowercase().as_slice() {
-            b"eval" => ("eval", vec![self.script("eval", key, &words, texts)?]),
-            b"evalsha" => ("evalsha", vec![self.script("evalsha", key, &words, texts)?]),
-            b"watch" if words.len() == 2 => ("watch", Vec::new()),
-            _ => {
+        let scripting = SCRIPTING.into_iter().find(|name| name.as_bytes().eq_ignore_ascii_case(command));
+        let (name, instructions) = match scripting {
+            Some(name) => (name, vec![self.script(name, key, &words, texts)?]),
+            None if command.eq_ignore_ascii_case(b"watch") && words.len() == 2 => ("watch", Vec::new()),
+            None => {
                 let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
                 // A mistake is one on every key, and at every time.
                 OneKey::new(key, None, Some(0)).run(&words)?;
@@ -83,7 +86,7 @@ impl Adopt {
         Ok(LockCode { name, resource, instructions, watch: None })
     }
 
-    /// `EVAL script numkeys key … argument …`, `EVALSHA digest …`
+    /// `EVAL script numkeys key … argument …`, `EVALSHA digest …`, and their read-only variants.
     fn script(
         &self,
         name: &'static str,
@@ -95,16 +98,18 @@ impl Adopt {
         let count = integer(count).ok_or(CommandError::Integer)?;
         let count = usize::try_from(count).map_err(|_| CommandError::NegativeKeys)?;
         let (keys, arguments) = rest.split_at_checked(count).ok_or(CommandError::MoreKeysThanArguments)?;
-        let digest = if name == "eval" { Some(texts.load(script)) } else { ScriptDigest::parse(script) };
+        let has_text = !name.starts_with("evalsha");
+        let digest = if has_text { Some(texts.load(script)) } else { ScriptDigest::parse(script) };
         let Some(digest) = digest else { return Ok(Instruction::UnknownScript) };
         let text = match self.scripts.get(&digest) {
             Some(form) => Some(form.text(keys, arguments)),
-            None if name == "eval" => Some(Ok(script.clone())),
+            None if has_text => Some(Ok(script.clone())),
             None => texts.text(digest),
         };
         let Some(text) = text else { return Ok(Instruction::UnknownScript) };
         let lua = text.and_then(|text| Lua::parse(&text)).map_err(|reason| digest.refused(key, reason))?;
-        Ok(Instruction::Script { digest, lua, keys: keys.to_vec(), arguments: arguments.to_vec() })
+        let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
+        Ok(Instruction::Script(lua, Invocation { digest, keys: keys.to_vec(), arguments: arguments.to_vec(), access }))
     }
 }
 
@@ -141,12 +146,7 @@ pub struct LockCode {
 #[derive(Clone, PartialEq, Eq)]
 enum Instruction {
     Command(Vec<Bytes>),
-    Script {
-        digest: ScriptDigest,
-        lua: Lua,
-        keys: Vec<Bytes>,
-        arguments: Vec<Bytes>,
-    },
+    Script(Lua, Invocation),
     /// EVALSHA of a text that has not come by.
     UnknownScript,
 }
@@ -179,7 +179,7 @@ impl LockCode {
         let of = |words: &[Bytes]| words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
         let sizes = self.instructions.iter().map(|instruction| match instruction {
             Instruction::Command(words) => of(words),
-            Instruction::Script { lua, keys, arguments, .. } => lua.text.len() + of(keys) + of(arguments),
+            Instruction::Script(lua, call) => lua.text.len() + of(&call.keys) + of(&call.arguments),
             Instruction::UnknownScript => 0,
         });
         sizes.sum()
@@ -190,7 +190,7 @@ impl LockCode {
         let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
         let replies = self.instructions.iter().map(|instruction| match instruction {
             Instruction::Command(words) => key.run(words),
-            Instruction::Script { digest, lua, keys, arguments } => lua.evaluate(*digest, [keys, arguments], &mut key),
+            Instruction::Script(lua, call) => lua.evaluate(call, &mut key),
             Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),
         });
         let replies = replies.collect::<Result<_, _>>()?;
@@ -204,11 +204,10 @@ impl LockCode {
 
     /// Whether it names no command that writes: under overload it waits behind what keeps or ends a lock.
     pub fn only_looks(&self) -> bool {
-        let writes = |name: &Bytes| WRITING.iter().any(|writing| name.eq_ignore_ascii_case(writing.as_bytes()));
         self.watch.is_none()
             && !self.instructions.iter().any(|instruction| match instruction {
-                Instruction::Command(words) => words.first().is_some_and(writes),
-                Instruction::Script { lua, .. } => lua.literals().any(writes),
+                Instruction::Command(words) => words.first().is_some_and(|name| writes(name)),
+                Instruction::Script(lua, _) => lua.literals().any(|name| writes(name)),
                 Instruction::UnknownScript => false,
             })
     }

@@ -15,7 +15,7 @@ use crate::protocol::Reply;
 const READING: [&str; 8] = ["get", "mget", "exists", "ttl", "pttl", "getrange", "strlen", "type"];
 
 /// The commands that may change it.
-pub(super) const WRITING: [&str; 15] = [
+pub(super) const WRITING: [&str; 16] = [
     "set",
     "setnx",
     "setex",
@@ -25,6 +25,7 @@ pub(super) const WRITING: [&str; 15] = [
     "del",
     "unlink",
     "getdel",
+    "getex",
     "delex",
     "delifeq",
     "expire",
@@ -39,6 +40,11 @@ const BEYOND_MS: i64 = i64::MAX / 2;
 /// The name of a command that is answered on a lock, in lower case.
 pub(super) fn known(name: &[u8]) -> Option<&'static str> {
     READING.iter().chain(&WRITING).copied().find(|known| known.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Whether this is one of the commands that may change a lock.
+pub(super) fn writes(name: &[u8]) -> bool {
+    WRITING.iter().any(|writing| writing.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// A lock that is held, as lock code sees it.
@@ -197,6 +203,7 @@ impl<'a> OneKey<'a> {
             }
             ("del" | "unlink" | "delex", []) => truth(self.delete()),
             ("getdel", []) => (self.get(), self.delete()).0,
+            ("getex", options) => self.get_and_expire(options)?,
             ("delifeq", [value]) => truth(self.is_held_by(value) && self.delete()),
             ("delex", [option, value]) if option.eq_ignore_ascii_case(b"ifeq") => {
                 truth(self.is_held_by(value) && self.delete())
@@ -331,6 +338,29 @@ impl<'a> OneKey<'a> {
         let written = self.write(value, left_ms);
         self.is_timed = is_timed;
         Ok(former.unwrap_or(written))
+    }
+
+    /// `GETEX key [EX | PX | EXAT | PXAT time | PERSIST]`
+    fn get_and_expire(&mut self, options: &[Bytes]) -> Result<Reply, CommandError> {
+        let option = options.first().map(|option| option.to_ascii_lowercase());
+        let expiry = match (option.as_deref(), options) {
+            (None, _) => return Ok(self.get()),
+            (Some(b"persist"), [_]) => None,
+            (Some(unit @ (b"ex" | b"px" | b"exat" | b"pxat")), [_, time]) => Some((unit, time)),
+            _ => return Err(CommandError::Syntax),
+        };
+        let reply = self.get();
+        let Reply::Bulk(value) = &reply else { return Ok(reply) };
+        // A server checks the time only once it has found the key, so the mistake does not discard a transaction.
+        let left_ms = match expiry.map(|(unit, time)| self.life("getex", unit, time)).transpose() {
+            Err(error @ CommandError::AdoptedClock) => return Err(error),
+            Err(mistake) => return Ok(mistake.into()),
+            Ok(left_ms) => left_ms,
+        };
+        if left_ms == Some(0) || self.is_held_by(value) {
+            self.write(value, left_ms);
+        }
+        Ok(reply)
     }
 
     /// `EXPIRE key time [NX | XX | GT | LT]` and its relatives.

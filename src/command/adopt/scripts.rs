@@ -7,7 +7,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use super::lua::{self, Lua};
+use super::lua::{self, Access, Invocation, Lua};
 use super::one_key::{HeldKey, KeyChange, OneKey};
 use super::{SHOWN_BYTES, shown};
 use crate::command::{CommandError, integer};
@@ -123,8 +123,10 @@ impl ScriptTexts {
     /// `longest` bytes, and says whether it is lock code. Nearly always it is neither, which costs a comparison.
     pub fn note_passing(&self, bytes: &[u8], head: &Head, longest: usize) -> Option<Idiom> {
         let name = head.word(0);
-        if !matches!((name, head.words), (b"setnx" | b"script", 3) | (b"set", 6..) | (b"eval", 3..) | (b"evalsha", 5..))
-        {
+        if !matches!(
+            (name, head.words),
+            (b"setnx" | b"script", 3) | (b"set", 6..) | (b"eval" | b"eval_ro", 3..) | (b"evalsha", 5..)
+        ) {
             return None;
         }
         let mut words = Words::of(bytes);
@@ -149,7 +151,7 @@ impl ScriptTexts {
             }
             _ => {
                 let script = next(longest.min(SCRIPT_BYTES))??;
-                let digest = if name == b"eval" { self.passed.keep(&script) } else { ScriptDigest::parse(&script)? };
+                let digest = if name == b"evalsha" { ScriptDigest::parse(&script)? } else { self.passed.keep(&script) };
                 self.find(digest, |script| script.is_lock_code).filter(|is_lock_code| *is_lock_code)?;
                 next(1)?.filter(|count| **count == *b"1")?;
                 ("a script", next(SHOWN_BYTES)??)
@@ -172,10 +174,11 @@ fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
     // It will do for a key, a value and a time, in whichever order the script takes them.
     const WORD: Bytes = Bytes::from_static(b"1000");
     let Some(Ok(lua)) = (text.len() <= LOCK_SCRIPT_BYTES).then(|| Lua::parse(text)) else { return false };
+    let call = Invocation { digest, keys: vec![WORD], arguments: vec![WORD; 4], access: Access::ReadWrite };
     let changes = |holder: Option<Bytes>| {
         let (held, name) = (holder.map(|value| HeldKey::by_value(value, 1_000)), WORD);
         let mut key = OneKey::new(&name, held.as_ref(), Some(0));
-        lua.evaluate(digest, [&[WORD], &[WORD; 4]], &mut key).ok()?;
+        lua.evaluate(&call, &mut key).ok()?;
         Some(key.finish(Vec::new()).ok()?.change != KeyChange::Nothing)
     };
     changes(Some("0".into())) == Some(false) && [changes(None), changes(Some(WORD))].contains(&Some(true))

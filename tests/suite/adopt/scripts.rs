@@ -4,12 +4,14 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use redlock_proxy::command::CommandError;
-use redlock_proxy::command::adopt::{Adopt, HeldKey, KeyChange, ScriptTexts};
+use redlock_proxy::command::adopt::{Adopt, HeldKey, KeyChange, ScriptDigest, ScriptTexts};
 use redlock_proxy::protocol::Version;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually};
 
 use super::{Front, adopting, answered, is_late, lock, take, with_long_locks};
 use crate::common::{PROXY, Random, from_environment};
+
+mod library;
 
 const UNLOCK: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('del', KEYS[1])";
 
@@ -66,23 +68,27 @@ const GRAMMAR: [(char, &str); 7] = [
         'S',
         "$C|a = $V|local b = $V|$C|a, b = b, $V|if $V then $B end|if $V then $B else $B end|t.x = $V|n = $N|\
            if $V then $B elseif $V then $B end|for i, k in ipairs(KEYS) do $B end|for n = 1, #ARGV do $B end|do $B end|\
-           for _, a in pairs(ARGV) do if $V then break end $S end|table.insert(t, $T)|local function f(a) $B end b = f($V)",
+           for _, a in pairs(ARGV) do if $V then break end $S end|table.insert(t, $T)|local function f(a) $B end b = f($V)|\
+           assert($V)|assert($V, $T)|error($T)|a, b = pcall(function(n) $B end, $N)|pcall(function() $B end)|\
+           local function f(a) $B end a, b = pcall(f, $V)|a, b = pcall(redis.call, $W)|a, b = pcall(error, $T)",
     ),
     (
         'V',
         "a|$T|$N|b|nil|true|false|$C|$C|$C == ARGV[1]|$V == $V|$V ~= $V|not $V|$V and $V|$V or $V|($V and $V or $V)|($N < $N)|\
            ($N >= $N)|($T <= $T)|(a > b)|{$V, $V}|{ok = $T}|{err = $T}|t.x|a.ok|t[$N]|{unpack(t)}|tonumber($T)|ARGV[9]|\
-           redis.error_reply($T)|redis.status_reply($T)|(a + 1)|(b .. 'x')|#a|(redis.call('pttl', KEYS[1]) > 1500000)",
+           redis.error_reply($T)|redis.status_reply($T)|(a + 1)|(b .. 'x')|#a|(redis.call('pttl', KEYS[1]) > 1500000)|\
+           {pcall(assert, $V, $T)}|{pcall(a)}|{pcall(pcall, error, {err = $T})}|{TABLE_UNPACK(ARGV, n % 4, 3)}|(pcall(cjson.decode, KEYS[1]))",
     ),
     (
         'N',
         "1|n|2.5|7|0x10|1e3|#KEYS|#t|$N + $N|$N - $N|$N * $N|$N / 3|$N % 7|- n|n ^ 2|($N)|ARGV[3] * 1|#($T)|math.floor($N)|\
-           math.ceil($N)|math.max($N, $N)|math.min($N, $N)|math.abs($N)|math.min(redis.call('ttl', KEYS[1]), 5)|1e-7",
+           math.ceil($N)|math.max($N, $N)|math.min($N, $N)|math.abs($N)|math.min(redis.call('ttl', KEYS[1]), 5)|1e-7|FLOOR(($N) OVER 3)",
     ),
     (
         'T',
         "ARGV[1]|'you'|\"not mine\"|KEYS[1]|[[12]]|' 0x1F '|'a\\65\\\\'|$T .. $T|$T .. ($N)|tostring($N)|type($V)|\
-           string.sub($T, $N, $N)|($T):sub(-2)|string.upper($T)|tostring(not a)",
+           string.sub($T, $N, $N)|($T):sub(-2)|string.upper($T)|tostring(not a)|string.format('%s=%5.1f', $T, $N)|\
+           ('%d%%'):format($N)|table.concat(t)|table.concat({$T, $N}, $T)|table.concat(ARGV, ', ', 2)",
     ),
     ('C', "redis.call($W)|redis.call($W)|redis.pcall($W)"),
     (
@@ -92,9 +98,17 @@ const GRAMMAR: [(char, &str); 7] = [
            'expire', KEYS[1], ARGV[3]|'pexpire', KEYS[1], ARGV[2]|'pexpire', KEYS[1], -1|'expire', KEYS[1], 'soon'|\
            'expire', KEYS[1], 500, 'gt'|'expire', KEYS[1], 9000, 'lt'|'expire', KEYS[1], 4000, 'nx'|'get'|'getdel', KEYS[1]|\
            'set', KEYS[1], $V, 'ex', 4000, 'nx', 'get'|'set', KEYS[1], 'me', 'xx', 'keepttl'|'set', KEYS[1], 'me', 'px', 0|\
-           'set', KEYS[1], 'me', 'nx', 'xx'|'getrange', KEYS[1], $N, $N|'strlen', KEYS[1]|'mget', KEYS[1]|'type', KEYS[1]",
+           'set', KEYS[1], 'me', 'nx', 'xx'|'getrange', KEYS[1], $N, $N|'strlen', KEYS[1]|'mget', KEYS[1]|'type', KEYS[1]|\
+           'getex', KEYS[1]|'getex', KEYS[1], 'ex', 4000|'getex', KEYS[1], 'px', 0|'getex', KEYS[1], 'persist'",
     ),
 ];
+
+/// First lines, most often none.
+const SHEBANGS: [&str; 8] = ["", "", "", "", "", "", "#!lua\n", "#!lua flags=no-writes,allow-stale\n"];
+
+/// Placeholders for what Redis lacks: each with its Lua 5.4 spelling, and an equivalent for Redis.
+const LUA_5_4: [[&str; 3]; 3] =
+    [["TABLE_UNPACK", "table.unpack", "unpack"], ["FLOOR", "", "math.floor"], ["OVER", "//", "/"]];
 
 fn expand(random: &mut Random, text: &str, depth: usize) -> String {
     let mut parts = text.split('$');
@@ -109,6 +123,10 @@ fn expand(random: &mut Random, text: &str, depth: usize) -> String {
     script
 }
 
+fn sha1(script: &str) -> String {
+    ScriptDigest::of(script.as_bytes()).to_string()
+}
+
 /// Against Redis, whose words the errors have. `REDLOCK_SEEDS` says how many.
 #[tokio::test]
 async fn random_scripts_end_as_on_a_server_to_the_byte() {
@@ -120,15 +138,22 @@ async fn random_scripts_end_as_on_a_server_to_the_byte() {
         let mut random = Random::new(seed);
         let script =
             expand(&mut random, "local a, b, n, t = redis.call('get', KEYS[1]), 2, 3, {}\n$S\n$S\nreturn $V", 4);
+        let script = [random.pick(&SHEBANGS), &script].concat();
+        let [script, for_redis] = [1, 2]
+            .map(|spelling| LUA_5_4.iter().fold(script.clone(), |text, words| text.replace(words[0], words[spelling])));
         let holder = random.pick(&[None, None, Some("me"), Some("me"), Some("you"), Some("12"), Some("")]);
         let left_ms: u64 = random.pick(&[1_000_000, 5_000_000]);
-        let request = ["EVAL", &script, "1", "k", "me", "2000000", "3000"];
-        let what = format!("seed {seed}, held by {holder:?}:\n{script}");
+        let command = if seed % 10 == 0 { "EVAL_RO" } else { "EVAL" };
+        let request = [command, &script, "1", "k", "me", "2000000", "3000"];
+        let what = format!("seed {seed}, {command}, held by {holder:?}:\n{script}");
         match holder {
             Some(holder) => client.call(&["SET", "k", holder, "PX", &left_ms.to_string()]).await,
             None => client.call(&["DEL", "k"]).await,
         };
-        let expected = client.call(&request).await;
+        let expected = match client.call(&[&[command, &for_redis], &request[2..]].concat()).await {
+            Value::Error(text) => Value::Error(text.replace(&sha1(&for_redis), &sha1(&script))),
+            other => other,
+        };
         let after = (client.call(&["GET", "k"]).await, without_time(client.call(&["PTTL", "k"]).await).integer());
 
         let code = adopt.read(&request.map(|word| Bytes::from(word.to_owned())), 9, &texts).expect(&what);

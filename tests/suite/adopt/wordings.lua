@@ -151,3 +151,23 @@ return redis.call('type', KEYS[1]).ok ~= 'none' and redis.call('getrange', KEYS[
 return math.floor(redis.call('pttl', KEYS[1]) / 1e3)
 -----
 return KEYS[1] .. ' is "' .. (redis.call('get', KEYS[1]) or "nobody") .. '\'s"\n'
+-----
+if redis.call('get', KEYS[1]) ~= ARGV[1] then return redis.error_reply(string.format('NOTYOURS %s', KEYS[1])) end
+return ('%d released'):format(redis.call('del', KEYS[1]))
+-----
+#!lua flags=allow-oom,no-cluster
+return assert(redis.call('exists', KEYS[1]), 'no reply') == 1 and table.concat({KEYS[1], redis.call('get', KEYS[1]), 7}, '/')
+-----
+local ok, reply = pcall(redis.call, 'set', KEYS[1], ARGV[1], 'nx', 'px', 'soon')
+if not ok then ok, reply = pcall(redis.call, 'set', KEYS[1], unpack({ARGV[1], 'nx', 'px', ARGV[2], 'unused'}, 1, 4)) end
+return {ok, reply}
+-----
+local function release(token) assert(redis.call('get', KEYS[1]) == token) return redis.call('del', KEYS[1]) end
+return pcall(release, ARGV[1]) and 1 or 0
+-----
+local found = redis.call('get', KEYS[1])
+local is_json, holder = pcall(cjson.decode, found)
+if (is_json and holder.token or found) == ARGV[1] then return redis.call('del', KEYS[1]) end
+-----
+local ok = pcall(function() if redis.call('getex', KEYS[1]) ~= ARGV[1] then error('lost') end end)
+return ok and redis.call('getex', KEYS[1], 'px', ARGV[2])

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::library::global;
+use super::library::{Builtin, global, protected};
 use super::tree::{Expression, ExpressionId, Statement};
 use super::value::{LuaTable, LuaValue, first, truncated};
-use super::{Halt, Lua, gaps, too_deep};
+use super::{Access, Halt, Invocation, Lua, gaps, too_deep};
 use crate::command::adopt::one_key::OneKey;
 use crate::limits::{SCRIPT_DEPTH, SCRIPT_STEP_BYTES, SCRIPT_STEPS};
 use crate::protocol::Reply;
@@ -21,6 +21,7 @@ enum BlockEnd {
 
 pub(super) struct Evaluation<'a, 'key> {
     lua: &'a Lua,
+    pub(super) access: Access,
     pub(super) key: &'a mut OneKey<'key>,
     variables: Vec<LuaValue>,
     /// KEYS and ARGV are the first two.
@@ -32,13 +33,15 @@ pub(super) struct Evaluation<'a, 'key> {
 }
 
 impl<'a, 'key> Evaluation<'a, 'key> {
-    pub(super) fn new(lua: &'a Lua, [keys, arguments]: [&[Bytes]; 2], key: &'a mut OneKey<'key>) -> Self {
+    pub(super) fn new(lua: &'a Lua, call: &'a Invocation, key: &'a mut OneKey<'key>) -> Self {
         let list = |words: &[Bytes]| LuaTable::of(words.iter().cloned().map(LuaValue::Text).collect());
+        let access = lua.access.unwrap_or(call.access);
         let variables = vec![LuaValue::Nil; lua.variables.len()];
-        Self { lua, key, variables, tables: vec![list(keys), list(arguments)], steps: 0, depth: 0, line: 1 }
+        let tables = vec![list(&call.keys), list(&call.arguments)];
+        Self { lua, access, key, variables, tables, steps: 0, depth: 0, line: 1 }
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), Halt> {
+    pub(super) fn spend(&mut self, steps: usize) -> Result<(), Halt> {
         self.steps += steps;
         if self.steps > SCRIPT_STEPS {
             return Err(Halt::Unsupported(format!("it takes more than {SCRIPT_STEPS} steps")));
@@ -47,7 +50,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
     }
 
     /// Whatever is done with a text takes as long as the text is.
-    fn pay_for(&mut self, value: &LuaValue) -> Result<(), Halt> {
+    pub(super) fn pay_for(&mut self, value: &LuaValue) -> Result<(), Halt> {
         self.spend(if let LuaValue::Text(text) = value { text.len() / SCRIPT_STEP_BYTES } else { 0 })
     }
 
@@ -63,8 +66,8 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         ended
     }
 
-    pub(super) fn error(&self, text: &str) -> Halt {
-        Halt::Error(format!("ERR user_script:{}: {text}", self.line))
+    fn error(&self, message: impl AsRef<[u8]>) -> Halt {
+        Halt::Raised([format!("user_script:{}: ", self.line).as_bytes(), message.as_ref()].concat().into())
     }
 
     /// The error for an operand of the wrong kind, which names where it came from.
@@ -81,13 +84,9 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 Expression::Constant(LuaValue::Text(name)) => ("field", name),
                 _ => ("field", b"?"),
             },
-            _ => return self.error(&format!("attempt to {deed} a {} value", value.kind())),
+            _ => return self.error(format!("attempt to {deed} a {} value", value.kind())),
         };
-        self.error(&format!(
-            "attempt to {deed} {origin} '{}' (a {} value)",
-            String::from_utf8_lossy(name),
-            value.kind()
-        ))
+        self.error(format!("attempt to {deed} {origin} '{}' (a {} value)", String::from_utf8_lossy(name), value.kind()))
     }
 
     pub(super) fn keep(&mut self, table: LuaTable) -> LuaValue {
@@ -211,6 +210,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 self.variables[place] = value;
             } else if let Some((from, table, key)) = indexed.pop() {
                 let LuaValue::Table(table) = table else { return Err(self.misuse("index", from, &table)) };
+                value.require_known()?;
                 self.tables[table].set(key, value)?;
             }
         }
@@ -229,7 +229,8 @@ impl<'a, 'key> Evaluation<'a, 'key> {
     }
 
     fn value(&mut self, expression: ExpressionId) -> Result<LuaValue, Halt> {
-        self.values(expression).map(first)
+        let value = first(self.values(expression)?);
+        value.require_known().map(|()| value)
     }
 
     fn values(&mut self, expression: ExpressionId) -> Result<Vec<LuaValue>, Halt> {
@@ -254,28 +255,47 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 let (function, arguments) = (self.value(from)?, self.all(arguments)?);
                 self.line = line;
                 let LuaValue::Function(builtin) = function else { return Err(self.misuse("call", from, &function)) };
-                return self.call(builtin, &arguments);
+                return self.call_from_script(builtin, &arguments);
             }
             Expression::Method(builtin, ref from) => {
                 let arguments = self.all(from)?;
+                arguments.iter().try_for_each(LuaValue::require_known)?;
                 self.line = line;
                 return match from.first().zip(arguments.first()) {
                     Some((from, other)) if !matches!(other, LuaValue::Text(_)) => {
                         Err(self.misuse("index", *from, other))
                     }
-                    _ => self.call(builtin, &arguments),
+                    _ => self.call_from_script(builtin, &arguments),
                 };
             }
             Expression::LocalCall(function, ref arguments) => {
-                let (function, arguments) = (&self.lua.functions[function], self.all(arguments)?);
-                self.bind(&function.parameters, arguments)?;
-                return self.returned(&function.body);
+                let arguments = self.all(arguments)?;
+                return self.call_local(function, arguments);
+            }
+            Expression::ProtectedCall(function, ref arguments) => {
+                let arguments = self.all(arguments)?;
+                return protected(self.call_local(function, arguments));
             }
             Expression::Unary(operator, operand) => self.unary(operator, operand, line)?,
             Expression::Binary(operator, left, right) => self.binary(operator, [left, right], line)?,
             Expression::Table(ref entries) => self.table(entries)?,
         };
         Ok(vec![value])
+    }
+
+    fn call_local(&mut self, function: usize, arguments: Vec<LuaValue>) -> Result<Vec<LuaValue>, Halt> {
+        let function = &self.lua.functions[function];
+        self.bind(&function.parameters, arguments)?;
+        self.returned(&function.body)
+    }
+
+    /// Lua prefixes a library function's error with the position of the call, unless the caller is `pcall`.
+    fn call_from_script(&mut self, builtin: Builtin, arguments: &[LuaValue]) -> Result<Vec<LuaValue>, Halt> {
+        arguments.iter().try_for_each(LuaValue::require_known)?;
+        self.call(builtin, arguments).map_err(|halt| match halt {
+            Halt::Raised(message) => self.error(message),
+            other => other,
+        })
     }
 
     fn table(&mut self, entries: &[(Option<ExpressionId>, ExpressionId)]) -> Result<LuaValue, Halt> {
@@ -288,6 +308,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 None => table.list.push(self.value(*value)?),
             }
         }
+        table.list.iter().try_for_each(LuaValue::require_known)?;
         Ok(self.keep(table))
     }
 
@@ -326,6 +347,9 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                     "-" => left - right,
                     "*" => left * right,
                     "/" => left / right,
+                    // Lua 5.4 raises an error for integers and not for floats, which are not distinguished here.
+                    "//" if right == 0.0 => return Err(Halt::Unsupported("it divides by zero".to_owned())),
+                    "//" => (left / right).floor(),
                     "%" => left - (left / right).floor() * right,
                     _ => left.powf(right),
                 })
@@ -338,9 +362,9 @@ impl<'a, 'key> Evaluation<'a, 'key> {
             (LuaValue::Number(left), LuaValue::Number(right)) => left.partial_cmp(right),
             (LuaValue::Text(left), LuaValue::Text(right)) => left.partial_cmp(right),
             _ if left.kind() == right.kind() => {
-                return Err(self.error(&format!("attempt to compare two {} values", left.kind())));
+                return Err(self.error(format!("attempt to compare two {} values", left.kind())));
             }
-            _ => return Err(self.error(&format!("attempt to compare {} with {}", left.kind(), right.kind()))),
+            _ => return Err(self.error(format!("attempt to compare {} with {}", left.kind(), right.kind()))),
         };
         Ok(LuaValue::Boolean(order.is_some_and(if or_equal { Ordering::is_le } else { Ordering::is_lt })))
     }
@@ -350,6 +374,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         self.pay_for(value)?;
         let table = match value {
             LuaValue::Nil | LuaValue::Boolean(false) | LuaValue::Function(_) => return Ok(Reply::Null),
+            LuaValue::Unknown(_) => return value.require_known().map(|()| Reply::Null),
             LuaValue::Boolean(true) => return Ok(Reply::Integer(1)),
             LuaValue::Number(number) => return Ok(Reply::Integer(truncated(*number))),
             LuaValue::Text(text) => return Ok(Reply::Bulk(text.clone())),

@@ -19,14 +19,15 @@ const KEYWORDS: [&str; 18] = [
 ];
 
 /// Longer ones stand before those with which they begin.
-const SIGNS: [&str; 26] = [
-    "...", "..", "==", "~=", "<=", ">=", "(", ")", "[", "]", "{", "}", ",", ".", ";", ":", "=", "<", ">", "+", "-",
-    "*", "/", "%", "^", "#",
+const SIGNS: [&str; 27] = [
+    "...", "..", "//", "==", "~=", "<=", ">=", "(", ")", "[", "]", "{", "}", ",", ".", ";", ":", "=", "<", ">", "+",
+    "-", "*", "/", "%", "^", "#",
 ];
 
 /// The words of a text, each with the line on which it ends.
 pub(super) fn lexemes(text: &Bytes) -> Result<Vec<(Lexeme, usize)>, String> {
-    let (mut rest, mut line, mut all) = (text.strip_prefix(b"#!lua").unwrap_or(text), 1, Vec::new());
+    let mut rest = text.get(shebang(text).map_or(0, <[u8]>::len)..).unwrap_or_default();
+    let (mut line, mut all) = (1, Vec::new());
     while !rest.is_empty() {
         let (lexeme, length) = lexeme(text, rest).ok_or_else(|| not_lua(line))?;
         let (read, behind) = rest.split_at_checked(length).ok_or_else(|| not_lua(line))?;
@@ -35,6 +36,11 @@ pub(super) fn lexemes(text: &Bytes) -> Result<Vec<(Lexeme, usize)>, String> {
         rest = behind;
     }
     Ok(all)
+}
+
+/// The first line without its line feed, if it begins with `#!`.
+pub(super) fn shebang(text: &[u8]) -> Option<&[u8]> {
+    text.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"))
 }
 
 /// The word with which the `rest` of `text` begins, unless it is a blank or a comment, and its length.

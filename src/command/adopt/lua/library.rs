@@ -2,28 +2,34 @@
 
 use bytes::Bytes;
 
-use super::Halt;
 use super::evaluator::Evaluation;
-use super::value::{LuaTable, LuaValue, truncated, written};
+use super::format::{format, general};
+use super::value::{LuaTable, LuaValue, number_in, truncated};
+use super::{Access, Halt};
 use crate::command::CommandError;
+use crate::command::adopt::one_key::writes;
 use crate::limits::SCRIPT_BYTES;
 use crate::protocol::Reply;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Builtin {
-    Call,
-    ProtectedCall,
+    RedisCall,
+    RedisPcall,
     ErrorReply,
     StatusReply,
     Log,
     ReplicateCommands,
     Error,
+    Assert,
+    Pcall,
     ToNumber,
     ToString,
     Type,
     Unpack,
     Insert,
     Count,
+    Concat,
+    Format,
     Sub,
     Length,
     Lower,
@@ -45,9 +51,11 @@ pub(super) fn global(library: &[u8], name: &[u8]) -> Option<LuaValue> {
         (b"", b"tonumber") => Builtin::ToNumber,
         (b"", b"tostring") => Builtin::ToString,
         (b"", b"type") => Builtin::Type,
-        (b"", b"unpack") => Builtin::Unpack,
-        (b"redis", b"call") => Builtin::Call,
-        (b"redis", b"pcall") => Builtin::ProtectedCall,
+        (b"", b"assert") => Builtin::Assert,
+        (b"", b"pcall") => Builtin::Pcall,
+        (b"" | b"table", b"unpack") => Builtin::Unpack,
+        (b"redis", b"call") => Builtin::RedisCall,
+        (b"redis", b"pcall") => Builtin::RedisPcall,
         (b"redis", b"error_reply") => Builtin::ErrorReply,
         (b"redis", b"status_reply") => Builtin::StatusReply,
         (b"redis", b"replicate_commands") => Builtin::ReplicateCommands,
@@ -58,6 +66,8 @@ pub(super) fn global(library: &[u8], name: &[u8]) -> Option<LuaValue> {
         }
         (b"table", b"insert") => Builtin::Insert,
         (b"table", b"getn") => Builtin::Count,
+        (b"table", b"concat") => Builtin::Concat,
+        (b"string", b"format") => Builtin::Format,
         (b"string", b"sub") => Builtin::Sub,
         (b"string", b"len") => Builtin::Length,
         (b"string", b"lower") => Builtin::Lower,
@@ -75,11 +85,12 @@ pub(super) fn global(library: &[u8], name: &[u8]) -> Option<LuaValue> {
 impl Evaluation<'_, '_> {
     pub(super) fn call(&mut self, builtin: Builtin, arguments: &[LuaValue]) -> Result<Vec<LuaValue>, Halt> {
         let line = self.line;
-        let unusual =
-            || Halt::Unsupported(format!("line {line} calls a function with arguments that it does not take here"));
+        let reason = || format!("line {line} calls a function with arguments that it does not take here");
+        let unusual = || Halt::Unsupported(reason());
+        let bad_argument = || Halt::BadArgument(reason());
         let value = match (builtin, arguments) {
-            (Builtin::Call | Builtin::ProtectedCall, _) => match self.command(arguments)? {
-                Reply::Error(text) if builtin == Builtin::Call => return Err(Halt::Error(text.into_owned())),
+            (Builtin::RedisCall | Builtin::RedisPcall, _) => match self.command(arguments)? {
+                Reply::Error(text) if builtin == Builtin::RedisCall => return Err(Halt::ErrorReply(text.into_owned())),
                 reply => self.import(reply),
             },
             (Builtin::StatusReply, [LuaValue::Text(text)]) => self.keep_line("ok", text.clone()),
@@ -88,15 +99,30 @@ impl Evaluation<'_, '_> {
                 let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
                 self.keep_line("err", [code, text.strip_prefix(b"-").unwrap_or(text)].concat())
             }
-            (Builtin::Error, [LuaValue::Text(text)]) => return Err(self.error(&String::from_utf8_lossy(text))),
+            (Builtin::Error, [LuaValue::Text(text)]) => return Err(Halt::Raised(text.clone())),
             (Builtin::Error, [LuaValue::Table(table)]) => {
-                return Err(self.tables[*table].line("err").map_or_else(unusual, Halt::Error));
+                return Err(self.tables[*table].line("err").map_or_else(unusual, Halt::ErrorReply));
             }
             // It would write values into the log, which open locks.
             (Builtin::Log, [_, _, ..]) => return Ok(Vec::new()),
-            (Builtin::Unpack, [LuaValue::Table(table)]) => {
-                let length = self.length(*table)?;
-                return Ok(self.tables[*table].list.iter().take(length).cloned().collect());
+            (Builtin::Assert, [value, ..]) if value.is_true() => return Ok(arguments.to_vec()),
+            (Builtin::Assert, [_] | [_, LuaValue::Nil, ..]) => return Err(Halt::Raised("assertion failed!".into())),
+            (Builtin::Assert, [_, message, ..]) => return Err(message.text().map_or_else(bad_argument, Halt::Raised)),
+            (Builtin::Pcall, [LuaValue::Function(function), arguments @ ..]) => {
+                return protected(self.deeper(|run| run.call(*function, arguments)));
+            }
+            (Builtin::Pcall, [other, ..]) => {
+                return protected(Err(Halt::Raised(format!("attempt to call a {} value", other.kind()).into())));
+            }
+            (Builtin::Format, [template, arguments @ ..]) => {
+                let text = template.text().and_then(|template| format(&template, arguments));
+                LuaValue::Text(text.ok_or_else(bad_argument)?.into())
+            }
+            (Builtin::Unpack, [LuaValue::Table(table), range @ ..]) => {
+                return self.elements(*table, range)?.ok_or_else(bad_argument);
+            }
+            (Builtin::Concat, [LuaValue::Table(table), options @ ..]) => {
+                LuaValue::Text(self.concatenate(*table, options)?.ok_or_else(bad_argument)?)
             }
             (Builtin::Insert, [LuaValue::Table(table), value]) => {
                 let behind = LuaValue::count(self.length(*table)? + 1);
@@ -105,21 +131,57 @@ impl Evaluation<'_, '_> {
             (Builtin::Count, [LuaValue::Table(table)]) => LuaValue::count(self.length(*table)?),
             // serde_json bounds its own depth.
             (Builtin::DecodeJson, [LuaValue::Text(text)]) if text.len() <= SCRIPT_BYTES => {
-                self.import_json(serde_json::from_slice(text).map_err(|_| unusual())?)?
+                let failure = |_| if cjson_may_accept(text) { unusual() } else { bad_argument() };
+                self.import_json(serde_json::from_slice(text).map_err(failure)?)?
             }
+            (Builtin::DecodeJson, [LuaValue::Nil | LuaValue::Boolean(_)]) => return Err(bad_argument()),
             _ => computed(builtin, arguments).ok_or_else(unusual)?,
         };
         Ok(vec![value])
     }
 
+    /// The elements of a list between two optional indexes; `None` if an index is not a number.
+    fn elements(&mut self, table: usize, range: &[LuaValue]) -> Result<Option<Vec<LuaValue>>, Halt> {
+        let index = |place: usize, default: LuaValue| {
+            range.get(place).filter(|value| **value != LuaValue::Nil).unwrap_or(&default).number().map(truncated)
+        };
+        let length = LuaValue::count(self.length(table)?);
+        let Some((first, last)) = index(0, LuaValue::count(1)).zip(index(1, length)) else { return Ok(None) };
+        let mut elements = Vec::new();
+        for index in first..=last {
+            self.spend(1)?;
+            elements.push(self.tables[table].get(&LuaValue::integer(index)));
+        }
+        Ok(Some(elements))
+    }
+
+    /// `table.concat(list, separator, first, last)`; `None` if a part is neither a string nor a number.
+    fn concatenate(&mut self, table: usize, options: &[LuaValue]) -> Result<Option<Bytes>, Halt> {
+        let separator = options.first().filter(|value| **value != LuaValue::Nil).cloned();
+        let separator = separator.unwrap_or(LuaValue::Text(Bytes::new()));
+        let Some(elements) = self.elements(table, options.get(1..).unwrap_or_default())? else { return Ok(None) };
+        // Charged before the result is allocated: the separator is repeated for each element.
+        for element in &elements {
+            self.pay_for(element)?;
+            self.pay_for(&separator)?;
+        }
+        let parts: Option<Vec<Bytes>> = elements.iter().map(LuaValue::text).collect();
+        Ok(parts.zip(separator.text()).map(|(parts, separator)| parts.join(&*separator).into()))
+    }
+
     fn command(&mut self, arguments: &[LuaValue]) -> Result<Reply, Halt> {
         let word = |value: &LuaValue| match value {
-            LuaValue::Number(number) => Some(written(*number, 17).into()),
+            LuaValue::Number(number) => Some(general(*number, 17).into()),
             other => other.text(),
         };
         let Some(words) = arguments.iter().map(word).collect::<Option<Vec<Bytes>>>() else {
             return Ok(Reply::Error("ERR Lua redis lib command arguments must be strings or integers".into()));
         };
+        if self.access == Access::ReadOnly
+            && matches!(&words[..], [name, _, ..] if writes(name) || name.eq_ignore_ascii_case(b"publish"))
+        {
+            return Ok(Reply::Error("ERR Write commands are not allowed from read-only scripts.".into()));
+        }
         match self.key.run(&words) {
             Ok(reply) => Ok(reply),
             Err(CommandError::Arity(_)) => {
@@ -174,6 +236,28 @@ impl Evaluation<'_, '_> {
     }
 }
 
+/// What `pcall` returns for this outcome. It does not catch a refusal, which a real server would not have raised.
+pub(super) fn protected(outcome: Result<Vec<LuaValue>, Halt>) -> Result<Vec<LuaValue>, Halt> {
+    let message = match outcome {
+        Ok(values) => return Ok([vec![LuaValue::Boolean(true)], values].concat()),
+        Err(Halt::Raised(message)) => LuaValue::Text(message),
+        Err(Halt::ErrorReply(error)) => LuaValue::Text(error.into()),
+        Err(Halt::BadArgument(_)) => LuaValue::Unknown("the error message of a library function"),
+        Err(refusal) => return Err(refusal),
+    };
+    Ok(vec![LuaValue::Boolean(false), message])
+}
+
+/// Whether cjson might accept a text that is not strict JSON. It is lenient about numbers and about the bytes in strings, and
+/// stops at a NUL byte.
+fn cjson_may_accept(text: &[u8]) -> bool {
+    let text = text.trim_ascii().to_ascii_lowercase();
+    let unsigned = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(&text);
+    matches!(unsigned, [b'{' | b'[' | b'"', ..] | [b'0', b'x', ..] | [b'n', b'a', b'n', ..])
+        || text.contains(&0)
+        || number_in(&text).is_some()
+}
+
 /// The functions that need nothing but their arguments; `None`: not these.
 fn computed(builtin: Builtin, arguments: &[LuaValue]) -> Option<LuaValue> {
     use LuaValue::{Boolean, Nil, Number, Text};
@@ -181,9 +265,7 @@ fn computed(builtin: Builtin, arguments: &[LuaValue]) -> Option<LuaValue> {
     Some(match (builtin, arguments) {
         (Builtin::ReplicateCommands, _) => Boolean(true),
         (Builtin::ToNumber, [value] | [value, Number(10.0)]) => value.number().map_or(Nil, Number),
-        (Builtin::ToString, [Nil]) => Text("nil".into()),
-        (Builtin::ToString, [Boolean(truth)]) => Text(truth.to_string().into()),
-        (Builtin::ToString, [value]) => Text(value.text()?),
+        (Builtin::ToString, [value]) => Text(value.display()?),
         (Builtin::Type, [value]) => Text(value.kind().into()),
         (Builtin::Length, [value]) => LuaValue::count(value.text()?.len()),
         (Builtin::Lower, [value]) => Text(value.text()?.to_ascii_lowercase().into()),

@@ -1,12 +1,14 @@
-//! The part of Lua 5.1 that lock scripts are written in: read into a tree, and evaluated against one key in memory.
+//! The subset of Lua that lock scripts use, evaluated against one key in memory.
 //!
-//! A script is a client's input, so it is no program to be trusted with an interpreter. There is no `while`, no recursion and
-//! no global variable. Every expression costs a step, a text more by its length, and steps are counted: that bounds time and
-//! memory alike. What is outside of this part is refused by name, never guessed; what is inside ends as on Redis 7, errors included.
+//! A script is untrusted input. There is no `while`, no recursion and no global variable. Every expression costs a step, a string
+//! more by its length, and the step budget bounds both time and memory. Anything outside the subset is refused by name, never
+//! guessed. Anything inside it ends as on Redis 7 (Lua 5.1), errors included. A few constructs that only Dragonfly (Lua 5.4)
+//! accepts are supported as well.
 //!
-//! The parser is our own since its depth has to be bounded.
+//! The parser is our own because its depth has to be bounded.
 
 mod evaluator;
+mod format;
 mod lexer;
 mod library;
 mod parser;
@@ -28,12 +30,31 @@ use crate::protocol::Reply;
 #[derive(Clone, Default)]
 pub(super) struct Lua {
     pub(super) text: Bytes,
+    /// What its `#!lua` line declares, if it has one.
+    access: Option<Access>,
     body: Vec<Statement>,
     /// Each with the line that its error names.
     expressions: Vec<(Expression, usize)>,
     functions: Vec<LocalFunction>,
     /// The names of the variables. Without recursion each has one value at a time, and so one place.
     variables: Vec<Bytes>,
+}
+
+/// Whether a script may call commands that write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    ReadWrite,
+    ReadOnly,
+}
+
+/// One call of a script.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Invocation {
+    pub(super) digest: ScriptDigest,
+    pub(super) keys: Vec<Bytes>,
+    pub(super) arguments: Vec<Bytes>,
+    /// `ReadOnly` for `EVAL_RO` and `EVALSHA_RO`.
+    pub(super) access: Access,
 }
 
 impl PartialEq for Lua {
@@ -54,21 +75,21 @@ impl Lua {
     }
 
     /// The script's reply, its own errors among them; what it has done is in `key`.
-    pub(super) fn evaluate(
-        &self,
-        digest: ScriptDigest,
-        [keys, arguments]: [&[Bytes]; 2],
-        key: &mut OneKey<'_>,
-    ) -> Result<Reply, CommandError> {
-        let mut run = Evaluation::new(self, [keys, arguments], key);
-        match run.returned(&self.body).and_then(|values| run.reply(&first(values))) {
-            Ok(reply) => Ok(reply),
-            Err(Halt::Error(text)) => {
-                Ok(Reply::Error(format!("{text} script: {digest}, on @user_script:{}.", run.line).into()))
-            }
-            Err(Halt::Unsupported(reason)) => Err(digest.refused(run.key.name(), reason)),
-            Err(Halt::Refused(error)) => Err(error),
+    pub(super) fn evaluate(&self, call: &Invocation, key: &mut OneKey<'_>) -> Result<Reply, CommandError> {
+        if (call.access, self.access) == (Access::ReadOnly, Some(Access::ReadWrite)) {
+            return Ok(Reply::Error("ERR Can not execute a script with write flag using *_ro command.".into()));
         }
+        let mut run = Evaluation::new(self, call, key);
+        let error = match run.returned(&self.body).and_then(|values| run.reply(&first(values))) {
+            Ok(reply) => return Ok(reply),
+            Err(Halt::Raised(message)) => format!("ERR {}", String::from_utf8_lossy(&message)),
+            Err(Halt::ErrorReply(error)) => error,
+            Err(Halt::BadArgument(reason) | Halt::Unsupported(reason)) => {
+                return Err(call.digest.refused(run.key.name(), reason));
+            }
+            Err(Halt::Refused(error)) => return Err(error),
+        };
+        Ok(Reply::Error(format!("{error} script: {}, on @user_script:{}.", call.digest, run.line).into()))
     }
 
     /// The texts that stand in it, among them the names of its commands.
@@ -95,8 +116,13 @@ fn not_lua(line: usize) -> String {
 
 /// Why a script does not come to its end.
 enum Halt {
-    /// It fails, as it would on a server. What it has done stays done.
-    Error(String),
+    /// A Lua error with this message. As on a server, earlier commands keep their effect.
+    Raised(Bytes),
+    /// The same for an error reply, which has its own error code.
+    ErrorReply(String),
+    /// A library function raises an error whose message is not reproduced here. Unless `pcall` catches it, the script is refused
+    /// for this reason.
+    BadArgument(String),
     /// It does what is not worked out here. Nothing is done.
     Unsupported(String),
     /// One of its commands cannot be answered now. Nothing is done.

@@ -2,24 +2,47 @@
 
 use bytes::Bytes;
 
-use super::lexer::{Lexeme, lexemes};
+use super::lexer::{Lexeme, lexemes, shebang};
 use super::library::global;
 use super::tree::{Expression, ExpressionId, LocalFunction, Statement};
 use super::value::LuaValue;
-use super::{Lua, not_lua, too_deep};
+use super::{Access, Lua, not_lua, too_deep};
 use crate::command::printable;
 use crate::limits::SCRIPT_DEPTH;
 
 /// How much of a name a refusal shows, in bytes.
 const NAME_BYTES: usize = 40;
 
+/// Maximum number of local names in scope, as in Lua. It bounds the cost of a name lookup, which is a linear search.
+const SCRIPT_LOCALS: usize = 200;
+
 /// Parses a script, or returns why it is refused.
 pub(super) fn parse(text: &Bytes) -> Result<Lua, String> {
     let mut lexemes = lexemes(text)?;
     lexemes.reverse();
     let mut parser = LuaParser { lexemes, line: 1, ..LuaParser::default() };
+    parser.lua.access = shebang(text).map(declared_access).transpose()?;
     parser.lua.body = parser.block()?;
     if parser.lexemes.is_empty() { Ok(Lua { text: text.clone(), ..parser.lua }) } else { Err(parser.unexpected()) }
+}
+
+/// Parses `#!lua [flags=a,b]`. Only `no-writes` matters to a lock.
+fn declared_access(shebang: &[u8]) -> Result<Access, String> {
+    const FLAGS: [&[u8]; 5] = [b"", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
+    let malformed = || "its first line is not `#!lua` with optional `flags=` that Redis 7 knows".to_owned();
+    let mut words = shebang.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    words.next().filter(|engine| *engine == b"#!lua").ok_or_else(malformed)?;
+    let mut access = Access::ReadWrite;
+    for word in words {
+        for flag in word.strip_prefix(b"flags=").ok_or_else(malformed)?.split(|byte| *byte == b',') {
+            match flag {
+                b"no-writes" => access = Access::ReadOnly,
+                _ if FLAGS.contains(&flag) => {}
+                _ => return Err(malformed()),
+            }
+        }
+    }
+    Ok(access)
 }
 
 /// What a name that the script has declared stands for.
@@ -42,7 +65,7 @@ fn binding(operator: &str) -> Option<(u8, u8)> {
         "<" | ">" | "<=" | ">=" | "~=" | "==" => (3, 3),
         ".." => (5, 4),
         "+" | "-" => (6, 6),
-        "*" | "/" | "%" => (7, 7),
+        "*" | "/" | "//" | "%" => (7, 7),
         "^" => (10, 9),
         _ => return None,
     })
@@ -117,11 +140,21 @@ impl LuaParser {
         read
     }
 
-    fn declare(&mut self, names: Vec<Bytes>) -> Vec<usize> {
+    fn declare(&mut self, names: Vec<Bytes>) -> Result<Vec<usize>, String> {
         let places = self.lua.variables.len()..self.lua.variables.len() + names.len();
-        self.scope.extend(names.iter().cloned().zip(places.clone().map(Declared::Variable)));
+        for (name, place) in names.iter().zip(places.clone()) {
+            self.bring_into_scope(name.clone(), Declared::Variable(place))?;
+        }
         self.lua.variables.extend(names);
-        places.collect()
+        Ok(places.collect())
+    }
+
+    fn bring_into_scope(&mut self, name: Bytes, declared: Declared) -> Result<(), String> {
+        if self.scope.len() == SCRIPT_LOCALS {
+            return Err(format!("it has more than {SCRIPT_LOCALS} local variables"));
+        }
+        self.scope.push((name, declared));
+        Ok(())
     }
 
     fn declared(&self, name: &Bytes) -> Option<Declared> {
@@ -147,7 +180,7 @@ impl LuaParser {
             while !parser.is_at_end_of_block() && !matches!(block.last(), Some(Statement::Return(_) | Statement::Break))
             {
                 if let [.., (Lexeme::Fixed("function"), _), (Lexeme::Fixed("local"), _)] = parser.lexemes[..] {
-                    parser.function()?;
+                    parser.local_function()?;
                 } else {
                     block.push(parser.statement()?);
                 }
@@ -160,32 +193,56 @@ impl LuaParser {
     /// A block up to its `end`, and the variables that it begins with.
     fn body(&mut self, names: Vec<Bytes>, is_in_loop: bool) -> Result<(Vec<usize>, Vec<Statement>), String> {
         let was_in_loop = std::mem::replace(&mut self.is_in_loop, is_in_loop);
-        let body = self.deeper(|parser| Ok((parser.declare(names), parser.block()?)))?;
+        let body = self.deeper(|parser| Ok((parser.declare(names)?, parser.block()?)))?;
         self.is_in_loop = was_in_loop;
         self.demand("end").map(|()| body)
     }
 
-    fn function(&mut self) -> Result<(), String> {
+    fn local_function(&mut self) -> Result<(), String> {
         self.demand("local")?;
         self.demand("function")?;
         let name = self.name()?;
+        self.bring_into_scope(name.clone(), Declared::Unfinished)?;
+        let function = self.function()?;
+        self.scope.pop();
+        self.bring_into_scope(name, Declared::Function(function))
+    }
+
+    /// Parses the parameters and the body of a function, and returns its index.
+    fn function(&mut self) -> Result<usize, String> {
         self.demand("(")?;
         let parameters = if self.coming() == ")" { Vec::new() } else { self.list(Self::name)? };
         self.demand(")")?;
-        self.scope.push((name.clone(), Declared::Unfinished));
         let outer = std::mem::replace(&mut self.first_own, self.lua.variables.len());
         let (parameters, body) = self.body(parameters, false)?;
         self.first_own = outer;
-        self.scope.push((name, Declared::Function(self.lua.functions.len())));
         self.lua.functions.push(LocalFunction { parameters, body });
-        Ok(())
+        Ok(self.lua.functions.len() - 1)
+    }
+
+    /// Parses the arguments of `pcall` if the first is a function of the script. Such functions are not values, so this is the
+    /// only place where one can be passed.
+    fn protected_call(&mut self) -> Result<Option<Expression>, String> {
+        let named = match &self.lexemes[..] {
+            [.., (Lexeme::Fixed("function"), _), (Lexeme::Fixed("("), _)] => None,
+            [.., (Lexeme::Fixed("," | ")"), _), (Lexeme::Name(name), _), (Lexeme::Fixed("("), _)] => {
+                let Some(Declared::Function(function)) = self.declared(name) else { return Ok(None) };
+                Some(function)
+            }
+            _ => return Ok(None),
+        };
+        self.demand("(")?;
+        self.take();
+        let function = named.map_or_else(|| self.function(), Ok)?;
+        let arguments = if self.accept(",") { self.list(Self::expression)? } else { Vec::new() };
+        self.demand(")").map(|()| Some(Expression::ProtectedCall(function, arguments)))
     }
 
     fn statement(&mut self) -> Result<Statement, String> {
         if self.accept("local") {
             let names = self.list(Self::name)?;
             let values = if self.accept("=") { self.list(Self::expression)? } else { Vec::new() };
-            Ok(Statement::Local(self.declare(names), values))
+            Ok(Statement::Local(self.declare(names)?, values))
         } else if self.accept("if") {
             let mut branches = Vec::new();
             while branches.is_empty() || self.accept("elseif") {
@@ -213,7 +270,13 @@ impl LuaParser {
         let targets = self.list(Self::suffixed)?;
         let of = |target: &ExpressionId| &self.lua.expressions[target.0].0;
         if let [call] = &targets[..]
-            && matches!(of(call), Expression::Call(..) | Expression::Method(..) | Expression::LocalCall(..))
+            && matches!(
+                of(call),
+                Expression::Call(..)
+                    | Expression::Method(..)
+                    | Expression::LocalCall(..)
+                    | Expression::ProtectedCall(..)
+            )
         {
             return Ok(Statement::Call(*call));
         }
@@ -337,6 +400,7 @@ impl LuaParser {
             (Some(Declared::Variable(place)), _) => Expression::Variable { place, is_outer: place < self.first_own },
             (Some(Declared::Function(place)), _) => Expression::LocalCall(place, self.arguments()?),
             (Some(Declared::Unfinished), _) => return Err("a function of it calls itself".to_owned()),
+            (None, Some(value)) if name == "pcall" => self.protected_call()?.unwrap_or(Expression::Constant(value)),
             (None, Some(value)) => Expression::Constant(value),
             (None, None) if self.accept(".") => {
                 let member = self.name()?;

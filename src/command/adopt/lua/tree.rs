@@ -20,6 +20,8 @@ pub(super) enum Expression {
     /// `text:sub(…)`: the text is the first argument.
     Method(Builtin, Vec<ExpressionId>),
     LocalCall(usize, Vec<ExpressionId>),
+    /// `pcall` of a local or anonymous function.
+    ProtectedCall(usize, Vec<ExpressionId>),
     /// Of several values the first.
     Parentheses(ExpressionId),
     Unary(&'static str, ExpressionId),

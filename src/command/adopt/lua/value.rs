@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::format::general;
 use super::library::Builtin;
 use super::{Halt, gaps};
 
@@ -17,6 +18,9 @@ pub(super) enum LuaValue {
     /// By its place in `Evaluation::tables`, from which none is ever removed.
     Table(usize),
     Function(Builtin),
+    /// A value that only a real server could produce, by its description. A script may store it in a variable and return it from a
+    /// function; any other use refuses the script.
+    Unknown(&'static str),
 }
 
 impl LuaValue {
@@ -41,6 +45,7 @@ impl LuaValue {
             Self::Text(_) => "string",
             Self::Table(_) => "table",
             Self::Function(_) => "function",
+            Self::Unknown(_) => "unknown",
         }
     }
 
@@ -56,10 +61,24 @@ impl LuaValue {
     /// A number stands for its text wherever one is needed, in 14 digits.
     pub(super) fn text(&self) -> Option<Bytes> {
         match self {
-            Self::Number(number) => Some(written(*number, 14).into()),
+            Self::Number(number) => Some(general(*number, 14).into()),
             Self::Text(text) => Some(text.clone()),
             _ => None,
         }
+    }
+
+    /// The result of `tostring`; `None` for tables and functions, whose address it would show.
+    pub(super) fn display(&self) -> Option<Bytes> {
+        match self {
+            Self::Nil => Some("nil".into()),
+            Self::Boolean(truth) => Some(truth.to_string().into()),
+            other => other.text(),
+        }
+    }
+
+    /// Refuses the script if this value is [`Self::Unknown`].
+    pub(super) fn require_known(&self) -> Result<(), Halt> {
+        if let Self::Unknown(what) = self { Err(Halt::Unsupported(format!("it uses {what}"))) } else { Ok(()) }
     }
 
     /// Which element of a list it names, counted from 0.
@@ -86,23 +105,6 @@ pub(super) fn number_in(text: &[u8]) -> Option<f64> {
 #[expect(clippy::cast_possible_truncation, reason = "that is what it is for")]
 pub(super) fn truncated(number: f64) -> i64 {
     if number.abs() < 2_f64.powi(63) { number as i64 } else { i64::MIN }
-}
-
-/// As C's `%g` writes a number with so many digits.
-pub(super) fn written(number: f64, digits: u8) -> String {
-    let scientific = format!("{number:.*e}", usize::from(digits) - 1);
-    let Some((mantissa, Ok(exponent))) = scientific.split_once('e').map(|(one, other)| (one, other.parse::<i32>()))
-    else {
-        let sign = if number.is_sign_negative() { "-" } else { "" };
-        return format!("{sign}{}", if number.is_nan() { "nan" } else { "inf" });
-    };
-    let trimmed = |text: &str| {
-        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
-    };
-    match usize::try_from(i32::from(digits) - 1 - exponent) {
-        Ok(decimals) if exponent >= -4 => trimmed(&format!("{number:.decimals$}")),
-        _ => format!("{}e{exponent:+03}", trimmed(mantissa)),
-    }
 }
 
 /// A list, and values by name.
