@@ -243,6 +243,7 @@ impl CommandError {
             Self::AdoptedTtl { .. } => "raise `max_ttl_ms`, or ask for a shorter lock",
             Self::AdoptedValue => "store less in the lock, or leave the key out of `adopt`",
             Self::AdoptedKeysUnseen(_) => "raise `limits.request_bytes`, or split the request",
+            Self::TooManyKeys => "delete fewer locks in one command",
             Self::KeyTooLong(_) => "raise `limits.key_bytes`, or shorten the key",
             _ => return None,
         })

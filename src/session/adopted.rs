@@ -18,8 +18,14 @@ use crate::protocol::Reply;
 pub(super) struct AdoptedReply {
     /// One for each of its locks.
     ends: Vec<KeyEnd>,
-    /// How the reply to EXEC is put together; `None`: it is no transaction.
-    elements: Option<Vec<ExecElement>>,
+    shape: ReplyShape,
+}
+
+/// How the reply is assembled from those of the locks.
+#[derive(Debug)]
+enum ReplyShape {
+    Command(ExecElement),
+    Exec(Vec<ExecElement>),
 }
 
 /// What became of one lock.
@@ -56,18 +62,22 @@ impl AdoptedReply {
             Some(Ok(replies)) => replies.next().cloned().unwrap_or(Reply::OK),
             None => Reply::Null,
         };
-        let Some(elements) = &self.elements else { return next(0) };
-        // Where nothing was done, EXEC itself fails: libraries take any list for success.
-        if self.ends.iter().all(|end| end.replies.is_err())
-            && elements.iter().all(|element| matches!(element, ExecElement::Lock(_)))
-        {
-            return next(0);
-        }
-        let elements = elements.iter().map(|element| match element {
+        let mut element = |element: &ExecElement| match element {
             ExecElement::Lock(lock) => next(*lock),
+            ExecElement::Sum(locks) => locks.iter().map(|lock| next(*lock)).fold(Reply::Integer(0), add),
             ExecElement::Upstream(reply) => Reply::Relayed(reply.clone()),
-        });
-        Reply::Array(elements.collect())
+        };
+        match &self.shape {
+            ReplyShape::Command(only) => element(only),
+            // Where nothing was done, EXEC itself fails: libraries take any list for success.
+            ReplyShape::Exec(elements)
+                if self.ends.iter().all(|end| end.replies.is_err())
+                    && !elements.iter().any(|element| matches!(element, ExecElement::Upstream(_))) =>
+            {
+                element(&ExecElement::Lock(0))
+            }
+            ReplyShape::Exec(elements) => Reply::Array(elements.iter().map(element).collect()),
+        }
     }
 
     /// What was done with each lock, and for how long the client holds it.
@@ -84,6 +94,14 @@ impl AdoptedReply {
     }
 }
 
+/// Adds two integer replies. If either is an error, so is the sum.
+fn add(sum: Reply, next: Reply) -> Reply {
+    match (sum, next) {
+        (Reply::Integer(sum), Reply::Integer(next)) => Reply::Integer(sum + next),
+        (Reply::Integer(_), error) | (error, _) => error,
+    }
+}
+
 /// Nothing is known. Client libraries take this beginning for a request to ask again.
 fn try_again(reason: NoQuorum) -> Reply {
     Reply::Error(format!("TRYAGAIN {}", reason.into_text()).into())
@@ -91,12 +109,13 @@ fn try_again(reason: NoQuorum) -> Reply {
 
 /// Runs a request to its end, its locks side by side.
 pub(super) async fn run(command: Adopted, service: Arc<Service>, presence: Arc<ClientPresence>) -> Settled<LockReply> {
-    let (codes, elements) = match command {
-        Adopted::Alone(code) => (vec![code], None),
-        Adopted::Transaction(codes, elements) => (codes, Some(elements)),
+    let (shape, codes) = match command {
+        Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
+        Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
+        Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
     };
     let ends = join_all(codes.iter().map(|code| serve(code, &service, &presence))).await;
-    let reply = AdoptedReply { ends, elements };
+    let reply = AdoptedReply { ends, shape };
     if reply.ends.iter().all(|end| end.change == KeyChange::Nothing && end.publications.is_empty()) {
         return Settled::Reply(reply.written());
     }

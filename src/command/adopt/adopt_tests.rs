@@ -73,6 +73,7 @@ fn a_lock_is_changed_by_its_value_or_by_its_key() {
         ("PEXPIRE lock:a 0", Release, Release),
         ("EXPIRE lock:a -1", Release, Release),
         ("EVAL mine 1 lock:a me me", Release, Nothing),
+        ("EVAL mine 2 wake lock:a me me", Release, Nothing),
     ] {
         assert_eq!(
             [Some("me"), Some("you"), None].map(|holder| run(line, holder)),
@@ -196,7 +197,7 @@ fn what_is_no_lock_is_refused_with_key_reason_and_setting() {
         ("WATCH lock:a b", "WATCH is not run"),
         ("DELEX lock:a IFNE me", "DELEX is not run"),
         ("MSET a 1 lock:a 2", "MSET is not run"),
-        ("EVAL mine 2 a lock:a me", "several keys"),
+        ("EVAL mine 2 lock:a lock:b me", "several adopted keys"),
         ("EVAL mine 1 lock:a", "lacks arguments"),
         ("EVAL mine 1 lock:a me you", "changes the value"),
         ("EVAL redis.pcall('hincrby',KEYS[1],'a',1) 1 lock:a", "HINCRBY cannot be had over several primaries"),

@@ -14,7 +14,7 @@ mod lua;
 mod one_key;
 mod scripts;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,10 +23,11 @@ use bytes::Bytes;
 
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange, Publication};
-use self::one_key::{OneKey, writes};
+use self::one_key::{OneKey, deletes, writes};
 pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
 use super::relayed::Places;
 use super::{CommandError, Resources, glob, integer, printable};
+use crate::limits::KEYS_AT_ONCE;
 use crate::lock::Resource;
 use crate::protocol::{NextWord, Reply, Words};
 
@@ -62,6 +63,25 @@ impl Adopt {
     pub fn key_in<'a>(&self, request: &'a [Bytes]) -> &'a [u8] {
         let is_script = request.first().is_some_and(|name| name.to_ascii_lowercase().starts_with(b"eval"));
         request.iter().skip(if is_script { 3 } else { 1 }).find(|word| self.matches(word)).map_or(&[], |key| key)
+    }
+
+    /// Like [`Self::read`], but also accepts a `DEL` or `UNLINK` of several locks, which becomes one command for each of them.
+    pub fn read_all(
+        &self,
+        request: &[Bytes],
+        longest_key: usize,
+        texts: &ScriptTexts,
+    ) -> Result<Vec<LockCode>, CommandError> {
+        match request {
+            [command, keys @ ..] if keys.len() > 1 && deletes(command) && keys.iter().all(|key| self.matches(key)) => {
+                if keys.len() > KEYS_AT_ONCE {
+                    return Err(CommandError::TooManyKeys);
+                }
+                let distinct: BTreeSet<&Bytes> = keys.iter().collect();
+                distinct.into_iter().map(|key| self.read(&[command.clone(), key.clone()], longest_key, texts)).collect()
+            }
+            _ => Ok(vec![self.read(request, longest_key, texts)?]),
+        }
     }
 
     /// Reads a request that names an adopted key. Nothing of the result lies in the read buffer.
@@ -101,15 +121,18 @@ impl Adopt {
         let has_text = !name.starts_with("evalsha");
         let digest = if has_text { Some(texts.load(script)) } else { ScriptDigest::parse(script) };
         let Some(digest) = digest else { return Ok(Instruction::UnknownScript) };
-        let text = match self.scripts.get(&digest) {
-            Some(form) => Some(form.text(keys, arguments)),
+        let form = self.scripts.get(&digest);
+        // A description covers the script's lock only, so its other keys are left alone.
+        let keys: Vec<Bytes> = keys.iter().filter(|key| form.is_none() || self.matches(key)).cloned().collect();
+        let text = match form {
+            Some(form) => Some(form.text(&keys, arguments)),
             None if has_text => Some(Ok(script.clone())),
             None => texts.text(digest),
         };
         let Some(text) = text else { return Ok(Instruction::UnknownScript) };
         let lua = text.and_then(|text| Lua::parse(&text)).map_err(|reason| digest.refused(key, reason))?;
         let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
-        Ok(Instruction::Script(lua, Invocation { digest, keys: keys.to_vec(), arguments: arguments.to_vec(), access }))
+        Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access }))
     }
 }
 
@@ -167,6 +190,12 @@ impl LockCode {
     /// Whether it is a transaction that must not be run, by what has been seen of its lock.
     pub fn is_called_off(&self) -> bool {
         self.name == "exec" && self.watch.as_ref().is_some_and(|watch| watch.is_changed.load(Ordering::Relaxed))
+    }
+
+    /// A `PUBLISH` in a transaction on this lock.
+    pub fn publish(resource: Resource, channel: &[u8], message: &[u8]) -> Self {
+        let words = [b"PUBLISH", channel, message].map(Bytes::copy_from_slice).into();
+        Self { name: "publish", resource, instructions: vec![Instruction::Command(words)], watch: None }
     }
 
     /// Puts the next command of a transaction behind it.
@@ -249,6 +278,8 @@ impl Eq for LockWatch {}
 pub enum Adopted {
     /// A command or a script.
     Alone(LockCode),
+    /// A `DEL` of several locks. The reply is the sum of theirs.
+    Several(Vec<LockCode>),
     /// EXEC: what was queued for each lock, and where each element of the reply comes from.
     Transaction(Vec<LockCode>, Vec<ExecElement>),
 }
@@ -258,6 +289,8 @@ pub enum Adopted {
 pub enum ExecElement {
     /// The next reply of the lock with this number.
     Lock(usize),
+    /// The sum of the next replies of these locks.
+    Sum(Vec<usize>),
     /// What the upstream has answered to a command on other keys.
     Upstream(Bytes),
 }
@@ -265,13 +298,19 @@ pub enum ExecElement {
 impl Adopted {
     /// What it is called, in lower case.
     pub fn name(&self) -> &'static str {
-        if let Self::Alone(code) = self { code.name } else { "exec" }
+        match self {
+            Self::Alone(code) => code.name,
+            Self::Several(codes) => codes.first().map_or("del", |code| code.name),
+            Self::Transaction(..) => "exec",
+        }
     }
 
     pub fn resources(&self) -> Resources {
         match self {
             Self::Alone(code) => Resources::One(code.resource.clone()),
-            Self::Transaction(codes, _) => Resources::Several(codes.iter().map(|code| code.resource.clone()).collect()),
+            Self::Several(codes) | Self::Transaction(codes, _) => {
+                Resources::Several(codes.iter().map(|code| code.resource.clone()).collect())
+            }
         }
     }
 

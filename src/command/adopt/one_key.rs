@@ -47,6 +47,11 @@ pub(super) fn writes(name: &[u8]) -> bool {
     WRITING.iter().any(|writing| writing.as_bytes().eq_ignore_ascii_case(name))
 }
 
+/// Whether this is `DEL` or `UNLINK`, whose arguments are all keys.
+pub(super) fn deletes(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink")
+}
+
 /// A lock that is held, as lock code sees it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeldKey {

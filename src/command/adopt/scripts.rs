@@ -266,7 +266,7 @@ impl Form {
         let find =
             |wanted| self.arguments.iter().zip(arguments).find(|(name, _)| **name == wanted).map(|(_, word)| word);
         if keys.len() != 1 {
-            Err("it has several keys".to_owned())
+            Err("it has several adopted keys".to_owned())
         } else if self.arguments.iter().skip(arguments.len()).any(|name| *name != "_") {
             Err("it lacks arguments".to_owned())
         } else if find("same").is_some_and(|same| Some(same) != find("value")) {

@@ -2,7 +2,7 @@
 //! lock code on other keys, are noted as they pass.
 //!
 //! Transactions are of two kinds. One that **watches a lock** is the proxy's alone, from WATCH to EXEC, and needs no upstream. It
-//! may change that lock and nothing else, since no look at the primaries can guard a write to another server. **Any other** is the
+//! may change that lock and publish, and nothing else: the primaries cannot guard a write to another server. **Any other** is the
 //! upstream's, and its commands on locks are kept back: when the upstream has run its part they are run, and their replies put
 //! between the upstream's. So a lock is released behind the writes that it protects, and not at all if those are discarded.
 
@@ -27,8 +27,8 @@ pub(super) struct LockTransaction {
     stage: TransactionStage,
     /// What is queued for each lock. One that is watched is the only one.
     codes: Vec<LockCode>,
-    /// For each command on a lock: which lock, and how many commands for the upstream follow it.
-    queued: Vec<(usize, usize)>,
+    /// For each command on a lock: where its reply comes from, and how many commands for the upstream follow it.
+    queued: Vec<(ExecElement, usize)>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,24 +49,35 @@ impl LockTransaction {
         self.codes.first().filter(|_| self.stage != TransactionStage::Relayed)
     }
 
-    fn queue(&mut self, code: LockCode) -> Result<RelayEvent, CommandError> {
-        let size: usize = self.codes.iter().chain([&code]).map(LockCode::size).sum();
+    /// Queues one command, given as its part on each lock.
+    fn queue(&mut self, parts: Vec<LockCode>) -> Result<RelayEvent, CommandError> {
+        let size: usize = self.codes.iter().chain(&parts).map(LockCode::size).sum();
+        let code = parts.first().ok_or(CommandError::Syntax)?;
         if code.name == "watch" {
             return Ok(error("ERR WATCH inside MULTI is not allowed"));
         }
-        if self.queued.len() == ADOPTED_QUEUED || size > ADOPTED_QUEUED_BYTES {
-            return Err(breaks(&code, "this transaction has too many commands on locks, or too long ones"));
+        if self.watched().is_some_and(|watched| parts.iter().any(|part| part.resource != watched.resource)) {
+            return Err(breaks(self.watched().unwrap_or(code), WATCHED_ALONE));
         }
-        if let Some((lock, former)) =
-            self.codes.iter_mut().enumerate().find(|(_, former)| former.resource == code.resource)
-        {
-            self.queued.push((lock, 0));
-            former.append(code);
-        } else {
-            self.queued.push((self.codes.len(), 0));
-            self.codes.push(code);
+        let is_full = self.queued.len().max(self.codes.len()) + parts.len() > ADOPTED_QUEUED;
+        if is_full || size > ADOPTED_QUEUED_BYTES {
+            return Err(breaks(code, "this transaction has too many commands on locks, or too long ones"));
         }
+        let locks: Vec<usize> = parts.into_iter().map(|part| self.append(part)).collect();
+        self.queued.push((if let [lock] = locks[..] { ExecElement::Lock(lock) } else { ExecElement::Sum(locks) }, 0));
         Ok(RelayEvent::Reply(Reply::Status("QUEUED".into())))
+    }
+
+    /// Appends to the code that is queued for the same lock, and returns the index of that lock.
+    fn append(&mut self, code: LockCode) -> usize {
+        if let Some((lock, queued)) =
+            self.codes.iter_mut().enumerate().find(|(_, queued)| queued.resource == code.resource)
+        {
+            queued.append(code);
+            return lock;
+        }
+        self.codes.push(code);
+        self.codes.len() - 1
     }
 
     /// What is to be run, where the upstream has given these replies to its part.
@@ -74,8 +85,8 @@ impl LockTransaction {
         let before = relayed.len().saturating_sub(self.queued.iter().map(|(_, behind)| behind).sum());
         let mut relayed = relayed.into_iter().map(ExecElement::Upstream);
         let mut elements: Vec<_> = relayed.by_ref().take(before).collect();
-        for (lock, behind) in self.queued {
-            elements.push(ExecElement::Lock(lock));
+        for (element, behind) in self.queued {
+            elements.push(element);
             elements.extend(relayed.by_ref().take(behind));
         }
         route(Adopted::Transaction(self.codes, elements))
@@ -157,7 +168,7 @@ impl UpstreamRelay {
     pub(super) fn take_lock_code(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Option<RelayEvent> {
         let (service, name) = (session.service, shown(words.first()?).to_ascii_lowercase());
         let adopt = service.adopt.as_ref()?;
-        let read = || adopt.read(words, service.limits.key_bytes, &service.scripts);
+        let read = || adopt.read_all(words, service.limits.key_bytes, &service.scripts);
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         let is_relayed = self.mode.state() == ConnectionState::Transaction;
@@ -168,13 +179,15 @@ impl UpstreamRelay {
                 self.mode.asked(false);
                 return None;
             }
-            _ if is_relayed => read().and_then(|code| self.transaction.get_or_insert_default().queue(code)),
-            _ if watched.is_some() => self.take_while_watching(&name, words.len(), adopt.key_in(words), read),
+            _ if is_relayed => read().and_then(|parts| self.transaction.get_or_insert_default().queue(parts)),
+            _ if watched.is_some() => self.take_while_watching(&name, words, adopt.key_in(words), read),
             // The upstream is away, and libraries load the script that releases their lock.
             ("script", [_, _, text]) => {
                 Ok(RelayEvent::Reply(Reply::Bulk(service.scripts.load(text).to_string().into())))
             }
-            ("watch", _) => read().and_then(|code| self.begin_watching(code)),
+            ("watch", _) => {
+                adopt.read(words, service.limits.key_bytes, &service.scripts).and_then(|code| self.begin_watching(code))
+            }
             _ => read().map(alone),
         };
         let event = taken.unwrap_or_else(|error| {
@@ -201,22 +214,23 @@ impl UpstreamRelay {
         let codes = vec![LockCode::guarded(code.resource.clone(), Arc::clone(code.watch.get_or_insert_default()))];
         self.transaction =
             Some(Box::new(LockTransaction { stage: TransactionStage::Watching, codes, queued: Vec::new() }));
-        Ok(alone(code))
+        Ok(alone(vec![code]))
     }
 
-    /// A request of so many words on a connection that watches a lock.
+    /// A request on a connection that watches a lock.
     fn take_while_watching(
         &mut self,
         name: &str,
-        words: usize,
+        words: &[Bytes],
         key: &[u8],
-        read: impl Fn() -> Result<LockCode, CommandError>,
+        read: impl Fn() -> Result<Vec<LockCode>, CommandError>,
     ) -> Result<RelayEvent, CommandError> {
         use TransactionStage::{Queuing, Spoiled, Watching};
         let mut transaction = self.transaction.take().unwrap_or_default();
         let Some(watched) = transaction.watched() else { return read().map(alone) };
-        let (is_watched, watch) = (watched.resource.as_bytes() == key, watched.watch.clone());
-        let taken = match (transaction.stage, name, words) {
+        let (resource, watch) = (watched.resource.clone(), watched.watch.clone());
+        let is_watched = resource.as_bytes() == key;
+        let taken = match (transaction.stage, name, words.len()) {
             // Any → none.
             (Watching, "unwatch", 1) | (Queuing | Spoiled, "discard", 1) => return Ok(RelayEvent::Reply(Reply::OK)),
             (Queuing, "exec", 1) => return Ok(RelayEvent::Routed(transaction.into_route(Vec::new()))),
@@ -229,12 +243,16 @@ impl UpstreamRelay {
             (_, "multi", 1) => Ok(error("ERR MULTI calls can not be nested")),
             (_, "exec", 1) => Ok(error("ERR EXEC without MULTI")),
             (_, "discard", 1) => Ok(error("ERR DISCARD without MULTI")),
-            (Watching, ..) if is_watched => read().map(|mut code| {
-                code.watch.clone_from(&watch);
-                alone(code)
+            (Watching, ..) if is_watched || (name != "watch" && !key.is_empty()) => read().map(|mut parts| {
+                for part in parts.iter_mut().filter(|part| part.resource == resource) {
+                    part.watch.clone_from(&watch);
+                }
+                alone(parts)
             }),
-            (Watching, ..) if name != "watch" && !key.is_empty() => read().map(alone),
-            _ if is_watched => read().and_then(|code| transaction.queue(code)),
+            (Queuing | Spoiled, "publish", 3) => {
+                transaction.queue(vec![LockCode::publish(resource, &words[1], &words[2])])
+            }
+            _ if is_watched => read().and_then(|parts| transaction.queue(parts)),
             _ => Err(breaks(watched, WATCHED_ALONE)),
         };
         match (&taken, transaction.stage) {
@@ -326,8 +344,11 @@ fn route(command: Adopted) -> Route {
     Route::Lock(LockCommand::Adopted(Box::new(command)))
 }
 
-fn alone(code: LockCode) -> RelayEvent {
-    RelayEvent::Routed(route(Adopted::Alone(code)))
+/// Runs one command outside a transaction, given as its part on each lock.
+fn alone(parts: Vec<LockCode>) -> RelayEvent {
+    RelayEvent::Routed(route(
+        <[LockCode; 1]>::try_from(parts).map_or_else(Adopted::Several, |[code]| Adopted::Alone(code)),
+    ))
 }
 
 fn error(text: &'static str) -> RelayEvent {

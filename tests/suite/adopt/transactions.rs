@@ -24,6 +24,10 @@ const LIVES: &[&str] = &[
     "MULTI; RPUSH D a b; SET K me NX EX 50; LRANGE D 0 -1; INCR D; SET L me NX EX 50; GET K; PING; EXEC; GET L",
     "SET K me NX EX 50; MULTI; DEL K; INCR D; DISCARD; MULTI; EXEC; MULTI; DEL K; INCR; EXEC; GET K",
     "SET K me NX EX 50; WATCH D; other INCR D; MULTI; INCR D; DEL K; EXEC; GET K; WATCH K; MULTI; DEL K; EXEC",
+    "SET K me NX EX 50; DEL L K K; SET K me NX EX 50; SET L me NX EX 50; UNLINK K L; GET K; GET L; DEL K L; DEL K K",
+    "SET K me NX EX 50; MULTI; SET L me NX EX 50; INCR D; DEL K L; GET L; DEL L K; EXEC; GET K",
+    "SET K me NX EX 50; WATCH K; DEL L K; MULTI; SETEX K 50 me; EXEC; GET K",
+    "SET K me NX EX 50; WATCH K; MULTI; PUBLISH D 1; DEL K; PUBLISH D K; EXEC; GET K",
 ];
 
 /// The replies; as a `pipeline`, all that a client says on end goes in one write.
@@ -75,6 +79,9 @@ async fn what_cannot_be_kept_to_is_not_run_in_part() {
     for life in [
         "WATCH K; MULTI; DEL K; INCR D; EXEC",
         "WATCH K; MULTI; DEL K; DEL L; EXEC",
+        "WATCH K; MULTI; DEL K L; EXEC",
+        "DEL K D",
+        &format!("DEL K{}", " L".repeat(64)),
         "WATCH K; WATCH D; MULTI; DEL K; EXEC",
         "WATCH K; MULTI; EXPIRE K 5000; EXEC",
         "WATCH D; WATCH K",
@@ -96,4 +103,15 @@ async fn a_watched_lock_is_released_while_the_upstream_is_away() {
     front.upstream.kill();
     let replies = through(&front, "WATCH K; GET K; MULTI; DEL K; EXEC", &key, false).await;
     assert_eq!(replies.last(), Some(&Value::Array(vec![Value::Integer(1)])));
+}
+
+#[tokio::test]
+async fn a_watched_transaction_publishes_only_if_it_runs() {
+    let (front, key) = (Front::start(Kind::any()).await, lock());
+    let mut listener = front.upstream.connect().await;
+    listener.call(&["SUBSCRIBE", "free"]).await;
+    let life = "WATCH K; other SET K me NX EX 50; MULTI; DEL K; PUBLISH free aborted; EXEC; \
+                WATCH K; MULTI; DEL K; PUBLISH free released; EXEC";
+    through(&front, life, &key, false).await;
+    assert_eq!(listener.read_reply().await, Value::Array(["message", "free", "released"].map(Value::bulk).into()));
 }
