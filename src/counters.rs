@@ -160,8 +160,14 @@ counters! {
     Counter adopted_noquorum,
     /// Commands on adopted keys that were refused: no lock over the primaries does what they ask for.
     Counter adopted_refused,
+    /// Adopted locks that were taken without an expiry, by SETNX.
+    Counter adopted_without_expiry,
+    /// Adopted locks that never got an expiry and ended without a release.
+    Counter adopted_ended_unreleased,
     /// Commands of lock code that went to the upstream, since their key is not adopted.
     Counter unadopted_locks,
+    /// Scripts that were relayed although they appear to use an adopted key, which is not in their KEYS.
+    Counter unadopted_scripts,
     /// Locks granted to a command with WAIT.
     Counter wait_granted,
     /// Waits that ended because their time was over.

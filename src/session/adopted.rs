@@ -1,10 +1,14 @@
 //! Lock code on adopted keys: the coordinator runs it, and the client is told as a server would tell it.
 
+mod setnx;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
+pub(super) use self::setnx::SetnxLocks;
 use super::Service;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
@@ -124,9 +128,13 @@ pub(super) async fn run(command: Adopted, service: Arc<Service>, presence: Arc<C
 
 async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence>) -> KeyEnd {
     let counters = &service.counters;
-    let failure = match service.coordinator.serve(code, service.command_limits().max_ttl, presence).await {
+    let max_ttl = service.command_limits().max_ttl;
+    let started = Instant::now();
+    let failure = match service.coordinator.serve(code, max_ttl, presence).await {
         Ok(Served { evaluated, lock }) => {
             counters.adopted_commands.increment();
+            let life = lock.as_ref().map(AdoptedLock::asked).unwrap_or_default();
+            service.setnx_locks.note(&code.resource, &evaluated.change, started, life, max_ttl);
             return KeyEnd {
                 replies: Ok(evaluated.replies),
                 change: evaluated.change,

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
+use super::adopted::SetnxLocks;
 use super::upstream::Unblocker;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Idiom, ScriptTexts, shown};
+use crate::command::adopt::{Adopt, Idiom, RelayedLock, ScriptTexts, shown};
 use crate::command::{CommandLimits, LockCommand};
 use crate::config::{Config, Limits, Secret, Tcp};
 use crate::coordinator::Coordinator;
@@ -65,6 +66,7 @@ pub struct Service {
     pub(super) adopt: Option<Arc<Adopt>>,
     /// The scripts that clients have sent.
     pub(super) scripts: Arc<ScriptTexts>,
+    pub(super) setnx_locks: Arc<SetnxLocks>,
     passwords: Vec<Secret>,
     server_info: ServerInfo,
     primaries: Arc<dyn Fn() -> Snapshot + Send + Sync>,
@@ -102,6 +104,7 @@ impl Service {
         let drain_quiet = config.shutdown_grace / DRAIN_QUIET_FRACTION;
         Arc::new(Self {
             clock: coordinator.clock(),
+            setnx_locks: SetnxLocks::new(&coordinator, &counters, config.drift),
             coordinator,
             counters,
             clients: Clients::new(),
@@ -224,6 +227,30 @@ impl Service {
         }
     }
 
+    /// Counts and logs a lock that a relayed request uses on the upstream.
+    pub(super) fn note_relayed_lock(&self, lock: &RelayedLock, client: &Client) {
+        match lock {
+            RelayedLock::Unadopted(idiom) => {
+                self.counters.unadopted_locks.increment();
+                self.unusual.note_unadopted(idiom, client);
+            }
+            RelayedLock::Undeclared { script, key } => {
+                self.counters.unadopted_scripts.increment();
+                // Some programs generate a new script for each call.
+                if self.counters.unadopted_scripts.value() <= ADOPTED_WAYS_LOGGED as u64 {
+                    tracing::warn!(
+                        key = shown(key),
+                        %script,
+                        client = client.named(),
+                        "a script appears to use an adopted key that is not in its KEYS, so it locks on the upstream while other \
+                         commands lock on the primaries: pass the key in KEYS, or leave it out of `adopt`; \
+                         this is logged once for each script"
+                    );
+                }
+            }
+        }
+    }
+
     /// Counts and logs lock code that is refused. Its program may say nothing: to many an error is a lock that somebody else holds.
     pub(super) fn note_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
         let Some(remedy) = error.remedy() else { return };
@@ -246,7 +273,7 @@ impl Service {
 
 impl Unusual {
     /// Logs a lock on one server that could be one over the primaries.
-    pub(super) fn note_unadopted(&self, idiom: &Idiom, client: &Client) {
+    fn note_unadopted(&self, idiom: &Idiom, client: &Client) {
         if self.unadopted.lock().unwrap_or_else(PoisonError::into_inner).insert(idiom.how) {
             tracing::info!(
                 key = text(&idiom.key),

@@ -285,12 +285,59 @@ fn no_nesting_overflows_the_stack() {
     std::thread::Builder::new().stack_size(1 << 20).spawn(all).expect("a thread").join().expect("no panic");
 }
 
-fn passing(texts: &ScriptTexts, line: &str) -> Option<(&'static str, Vec<u8>)> {
+fn relayed(texts: &ScriptTexts, line: &str, adopt: Option<&Adopt>) -> Option<RelayedLock> {
     let bytes = format!("{line}\r\n").into_bytes();
     match RequestDelimiter::beginning(&bytes, |head| head.word(1).is_empty()) {
-        Beginning::Request(head) => texts.note_passing(&bytes, &head, usize::MAX).map(|idiom| (idiom.how, idiom.key)),
+        Beginning::Request(head) => texts.note_passing(&bytes, &head, usize::MAX, adopt),
         other => panic!("{line}: {other:?}"),
     }
+}
+
+fn passing(texts: &ScriptTexts, line: &str) -> Option<(&'static str, Vec<u8>)> {
+    let RelayedLock::Unadopted(idiom) = relayed(texts, line, None)? else { panic!("{line}") };
+    Some((idiom.how, idiom.key))
+}
+
+/// The adopted key that a relayed script is reported to use.
+fn undeclared(texts: &ScriptTexts, script: &str, call: &str) -> Option<String> {
+    let adopt = Adopt::new(vec!["lock:*".to_owned(), "jobs:*:lock".to_owned()], HashMap::new());
+    match relayed(texts, &format!("EVAL \"{script}\" {call}"), adopt.as_ref())? {
+        RelayedLock::Undeclared { key, .. } => String::from_utf8(key).ok(),
+        RelayedLock::Unadopted(_) => None,
+    }
+}
+
+#[test]
+fn adopted_keys_outside_keys_are_found_once() {
+    for (script, call, key) in [
+        ("redis.call('set', 'lock:' .. KEYS[1], 1, 'nx')", "1 a", Some("lock:a")),
+        ("redis.call('SETNX', 'lock:b', 1)", "0", Some("lock:b")),
+        ("redis.call('get', ARGV[2])", "1 a me lock:c", Some("lock:c")),
+        ("for _, k in ipairs(ARGV) do redis.pcall('del', k) end", "0 a lock:d", Some("lock:d")),
+        ("redis.call('del', string.format('lock:%s:%d', f(x), 1))", "0", Some("lock:*:*")),
+        ("redis.call('keys', 'lock:*')", "0", Some("lock:*")),
+        (
+            "local job = ARGV[1] .. t[1].id local k = job .. ':lock' while 1 do r('GET', k) end",
+            "0 jobs:",
+            Some("jobs:*:lock"),
+        ),
+        ("local function f(prefix, id) r('DEL', prefix .. id .. ':lock') end", "0 5 jobs:", Some("jobs:*:lock")),
+        ("redis.call('set', KEYS[1], 'lock:' .. ARGV[1])", "1 a lock:a", None),
+        ("local key = KEYS[#KEYS] redis.call('set', key, ARGV[1])", "1 a lock:a", None),
+        ("redis.call('set', ARGV[1], ARGV[2])", "0 a lock:a", None),
+        ("redis.call('get', 'cache:' .. ARGV[1])", "0 lock:a", None),
+        ("redis.call('get',", "9", None),
+    ] {
+        let texts = ScriptTexts::default();
+        assert_eq!([(); 2].map(|()| undeclared(&texts, script, call)), [key.map(str::to_owned), None], "{script}");
+    }
+}
+
+#[test]
+fn a_script_that_turns_to_adopted_keys_later_is_found() {
+    let texts = ScriptTexts::default();
+    let found = |call| (0..100).find_map(|_| undeclared(&texts, "redis.call('del', ARGV[1])", call));
+    assert_eq!([found("0 data"), found("0 lock:a")], [None, Some("lock:a".to_owned())]);
 }
 
 #[test]

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange, Publication};
 use self::one_key::{OneKey, deletes, writes};
-pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
+pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
 use super::relayed::Places;
 use super::{CommandError, Resources, glob, integer, printable};
 use crate::limits::KEYS_AT_ONCE;
@@ -196,6 +196,13 @@ impl LockCode {
     pub fn publish(resource: Resource, channel: &[u8], message: &[u8]) -> Self {
         let words = [b"PUBLISH", channel, message].map(Bytes::copy_from_slice).into();
         Self { name: "publish", resource, instructions: vec![Instruction::Command(words)], watch: None }
+    }
+
+    /// `GET` and `PTTL` of a lock, in one read.
+    pub fn value_and_expiry(resource: Resource) -> Self {
+        let key = Bytes::copy_from_slice(resource.as_bytes());
+        let instructions = ["get", "pttl"].map(|name| Instruction::Command(vec![name.into(), key.clone()])).into();
+        Self { name: "get", resource, instructions, watch: None }
     }
 
     /// Puts the next command of a transaction behind it.

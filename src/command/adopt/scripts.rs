@@ -3,16 +3,24 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::{self, Write};
-use std::sync::{PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use super::lua::{self, Access, Invocation, Lua};
+use super::lua::{self, Access, Invocation, KeyTemplate, Lua, NAME_PART_BYTES};
 use super::one_key::{HeldKey, KeyChange, OneKey};
-use super::{SHOWN_BYTES, shown};
+use super::{Adopt, SHOWN_BYTES, shown};
 use crate::command::{CommandError, integer};
 use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_KEPT};
 use crate::protocol::{Head, NextWord, Words};
+
+/// A relayed script is searched for undeclared adopted keys in this many calls, and then in one call out of this many. Sampling
+/// keeps the search off the path of scripts that have nothing to do with locks.
+const UNDECLARED_SAMPLING: u64 = 64;
+
+/// How many of a call's keys and arguments that search considers.
+const UNDECLARED_WORDS: usize = 32;
 
 /// The SHA-1 of a script's text, by which servers know it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -73,20 +81,65 @@ struct KeptScript {
     /// `None`: it is too long to be run here.
     text: Option<Bytes>,
     is_lock_code: bool,
+    /// Found in the first call that is searched.
+    undeclared_keys: OnceLock<Vec<KeyTemplate>>,
+    relayed_calls: AtomicU64,
+    /// It has no undeclared keys, or has been reported.
+    is_search_over: AtomicBool,
+}
+
+impl KeptScript {
+    fn new(digest: ScriptDigest, text: &[u8]) -> Self {
+        let text = (text.len() <= SCRIPT_BYTES).then(|| Bytes::copy_from_slice(text));
+        Self {
+            is_lock_code: text.as_ref().is_some_and(|text| is_lock_code(digest, text)),
+            text,
+            undeclared_keys: OnceLock::new(),
+            relayed_calls: AtomicU64::new(0),
+            is_search_over: AtomicBool::new(false),
+        }
+    }
+
+    /// An adopted key that the call with which `request` begins appears to use outside `KEYS`. Returns one at most once.
+    fn undeclared_lock(&self, adopt: &Adopt, request: &[u8]) -> Option<Vec<u8>> {
+        if self.is_search_over.load(Ordering::Relaxed) {
+            return None;
+        }
+        let call = self.relayed_calls.fetch_add(1, Ordering::Relaxed);
+        if call >= UNDECLARED_SAMPLING && !call.is_multiple_of(UNDECLARED_SAMPLING) {
+            return None;
+        }
+        let templates = self.undeclared_keys.get_or_init(|| self.text.iter().flat_map(KeyTemplate::find_all).collect());
+        if templates.is_empty() {
+            self.is_search_over.store(true, Ordering::Relaxed);
+            return None;
+        }
+        let mut words = Words::of(request);
+        let words = std::iter::from_fn(|| match words.next(NAME_PART_BYTES) {
+            NextWord::Word(word) => Some(word.into_owned()),
+            NextWord::Long => Some(b"*".to_vec()),
+            NextWord::Starved | NextWord::End => None,
+        });
+        let words: Vec<Vec<u8>> = words.skip(2).take(1 + UNDECLARED_WORDS).collect();
+        let (count, words) = words.split_first()?;
+        let (keys, arguments) = words.split_at(usize::try_from(integer(count)?).ok()?.min(words.len()));
+        let name =
+            templates.iter().flat_map(|template| template.names(keys, arguments)).find(|name| adopt.matches(name))?;
+        (!self.is_search_over.swap(true, Ordering::Relaxed)).then_some(name)
+    }
 }
 
 impl ScriptShelf {
-    fn find<T>(&self, digest: ScriptDigest, read: fn(&KeptScript) -> T) -> Option<T> {
+    fn find<T>(&self, digest: ScriptDigest, read: impl Fn(&KeptScript) -> T) -> Option<T> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&digest).map(read)
     }
 
     fn keep(&self, text: &[u8]) -> ScriptDigest {
         let digest = ScriptDigest::of(text);
         if self.find(digest, |_| ()).is_none() {
-            let text = (text.len() <= SCRIPT_BYTES).then(|| Bytes::copy_from_slice(text));
-            let is_lock_code = text.as_ref().is_some_and(|text| is_lock_code(digest, text));
+            let script = KeptScript::new(digest, text);
             let (scripts, order) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-            if scripts.insert(digest, KeptScript { text, is_lock_code }).is_none() {
+            if scripts.insert(digest, script).is_none() {
                 order.push_back(digest);
             }
             if order.len() > SCRIPTS_KEPT
@@ -115,19 +168,24 @@ impl ScriptTexts {
         self.find(digest, |script| script.text.clone().ok_or_else(lua::too_long))
     }
 
-    fn find<T>(&self, digest: ScriptDigest, read: fn(&KeptScript) -> T) -> Option<T> {
-        self.loaded.find(digest, read).or_else(|| self.passed.find(digest, read))
+    fn find<T>(&self, digest: ScriptDigest, read: impl Fn(&KeptScript) -> T) -> Option<T> {
+        self.loaded.find(digest, &read).or_else(|| self.passed.find(digest, read))
     }
 
     /// The request with which `bytes` begin goes to the upstream: keeps its script if that has come whole and has at most
     /// `longest` bytes, and says whether it is lock code. Nearly always it is neither, which costs a comparison.
-    pub fn note_passing(&self, bytes: &[u8], head: &Head, longest: usize) -> Option<Idiom> {
+    pub fn note_passing(
+        &self,
+        bytes: &[u8],
+        head: &Head,
+        longest: usize,
+        adopt: Option<&Adopt>,
+    ) -> Option<RelayedLock> {
         let name = head.word(0);
-        if !matches!(
-            (name, head.words),
-            (b"setnx" | b"script", 3) | (b"set", 6..) | (b"eval" | b"eval_ro", 3..) | (b"evalsha", 5..)
-        ) {
-            return None;
+        match (name, head.words) {
+            (b"setnx" | b"script", 3) | (b"set", 6..) | (b"eval", 3..) | (b"evalsha", 5..) => {}
+            (b"eval_ro" | b"evalsha" | b"evalsha_ro", 3..) if adopt.is_some() => {}
+            _ => return None,
         }
         let mut words = Words::of(bytes);
         let mut next = |longest| match words.next(longest) {
@@ -151,14 +209,32 @@ impl ScriptTexts {
             }
             _ => {
                 let script = next(longest.min(SCRIPT_BYTES))??;
-                let digest = if name == b"evalsha" { ScriptDigest::parse(&script)? } else { self.passed.keep(&script) };
-                self.find(digest, |script| script.is_lock_code).filter(|is_lock_code| *is_lock_code)?;
-                next(1)?.filter(|count| **count == *b"1")?;
+                let digest = if name.starts_with(b"evalsha") {
+                    ScriptDigest::parse(&script)?
+                } else {
+                    self.passed.keep(&script)
+                };
+                let (is_lock_code, undeclared) = self.find(digest, |script| {
+                    (script.is_lock_code, adopt.and_then(|adopt| script.undeclared_lock(adopt, bytes)))
+                })?;
+                if let Some(key) = undeclared {
+                    return Some(RelayedLock::Undeclared { script: digest, key });
+                }
+                is_lock_code.then(|| next(1))??.filter(|count| **count == *b"1")?;
                 ("a script", next(SHOWN_BYTES)??)
             }
         };
-        Some(Idiom { how, key: key.into_owned() })
+        Some(RelayedLock::Unadopted(Idiom { how, key: key.into_owned() }))
     }
+}
+
+/// A lock that a relayed request uses on the upstream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RelayedLock {
+    /// Its key matches no pattern.
+    Unadopted(Idiom),
+    /// Its key is adopted, but the script does not declare it in `KEYS`. `key` has a `*` for each part that is not known.
+    Undeclared { script: ScriptDigest, key: Vec<u8> },
 }
 
 /// A request that takes or keeps a lock on one server.

@@ -294,10 +294,9 @@ impl UpstreamRelay {
         }
         let service = session.service;
         let longest = if service.adopt.is_some() { service.limits.request_bytes } else { LOCK_SCRIPT_BYTES };
-        if let Some(idiom) = service.scripts.note_passing(client.input.get(begin..).unwrap_or_default(), head, longest)
-        {
-            service.counters.unadopted_locks.increment();
-            service.unusual.note_unadopted(&idiom, session.connection.client());
+        let request = client.input.get(begin..).unwrap_or_default();
+        if let Some(lock) = service.scripts.note_passing(request, head, longest, service.adopt.as_deref()) {
+            service.note_relayed_lock(&lock, session.connection.client());
         }
     }
 }

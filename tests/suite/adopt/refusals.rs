@@ -4,6 +4,8 @@ use support::{Kind, Value, unique_key};
 
 use super::{Front, lock, take};
 
+mod warnings;
+
 #[tokio::test]
 async fn what_is_no_lock_is_refused_and_never_reaches_the_upstream() {
     for &kind in Kind::all() {

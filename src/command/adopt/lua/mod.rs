@@ -9,6 +9,7 @@
 
 mod evaluator;
 mod format;
+mod key_names;
 mod lexer;
 mod library;
 mod parser;
@@ -18,6 +19,7 @@ mod value;
 use bytes::Bytes;
 
 use self::evaluator::Evaluation;
+pub(super) use self::key_names::{KeyTemplate, NAME_PART_BYTES};
 use self::tree::{Expression, LocalFunction, Statement};
 use self::value::{LuaValue, first};
 use super::one_key::OneKey;

@@ -82,7 +82,7 @@ impl LuaValue {
     }
 
     /// Which element of a list it names, counted from 0.
-    fn position(&self) -> Option<usize> {
+    pub(super) fn position(&self) -> Option<usize> {
         match self {
             Self::Number(number) if number.fract() == 0.0 => usize::try_from(truncated(*number)).ok()?.checked_sub(1),
             _ => None,

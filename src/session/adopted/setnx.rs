@@ -1,0 +1,179 @@
+//! Reports locks that were taken by `SETNX`, never got an expiry, and end without a release.
+//!
+//! On one server such a lock lasts until it is deleted. Here it ends within `max_ttl_ms`, and a second holder can start while the
+//! first is still working. The expiry or the release may go through another proxy, so this proxy's own traffic proves nothing: a
+//! task for each lock reads it from the primaries shortly before its end, and again at its end.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
+
+use crate::command::adopt::{KeyChange, LockCode, shown};
+use crate::coordinator::Coordinator;
+use crate::counters::Counters;
+use crate::limits::{ADOPTED_TAKING_MS, ADOPTED_WAYS_LOGGED};
+use crate::lock::{Drift, Resource, Ttl};
+use crate::protocol::Reply;
+
+/// Maximum number of locks that are tracked at a time. Further ones are counted when they are taken, but not when they end.
+const SETNX_TRACKED: usize = 4_096;
+
+/// How long before its end a lock is read, unless that is more than half of its life.
+const SETNX_READ_AHEAD: Duration = Duration::from_secs(2);
+
+/// How much later than computed a lock may end and still count as not extended. A slow grant makes its records live longer.
+const SETNX_TOLERANCE: Duration = Duration::from_millis(500);
+
+const REMEDY: &str = "give the lock an expiry and extend it, or raise `max_ttl_ms`";
+
+/// The locks without an expiry that this proxy has granted.
+pub(in crate::session) struct SetnxLocks {
+    coordinator: Arc<Coordinator>,
+    counters: Arc<Counters>,
+    drift: Drift,
+    /// When each was granted, and its task.
+    tracked: Mutex<HashMap<Resource, (Instant, AbortHandle)>>,
+    has_logged_grant: AtomicBool,
+    /// The locks whose end has been logged.
+    logged_ends: Mutex<HashSet<Resource>>,
+}
+
+/// A lock as it was granted.
+struct SetnxGrant {
+    resource: Resource,
+    value: Bytes,
+    at: Instant,
+    life: Duration,
+    max_ttl: Ttl,
+}
+
+/// The result of reading a tracked lock.
+enum GrantState {
+    /// It has the same value and expiry, and its holder may rely on it until then.
+    Unchanged(Instant),
+    /// It has a later expiry.
+    Extended,
+    /// It is free, or has another value.
+    Gone,
+    /// There is no quorum.
+    Unknown,
+}
+
+impl SetnxLocks {
+    pub(in crate::session) fn new(coordinator: &Arc<Coordinator>, counters: &Arc<Counters>, drift: Drift) -> Arc<Self> {
+        Arc::new(Self {
+            coordinator: Arc::clone(coordinator),
+            counters: Arc::clone(counters),
+            drift,
+            tracked: Mutex::default(),
+            has_logged_grant: AtomicBool::new(false),
+            logged_ends: Mutex::default(),
+        })
+    }
+
+    /// Records the change made by a request that `started` then. `life` is how long a lock that it took lasts.
+    pub(super) fn note(
+        self: &Arc<Self>,
+        resource: &Resource,
+        change: &KeyChange,
+        started: Instant,
+        life: Duration,
+        max_ttl: Ttl,
+    ) {
+        if *change == KeyChange::Nothing {
+            return;
+        }
+        let mut tracked = self.tracked();
+        // A release can finish after the next holder's grant, which it must not untrack.
+        if tracked.get(resource).is_some_and(|(at, _)| *at <= started || matches!(change, KeyChange::Take(..)))
+            && let Some((_, task)) = tracked.remove(resource)
+        {
+            task.abort();
+        }
+        let KeyChange::Take(value, None) = change else { return };
+        if tracked.len() < SETNX_TRACKED {
+            let at = Instant::now();
+            let grant = SetnxGrant { resource: resource.clone(), value: value.clone(), at, life, max_ttl };
+            tracked.insert(resource.clone(), (at, tokio::spawn(Arc::clone(self).track(grant)).abort_handle()));
+        }
+        drop(tracked);
+        self.counters.adopted_without_expiry.increment();
+        if !self.has_logged_grant.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(resource.as_bytes()),
+                ends_after_ms = life.as_millis(),
+                "a lock without an expiry ends by itself unless one is set: {REMEDY}; this is logged once"
+            );
+        }
+    }
+
+    async fn track(self: Arc<Self>, grant: SetnxGrant) {
+        if self.ends_unreleased(&grant).await {
+            self.report(&grant);
+        }
+        let mut tracked = self.tracked();
+        if tracked.get(&grant.resource).is_some_and(|(_, task)| task.id() == tokio::task::id()) {
+            tracked.remove(&grant.resource);
+        }
+    }
+
+    async fn ends_unreleased(&self, grant: &SetnxGrant) -> bool {
+        let near_end = grant.life.saturating_sub(SETNX_READ_AHEAD).max(grant.life / 2);
+        // Reads with exponential backoff free the slot of a long lock that was released or extended through another proxy.
+        let delays = std::iter::successors(Some(SETNX_READ_AHEAD), |delay| Some(*delay * 4));
+        for delay in delays.take_while(|delay| *delay < near_end) {
+            sleep_until(grant.at + delay).await;
+            if matches!(self.read(grant).await, GrantState::Extended | GrantState::Gone) {
+                return false;
+            }
+        }
+        sleep_until(grant.at + near_end).await;
+        let GrantState::Unchanged(end) = self.read(grant).await else { return false };
+        sleep_until(end).await;
+        match self.read(grant).await {
+            GrantState::Unchanged(_) | GrantState::Unknown => true,
+            GrantState::Extended => false,
+            // Records outlive the lock by at least this much. A read that finds none by then proves a release.
+            GrantState::Gone => end.elapsed() > Duration::from_millis(ADOPTED_TAKING_MS),
+        }
+    }
+
+    async fn read(&self, grant: &SetnxGrant) -> GrantState {
+        let (code, started) = (LockCode::value_and_expiry(grant.resource.clone()), Instant::now());
+        let Ok(served) = self.coordinator.serve(&code, grant.max_ttl, &Arc::default()).await else {
+            return GrantState::Unknown;
+        };
+        let left_ms = match &served.evaluated.replies[..] {
+            [Reply::Bulk(value), Reply::Integer(left_ms)] if *value == grant.value => left_ms.unsigned_abs(),
+            _ => return GrantState::Gone,
+        };
+        // PTTL deducts the drift allowance of the remaining time only, so the end that it shows moves towards that of the records.
+        let life_ms = u64::try_from(grant.life.as_millis()).unwrap_or(u64::MAX);
+        let records_end = grant.at + Duration::from_millis(self.drift.life_for(life_ms, ADOPTED_TAKING_MS));
+        let end = started + Duration::from_millis(left_ms);
+        if end <= records_end + SETNX_TOLERANCE { GrantState::Unchanged(end) } else { GrantState::Extended }
+    }
+
+    fn report(&self, grant: &SetnxGrant) {
+        self.counters.adopted_ended_unreleased.increment();
+        let mut logged = self.logged_ends.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.len() < ADOPTED_WAYS_LOGGED && logged.insert(grant.resource.clone()) {
+            drop(logged);
+            tracing::warn!(
+                key = shown(grant.resource.as_bytes()),
+                held_ms = grant.life.as_millis(),
+                "a lock without an expiry has ended unreleased, and its holder may still be working: {REMEDY}; \
+                 this is logged once for each key"
+            );
+        }
+    }
+
+    fn tracked(&self) -> MutexGuard<'_, HashMap<Resource, (Instant, AbortHandle)>> {
+        self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,72 @@
+//! Lock code that is served but less safe than it looks is counted, and logged with its key and a remedy.
+
+use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually};
+
+use crate::adopt::{Front, adopting, answered, lock};
+use crate::common::{PROXY, voters};
+
+/// The lines of the log that contain this text, once there is one.
+async fn logged(proxy: &Proxy, text: &str) -> Vec<String> {
+    proxy.wait_for_log(text).await;
+    proxy.log().lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn only_a_setnx_lock_that_ends_unreleased_is_reported() {
+    let primaries = Fleet::start(Kind::any(), 3).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let start = || Proxy::start(PROXY, adopting(primaries.addresses(), &upstream).set("max_ttl_ms", 3_000));
+    let (proxy, other) = (start().await, start().await);
+    voters(&proxy, 3).await;
+    voters(&other, 3).await;
+    let mut clients = [proxy.connect().await, other.connect().await];
+
+    // Released or given an expiry, through this proxy and through the other.
+    for (key, through, next) in [
+        ("lock:released", 0, &["DEL"][..]),
+        ("lock:released-elsewhere", 1, &["DEL"]),
+        ("lock:timed", 0, &["PEXPIRE", "2700"]),
+        ("lock:timed-elsewhere", 1, &["PEXPIRE", "500"]),
+    ] {
+        assert_eq!(answered(&mut clients[0], &["SETNX", key, "secret"]).await, Value::Integer(1));
+        let command = [&[next[0], key], &next[1..]].concat();
+        assert_eq!(answered(&mut clients[through], &command).await, Value::Integer(1));
+    }
+    // This one is extended through the other proxy until the forgotten one, which is taken later, has been reported.
+    for key in ["lock:extended-elsewhere", "lock:forgotten"] {
+        assert_eq!(answered(&mut clients[0], &["SETNX", key, "secret"]).await, Value::Integer(1));
+    }
+    let is_reported = async || {
+        other.command(&["PEXPIRE", "lock:extended-elsewhere", "2900"]).await;
+        // A busy machine can make the proxy miss the end of one lock.
+        proxy.command(&["SETNX", "lock:forgotten", "secret"]).await;
+        proxy.counter("adopted_ended_unreleased").await > 0
+    };
+    eventually(is_reported, "the forgotten lock to be reported").await;
+
+    for (text, key) in [("ends by itself", "lock:released"), ("has ended unreleased", "lock:forgotten")] {
+        let lines = logged(&proxy, text).await;
+        assert!(matches!(&lines[..], [line] if line.contains(key) && line.contains("`max_ttl_ms`")), "{lines:#?}");
+    }
+    assert!(proxy.counter("adopted_without_expiry").await >= 6);
+    assert!(!proxy.log().contains("secret"));
+}
+
+#[tokio::test]
+async fn a_script_that_locks_outside_its_keys_is_reported_once() {
+    const BUILDS: &str = "return redis.call('set', 'lock:' .. KEYS[1], ARGV[1], 'nx', 'px', 50000)";
+    const BY_ARGUMENT: &str = "return redis.call('exists', ARGV[1])";
+    let (Front { upstream: _upstream, proxy, .. }, key) = (Front::start(Kind::any()).await, lock());
+    let digest = proxy.command(&["SCRIPT", "LOAD", BY_ARGUMENT]).await.text();
+    proxy.command(&["EVALSHA", &digest, "0", "data"]).await;
+    assert_eq!(proxy.counter("unadopted_scripts").await, 0);
+    for _ in 0..2 {
+        proxy.command(&["EVAL", BUILDS, "1", "built", "secret"]).await;
+        proxy.command(&["EVALSHA", &digest, "0", &key]).await;
+    }
+    assert_eq!(proxy.counter("unadopted_scripts").await, 2);
+    proxy.wait_for_log(&digest).await;
+    let lines = logged(&proxy, "pass the key in KEYS").await;
+    assert!(matches!(&lines[..], [one, other] if one.contains("lock:built") && other.contains(&key)), "{lines:#?}");
+    assert!(!proxy.log().contains("secret"));
+}
