@@ -64,7 +64,7 @@ macro_rules! holds {
     )*};
 }
 
-holds!(request, reply, command, acquire, extend, release, fence);
+holds!(request, reply, command, lua, acquire, extend, release, fence);
 
 #[test]
 fn large_inputs_keep_the_promises() {

@@ -10,6 +10,7 @@
 //!   delimiter of relayed requests and the decoder of our own agree.
 //! * [`reply()`]: the same for replies; their grammar, written down a second time, and `redis-protocol` agree where one ends.
 //! * [`command()`]: what is parsed can be written and parsed again, names the keys that its table says, and refusals are one line.
+//! * [`lua()`]: a script's outcome depends only on what it read of its lock, it stays within its rights, and its reply is bounded.
 //! * [`acquire()`], [`extend()`], [`release()`]: the tables of verdicts, counted a second time from who said what.
 //! * [`fence()`]: a number is settled only where a quorum granted and accepted it, and drawn again only as the rules say.
 //!
@@ -20,6 +21,7 @@ mod command;
 mod extend;
 mod fence;
 mod grammar;
+mod lua;
 mod pieces;
 mod release;
 mod reply;
@@ -30,6 +32,7 @@ pub use acquire::acquire;
 pub use command::command;
 pub use extend::extend;
 pub use fence::fence;
+pub use lua::lua;
 pub use release::release;
 pub use reply::reply;
 pub use request::request;

@@ -1,0 +1,3 @@
+//! `fuzzed::lua`
+#![no_main]
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzzed::lua(data));
