@@ -1,4 +1,4 @@
-//! A connection to the upstream, from its first packet to its first use.
+//! Connecting to the upstream, and the handshake that precedes a client's first command.
 
 use std::fmt;
 use std::io;
@@ -15,32 +15,33 @@ use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 use crate::net::{Conversation, auth_command, connect};
 use crate::protocol::{Answer, Version};
 
-/// What the connection needs before its first command: what the client has set already, while the upstream was away.
+/// Client settings that the handshake replays on a new connection. The client made them on an earlier connection, or
+/// while the upstream was unreachable.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct ConnectOptions {
-    /// The protocol that the client was promised.
+    /// The protocol version negotiated with the client.
     pub version: Version,
     /// The client's name; empty for none.
     pub name: Bytes,
-    /// The library it uses, and that one's version; empty for none.
+    /// The client's library name and version; empty if not set.
     pub library: [Bytes; 2],
-    /// With what it has authenticated.
+    /// The credentials that the client authenticated with.
     pub credentials: Credentials,
-    /// The database that it has selected.
+    /// The database that the client selected, if any.
     pub database: Option<u32>,
-    /// Whether to probe that the server answers at all: the connection is opened for a lock command, which must not wait
-    /// for a server that accepts connections and stays silent.
+    /// Whether to probe that the server replies. Set when the connection is opened for a lock command, which must not
+    /// wait for a server that accepts connections but stays silent.
     pub probe: bool,
 }
 
 impl ConnectOptions {
-    /// Without what a server refuses while it runs a script.
+    /// Removes the settings that a server refuses while it is busy with a script.
     pub(super) fn bare(self) -> Self {
         Self { name: Bytes::new(), library: Default::default(), database: Some(0), ..self }
     }
 }
 
-/// The words behind AUTH by which a client was let in; none where it has not authenticated.
+/// The arguments of the client's successful `AUTH`; empty if it has not authenticated.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Credentials(pub Vec<Bytes>);
 
@@ -55,15 +56,16 @@ impl fmt::Debug for Credentials {
 pub struct Opened {
     /// The connection.
     pub line: Line,
-    /// Whether a probe was asked for and answered.
+    /// Whether a probe was sent and showed that the connection is authenticated, or need not be.
     pub admitted: bool,
-    /// Reports when its server is the upstream no more.
+    /// Signals when this connection's server is no longer the upstream.
     pub attachment: Attachment,
-    /// Others wait for their turn as long as this lives; see [`Upstreams::open_in_turn`](super::Upstreams::open_in_turn).
+    /// Permit that limits concurrent client handshakes; see
+    /// [`Upstreams::open_in_turn`](super::Upstreams::open_in_turn).
     pub turn: Option<OwnedSemaphorePermit>,
 }
 
-/// Why there is no connection to the upstream. `Display` is an error line with its prefix.
+/// Failure to open a connection to the upstream. `Display` gives the error reply, including its error code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("UPSTREAMDOWN {address}: {reason}")]
 pub struct OpenError {
@@ -76,21 +78,21 @@ pub struct OpenError {
 enum OpenReason {
     Refused,
     Silent(Duration),
-    /// It ended the connection in place of an answer, with these words or without any: it has no room for another, or serves
-    /// nobody from here.
+    /// The server closed the connection, with or without an error message: it is at its client limit, or denies this
+    /// host.
     TurnedAway(String),
-    /// The server's or the system's text.
+    /// Any other error, as worded by the server or the operating system.
     Other(String),
-    /// The server is there, and refuses a command that sets up the connection.
+    /// The server is reachable, but refused a handshake command.
     Rejected(String),
 }
 
-/// A connection that has been opened.
+/// A connection that has completed its handshake.
 pub(super) struct Dialled {
     pub(super) server: Conversation,
-    /// Whether a probe was asked for and answered as to somebody who is let in.
+    /// Whether a probe was sent and showed that the connection is authenticated, or need not be.
     pub(super) admitted: bool,
-    /// Whether the server has said anything: one that only accepts may be as good as away.
+    /// Whether the server has replied to anything. Accepting a connection does not prove that it is healthy.
     pub(super) has_answered: bool,
 }
 
@@ -113,56 +115,61 @@ impl OpenError {
         Self::new(address, OpenReason::Silent(after))
     }
 
-    /// The server is there, and says no: to a command, or to everybody who comes now, which is as if it were away.
+    /// Builds the error for an error reply. A server that turns away all new connections counts as unreachable, unlike
+    /// one that refuses a single command.
     pub(super) fn rejected(address: &Address, words: &[u8]) -> Self {
         let reason = if turns_away(words) { OpenReason::TurnedAway } else { OpenReason::Rejected };
         Self::new(address, reason(own_words(words)))
     }
 
-    /// There is no server to connect to: `what` is missing, and a reason for each that could have been it.
+    /// Builds the error for having no server to connect to. `what` names the missing server, and `reasons` has one
+    /// entry for each candidate.
     pub(super) fn missing(what: &str, reasons: impl IntoIterator<Item = String>) -> Self {
         let reasons: Vec<String> = reasons.into_iter().collect();
         Self::new(what, OpenReason::Other(own_words(reasons.join(", ").as_bytes())))
     }
 
-    /// The same, [concluded in haste](Self::is_hasty).
+    /// Marks the error as a fast failure, one [concluded in haste](Self::is_hasty).
     pub(super) fn in_haste(self) -> Self {
         Self { is_hasty: true, ..self }
     }
 
-    /// Whether the server was not waited for, or not even tried. That is enough for what the proxy answers itself. A command for
-    /// the server makes a try of its own: it waits as long as its client does.
+    /// Returns whether the attempt failed fast: it had a short timeout, or was skipped because of a recent failure.
+    ///
+    /// That is enough for commands that the proxy handles itself. A relayed command makes a new attempt, because it may
+    /// wait as long as its client does.
     pub fn is_hasty(&self) -> bool {
         self.is_hasty
     }
 
-    /// The error without its prefix.
+    /// Returns the message without the error code.
     pub(super) fn text(&self) -> String {
         format!("{}: {}", self.address, self.reason)
     }
 
-    /// Whether the next tries would end alike, and cost time or the server's processor.
+    /// Returns whether retries would probably fail the same way, and cost time or server CPU.
     pub(super) fn will_recur(&self) -> bool {
         matches!(self.reason, OpenReason::Silent(_) | OpenReason::TurnedAway(_))
     }
 
-    /// Whether the server is there and did not let this connection be what the client was promised.
+    /// Returns whether the server is reachable but refused a handshake command, so that the client's settings could not
+    /// be applied.
     pub fn is_rejection(&self) -> bool {
         matches!(self.reason, OpenReason::Rejected(_))
     }
 
-    /// Whether the server wants a password that it was not shown.
+    /// Returns whether the server replied `NOAUTH`.
     pub fn requires_password(&self) -> bool {
         matches!(&self.reason, OpenReason::Rejected(words) if words.starts_with("NOAUTH"))
     }
 
-    /// Whether the server refuses the password that it was shown.
+    /// Returns whether the server refused the password that was sent.
     pub(super) fn refuses_password(&self) -> bool {
         let refusals = ["WRONGPASS", "ERR invalid password", "ERR AUTH"];
         matches!(&self.reason, OpenReason::Rejected(words) if refusals.iter().any(|code| words.starts_with(code)))
     }
 
-    /// The server's error, where it refuses every command until a script has ended.
+    /// Returns the server's `BUSY` error, if it refuses commands because a script is running.
     pub fn busy(&self) -> Option<&str> {
         match &self.reason {
             OpenReason::Rejected(words) if words.starts_with("BUSY ") => Some(words),
@@ -174,7 +181,7 @@ impl OpenError {
         let words = || own_words(error.to_string().as_bytes());
         let reason = match error.kind() {
             io::ErrorKind::ConnectionRefused => OpenReason::Refused,
-            // What it said is lost where the end came first.
+            // The server's error message is lost if the reset arrives before it is read.
             io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof => {
                 OpenReason::TurnedAway(words())
             }
@@ -184,7 +191,7 @@ impl OpenError {
     }
 }
 
-/// Connects within `connect_timeout` and says what has to be said first, which may take as long as it takes.
+/// Connects within `connect_timeout`, then performs the handshake, which has no timeout.
 pub(super) async fn dial(
     endpoint: &Endpoint,
     tcp: &Tcp,
@@ -195,7 +202,7 @@ pub(super) async fn dial(
     set_up(reach(endpoint, tcp, connect_timeout, reply_nesting).await?, endpoint, None, options).await
 }
 
-/// Connects, and says nothing.
+/// Connects without a handshake.
 pub(super) async fn reach(
     endpoint: &Endpoint,
     tcp: &Tcp,
@@ -209,14 +216,16 @@ pub(super) async fn reach(
     Ok(Conversation::new(socket, PRIMARY_REPLY_BYTES, reply_nesting))
 }
 
-/// Makes a connection what `options` ask: a new one, or one that is logged in and `was` another client's.
+/// Performs the handshake for `options`. `was` is `None` for a new connection. For a reused one, which is already
+/// authenticated, it holds the previous client's settings.
 pub(super) async fn set_up(
     mut server: Conversation,
     endpoint: &Endpoint,
     was: Option<&ConnectOptions>,
     options: &ConnectOptions,
 ) -> Result<Dialled, OpenError> {
-    // A refusal of the optional ones does no harm: servers before Redis 7.2 know no SETINFO, and users may lack rights.
+    // Errors from optional commands are ignored: servers before Redis 7.2 have no SETINFO, and the user may lack
+    // permission.
     let (mut script, mut optional) = (Vec::new(), Vec::new());
     if was.is_none() {
         script.extend(auth_command(endpoint));
@@ -264,13 +273,14 @@ pub(super) async fn set_up(
     Ok(Dialled { server, admitted, has_answered })
 }
 
-/// Asks on the proxy's own account.
+/// Sends a request on the proxy's own behalf, hidden from clients' `MONITOR`, and returns the reply.
 pub(super) async fn ask_own(server: &mut Conversation, words: &[&[u8]]) -> io::Result<Answer> {
     note_own(&server.transport, words);
     server.ask(words).await
 }
 
-/// Whether the server answers on this connection, which has shown no password but the configured one.
+/// Probes whether the server requires authentication, on a connection that has sent no password except the configured
+/// one.
 pub(super) async fn auth_requirement(
     server: &mut Conversation,
     endpoint: &Endpoint,
@@ -283,18 +293,19 @@ pub(super) async fn auth_requirement(
     }
 }
 
-/// Whether a server says so only to who needs no password, or has shown it: an error of the user's rights or of the
-/// server's own state. A user who may not say ECHO may take locks all the same.
+/// Returns whether `error` implies that the connection passed the authentication check: it is about ACL permissions or
+/// the server's own state. A user who may not run `ECHO` may still take locks.
 pub fn is_let_in(error: &[u8]) -> bool {
     [&b"NOPERM"[..], b"BUSY ", b"LOADING", b"MASTERDOWN"].iter().any(|code| error.starts_with(code))
 }
 
-/// Whether a server says so to every new connection, and ends it: it has no room for another, or does not serve this address.
+/// Returns whether `error` is one with which a server closes every new connection: it is at its client limit, or denies
+/// this host.
 pub(super) fn turns_away(error: &[u8]) -> bool {
     [&b"ERR max number of clients"[..], b"DENIED "].iter().any(|words| error.starts_with(words))
 }
 
-/// Asks for an answer; the error, if it is one.
+/// Sends an `ECHO`. Returns the error reply, or `None` on success.
 async fn probe(server: &mut Conversation, endpoint: &Endpoint) -> Result<Option<Bytes>, OpenError> {
     let words = command(&[b"ECHO", b"redlock-proxy"]);
     note_own(&server.transport, &words);
@@ -302,7 +313,7 @@ async fn probe(server: &mut Conversation, endpoint: &Endpoint) -> Result<Option<
     answer.map_err(|error| OpenError::system(&endpoint.address, &error))
 }
 
-/// What a connection says of itself after its credentials were taken away.
+/// Returns the commands that restore the configured credentials and database after a `RESET`.
 pub(super) fn setup_commands(endpoint: &Endpoint) -> Vec<Vec<Vec<u8>>> {
     auth_command(endpoint).into_iter().chain(database(endpoint)).collect()
 }
@@ -315,7 +326,7 @@ fn command(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
-/// A server's text for an error line: one short line.
+/// Reduces a server's message to one short printable line, for use in an error reply.
 pub(super) fn own_words(text: &[u8]) -> String {
     printable(text, REASON_BYTES).trim().to_owned()
 }

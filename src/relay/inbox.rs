@@ -1,4 +1,4 @@
-//! What has come over shared connections for clients that have not taken it, and the bounds on that.
+//! Per-client buffers for replies received over shared connections, and the limits on their size.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,13 +13,14 @@ use crate::config::Limits;
 use crate::counters::Counters;
 use crate::limits::{OUTPUT_CHUNK_BYTES, SHARED_INBOX_BYTES, SHARED_LARGE_BYTES};
 
-/// All inboxes of the proxy together.
+/// Memory accounting across all inboxes.
 #[derive(Debug)]
 pub(super) struct UnreadReplies {
     bytes: AtomicUsize,
     most: AtomicUsize,
     most_of_one: AtomicUsize,
-    /// Those that have ever held more than a buffer's worth: the others cost what a connection of their own would.
+    /// Inboxes that have ever held more than `SHARED_LARGE_BYTES`. Only these can be evicted: the others use no more
+    /// memory than a dedicated connection would.
     large: Mutex<Vec<Weak<ClientInbox>>>,
     counters: Arc<Counters>,
 }
@@ -46,7 +47,8 @@ impl UnreadReplies {
         self.most_of_one.store(limits.unread_bytes_per_connection, Ordering::Relaxed);
     }
 
-    /// An `inbox` has grown to this `length`: throws away what is too much, the largest first.
+    /// Enforces the limits after `inbox` has grown to `length`. Evicts `inbox` if it exceeds the per-connection limit,
+    /// or the largest inbox if the total limit is exceeded.
     fn enforce(&self, inbox: &Arc<ClientInbox>, length: usize) {
         let mut large = self.large.lock().unwrap_or_else(PoisonError::into_inner);
         if !inbox.is_listed.swap(true, Ordering::Relaxed) {
@@ -71,7 +73,7 @@ impl UnreadReplies {
     }
 }
 
-/// Replies that have come over a shared connection, until their client takes them.
+/// Buffers one client's replies from a shared connection until the client reads them.
 #[derive(Debug, Default)]
 pub(super) struct ClientInbox {
     arrived: Mutex<Arrived>,
@@ -79,19 +81,19 @@ pub(super) struct ClientInbox {
     is_listed: AtomicBool,
     has_news: AtomicBool,
     has_ended: AtomicBool,
-    /// Replies that are still to come.
+    /// Number of outstanding replies.
     expected: AtomicU64,
-    /// How much the client has asked and been answered since it last waited for nothing.
+    /// Request and reply bytes since the client last had no reply outstanding.
     streamed: AtomicUsize,
-    /// The client asks for nothing more: the stream ends behind the last of them.
+    /// Set when the client will send no more requests. The inbox then reports EOF after the last reply.
     is_leaving: AtomicBool,
-    /// Nobody will take what comes.
+    /// Set when the client is gone or was evicted. Further replies are discarded.
     is_abandoned: AtomicBool,
     is_large: AtomicBool,
     session: AtomicWaker,
 }
 
-/// In pieces, so that what lies here for long needs no more room than it has bytes.
+/// Buffered replies. They are stored in chunks, so that a long-lived backlog does not hold on to unused capacity.
 #[derive(Debug, Default)]
 struct Arrived {
     pieces: VecDeque<BytesMut>,
@@ -117,7 +119,7 @@ impl ClientInbox {
         }
     }
 
-    /// For a reply that nobody wants.
+    /// Creates an inbox that discards one reply.
     pub(super) fn of_nobody(all: &Arc<UnreadReplies>) -> Arc<Self> {
         Arc::new(Self { is_abandoned: true.into(), expected: 1.into(), ..Self::new(all) })
     }
@@ -150,7 +152,7 @@ impl ClientInbox {
         self.session.wake();
     }
 
-    /// Moves the next of what has come to `buffer`. Returns how much that is, and whether there is room for more since.
+    /// Moves the next chunk to `buffer`. Returns its length, and whether the inbox has just stopped being full.
     pub(super) fn take(&self, buffer: &mut BytesMut) -> (usize, bool) {
         let mut arrived = self.arrived();
         let was_full = arrived.length >= SHARED_INBOX_BYTES;
@@ -164,7 +166,7 @@ impl ClientInbox {
         (piece.len(), has_room)
     }
 
-    /// So many more replies will come, to requests of so many bytes.
+    /// Records that `count` requests with a total size of `bytes` were queued.
     pub(super) fn expect(&self, count: u64, bytes: usize) {
         if self.expected.fetch_add(count, SeqCst) == 0 {
             self.streamed.store(0, Ordering::Relaxed);
@@ -178,14 +180,14 @@ impl ClientInbox {
         }
     }
 
-    /// One more has come whole.
+    /// Records that one complete reply has arrived.
     pub(super) fn answered(&self) {
         if self.expected.fetch_sub(1, SeqCst) == 1 && self.is_leaving.load(SeqCst) {
             self.end();
         }
     }
 
-    /// The client asks for nothing more.
+    /// Records that the client will send no more requests.
     pub(super) fn leave(&self) {
         self.is_leaving.store(true, SeqCst);
         if self.expected.load(SeqCst) == 0 {
@@ -193,7 +195,8 @@ impl ClientInbox {
         }
     }
 
-    /// The client is gone. Returns whether the server may have been made to wait for it.
+    /// Discards all buffered and future replies. Returns whether the inbox was full, in which case the I/O task may
+    /// have paused reading.
     pub(super) fn abandon(&self) -> bool {
         let mut arrived = self.arrived();
         self.is_abandoned.store(true, SeqCst);
@@ -206,18 +209,19 @@ impl ClientInbox {
         self.is_abandoned.load(SeqCst)
     }
 
-    /// Whether more should come only for the sake of others.
+    /// Returns whether the inbox is full. The I/O task then keeps reading only if other clients are waiting for
+    /// replies.
     pub(super) fn is_full(&self) -> bool {
         self.is_large() && self.arrived().length >= SHARED_INBOX_BYTES
     }
 
-    /// Has the client look at its line, though nothing has come.
+    /// Wakes the client without data, so that it rechecks the state of its line.
     pub(super) fn nudge(&self) {
         self.has_news.store(true, Ordering::Release);
         self.session.wake();
     }
 
-    /// Nothing more will come.
+    /// Signals EOF to the client.
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
         self.session.wake();
@@ -231,7 +235,7 @@ impl ClientInbox {
         self.has_news.load(Ordering::Acquire) || self.has_ended()
     }
 
-    /// The client takes the connection from the others for a while, by what it asks or by a reply.
+    /// Marks the client as one whose requests or replies are large enough to delay the other clients.
     pub(super) fn note_large(&self) {
         self.is_large.store(true, Ordering::Relaxed);
     }
@@ -240,7 +244,7 @@ impl ClientInbox {
         self.is_large.load(Ordering::Relaxed)
     }
 
-    /// Has whoever waits here woken when something comes, or there is room for requests.
+    /// Registers the waker to be woken when data arrives or the request queue has capacity again.
     pub(super) fn register(&self, waker: &Waker) {
         self.session.register(waker);
     }
@@ -249,7 +253,7 @@ impl ClientInbox {
         self.session.wake();
     }
 
-    /// All that has come.
+    /// Takes all buffered data.
     #[cfg(test)]
     pub(super) fn drained(&self) -> String {
         let mut all = BytesMut::new();
@@ -263,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_for_long_is_given_away_in_pieces() {
+    fn backlog_is_read_in_chunks() {
         let inbox = Arc::<ClientInbox>::default();
         let buffered = &inbox.all.bytes;
         let part = vec![b'x'; 10_000];
@@ -283,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_too_much_goes_and_of_too_much_in_all_the_largest() {
+    fn limits_evict_the_oversized_or_the_largest_inbox() {
         let all = Arc::new(UnreadReplies { most: 1_000_000.into(), most_of_one: 600_000.into(), ..Default::default() });
         let inboxes = [600_001, 200_000, 600_000, 300_000].map(|length| {
             let inbox = Arc::new(ClientInbox::new(&all));
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_behind_the_last_reply() {
+    fn eof_follows_the_last_reply() {
         let inbox = ClientInbox::default();
         inbox.expect(2, 20);
         inbox.leave();
@@ -306,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_much_without_a_pause_is_too_large_to_share() {
+    fn long_pipeline_marks_a_client_as_large() {
         let inbox = ClientInbox::default();
         for _ in 0..10 {
             inbox.expect(1, SHARED_LARGE_BYTES / 2);
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_for_who_is_gone() {
+    fn abandoned_inbox_discards_replies() {
         let inbox = Arc::<ClientInbox>::default();
         let buffered = &inbox.all.bytes;
         inbox.deliver(b"+OK\r\n");

@@ -1,9 +1,12 @@
-//! What a client's requests go over: a connection of its own, or a share of one. [`Lines`] alone decides which.
+//! A client's line to the upstream: a dedicated connection, or a share of a multiplexed one. Only [`Lines`] decides
+//! which.
 //!
-//! Shared are commands on data that have one reply, wait for nothing and leave nothing in the connection. Everything else moves
-//! the client to a connection of its own, which is told what the client has said of itself. It goes back when nothing lives there
-//! that could not be said again. It moves only between two requests, when all replies are there: so its commands run in order.
-//! Those of others give way to it meanwhile (`moves`).
+//! Data commands that have one reply, never block and leave no connection state go over a shared connection. Any other
+//! command moves the client to a dedicated connection, on which its settings are replayed. It moves back once that
+//! connection holds no state that cannot be replayed.
+//!
+//! A client moves only between two requests and after all replies have arrived, so its commands run in order. Later
+//! requests of other clients are briefly held back during the move (`moves`).
 
 use std::future::pending;
 use std::io;
@@ -24,22 +27,23 @@ use crate::limits::{GREETING_BYTES, GREETING_REST, OWN_CONNECTION_REST, SHARED_L
 use crate::net::{Socket, Transport};
 use crate::protocol::{Extent, Head};
 
-/// A client's way to the upstream, used as a [`Socket`] is: ask what is ready, try, and get `WouldBlock` when it is not.
+/// A client's connection to the upstream. Like a [`Socket`], it is non-blocking: wait for readiness, try the operation,
+/// and handle `WouldBlock`.
 #[derive(Debug)]
 pub enum Line {
-    /// The client's own.
+    /// A dedicated connection.
     Own(Socket),
-    /// Others send their requests over it as well.
+    /// A connection that other clients also use.
     Shared(ConnectionShare),
 }
 
 impl Line {
-    /// Whether what the client leaves there stays, and is lost with it.
+    /// Returns whether the line can hold client state, which is lost when it closes. Only a dedicated connection can.
     pub fn keeps_state(&self) -> bool {
         matches!(self, Self::Own(_))
     }
 
-    /// Whether something may have come.
+    /// Returns whether data may be available to read.
     pub fn is_readable(&self) -> bool {
         match self {
             Self::Own(socket) => socket.is_readable(),
@@ -47,17 +51,19 @@ impl Line {
         }
     }
 
-    /// Whether it is to be given back as soon as all has been answered.
+    /// Returns whether this is a shared connection that is draining. The client should give it back once all replies
+    /// have arrived.
     pub fn is_spent(&self) -> bool {
         matches!(self, Self::Shared(share) if share.is_spent())
     }
 
-    /// Whether replies were thrown away, because the client left too many unread.
+    /// Returns whether replies were discarded because the client left too many unread.
     pub fn has_overflowed(&self) -> bool {
         matches!(self, Self::Shared(share) if share.has_overflowed())
     }
 
-    /// Waits until it is ready for any of `interest`, or has overflowed. An error shows when it is used. Safe to cancel.
+    /// Waits until the line is ready for any of `interest`, or has overflowed. Errors surface on the next read or
+    /// write. Cancel safe.
     pub async fn wait(&self, interest: Option<Interest>) {
         match (self, interest) {
             (Self::Own(socket), Some(interest)) => drop(socket.ready(interest).await),
@@ -66,7 +72,8 @@ impl Line {
         }
     }
 
-    /// These `words` are about to be sent, and no client has asked for it: a [`MonitorFilter`] leaves them out.
+    /// Records that the proxy is about to send the command `words` on its own behalf, so that a [`MonitorFilter`] hides
+    /// it.
     pub fn note_own(&self, words: &[&[u8]]) {
         match self {
             Self::Own(socket) => note_own(socket, words),
@@ -74,7 +81,7 @@ impl Line {
         }
     }
 
-    /// Nothing more will be sent: the stream ends behind what is still to come.
+    /// Shuts down the write half. Reads return EOF after the outstanding replies.
     pub fn shutdown_write(&mut self) -> io::Result<()> {
         match self {
             Self::Own(socket) => socket.shutdown_write(),
@@ -87,7 +94,7 @@ impl Line {
 }
 
 impl Transport for Line {
-    /// Waits until it is ready for any of `interest`, or has failed. One task waits at a time.
+    /// Waits until the line is ready for any of `interest`, or has failed. Only one task may wait at a time.
     async fn ready(&self, interest: Interest) -> io::Result<()> {
         match self {
             Self::Own(socket) => socket.ready(interest).await,
@@ -98,7 +105,7 @@ impl Transport for Line {
         }
     }
 
-    /// Appends what has come to `buffer`; 0 at the stream's end.
+    /// Appends the received bytes to `buffer`. Returns 0 at EOF.
     fn try_read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         match self {
             Self::Own(socket) => socket.try_read(buffer),
@@ -106,8 +113,8 @@ impl Transport for Line {
         }
     }
 
-    /// Sends as much as is taken. Over a shared connection these must be whole requests with one reply each, and all are taken
-    /// or none.
+    /// Writes as many bytes as possible. On a shared connection, `bytes` must be complete requests with one reply each,
+    /// and either all or none are written.
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Own(socket) => socket.try_write(bytes),
@@ -119,69 +126,72 @@ impl Transport for Line {
 /// A line that is being opened.
 pub type Opening = Pin<Box<dyn Future<Output = Result<Opened, OpenError>> + Send>>;
 
-/// How far a client is with what it has asked.
+/// The state of a client's outstanding replies, which determines whether it can change lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyBacklog {
-    /// It does not read its replies, perhaps because it writes a long pipeline first.
+    /// The client is not reading its replies, perhaps because it is still writing a long pipeline.
     Unread,
-    /// Replies are to come.
+    /// Replies are outstanding.
     Unanswered,
-    /// All is answered, and something lives in its connection that another would not have.
+    /// The client is tied to its line: the connection holds state that cannot be replayed, or a request is only partly
+    /// sent.
     Tied,
-    /// Any line would do for what comes next.
+    /// No replies are outstanding, and the client may change lines.
     Nothing,
 }
 
-/// The request that is to pass next, and its client.
+/// A client's next request, with the client state that is needed to choose a line for it.
 #[derive(Debug)]
 pub struct Upcoming<'a> {
-    /// What it is, where it is understood.
+    /// The command's classification, if the request could be parsed.
     pub command: Option<Relayed>,
-    /// The client's input from its first byte on.
+    /// The client's input, starting at this request.
     pub bytes: &'a [u8],
-    /// The longest argument that may pass.
+    /// Maximum length of a relayed argument, in bytes.
     pub longest: usize,
     pub credentials: &'a Credentials,
-    /// The client will never move again.
+    /// Whether the client is permanently pinned to its dedicated connection.
     pub is_bound: bool,
     pub backlog: ReplyBacklog,
 }
 
-/// What has to happen before a request passes.
+/// What must happen before a request can be relayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineChoice {
-    /// Nothing: it goes over the present line, or the one that is opened next.
+    /// Nothing: send it over the current line, or over the next one to be opened.
     Pass,
-    /// It has to come whole.
+    /// The rest of the request must be read.
     ReadMore,
-    /// All before it has to be answered.
+    /// All earlier requests must be answered.
     Wait,
-    /// The present line has to be given back.
+    /// The current line must be given back.
     Change,
-    /// It is a QUIT, and there is no connection for it to end but the client's.
+    /// The request is a `QUIT` and the client has no dedicated connection to close, so the proxy answers it.
     Quit,
 }
 
-/// One client's lines, one after the other.
+/// Chooses and tracks the lines that one client uses over time.
 #[derive(Debug)]
 pub struct Lines {
-    /// The server that they have led to. The client is not moved to another: it may rely on what it has loaded there.
+    /// Ties all of the client's lines to one server. The client is never silently moved to another, since it may rely
+    /// on scripts that it has loaded there.
     attachment: Option<Attachment>,
-    /// `None`: it has one connection, its own.
+    /// `None` if sharing is off, so that the client always has a dedicated connection.
     sharing: Option<Box<Sharing>>,
 }
 
 #[derive(Debug, Default)]
 struct Sharing {
-    /// What the present line is for, or the next.
+    /// The kind of line that the client has, or will open next.
     need: LineNeed,
-    /// Others wait until the client has said who it is.
+    /// Handshake permit, held until the client has finished its handshake.
     turn: Option<OwnedSemaphorePermit>,
-    /// Until then it keeps a connection of its own.
+    /// The client keeps a dedicated connection until this time.
     own_until: Option<Instant>,
-    /// It has named that connection, or asked for its number: as which of all clients, and when.
+    /// Set once the client has sent `CLIENT SETNAME` or `CLIENT ID`: its sequence number among such clients, and the
+    /// time of its last such command.
     named: Option<(u64, Instant)>,
-    /// When it is looked whether an idle client still needs it.
+    /// When to check whether an idle client still needs its dedicated connection.
     look: Option<Instant>,
     knows_number: bool,
     login: Option<Arc<Login>>,
@@ -192,10 +202,11 @@ struct Sharing {
 enum LineNeed {
     #[default]
     Share,
-    /// A connection for a moment, to say who the client is.
+    /// A short-lived dedicated connection for the client's handshake.
     Greeting,
     Own,
-    /// A connection without a database and a name, which a server refuses to set while it runs a script.
+    /// A dedicated connection without `SELECT` or `CLIENT SETNAME`, which a server refuses while it is busy with a
+    /// script.
     Bare,
 }
 
@@ -204,7 +215,7 @@ impl Lines {
         Self { attachment: None, sharing: upstreams.is_sharing.then(Box::default) }
     }
 
-    /// What the request that begins so is, by our table and by what the upstream has said.
+    /// Classifies the request that starts with `head`, using the command table and what was learned from the upstream.
     #[inline]
     pub fn command(&self, upstreams: &Upstreams, head: &Head) -> Relayed {
         let command = Relayed::of(head);
@@ -213,13 +224,14 @@ impl Lines {
         if is_plain { Relayed { left: LeftState::Nothing, ..command } } else { command }
     }
 
-    /// Whether the upstream is to be asked what this command is.
+    /// Returns whether the upstream must be asked for `COMMAND INFO` about this command.
     #[inline]
     pub fn needs_description(&self, upstreams: &Upstreams, name: &[u8], command: Relayed) -> bool {
         self.sharing.is_some() && command.is_unknown() && !name.is_empty() && upstreams.learned.is_plain(name).is_none()
     }
 
-    /// What this command waits for, if it refers to writes that may have gone over another line.
+    /// Returns the durability that `command` waits for, if it is a `WAIT` or `WAITAOF` and the client's writes may have
+    /// gone over another line.
     pub fn needs_mark(&self, command: Relayed) -> Option<Durability> {
         match command.topic {
             Topic::OwnWrites(durability) if self.sharing.is_some() => Some(durability),
@@ -227,12 +239,12 @@ impl Lines {
         }
     }
 
-    /// What stands between the client and a `MONITOR` that it is about to send.
+    /// Returns the filter for a `MONITOR` that the client is about to send, or `None` if sharing is off.
     pub fn monitor_filter(&self) -> Option<Box<MonitorFilter>> {
         self.sharing.is_some().then(|| Box::new(MonitorFilter::new()))
     }
 
-    /// What has to happen before the `next` request passes, where the client has this `line`.
+    /// Decides what must happen before the `next` request can be relayed, given the client's current `line`.
     #[inline]
     pub fn choose<'a>(
         &self,
@@ -246,7 +258,8 @@ impl Lines {
         }
     }
 
-    /// Where this `plan` moves the client, later requests of others give way until it [has written](Self::has_written).
+    /// If `plan` moves the client to a dedicated connection, holds back later requests of other clients until this one
+    /// [has written](Self::has_written) its own.
     #[inline]
     pub fn announce(&mut self, upstreams: &Upstreams, plan: LinePlan) {
         if let Some(sharing) = self.sharing.as_mut().filter(|_| plan.is_move) {
@@ -254,19 +267,21 @@ impl Lines {
         }
     }
 
-    /// Whether the client's requests are not to be written yet, since another's has come before them and waits for a connection.
+    /// Returns whether the client must delay its write, because an earlier request of another client is waiting for a
+    /// connection.
     #[inline]
     pub fn gives_way(&mut self, upstreams: &Upstreams) -> bool {
         self.sharing.as_mut().is_some_and(|sharing| sharing.precedence.gives_way(&upstreams.moves))
     }
 
-    /// Where the client [gives way](Self::gives_way): until it is worth asking again. Safe to cancel.
+    /// If the client [gives way](Self::gives_way), returns a future that completes when it should check again. Cancel
+    /// safe.
     #[inline]
     pub fn way_given(&self) -> Option<impl Future<Output = ()> + use<>> {
         self.sharing.as_ref()?.precedence.wait()
     }
 
-    /// Requests of the client have been written to this `line`.
+    /// Records that the client's requests have been written to `line`.
     #[inline]
     pub fn has_written(&mut self, line: &Line) {
         if let Some(sharing) = self.sharing.as_mut().filter(|_| line.keeps_state()) {
@@ -274,7 +289,7 @@ impl Lines {
         }
     }
 
-    /// The request for which this `plan` was made passes as soon as a line is open.
+    /// Commits to `plan`: its request will be relayed as soon as a line is open.
     #[inline]
     pub fn follow(&mut self, upstreams: &Upstreams, plan: LinePlan, command: Option<Relayed>) {
         let Some(sharing) = &mut self.sharing else { return };
@@ -294,7 +309,7 @@ impl Lines {
         sharing.look.get_or_insert(now + GREETING_REST);
     }
 
-    /// The line that is needed next, where it is there without waiting; else its opening.
+    /// Returns the next line if one is available immediately, or else, as `Err`, a future that opens it.
     pub fn open(&mut self, upstreams: &Arc<Upstreams>, options: ConnectOptions) -> Result<Opened, Opening> {
         let upstreams = Arc::clone(upstreams);
         let Some(sharing) = &mut self.sharing else { return Err(Box::pin(upstreams.open(options))) };
@@ -307,7 +322,7 @@ impl Lines {
         }
     }
 
-    /// A line has been opened. `None`: the client's server is the upstream no more.
+    /// Takes a newly opened line. Returns `None` if the client's server is no longer the upstream.
     pub fn opened(&mut self, Opened { line, attachment, turn, .. }: Opened) -> Option<Line> {
         if self.attachment.get_or_insert(attachment).is_retired() {
             return None;
@@ -318,13 +333,14 @@ impl Lines {
         Some(line)
     }
 
-    /// All that was asked over this `line` has been answered, and the next request goes over another. It `is` so now.
+    /// Gives back `line`, which has no outstanding replies, so that the next request can use another. `is` holds the
+    /// connection's current settings.
     pub fn give_back(&mut self, upstreams: &Upstreams, line: Line, is: ConnectOptions) {
         let Some(sharing) = &mut self.sharing else { return };
         let login = upstreams.logins.of(&is.credentials);
         let is_large = matches!(&line, Line::Shared(share) if share.is_large());
         let own_until = is_large.then(|| Instant::now() + OWN_CONNECTION_REST);
-        // Who knows its number may end it any time.
+        // Do not reuse a connection whose ID the client knows: the client could kill it at any time.
         if let (Line::Own(socket), Some(attachment), false) = (line, &self.attachment, sharing.knows_number) {
             login.keep(socket, attachment.another(), if sharing.need == LineNeed::Bare { is.bare() } else { is });
         }
@@ -332,14 +348,14 @@ impl Lines {
         **sharing = Sharing { own_until, login: Some(login), precedence, ..Sharing::default() };
     }
 
-    /// The client has no line: it was lost, or could not be opened.
+    /// Records that the client's line was lost or could not be opened.
     pub fn lost(&mut self) {
         if let Some(sharing) = &mut self.sharing {
             **sharing = Sharing { login: sharing.login.take(), ..Sharing::default() };
         }
     }
 
-    /// The server has refused a write over this `line`; see [`Attachment::note_readonly`].
+    /// Records that the server refused a write on `line`; see [`Attachment::note_readonly`].
     pub fn note_readonly(&self, line: &Line) {
         if let Line::Shared(share) = line {
             share.attachment().note_readonly();
@@ -347,12 +363,12 @@ impl Lines {
         self.attachment.iter().for_each(Attachment::note_readonly);
     }
 
-    /// Whether the server that the client has spoken to is the upstream no more.
+    /// Returns whether the client's server is no longer the upstream.
     pub fn is_retired(&self) -> bool {
         self.attachment.as_ref().is_some_and(Attachment::is_retired)
     }
 
-    /// Waits until it is so. Safe to cancel.
+    /// Waits until the client's server is no longer the upstream. Cancel safe.
     pub async fn retired(&self) {
         match &self.attachment {
             Some(attachment) => attachment.retired().await,
@@ -360,22 +376,23 @@ impl Lines {
         }
     }
 
-    /// Whether another line may take the place of a lost one, where all that lived in it `is_known`.
+    /// Returns whether a lost line can be replaced transparently. That requires sharing, and that all of its state can
+    /// be replayed (`is_known`).
     pub fn replaces(&self, is_known: bool) -> bool {
         is_known && self.sharing.is_some()
     }
 
-    /// The next line may lead to any server.
+    /// Unties the client from its server, so that the next line may lead to any.
     pub fn detach(&mut self) {
         self.attachment = None;
     }
 
-    /// When [`look`](Self::look) is due.
+    /// Returns when [`look`](Self::look) should be called next.
     pub fn due(&self) -> Option<Instant> {
         self.sharing.as_ref()?.look
     }
 
-    /// Whether a client that has said nothing new is to give its line back.
+    /// Runs the idle check and schedules the next. Returns whether the client should give its line back.
     pub fn look(&mut self, upstreams: &Upstreams, backlog: ReplyBacklog, is_bound: bool) -> bool {
         let Some(sharing) = &mut self.sharing else { return false };
         if backlog != ReplyBacklog::Unanswered {
@@ -388,19 +405,20 @@ impl Lines {
     }
 }
 
-/// What [`Lines::choose`] has decided.
+/// The result of [`Lines::choose`].
 #[derive(Debug, Clone, Copy)]
 pub struct LinePlan {
     pub choice: LineChoice,
     need: LineNeed,
-    /// The request needs a connection of the client's own, and there is none yet.
+    /// Whether the request needs a dedicated connection that is not open yet.
     is_move: bool,
 }
 
 impl Sharing {
     fn choose(&self, upstreams: &Upstreams, line: Option<&Line>, next: &Upcoming<'_>) -> LinePlan {
         let Upcoming { command, backlog, .. } = *next;
-        // Servers refuse what a client begins that has to authenticate first, before it has ended.
+        // A server may reject an unauthenticated client's request before it has read all of it, so such a client must
+        // not share.
         let is_stranger = upstreams.wants_password_of(next.credentials);
         let has_own = line.is_some_and(Line::keeps_state) && self.need != LineNeed::Bare;
         let (mut need, extent) = match command {
@@ -422,7 +440,8 @@ impl Sharing {
                 LineChoice::Pass
             }
             Some(Line::Shared(_)) if need != LineNeed::Share => change,
-            // It may never read before it has written all. The others go, and the connection is as good as its own.
+            // The client may not read until it has written its whole pipeline, so it cannot wait to move. Move the
+            // other clients away instead.
             Some(Line::Shared(share)) if backlog == ReplyBacklog::Unread => {
                 share.dismiss_others();
                 LineChoice::Pass
@@ -434,7 +453,7 @@ impl Sharing {
             {
                 change
             }
-            // Alone, so that it is known whether it was accepted.
+            // Send a state-changing command unpipelined, so that its reply shows whether it was accepted.
             Some(Line::Own(_))
                 if backlog == ReplyBacklog::Unanswered
                     && !next.is_bound
@@ -444,7 +463,7 @@ impl Sharing {
             }
             _ => LineChoice::Pass,
         };
-        // Nobody waits for the greeting of a client that has just come: thousands may.
+        // Do not hold back other clients for a new client's handshake: thousands may connect at the same time.
         let is_move = need != LineNeed::Share
             && !has_own
             && !matches!(choice, LineChoice::Quit | LineChoice::ReadMore)
@@ -456,12 +475,13 @@ impl Sharing {
         self.is_named(upstreams) || (!self.is_scarce() && self.own_until.is_some_and(|until| Instant::now() < until))
     }
 
-    /// Whether somebody may be about to use the connection's name or number. Some libraries set or ask them on each of thousands.
+    /// Returns whether the connection's name or ID may be about to be used. Only the most recent few count, since some
+    /// libraries set the name or query the ID on each of thousands of connections.
     fn is_named(&self, upstreams: &Upstreams) -> bool {
         self.named.is_some_and(|(place, at)| at.elapsed() < OWN_CONNECTION_REST && upstreams.pools.is_recent(place))
     }
 
-    /// Whether no further connection can be opened with the client's password.
+    /// Returns whether the server now refuses the client's password, so that no new connection can be opened with it.
     fn is_scarce(&self) -> bool {
         self.login.as_ref().is_some_and(|login| login.is_refused())
     }

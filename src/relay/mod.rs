@@ -1,15 +1,16 @@
-//! The upstream: the server that answers every command that is not the proxy's own.
+//! Connections to the upstream, the server that runs every command that the proxy does not handle itself.
 //!
-//! A client gets a raw connection of its own, opened when it first needs one ([`Upstreams::open`]): transactions,
-//! subscriptions, the selected database and blocked commands live in a connection. Where `sharing` is on, plain commands of
-//! many clients go over one connection ([`Upstreams::share`], `shared`); whatever leaves a trace moves the client to its
-//! own. Both are a [`Line`], and [`Lines`] chooses.
+//! Transactions, subscriptions, the selected database and blocked commands are per-connection state, so each client
+//! gets a dedicated raw connection, opened on first use ([`Upstreams::open`]). With `upstream_sharing` on, plain
+//! commands (one reply, no connection state, no blocking) of many clients are multiplexed over shared connections
+//! ([`Upstreams::share`], `shared`), and any other command moves its client to a dedicated connection. Both kinds are a
+//! [`Line`], and [`Lines`] chooses between them.
 //!
-//! Here is how a connection is opened, and what is known of the server while none is: whether it can be reached, and
-//! whether it wants a password before it answers. What goes through a connection is the session's matter.
+//! This module opens connections and runs health checks, so that it is known without an open connection whether the
+//! upstream is reachable and whether it requires a password. The traffic on a connection is handled by the session.
 //!
-//! Where there are several servers, the one that is a primary is the upstream (`selection`). When that changes,
-//! clients of the former one are disconnected, so that they connect again ([`Attachment`]).
+//! If several servers are configured, the upstream is the one with the replication role of primary (`selection`). After
+//! a failover, clients of the previous upstream are disconnected so that they reconnect ([`Attachment`]).
 
 mod dial;
 mod inbox;
@@ -50,7 +51,7 @@ use crate::drain::Drain;
 use crate::limits::{SHARED_NESTING, UPSTREAM_LOOK, UPSTREAM_REST, UPSTREAM_ROLE_LOOK};
 use crate::tls::plain_hint;
 
-/// The way to the upstream, shared by all sessions.
+/// Connection factory and health state for the upstream, shared by all sessions.
 #[derive(Debug)]
 pub struct Upstreams {
     upstream: Upstream,
@@ -61,17 +62,17 @@ pub struct Upstreams {
     pools: Pools,
     logins: Logins,
     moves: Moves,
-    /// Held while it is found out whether the server has restarted.
+    /// Held while checking whether the server has restarted. New connections wait for the result.
     verdict: tokio::sync::Mutex<()>,
-    /// Where clients read from replicas: which.
+    /// The servers to read from, if this instance serves reads from replicas.
     replicas: Option<ReadServers>,
     learned: LearnedCommands,
     tcp: Tcp,
-    /// How long connecting may take.
+    /// Timeout for establishing a connection.
     connect_timeout: Duration,
-    /// How long an answer is waited for that only the proxy itself wants.
+    /// Timeout for requests that the proxy sends on its own behalf.
     answer_timeout: Duration,
-    /// How often it is looked for the primary among several servers.
+    /// Interval between checks for which of several servers is the primary.
     probe_interval: Duration,
     when_down: UpstreamDown,
     reply_nesting: usize,
@@ -80,7 +81,7 @@ pub struct Upstreams {
 }
 
 impl Upstreams {
-    /// The way to the configured upstream; `None` when there is none.
+    /// Returns `None` if no upstream is configured.
     pub fn new(config: &Config, counters: &Arc<Counters>) -> Option<Self> {
         let upstream = config.upstream.clone()?;
         let pools = Pools::new(counters);
@@ -107,17 +108,17 @@ impl Upstreams {
         })
     }
 
-    /// The way to its replicas instead. Nothing is shared there: each client stays with one of them.
+    /// Switches to the upstream's replicas. This turns sharing off, so that each client stays with one replica.
     #[must_use]
     pub fn to_replicas(self) -> Self {
         Self { replicas: Some(ReadServers::default()), is_sharing: false, ..self }
     }
 
-    /// Opens a connection to the server that is the upstream now. It is set up as `options` ask,
-    /// and was answered.
+    /// Opens a connection to the current upstream and performs the handshake that `options` describe.
     ///
-    /// Only connecting has a time-out. A server that accepts and does not answer is slow, not away: it is waited for as
-    /// long as the client waits. Where a lock command asks, which does not depend on the upstream, the whole of it has one.
+    /// Only connecting has a timeout. A server that accepts but does not reply counts as slow, not as down, and is
+    /// waited for as long as the client waits. The exception is `options.probe`: lock commands must not depend on the
+    /// upstream, so the timeout then covers the handshake too.
     pub async fn open(self: Arc<Self>, options: ConnectOptions) -> Result<Opened, OpenError> {
         let dialled = self.dial_or_borrow(&options);
         let opened = if !options.probe {
@@ -131,14 +132,14 @@ impl Upstreams {
             Ok(opened) => {
                 self.counters.relay_connections.increment();
                 self.counters.relay_fences.add(u64::from(options.probe));
-                // Who has shown a password says nothing about others.
+                // Success with a client's password does not show that the server accepts clients without one.
                 if opened.admitted && options.credentials == Credentials::default() {
                     self.health.note_auth_requirement(AuthRequirement::NoPassword);
                 }
             }
             Err(error) => {
                 self.counters.relay_connect_failures.increment();
-                // One client's former password says nothing about the server.
+                // A client's outdated password does not make the server unhealthy.
                 if !error.refuses_password() || options.credentials.0.is_empty() {
                     self.health.missed(error);
                     self.health.doubt();
@@ -149,7 +150,8 @@ impl Upstreams {
         opened
     }
 
-    /// A new connection; or, where the client's password is refused by now, one that it had let in.
+    /// Opens a new connection or, if the server now refuses the client's password, borrows a spare connection that was
+    /// authenticated with it earlier.
     async fn dial_or_borrow(&self, options: &ConnectOptions) -> Result<Opened, OpenError> {
         drop(self.verdict.lock().await);
         let (choice, endpoint) = self.server().await?;
@@ -179,7 +181,8 @@ impl Upstreams {
         login: Option<&Login>,
     ) -> Result<Opened, OpenError> {
         let mut server = dial::reach(endpoint, &self.tcp, self.connect_timeout, self.reply_nesting).await?;
-        // Before the client's AUTH where that is possible: a refusal would stand in the ACL LOG under its user.
+        // Query the run ID before the client's AUTH if possible. Otherwise a denied INFO would appear in the ACL LOG
+        // under the client's user.
         let mut run = match self.logins.find(&Credentials::default()).filter(|_| endpoint.password.is_none()) {
             Some(nobody) => self.run_of(&mut server, endpoint, &nobody).await?,
             None => None,
@@ -203,32 +206,33 @@ impl Upstreams {
         })
     }
 
-    /// Whether it is known to refuse who has shown only these.
+    /// Returns whether `credentials` are empty and the upstream is known to require a password.
     fn wants_password_of(&self, credentials: &Credentials) -> bool {
         credentials.0.is_empty() && self.auth_requirement() == AuthRequirement::Password
     }
 
-    /// These limits hold from now on.
+    /// Applies new limits on unread replies.
     pub fn set_limits(&self, limits: &Limits) {
         self.pools.unread.set_limits(limits);
     }
 
-    /// What it says of commands that are not in our table.
+    /// Returns the upstream's cached classification of commands that are not in the proxy's table.
     pub fn learned(&self) -> &LearnedCommands {
         &self.learned
     }
 
-    /// Levels of aggregates within a reply that can be followed.
+    /// Maximum nesting depth of aggregates in a reply.
     pub fn reply_nesting(&self) -> usize {
         if self.is_sharing { SHARED_NESTING } else { self.reply_nesting }
     }
 
-    /// The server that is the upstream now, and the number of that choice. Waits for the first look at several.
+    /// Returns the current generation (`Chosen::number`) and the server to connect to. Waits if no server has been
+    /// selected yet, or a failover has just been announced.
     async fn server(&self) -> Result<(u64, Arc<Endpoint>), OpenError> {
         let mut chosen = self.chosen.subscribe();
         let settled =
             chosen.wait_for(|chosen| !chosen.is_outdated && !matches!(chosen.server, ChosenServer::Unsettled));
-        // The sender is in `self`.
+        // The channel cannot close: `self` owns the sender.
         let chosen = timeout(self.connect_timeout, settled).await.ok().and_then(Result::ok);
         match chosen.as_deref() {
             Some(Chosen { number, server: ChosenServer::Is(server), .. }) => {
@@ -239,33 +243,34 @@ impl Upstreams {
         }
     }
 
-    /// Whether the upstream is a primary by choice: one that refuses writes has been one until now, and clients that connect
-    /// again find its successor.
+    /// Returns whether the upstream is selected for being a primary. If so, a refused write means that it has been
+    /// demoted, and clients that reconnect reach its successor.
     pub fn follows_primary(&self) -> bool {
         !matches!(self.upstream, Upstream::Server(_)) && self.replicas.is_none()
     }
 
-    /// The commands that set up a connection which has been reset, where credentials or a database are configured.
+    /// Returns the commands that restore the configured credentials and database after a `RESET`.
     pub fn setup_commands(&self) -> Vec<Vec<Vec<u8>>> {
         self.chosen.borrow().server().map(|server| dial::setup_commands(server)).unwrap_or_default()
     }
 
-    /// When the upstream has to have answered what the proxy asks now on a lock's behalf.
+    /// Returns the deadline for a request that the proxy sends now on behalf of a lock command.
     pub fn answer_deadline(&self) -> Instant {
         Instant::now() + self.answer_timeout
     }
 
-    /// What is wrong with it when that is over.
+    /// Returns the error for an upstream that has missed the deadline from `answer_deadline`.
     pub fn silence(&self) -> OpenError {
         OpenError::silent(self.address(), self.answer_timeout).in_haste()
     }
 
-    /// What was wrong with it a moment ago, where a lock would ask it in vain: it is silent, or has no room for another connection.
+    /// Returns the last error if the upstream recently timed out or turned a connection away, so that lock commands can
+    /// fail fast instead of trying again.
     pub fn known_trouble(&self) -> Option<OpenError> {
         self.health.recent_trouble(UPSTREAM_LOOK + UPSTREAM_REST + self.answer_timeout).map(OpenError::in_haste)
     }
 
-    /// What is wrong with it when it ends a connection instead of answering the first question.
+    /// Returns the error for an upstream that closes a connection before its first reply.
     pub fn hang_up(&self) -> OpenError {
         OpenError::missing(&self.address(), ["connection closed".to_owned()])
     }
@@ -274,38 +279,41 @@ impl Upstreams {
         self.chosen.borrow().server().map_or_else(|| "no primary".to_owned(), |server| server.address.to_string())
     }
 
-    /// What a client gets whose command needs the upstream while it is away.
+    /// Returns the policy for commands that need the upstream while it is unreachable.
     pub fn when_down(&self) -> UpstreamDown {
         self.when_down
     }
 
-    /// Whether it can be reached, as far as is known.
+    /// Returns the upstream's last known state.
     pub fn state(&self) -> UpstreamState {
         self.health.state()
     }
 
-    /// Whether it wants a password, as far as is known since the proxy started.
+    /// Returns whether the upstream requires a password, as last observed.
     pub fn auth_requirement(&self) -> AuthRequirement {
         self.health.auth_requirement()
     }
 
-    /// Whether it is known to answer everybody: then nobody has to ask on a lock's behalf.
+    /// Returns whether the upstream is known to accept clients without a password. If so, lock commands skip the
+    /// authentication check.
     pub fn lets_all_in(&self) -> bool {
         self.health.lets_all_in()
     }
 
-    /// A connection that had shown no password was answered, or refused.
+    /// Records whether the upstream served or refused an unauthenticated connection.
     pub fn note_auth_requirement(&self, auth: AuthRequirement) {
         self.health.note_auth_requirement(auth);
     }
 
-    /// A connection was lost.
+    /// Records that a connection was lost, which triggers a health check.
     pub fn note_loss(&self) {
         self.health.doubt();
     }
 
-    /// Finds out in the background which server is the upstream, and whether it is there, until the drain begins: at the
-    /// start, when it was lost or took no writes, when a sentinel announces a failover, and from time to time.
+    /// Background task that selects the upstream and checks its health until the drain begins.
+    ///
+    /// A check runs at startup, after a lost connection or a refused write, when a sentinel announces a failover, and
+    /// periodically.
     pub async fn look_after(self: Arc<Self>, drain: Drain) {
         let mut drained = std::pin::pin!(drain.begun());
         let mut logged = None;
@@ -325,14 +333,14 @@ impl Upstreams {
                 () = &mut drained => return self.chosen.send_modify(|chosen| chosen.is_outdated = false),
                 () = &mut hearing => {}
                 () = &mut watching => {}
-                // A look that is under way may have asked too early.
+                // Restart the check: one that is in flight may have queried the sentinels before the failover.
                 () = announced.notified() => self.chosen.send_modify(|chosen| chosen.is_outdated = true),
                 () = look => {}
             }
         }
     }
 
-    /// Waits until there is a reason to look again, though not at once.
+    /// Waits for an event that calls for another health check, but for at least `UPSTREAM_REST`.
     async fn needs_look(&self) {
         sleep(UPSTREAM_REST).await;
         tokio::select! {
@@ -342,22 +350,22 @@ impl Upstreams {
         }
     }
 
-    /// Waits until a server that was there ends a connection on which nothing is said, or takes none: where no client uses it,
-    /// nothing else would show its end before the next look.
+    /// Holds an idle connection to a healthy server, and returns when it is closed or cannot be opened. Without
+    /// clients, nothing else would detect a failure before the next periodic check.
     async fn hung_up(&self) {
         let server = match &self.upstream {
             Upstream::Server(server) if self.state() != UpstreamState::Down && !self.is_sharing => server,
-            // It is looked at often enough, or watched for restarts.
+            // In these cases the server is already checked frequently, or watched for restarts.
             _ => return pending().await,
         };
         if let Ok(server) = self.connect(server).await {
-            // However it ends.
+            // EOF and an error mean the same here.
             let _ = server.transport.ready(Interest::READABLE).await;
         }
     }
 
-    /// Looks once, and has those connect again whose server is the upstream no more. Returns when to look next, if nothing
-    /// happens before. Logs what differs from what was `logged` last.
+    /// Runs one health check and retires connections to servers that are no longer the upstream. Returns the delay
+    /// until the next periodic check. Logs the state only if it differs from `logged`.
     async fn look(&self, logged: &mut Option<UpstreamState>) -> Duration {
         let (server, look) = self.find().await;
         self.settle(server, look.as_ref().err());
@@ -393,7 +401,7 @@ impl Upstreams {
         if is_settled { UPSTREAM_ROLE_LOOK } else { self.probe_interval }
     }
 
-    /// Makes `server` the upstream, or none for this reason.
+    /// Makes `server` the upstream or, if it is `None`, records `error` as the reason why there is none.
     fn settle(&self, server: Option<Arc<Endpoint>>, error: Option<&OpenError>) {
         let next = match (server, error) {
             (Some(server), _) => ChosenServer::Is(server),
@@ -419,45 +427,45 @@ impl Upstreams {
     }
 }
 
-// Whether the upstream can be reached and wants a password, as far as is known while no connection is open.
-
-/// Whether the upstream can be reached.
+/// Reachability of the upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpstreamState {
-    /// The last connection could be opened.
+    /// The last connection attempt succeeded.
     Up,
-    /// It can be reached, and is a replica: it takes no writes.
+    /// Reachable, but a replica, so it refuses writes.
     Replica,
-    /// It could not, or none has been yet.
+    /// The last connection attempt failed, or there has been none yet.
     Down,
 }
 
-/// Whether the upstream answers a connection that has shown no password.
+/// Whether the upstream requires clients to authenticate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuthRequirement {
-    /// Nobody has asked since the proxy started.
+    /// Not observed since the proxy started.
     Unknown,
-    /// It does.
+    /// Unauthenticated connections are served.
     NoPassword,
-    /// It does not.
+    /// Unauthenticated connections are refused.
     Password,
 }
 
 #[derive(Debug, Default)]
 struct UpstreamHealth {
     is_up: AtomicBool,
-    /// Nothing has happened since it last answered by which it may be another server, or want a password now.
+    /// Set when the server replies. Cleared by any failure after which it may be a different server, or may require a
+    /// password.
     is_sure: AtomicBool,
-    /// Notified when something was missed or lost. Kept until somebody looks: that may happen during a look.
+    /// Notified when a connection fails or is lost. The notification is stored, since it may arrive during a health
+    /// check, when no task is waiting.
     doubted: Notify,
     is_replica: AtomicBool,
     auth: AtomicU8,
-    /// The last try of which the next ones would end alike.
+    /// Time and error of the last failed attempt that a retry would probably repeat.
     trouble: Mutex<Option<(Instant, OpenError)>>,
 }
 
 impl UpstreamHealth {
-    /// It has answered.
+    /// Records that the server has replied.
     fn reached(&self) {
         *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.is_up.store(true, Ordering::Relaxed);
@@ -479,23 +487,23 @@ impl UpstreamHealth {
         self.is_replica.store(is_replica, Ordering::Relaxed);
     }
 
-    /// A connection has ended or could not be opened, which says that it may be away, not that it is.
+    /// Requests a health check. A closed or failed connection suggests that the server is down, but does not prove it.
     fn doubt(&self) {
         self.is_sure.store(false, Ordering::Relaxed);
         self.doubted.notify_one();
     }
 
-    /// Waits until there is a doubt that nobody has waited for yet.
+    /// Waits for a call to `doubt`. Returns immediately if one is pending.
     async fn doubted(&self) {
         self.doubted.notified().await;
     }
 
-    /// Whether it is known to answer everybody, without a password.
+    /// Returns whether the server is known to accept clients without a password.
     fn lets_all_in(&self) -> bool {
         self.is_sure.load(Ordering::Relaxed) && self.auth_requirement() == AuthRequirement::NoPassword
     }
 
-    /// The reason why a try would be in vain, if one failed so a moment ago.
+    /// Returns the last recurring error if it is more recent than `within`.
     fn recent_trouble(&self, within: Duration) -> Option<OpenError> {
         let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.as_ref().filter(|(at, _)| at.elapsed() < within).map(|(_, error)| error.clone())
@@ -527,13 +535,10 @@ impl UpstreamHealth {
     }
 }
 
-// Commands that are not in our table, and what the upstream's own says of them: a newer server's, and those that have been
-// renamed.
-
-/// No server has so many commands that we do not know.
+/// Maximum number of learned commands. No real server has this many that are missing from the proxy's table.
 const MOST: usize = 1_000;
-/// A command of these categories, or with these flags, is about more than data, or may wait. A module's command can block
-/// without declaring it.
+/// ACL categories and command flags that rule out sharing: such a command affects more than data, or may block. Module
+/// commands can block without declaring it.
 const APART: [&[u8]; 11] = [
     b"@admin",
     b"@blocking",
@@ -548,32 +553,36 @@ const APART: [&[u8]; 11] = [
     b"pubsub",
 ];
 
-/// Whether commands are plain, by their names in lower case.
+/// Cache of whether a command is plain (safe on a shared connection), keyed by lowercase name.
+///
+/// It is filled from the upstream's `COMMAND INFO` for commands that are not in the proxy's table: those of newer
+/// servers, and renamed ones.
 #[derive(Debug, Default)]
 pub struct LearnedCommands(DashMap<Box<[u8]>, bool>);
 
 impl LearnedCommands {
-    /// What is known of `name`.
+    /// Returns whether the command is plain, or `None` if it is not cached.
     pub fn is_plain(&self, name: &[u8]) -> Option<bool> {
         self.0.get(name).map(|is_plain| *is_plain)
     }
 
-    /// Takes in what the upstream has said to `COMMAND INFO name`.
+    /// Caches the upstream's reply to `COMMAND INFO name`.
     pub fn learn(&self, name: &[u8], answer: &[u8]) {
         if self.0.len() >= MOST {
-            // Names that somebody makes up must not keep others from being known.
+            // Evict, so that made-up names cannot keep real commands out of the cache.
             self.0.clear();
         }
         self.0.insert(name.into(), says_plain(answer));
     }
 }
 
-/// Whether this describes a command on keys that has its reply at once. What a server does not say counts against it.
+/// Returns whether a `COMMAND INFO` reply describes a non-blocking command on keys. Returns `false` if the reply lacks
+/// the information.
 fn says_plain(answer: &[u8]) -> bool {
-    // Words stand in lines of their own, as simple strings or behind their length.
+    // Each flag and category is on its own line, whether it is a simple string or a bulk string.
     let lines = || answer.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     let words = || lines().map(|line| line.strip_prefix(b"+").unwrap_or(line));
-    // The number of arguments comes first, then where the first key stands.
+    // The first integer is the arity, the second the position of the first key.
     let has_keys = lines().filter(|line| line.starts_with(b":")).nth(1).is_some_and(|first| first != b":0");
     has_keys && words().any(|word| word.starts_with(b"@")) && !words().any(|word| APART.contains(&word))
 }
@@ -587,7 +596,7 @@ mod learned_tests {
     use super::*;
 
     #[test]
-    fn the_last_command_is_known_however_many_there_were() {
+    fn full_cache_still_learns_the_newest_command() {
         let commands = LearnedCommands::default();
         for number in 0..3 * MOST {
             let name = format!("made-up-{number}");
@@ -598,7 +607,7 @@ mod learned_tests {
     }
 
     #[test]
-    fn a_command_is_plain_when_its_server_says_so() {
+    fn command_info_decides_whether_a_command_is_plain() {
         let described = |first_key: u8, flag: &str, category: &str| {
             format!(
                 "*1\r\n*7\r\n$5\r\nfetch\r\n:2\r\n*2\r\n+{flag}\r\n+fast\r\n:{first_key}\r\n:1\r\n:1\r\n*2\r\n+{category}\r\n+@fast\r\n"

@@ -1,11 +1,13 @@
-//! Keeping the proxy's own commands from a client's `MONITOR`.
+//! Hides the proxy's own commands from a client's `MONITOR`.
 //!
-//! Sharing takes commands that no client has sent: `INFO` and `ECHO` to see a restart, `SELECT` and the like whenever a client
-//! moves. A program that watches its own commands would find those between them. So each is [noted](note_own) before it is sent,
-//! as the line that it will make, and a [`MonitorFilter`] leaves out one such line for each note.
+//! Sharing requires commands that no client has sent: `INFO` and `ECHO` to detect restarts, and `SELECT` and similar
+//! whenever a client moves. An application that monitors its own commands would see these among them. So each is
+//! [noted](note_own) before it is sent, in the form of the `MONITOR` line that it will produce, and a [`MonitorFilter`]
+//! drops one matching line per note.
 //!
-//! What is not recognised for certain is shown: where the server sees another address than ours, or none, and where a monitor is so
-//! far behind that notes were dropped. Nobody waits for a monitor.
+//! Lines that cannot be matched with certainty are shown. That happens if the server sees a different address than the
+//! proxy's local one, or none, and if a monitor lags so much that notes were dropped. A slow monitor never blocks a
+//! sender.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -18,28 +20,31 @@ use tokio::sync::broadcast::{self, Receiver, Sender};
 use crate::limits::MONITOR_NOTES;
 use crate::net::{Peer, Socket};
 
-/// One for the process, as the addresses are that tell connections apart. Empty until a client monitors.
+/// Broadcasts notes to all filters. It is process-wide, like the local addresses that identify connections, and is
+/// created on the first `MONITOR`.
 static NOTES: OnceLock<Sender<Bytes>> = OnceLock::new();
 
-/// Servers hide what follows it, each in its own way, and no password is to be kept here.
+/// Notes are cut off after this word: servers redact its arguments in different ways, and passwords must not be stored
+/// here.
 const AUTH: &[u8] = b" \"AUTH\"";
 
-/// The proxy is about to send these `words` over this `socket`, on its own account.
+/// Records that the proxy is about to send the command `words` over `socket` on its own behalf.
 pub(super) fn note_own(socket: &Socket, words: &[impl AsRef<[u8]>]) {
     note_own_from(|| address_of(socket), words);
 }
 
-/// The same for a connection with this `address`, which is asked for only while somebody monitors.
+/// Like `note_own`, for a connection with the local `address`. The closure is called only while a monitor is active.
 pub(super) fn note_own_from(address: impl FnOnce() -> Option<SocketAddr>, words: &[impl AsRef<[u8]>]) {
     if let Some(notes) = NOTES.get().filter(|notes| notes.receiver_count() > 0)
         && let Some(address) = address()
     {
-        // It fails when the last monitor has just gone.
+        // Fails only if the last monitor has just disconnected.
         let _ = notes.send(note(address, words));
     }
 }
 
-/// Our end of a connection, by which `MONITOR` names it. Those of a Unix socket all look alike there.
+/// Returns the local address, by which `MONITOR` identifies the connection. Returns `None` for Unix sockets, which
+/// `MONITOR` does not distinguish.
 pub(super) fn address_of(socket: &Socket) -> Option<SocketAddr> {
     match socket.local_address() {
         Ok(Peer::Tcp(address)) => Some(address),
@@ -47,22 +52,22 @@ pub(super) fn address_of(socket: &Socket) -> Option<SocketAddr> {
     }
 }
 
-/// Which lines of one `MONITOR` are about the proxy's own commands.
+/// Filters the proxy's own commands out of one client's `MONITOR` stream.
 #[derive(Debug)]
 pub struct MonitorFilter {
     notes: Receiver<Bytes>,
-    /// How often each line is still to come.
+    /// How many more times each line is expected.
     expected: HashMap<Bytes, usize>,
 }
 
 impl MonitorFilter {
-    /// It knows of what is sent from now on.
+    /// Creates a filter for commands sent from now on.
     pub(super) fn new() -> Self {
         let notes = NOTES.get_or_init(|| broadcast::channel(MONITOR_NOTES).0).subscribe();
         Self { notes, expected: HashMap::new() }
     }
 
-    /// Whether this whole `reply` is to be left out.
+    /// Returns whether the complete `reply` should be hidden, and consumes the matching note if so.
     pub fn hides(&mut self, reply: &[u8]) -> bool {
         self.take_notes();
         let Some(line) = noted_part(reply) else { return false };
@@ -79,7 +84,7 @@ impl MonitorFilter {
             match self.notes.try_recv() {
                 Ok(note) => {
                     if self.expected.len() >= MONITOR_NOTES {
-                        // Commands that the server refuses make no line, and their notes would gather.
+                        // Commands that the server refuses produce no line, so their notes would accumulate.
                         self.expected.clear();
                     }
                     *self.expected.entry(note).or_default() += 1;
@@ -91,7 +96,8 @@ impl MonitorFilter {
     }
 }
 
-/// The [noted part](noted_part) of the line that these words make. Words that a server escapes make another, which is shown.
+/// Formats the [noted part](noted_part) of the `MONITOR` line for `words`. Escaping is not reproduced, so a command
+/// with arguments that the server escapes does not match and is shown.
 fn note(address: SocketAddr, words: &[impl AsRef<[u8]>]) -> Bytes {
     let mut line = format!("{address}]").into_bytes();
     for word in words {
@@ -103,7 +109,7 @@ fn note(address: SocketAddr, words: &[impl AsRef<[u8]>]) -> Bytes {
     line.into()
 }
 
-/// Of `+1700000000.123456 [0 10.0.0.1:50000] "SELECT" "2"`, all from the address on.
+/// Returns the part from the address onward of a line such as `+1700000000.123456 [0 10.0.0.1:50000] "SELECT" "2"`.
 fn noted_part(reply: &[u8]) -> Option<&[u8]> {
     let line = reply.strip_prefix(b"+")?.strip_suffix(b"\r\n")?.splitn(3, |byte| *byte == b' ').nth(2)?;
     let (address, words) = line.split_at(line.iter().position(|byte| *byte == b' ')?);
@@ -115,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_is_left_out_for_each_note_and_only_of_that_connection() {
+    fn each_note_hides_one_line_of_its_connection() {
         let mut filter = MonitorFilter::new();
         let commands: [&[&str]; 3] = [&["SELECT", "2"], &["SELECT", "2"], &["AUTH", "user", "secret"]];
         for words in commands {

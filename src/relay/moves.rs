@@ -1,12 +1,13 @@
-//! Requests of different clients reach the server as they came, although one of them has to connect first.
+//! Best-effort request ordering across clients while one of them moves to a dedicated connection.
 //!
-//! Directly, a `PUBLISH` that is sent behind another client's `SUBSCRIBE` is nearly always run behind it, and programs rely on that
-//! without knowing. A client that shares has to move to a connection of its own first. So what comes meanwhile is held until the
-//! mover's request has been written. Only the latest move is looked at: its client gives way to the one before.
+//! Without a proxy, a `PUBLISH` sent after another client's `SUBSCRIBE` nearly always runs after it, and applications
+//! unknowingly rely on that. With sharing, the subscriber must first open a dedicated connection. Requests that arrive
+//! in the meantime are therefore held back until its request has been written. A request waits only for the latest
+//! move, whose client in turn waits for the previous one.
 //!
-//! No server promises that order, and it is given up before it costs much: a move is waited for only briefly, and all moves
-//! together for a small part of the time. A connection that is kept ready would hold nobody, but would double those of clients with
-//! names of their own, and serve only the first of two movers.
+//! No server guarantees this order, so it is abandoned before it becomes expensive: each wait has a short timeout, and
+//! a rate limit caps all waiting at a small fraction of the time. A pre-opened connection would avoid the wait, but it
+//! would double the connections of clients with unique names, and would serve only the first of two moving clients.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,10 +17,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{MOVE_PATIENCE, MOVE_WAITS_AT_ONCE, MOVE_WAITS_ONE_IN};
 
-/// The moves of all clients of one upstream.
+/// Tracks the moves of all clients of one upstream.
 #[derive(Debug)]
 pub(super) struct Moves {
-    /// Whether there is a latest: all that a request looks at while nobody moves.
+    /// Whether `ledger.latest` is set. Fast path: while no client is moving, a request reads only this flag.
     is_any: AtomicBool,
     ledger: Mutex<MoveLedger>,
 }
@@ -27,24 +28,24 @@ pub(super) struct Moves {
 #[derive(Debug)]
 struct MoveLedger {
     latest: Option<Arc<Move>>,
-    /// Waiting up to here has been counted: many that wait side by side count once.
+    /// Waiting has been accounted for up to this time, so that concurrent waits count once.
     counted: Instant,
-    /// When all waiting so far will have been made up for by time without.
+    /// Rate limiter state: the time at which the budget for waiting will be fully replenished.
     repaid: Instant,
 }
 
 #[derive(Debug)]
 struct Move {
-    /// Without permits, and closed at the end: that wakes those who wait in the order in which they came.
+    /// Has no permits and is closed when the move ends, which wakes the waiters in FIFO order.
     end: Semaphore,
     until: Instant,
 }
 
-/// One client's place among the moves.
+/// One client's ordering state: its own move, and the move that it waits for.
 #[derive(Debug, Default)]
 pub(super) struct Precedence {
     own: Option<Arc<Move>>,
-    /// The move that it gives way to, and since when it has held something back for that.
+    /// The move that this client waits for, and when it first held back a request for it.
     ahead: Option<(Arc<Move>, Option<Instant>)>,
 }
 
@@ -56,7 +57,7 @@ impl Default for Moves {
 }
 
 impl Moves {
-    /// The latest, where it is still waited for.
+    /// Returns the latest move, unless it has ended or timed out.
     fn under_way(&self) -> Option<Arc<Move>> {
         let mut ledger = self.ledger();
         if ledger.latest.take_if(|latest| latest.is_over()).is_some() {
@@ -65,7 +66,7 @@ impl Moves {
         ledger.latest.clone()
     }
 
-    /// `None`: too much has been waited lately.
+    /// Registers a new move. Returns `None` if the budget for waiting is exhausted.
     fn begin(&self) -> Option<Arc<Move>> {
         let (mut ledger, now) = (self.ledger(), Instant::now());
         if ledger.repaid >= now + MOVE_WAITS_AT_ONCE * MOVE_WAITS_ONE_IN {
@@ -95,7 +96,7 @@ impl Move {
 }
 
 impl Precedence {
-    /// The client's next request has to wait for a connection.
+    /// Starts a move: the client's next request must wait for a connection.
     pub(super) fn begin_move(&mut self, moves: &Moves) {
         if self.own.is_none() {
             self.ahead = self.ahead.take().or_else(|| Some((moves.under_way()?, None)));
@@ -103,7 +104,7 @@ impl Precedence {
         }
     }
 
-    /// That request has been written, or never will be.
+    /// Ends the move, because its request has been written or never will be.
     #[inline]
     pub(super) fn end_move(&mut self) {
         if let Some(own) = self.own.take() {
@@ -111,8 +112,8 @@ impl Precedence {
         }
     }
 
-    /// Whether what the client is about to write has to [`wait`](Self::wait). It waits for one move, not for those that begin
-    /// meanwhile.
+    /// Returns whether the client's next write must [`wait`](Self::wait). A write waits for one move only, not for any
+    /// that begin in the meantime.
     #[inline]
     pub(super) fn gives_way(&mut self, moves: &Moves) -> bool {
         if self.ahead.is_none() && self.own.is_none() && moves.is_any.load(Relaxed) {
@@ -130,12 +131,12 @@ impl Precedence {
         false
     }
 
-    /// Where something is held back: until it may go.
+    /// If a write is being held back, returns a future that completes when it may proceed.
     #[inline]
     pub(super) fn wait(&self) -> Option<impl Future<Output = ()> + use<>> {
         let (ahead, Some(_)) = self.ahead.as_ref()? else { return None };
         let ahead = Arc::clone(ahead);
-        // Boxed, so that no session has to have room for its timer.
+        // Boxed, so that the timer does not enlarge every session's future.
         Some(Box::pin(async move { drop(timeout_at(ahead.until, ahead.end.acquire()).await) }))
     }
 }
@@ -160,7 +161,7 @@ mod tests {
         client
     }
 
-    /// How long a request is held that comes now.
+    /// Returns how long a request that arrives now is held back.
     async fn held(moves: &Moves) -> Duration {
         let (mut client, came) = (Precedence::default(), Instant::now());
         while client.gives_way(moves) {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_gives_way_to_the_move_before_it_and_to_no_later_one() {
+    async fn client_waits_only_for_the_preceding_move() {
         let (moves, mut plain) = (Moves::default(), Precedence::default());
         let (mut first, mut second) = (mover(&moves), mover(&moves));
         assert!(!first.gives_way(&moves) && second.gives_way(&moves) && plain.gives_way(&moves));
@@ -182,14 +183,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_move_that_does_not_end_is_waited_for_briefly_and_once() {
+    async fn stuck_move_times_out_and_is_waited_for_once() {
         let moves = Moves::default();
         let _stuck = mover(&moves);
         assert_eq!([held(&moves).await, held(&moves).await], [MOVE_PATIENCE, Duration::ZERO]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_of_movers_takes_a_small_part_of_the_time() {
+    async fn waiting_for_moves_is_rate_limited() {
         let (moves, began, mut waited) = (Moves::default(), Instant::now(), Duration::ZERO);
         for _ in 0..2_000 {
             let _stuck = mover(&moves);

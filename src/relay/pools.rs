@@ -1,7 +1,7 @@
-//! Which shared connection a client gets.
+//! Pools of shared connections.
 //!
-//! Clients share a connection that have said the same of themselves: protocol, name, library, user, database. So whatever
-//! one of them asks has the answer that it would have had on a connection of its own.
+//! Clients share a connection only if they have the same settings: protocol, name, library, user and database. Each
+//! request therefore gets the reply that it would get on a dedicated connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,15 +21,15 @@ use crate::limits::{
     GREETING_TURNS, NAMED_CONNECTIONS, SHARED_CLIENTS, SHARED_CONNECTIONS, SHARED_LIFETIME, SHARED_PATIENCE,
 };
 
-/// All connections that are shared, by what their clients have said.
+/// All shared connections, grouped by client settings.
 #[derive(Debug)]
 pub(super) struct Pools {
     by_options: DashMap<ConnectOptions, Arc<tokio::sync::Mutex<Pool>>>,
-    /// How much has come for clients that have not read it.
+    /// Memory accounting for replies that clients have not read yet.
     pub(super) unread: Arc<UnreadReplies>,
-    /// How many clients have named their connection, or asked for its number.
+    /// Number of clients that have sent `CLIENT SETNAME` or `CLIENT ID`.
     named: AtomicU64,
-    /// To have a connection of one's own for saying who one is.
+    /// Limits how many clients hold a dedicated connection for their handshake at a time.
     turns: Arc<Semaphore>,
 }
 
@@ -39,17 +39,17 @@ impl Pools {
         Self { by_options: DashMap::new(), unread, named: 0.into(), turns }
     }
 
-    /// The place of one more client that does so.
+    /// Returns the sequence number for a client that sends `CLIENT SETNAME` or `CLIENT ID`.
     pub(super) fn next_named(&self) -> u64 {
         self.named.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether few have done so since the one in this `place`.
+    /// Returns whether `place` is among the last `NAMED_CONNECTIONS` numbers from `next_named`.
     pub(super) fn is_recent(&self, place: u64) -> bool {
         self.named.load(Ordering::Relaxed) <= place + NAMED_CONNECTIONS
     }
 
-    /// Has all clients go to new connections.
+    /// Drains all shared connections, so that their clients move to new ones.
     pub(super) async fn renew(&self) {
         let pools: Vec<_> = self.by_options.iter().map(|pool| Arc::clone(&pool)).collect();
         for pool in pools {
@@ -57,9 +57,9 @@ impl Pools {
         }
     }
 
-    /// Forgets those who have said something that nobody says any more.
+    /// Drops pools that have no live connections and are not in use.
     pub(super) fn tidy(&self) {
-        // Whoever is about to use one has a hold on it.
+        // A client that is about to use a pool holds a reference to it.
         let is_used = |pool: &Arc<tokio::sync::Mutex<Pool>>| {
             Arc::strong_count(pool) > 1
                 || pool.try_lock().is_ok_and(|pool| pool.connections.iter().any(|connection| !connection.is_over()))
@@ -71,12 +71,13 @@ impl Pools {
 #[derive(Debug, Default)]
 struct Pool {
     connections: Vec<Arc<SharedConnection>>,
-    /// Why the last one could not be opened, and when that was known.
+    /// Time and error of the last failed attempt to open a connection.
     failed: Option<(Instant, OpenError)>,
 }
 
 impl Pool {
-    /// A share where there is room, or where there are `most` connections already.
+    /// Joins the least loaded connection if it has capacity, or if the pool already has `most` connections. Returns
+    /// `None` if a new one should be opened.
     fn share(&mut self, most: usize) -> Option<Opened> {
         self.connections.retain(|connection| !connection.is_over());
         let clients = |connection: &&Arc<SharedConnection>| connection.clients();
@@ -91,7 +92,8 @@ fn opened(share: ConnectionShare, admitted: bool) -> Opened {
 }
 
 impl Upstreams {
-    /// How many connections such clients may share: one where the others are needed for lending.
+    /// Returns the maximum pool size for `options`. It is 1 if the server now refuses the password, since the other
+    /// connections are then needed as spares.
     fn most_shared(&self, options: &ConnectOptions) -> usize {
         if self.logins.find(&options.credentials).is_some_and(|login| login.is_refused()) {
             1
@@ -100,7 +102,8 @@ impl Upstreams {
         }
     }
 
-    /// For a connection whose opening `took` so long, which shows how far away the server is.
+    /// Builds the parameters of a new connection. `took`, the time that opening it took, serves as an estimate of the
+    /// network latency.
     fn terms(&self, options: ConnectOptions, took: Duration) -> SharedTerms {
         let chosen = self.chosen.borrow();
         let database = options.database.or(chosen.server().map(|server| server.database)).unwrap_or(0);
@@ -108,26 +111,26 @@ impl Upstreams {
             options,
             behind_script: (!matches!(chosen.run, Some(UpstreamRun::Id(_)))).then(|| database.to_string()),
             patience: SHARED_PATIENCE + took.min(self.answer_timeout),
-            // Those that were opened together do not end together.
+            // Jitter, so that connections opened together do not expire together.
             lifetime: SHARED_LIFETIME + Duration::from_secs(SystemEntropy.jitter() % SHARED_LIFETIME.as_secs()),
         }
     }
 
-    /// A share of such a connection as [`share`](Self::share) gives, where one is open that has room.
+    /// Non-blocking version of [`share`](Self::share). Returns `None` unless an open connection is available
+    /// immediately.
     pub fn share_at_once(&self, options: &ConnectOptions) -> Option<Opened> {
         let key = ConnectOptions { probe: false, ..options.clone() };
         let pool = Arc::clone(&*self.pools.by_options.get(&key)?);
         pool.try_lock().ok()?.share(self.most_shared(options))
     }
 
-    /// A share of a connection that is shared by clients that have said `options` of themselves. One that is opened for it was
-    /// set up as they ask.
+    /// Joins a shared connection with the settings in `options`, opening one if necessary.
     pub async fn share(self: Arc<Self>, options: ConnectOptions) -> Result<Opened, OpenError> {
         let came = Instant::now();
         let key = ConnectOptions { probe: false, ..options.clone() };
         let pool = Arc::clone(&*self.pools.by_options.entry(key).or_default());
         let mut pool = if options.probe {
-            // A lock command does not wait for a connection that others open to a silent server.
+            // A lock command must not wait indefinitely while another client connects to an unresponsive server.
             timeout(self.answer_timeout, pool.lock()).await.map_err(|_| self.silence())?
         } else {
             pool.lock().await
@@ -135,7 +138,8 @@ impl Upstreams {
         if let Some(opened) = pool.share(self.most_shared(&options)) {
             return Ok(opened);
         }
-        // Who came while another tried has the same answer, unless it may wait longer.
+        // Reuse the error of an attempt that failed while this caller was waiting, unless that attempt failed fast and
+        // this caller may wait longer.
         if let Some((known, error)) = &pool.failed
             && *known >= came
             && (options.probe || !error.is_hasty())
@@ -143,7 +147,7 @@ impl Upstreams {
             let error = error.clone();
             return pool.share(0).ok_or(error);
         }
-        // Not every one who waits here needs the room that this takes.
+        // Boxed, so that callers that only wait for the pool do not reserve space for this future.
         match Box::pin(Arc::clone(&self).open(options.clone())).await {
             Ok(Opened { line: Line::Own(socket), admitted, attachment, .. }) => {
                 let terms = self.terms(options, came.elapsed());
@@ -154,17 +158,19 @@ impl Upstreams {
             Ok(opened) => Ok(opened),
             Err(error) => {
                 pool.failed = Some((Instant::now(), error.clone()));
-                // A server without room for another still serves those that it has.
+                // A server at its client limit still serves the existing connections.
                 pool.share(0).ok_or(error)
             }
         }
     }
 
-    /// A connection for a client that says who it is, which it needs only for that. Clients take turns, so that thousands which
-    /// connect at once do not need as many connections; a turn ends when what [`Opened`] holds of it is dropped.
+    /// Opens a dedicated connection for a client's handshake. A semaphore limits their number, so that thousands of
+    /// clients connecting at the same time do not need as many connections. The permit is returned in [`Opened`], and
+    /// released when dropped.
     pub async fn open_in_turn(self: Arc<Self>, options: ConnectOptions) -> Result<Opened, OpenError> {
         let turn = Arc::clone(&self.pools.turns).acquire_owned();
-        // It is never closed. Those whose turn it is may wait for a server that says nothing.
+        // The semaphore is never closed. Lock commands need a timeout, since the permit holders may be waiting for an
+        // unresponsive server.
         let turn = if options.probe {
             timeout(self.answer_timeout, turn).await.map_err(|_| self.silence())?.ok()
         } else {

@@ -1,4 +1,4 @@
-//! Opening a connection, against a server that says what the test wants.
+//! Tests of opening connections, against a scripted server.
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -50,7 +50,7 @@ pub(super) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
     })
 }
 
-/// Takes one connection, reads exactly this and answers with that.
+/// Accepts one connection, asserts that it sends `expected`, and replies with `answer`.
 async fn serve(listener: &TcpListener, expected: &str, answer: &str) -> tokio::net::TcpStream {
     let (mut stream, _) = listener.accept().await.expect("a connection");
     let mut read = vec![0; expected.len()];
@@ -85,7 +85,7 @@ async fn connection_setup_follows_the_credentials() {
         let mut read = vec![0; library.len()];
         stream.read_exact(&mut read).await.expect("the library");
         assert_eq!(String::from_utf8_lossy(&read), library);
-        // Not every server knows it, which is no reason to refuse the client.
+        // Not every server supports SETINFO, so this error must not fail the handshake.
         stream.write_all(b"-ERR unknown subcommand 'SETINFO'\r\n").await.expect("the connection lives");
         let probe = request(&["ECHO", "redlock-proxy"]);
         let mut read = vec![0; probe.len()];
@@ -161,7 +161,7 @@ async fn slow_upstream_is_awaited_beyond_the_time_outs() {
 
 #[tokio::test]
 async fn connecting_ends_after_connect_timeout() {
-    // A queue that is full, and accepted by nobody: the system answers no further connection.
+    // Once the listen backlog is full, the kernel ignores further connection attempts.
     let address = "127.0.0.1:0".parse().expect("an address");
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(address).expect("a free port");
@@ -198,9 +198,9 @@ async fn refused_probe_shows_that_a_password_is_needed() {
     );
 }
 
-/// Nobody waits for a reason while a look is under way, nor for a while after it.
+/// No task waits for the notification during a health check or shortly after it, so it must be stored.
 #[tokio::test(start_paused = true)]
-async fn a_loss_during_a_look_is_a_reason_for_the_next() {
+async fn loss_during_a_health_check_triggers_another() {
     let upstreams = upstreams(1, None, 0);
     upstreams.note_loss();
     timeout(UPSTREAM_LOOK, upstreams.needs_look()).await.expect("it is known");
@@ -208,7 +208,7 @@ async fn a_loss_during_a_look_is_a_reason_for_the_next() {
 }
 
 #[tokio::test]
-async fn who_may_wait_does_not_share_the_failure_of_one_who_may_not() {
+async fn fast_failure_is_not_shared_with_a_patient_caller() {
     let (_silent, port) = listener().await;
     let upstreams = upstreams(port, None, 0);
     let share = |probe| Arc::clone(&upstreams).share(ConnectOptions { probe, ..ConnectOptions::default() });

@@ -1,7 +1,8 @@
-//! Reads from replicas: the upstream of an address with `replicas: true`.
+//! Read load balancing over replicas, for listeners with `replicas: true`.
 //!
-//! Connections go in turns to the replicas that follow their primary. Without one they go to the primary, and without that to
-//! replicas that have lost it. When a server is no longer among those, all clients connect again, and are spread anew.
+//! Connections are assigned round-robin to replicas whose replication link is up. If there are none they go to the
+//! primary, and failing that to replicas whose link is down. When a server drops out of the rotation, all clients are
+//! disconnected, so that they reconnect and are rebalanced.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,12 +15,12 @@ use crate::config::{Endpoint, SentinelService, Upstream};
 use crate::limits::UPSTREAM_SERVERS;
 use crate::protocol::Answer;
 
-/// The servers that are read from, the next one first.
+/// Round-robin queue of the servers to read from.
 #[derive(Debug, Default)]
 pub(super) struct ReadServers(Mutex<VecDeque<Arc<Endpoint>>>);
 
 impl ReadServers {
-    /// Whose turn it is.
+    /// Returns the next server in the rotation.
     pub(super) fn next(&self) -> Option<Arc<Endpoint>> {
         let mut servers = self.servers();
         let next = servers.pop_front()?;
@@ -27,7 +28,7 @@ impl ReadServers {
         Some(next)
     }
 
-    /// These are read from now on. Returns whether one has gone.
+    /// Replaces the rotation with `next`. Returns whether any server was removed.
     fn replace(&self, next: &[&Endpoint]) -> bool {
         let mut servers = self.servers();
         let has_lost = servers.iter().any(|server| !next.contains(&&**server));
@@ -43,7 +44,7 @@ impl ReadServers {
 }
 
 impl Upstreams {
-    /// Looks for the servers to read from. Returns one that stands for all, the `current` one if that is among them.
+    /// Updates the servers to read from. Returns one of them as a representative, preferring `current`.
     pub(super) async fn find_replicas(
         &self,
         read: &ReadServers,
@@ -69,7 +70,8 @@ impl Upstreams {
         (Some(Arc::new(usable[place].clone())), looks.swap_remove(place))
     }
 
-    /// All that the sentinels name; where none answers, those that are `read` from.
+    /// Returns the primary and the replicas that the sentinels report or, if no sentinel replies, the servers currently
+    /// in `read`.
     async fn servers_of(&self, service: &SentinelService, read: &ReadServers) -> Vec<Endpoint> {
         let Ok(primary) = self.ask_sentinels(service).await else {
             return read.servers().iter().map(|server| (**server).clone()).collect();
@@ -81,7 +83,7 @@ impl Upstreams {
         let answers = join_all(service.sentinels.iter().map(|sentinel| self.in_time(sentinel, ask(sentinel)))).await;
         let mut servers = vec![primary];
         for replica in answers.into_iter().flatten().flatten() {
-            // Sentinels never forget a replica that is gone.
+            // Sentinels keep listing a replica that is gone.
             let is_down = |field: &Answer| matches!(field, Answer::Bulk(flags) if flags.starts_with(b"s_down"));
             if let Answer::Array(fields) = replica
                 && !fields.iter().any(is_down)
@@ -96,7 +98,7 @@ impl Upstreams {
     }
 }
 
-/// The lower, the better to read from.
+/// Ranks a server for reads; lower is better. Returns `None` if its role is unknown.
 fn rank(look: &Result<ServerFacts, OpenError>) -> Option<u8> {
     Some(match look.as_ref().ok()?.role.as_ref().ok()? {
         Role::Replica { follows: true } => 0,

@@ -1,8 +1,11 @@
-//! Connections that are kept for the day on which their password is changed.
+//! Spare authenticated connections, which keep clients working after a password rotation.
 //!
-//! A client that has authenticated stays what it is, whatever becomes of its password. One that shares needs a further
-//! connection now and then, and that cannot be opened any more. So a few of those that clients give back are kept, and lent in
-//! turns. Only connections that were let in by the very same words are lent: `CLIENT KILL USER` ends them, and so their clients.
+//! In Redis, an authenticated client stays authenticated when its password changes. A client that shares connections
+//! needs a new one occasionally, which can no longer be opened with the old password. So a few of the connections that
+//! clients give back are kept, and lent to one client at a time.
+//!
+//! A spare is lent only to clients with exactly the credentials that authenticated it. `CLIENT KILL USER` closes the
+//! spares, and thereby disconnects those clients.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -18,27 +21,27 @@ use crate::limits::{LEFTOVER_BYTES, PRIMARY_REPLY_BYTES, RESERVE_CONNECTIONS, RE
 use crate::net::{Conversation, Socket};
 use crate::protocol::{Version, encode_request};
 
-/// All by which clients that are connected were let in.
+/// Registry of the credentials that connected clients use.
 #[derive(Debug)]
 pub(super) struct Logins {
     all: DashMap<Credentials, Weak<Login>>,
     room: Arc<Semaphore>,
 }
 
-/// One user and password, for as long as a client of it is connected.
+/// State for one user and password. It lives as long as a client with these credentials is connected.
 #[derive(Debug)]
 pub(super) struct Login {
     pub(super) credentials: Credentials,
-    /// Its user has no right to `INFO`, and is not made to ask again.
+    /// Set once `INFO` has been denied to this user, so that it is not tried again.
     pub(super) lacks_info: AtomicBool,
-    /// The server has refused it, and a connection of the reserve has stood in.
+    /// Set once the server has refused the password and a spare was used instead.
     is_refused: AtomicBool,
     reserve: Mutex<Vec<SpareConnection>>,
     returned: Notify,
     room: Arc<Semaphore>,
 }
 
-/// A connection in which nothing lives but its settings.
+/// An idle authenticated connection that has no state except its settings.
 #[derive(Debug)]
 pub(super) struct SpareConnection {
     pub(super) server: Conversation,
@@ -66,12 +69,12 @@ impl Logins {
         })
     }
 
-    /// The login of these credentials, if a client of it is connected.
+    /// Returns the login for `credentials`, if a connected client uses them.
     pub(super) fn find(&self, credentials: &Credentials) -> Option<Arc<Login>> {
         self.all.get(credentials)?.upgrade()
     }
 
-    /// Those that are in use. Forgets the others.
+    /// Returns the logins that are in use, and removes the others from the registry.
     pub(super) fn in_use(&self) -> Vec<Arc<Login>> {
         self.all.retain(|_, login| login.strong_count() > 0);
         self.all.iter().filter_map(|login| login.upgrade()).collect()
@@ -83,12 +86,13 @@ impl Login {
         self.is_refused.load(Relaxed)
     }
 
-    /// The server has let a new connection in.
+    /// Records that the server has accepted these credentials on a new connection.
     pub(super) fn note_accepted(&self) {
         self.is_refused.store(false, Relaxed);
     }
 
-    /// Takes a connection that `is` so, where there is use for it. None is closed that cannot be replaced.
+    /// Keeps a connection with the settings `is` as a spare, if there is capacity. Once the password is refused, the
+    /// limits no longer apply, since the connection could not be replaced.
     pub(super) fn keep(&self, socket: Socket, attachment: Attachment, is: ConnectOptions) {
         let (mut reserve, room) = (self.reserve(), Arc::clone(&self.room).try_acquire_owned().ok());
         let is_wanted = !self.credentials.0.is_empty() && reserve.len() < RESERVE_OF_LOGIN && room.is_some();
@@ -99,7 +103,8 @@ impl Login {
         }
     }
 
-    /// A connection in place of one that is refused. Where all are lent, waits for one as long as `patience`.
+    /// Takes a spare in place of a connection that the server refused. If all are lent out, waits up to `patience` for
+    /// one to be returned.
     pub(super) async fn lend(&self, patience: Duration) -> Option<SpareConnection> {
         loop {
             let Some(mut spare) = self.reserve().pop() else {
@@ -122,7 +127,7 @@ impl Login {
         }
     }
 
-    /// Keeps the server from ending the reserve as idle, and lets go of what it has ended.
+    /// Pings the spares to avoid the server's idle timeout, and drops those that it has closed.
     pub(super) fn keep_alive(&self) {
         self.reserve().retain_mut(SpareConnection::ping);
     }
@@ -133,11 +138,11 @@ impl Login {
 }
 
 impl SpareConnection {
-    /// Sees to it that one question is unanswered. Returns whether the connection is of use, as far as is known.
+    /// Ensures that exactly one ping is in flight. Returns `false` if the connection is known to be unusable.
     fn ping(&mut self) -> bool {
         let Ok(answer) = self.server.read(LEFTOVER_BYTES).and_then(|_| self.server.raw_reply()) else { return false };
         if !std::mem::replace(&mut self.is_pinged, true) || answer.is_some() {
-            // Every user may say HELLO, and it changes nothing.
+            // Ping with HELLO: every user may run it, and with the current version it changes nothing.
             let version = if self.is.version == Version::Resp3 { b"3" } else { b"2" };
             let words: [&[u8]; 2] = [b"HELLO", version];
             note_own(&self.server.transport, &words);

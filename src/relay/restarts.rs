@@ -1,9 +1,13 @@
-//! Whether the upstream is still the process that clients have spoken to.
+//! Detects restarts of the upstream on behalf of clients that share connections.
 //!
-//! A client with a connection of its own learns of a restart by that connection's end, and loads its scripts again. One that
-//! shares has to be told, in the same way. Three things show another process: the end of a connection that is kept for this,
-//! another run in the `INFO` of any new connection, and a name that has lost the address. The first and the last need no rights;
-//! they count unless `INFO` shows the same run.
+//! A client with a dedicated connection notices a restart when that connection closes, and reloads its scripts. A
+//! client that shares must be disconnected to the same effect. Three signals indicate a new server process:
+//!
+//! - a connection that is kept open for this purpose closes;
+//! - `INFO` on any new connection reports a different run ID;
+//! - the host name no longer resolves to the connected address.
+//!
+//! The first and the last need no permissions. They count as a restart unless `INFO` reports the same run ID.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -22,7 +26,7 @@ use crate::config::{Address, Endpoint};
 use crate::limits::{LEFTOVER_BYTES, UPSTREAM_KEEPALIVE, UPSTREAM_REST};
 use crate::net::Conversation;
 
-/// What a server has drawn at its start.
+/// The random ID that a server process generates at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UpstreamRun {
     /// `run_id`, of Redis and Valkey.
@@ -32,7 +36,7 @@ pub(super) enum UpstreamRun {
 }
 
 impl Upstreams {
-    /// Has the clients of a process that is gone connect again, for ever.
+    /// Disconnects the clients whenever the server process changes. Never returns.
     pub(super) async fn watch_for_restarts(&self) {
         if !self.is_sharing {
             return pending().await;
@@ -49,10 +53,11 @@ impl Upstreams {
         }
     }
 
-    /// Returns when it cannot be reached, or is another.
+    /// Watches one server. Returns when it is unreachable or has been replaced by another process.
     async fn watch_server(&self, choice: u64, server: &Endpoint, own: &Arc<Login>) {
         while let Ok(mut kept) = self.connect(server).await {
-            // A server without room for it says so and ends it, which says nothing of those that it has.
+            // A server at its client limit closes the new connection. That is no restart, and existing connections are
+            // unaffected.
             if dial::auth_requirement(&mut kept, server).await.is_err() {
                 return;
             }
@@ -68,7 +73,7 @@ impl Upstreams {
                 () = moved => {}
             }
             self.health.doubt();
-            // New connections wait for the verdict: they would be ended by it.
+            // Hold back new connections until the result is known, since a restart would retire them too.
             let verdict = self.verdict.lock().await;
             let was_known = self.chosen.borrow().run.is_some();
             if !was_known || !self.ask_for_run(choice, server, own).await {
@@ -94,7 +99,8 @@ impl Upstreams {
         }
     }
 
-    /// Asks over a new connection, as the proxy or else as one of its clients. Returns whether it was told.
+    /// Queries and records the run ID over a new connection, with the proxy's credentials or else a client's. Returns
+    /// whether it was obtained.
     async fn ask_for_run(&self, choice: u64, server: &Endpoint, own: &Arc<Login>) -> bool {
         let may_ask = |login: &Arc<Login>| self.may_ask_for_run(login);
         let Some(login) = [Arc::clone(own)].into_iter().chain(self.logins.in_use()).find(may_ask) else { return false };
@@ -116,7 +122,7 @@ impl Upstreams {
         !login.lacks_info.load(Relaxed) && !self.wants_password_of(&login.credentials)
     }
 
-    /// Which process is at the other end, if it tells.
+    /// Queries the server's run ID. Returns `None` if the server does not report one to this user.
     pub(super) async fn run_of(
         &self,
         server: &mut Conversation,
@@ -152,7 +158,8 @@ impl Upstreams {
         Ok(None)
     }
 
-    /// A connection that was opened under this `choice` leads to this `run`. Returns the choice to which it belongs.
+    /// Records that a connection opened in generation `choice` reached the process `run`, and starts a new generation
+    /// if that reveals a restart. Returns the generation that the connection belongs to.
     pub(super) fn note_run(&self, choice: u64, run: UpstreamRun) -> u64 {
         let mut same = None;
         self.chosen.send_if_modified(|chosen| {
@@ -165,7 +172,8 @@ impl Upstreams {
         same.unwrap_or_else(|| self.begin_anew(choice, Some(run)))
     }
 
-    /// Has all clients of this `choice` connect again, unless it is outdated already. Returns the choice that this makes.
+    /// Starts a new generation, which makes all clients of generation `choice` reconnect, and returns its number. If
+    /// `choice` is already outdated, returns it and does nothing.
     pub(super) fn begin_anew(&self, choice: u64, run: Option<UpstreamRun>) -> u64 {
         let is_news = self.chosen.send_if_modified(|chosen| {
             let is_present = chosen.number == choice;
@@ -185,7 +193,8 @@ impl Upstreams {
     }
 }
 
-/// Whether the name still stands for `peer`, among others or alone. A resolver that is away changes nothing.
+/// Returns whether `peer` is still among the addresses that the host name resolves to. Returns `true` if resolution
+/// fails.
 async fn has_address(address: &Address, peer: Option<SocketAddr>) -> bool {
     let (Address::Tcp { host, port }, Some(peer)) = (address, peer) else { return true };
     let is_peer = |found: SocketAddr| found.ip() == peer.ip() || found.ip().is_unspecified();
@@ -197,7 +206,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_has_moved_when_it_has_lost_the_address() {
+    async fn host_name_must_still_resolve_to_the_peer() {
         let name = Address::Tcp { host: "localhost".into(), port: 1 };
         assert!(has_address(&name, "127.0.0.1:1".parse().ok()).await);
         assert!(!has_address(&name, "127.0.0.2:1".parse().ok()).await);

@@ -1,8 +1,11 @@
-//! Which server is the upstream now, and how that is found out.
+//! Upstream discovery and failover: which server is the upstream now.
 //!
-//! Where one server is configured it is that one, whatever its role. Where there are several, or sentinels, it is the one
-//! that is a primary; the rules are in [`choose`]. A server that cannot be reached stays the upstream until another is found:
-//! it may be slow, and a client that connects finds out by itself.
+//! A single configured server is the upstream whatever its role. With several servers, or with sentinels, the upstream
+//! is the one that is a primary; see [`choose`] for the rules. The proxy finds out by querying the servers for their
+//! roles and the sentinels for the primary's address.
+//!
+//! An unreachable server stays the upstream until another is found: it may only be slow, and a connecting client
+//! detects an outage by itself.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -26,33 +29,33 @@ use crate::limits::UPSTREAM_LOOK;
 use crate::net::Conversation;
 use crate::protocol::Answer;
 
-/// The choice that holds.
+/// The currently selected upstream.
 #[derive(Debug, Clone)]
 pub(super) struct Chosen {
-    /// A new one for each server that takes another's place.
+    /// Generation number, incremented whenever the upstream changes or restarts.
     pub(super) number: u64,
     pub(super) server: ChosenServer,
-    /// A sentinel has announced another: new connections wait for the look that follows.
+    /// Set when a sentinel announces a failover. New connections wait for the next health check.
     pub(super) is_outdated: bool,
-    /// Which process it is, where that matters and is known.
+    /// Identity of the server process, if known. Only tracked with sharing.
     pub(super) run: Option<UpstreamRun>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) enum ChosenServer {
-    /// Nobody has looked yet.
+    /// No health check has completed yet.
     Unsettled,
-    /// This one.
+    /// The selected server.
     Is(Arc<Endpoint>),
-    /// None of them will do.
+    /// No server qualifies.
     Missing(OpenError),
 }
 
-/// What a look at a server has found.
+/// The result of a health check of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ServerFacts {
     pub(super) auth: AuthRequirement,
-    /// Or why it is not known.
+    /// The server's role, or the reason why it is unknown.
     pub(super) role: Result<Role, String>,
 }
 
@@ -72,7 +75,7 @@ impl Chosen {
         }
     }
 
-    /// Puts another in its place, if it is another; returns whether it is.
+    /// Sets the selected server. Returns whether it changed, in which case a new generation begins.
     pub(super) fn replace(&mut self, server: ChosenServer) -> bool {
         let is_other = match (&self.server, &server) {
             (ChosenServer::Is(former), ChosenServer::Is(next)) => former != next,
@@ -88,7 +91,8 @@ impl Chosen {
 }
 
 impl Upstreams {
-    /// Looks for the server to use. With it comes what was seen of it, or why it was not; without one, why there is none.
+    /// Selects the server to use, and returns it with the result of its health check. If there is none, the error
+    /// explains why.
     pub(super) async fn find(&self) -> (Option<Arc<Endpoint>>, Result<ServerFacts, OpenError>) {
         let current = self.chosen.borrow().server().cloned();
         if let Some(read) = &self.replicas {
@@ -117,8 +121,8 @@ impl Upstreams {
         (None, Err(OpenError::missing("no primary", reasons)))
     }
 
-    /// Sentinel's report counts, as long as the server does not contradict it. Without a sentinel that answers, the server that
-    /// is used stays: the data must not depend on those who watch it.
+    /// Uses the primary that the sentinels report, unless that server itself reports being a replica. If no sentinel
+    /// replies, the current server is kept: access to the data must not depend on the sentinels.
     async fn find_by_sentinels(
         &self,
         service: &SentinelService,
@@ -157,13 +161,15 @@ impl Upstreams {
         }
     }
 
-    /// Tells `announced` of each failover that a sentinel announces, for ever. The former primary goes on taking writes for
-    /// seconds, and all of them are lost: the next regular look would be too late.
+    /// Notifies `announced` of each failover that a sentinel announces. Never returns.
+    ///
+    /// The next periodic check would be too late: the old primary keeps accepting writes for seconds, and all of them
+    /// are lost.
     pub(super) async fn hear_sentinels(&self, announced: &Notify) {
         if let Upstream::Service(service) = &self.upstream {
             let hear = |sentinel| async move {
                 loop {
-                    // Each look says what is wrong with a sentinel.
+                    // Errors are ignored here: the health check reports problems with sentinels.
                     self.hear_sentinel(sentinel, &service.name, announced).await;
                     sleep(UPSTREAM_LOOK).await;
                 }
@@ -173,10 +179,11 @@ impl Upstreams {
         pending::<()>().await;
     }
 
-    /// Listens to one sentinel, as long as the connection lasts.
+    /// Subscribes to one sentinel's failover events. Returns when the connection ends.
     async fn hear_sentinel(&self, sentinel: &Endpoint, service: &str, announced: &Notify) {
         let Ok(mut conversation) = self.in_time(sentinel, self.connect(sentinel)).await else { return };
-        // The leader says the first as soon as it names the successor; the others say only the second.
+        // The failover's leader publishes `+promoted-slave` as soon as it reports the new primary. The other sentinels
+        // publish only `+switch-master`.
         let mut next = conversation.ask(&[b"SUBSCRIBE", b"+promoted-slave", b"+switch-master"]).await;
         while let Ok(answer) = next {
             match answer {
@@ -197,7 +204,8 @@ impl Upstreams {
         }
     }
 
-    /// Connects for a moment, to learn whether the server answers, whether without a password, and what it is.
+    /// Checks over a short-lived connection whether the server replies, whether it requires a password, and what its
+    /// role is.
     pub(super) async fn look_at(&self, server: &Endpoint) -> Result<ServerFacts, OpenError> {
         let look = async {
             let mut conversation = self.connect(server).await?;
@@ -212,7 +220,7 @@ impl Upstreams {
     }
 
     pub(super) async fn connect(&self, server: &Endpoint) -> Result<Conversation, OpenError> {
-        // No longer than a look may take, or it would not learn that TLS was left unanswered.
+        // Stay within the health check's timeout, or a stalled TLS handshake would be reported as a generic timeout.
         let limit = self.connect_timeout.min(self.answer_timeout);
         let dialled = dial::dial(server, &self.tcp, limit, &ConnectOptions::default(), self.reply_nesting).await;
         dialled.map(|dialled| dialled.server)
@@ -235,7 +243,7 @@ fn found(look: &Result<ServerFacts, OpenError>) -> FoundRole {
     }
 }
 
-/// Why this server is not the one, for an error line.
+/// Explains, for an error reply, why `server` was not selected.
 pub(super) fn why_not(server: &Endpoint, look: &Result<ServerFacts, OpenError>) -> String {
     match look {
         Err(error) => error.text(),
@@ -244,25 +252,23 @@ pub(super) fn why_not(server: &Endpoint, look: &Result<ServerFacts, OpenError>) 
     }
 }
 
-// Which of several servers is the upstream: the one that is a primary.
-//
-// It is a function of what a look at each has found, and of the server that is used now. There may be two that claim to
-// be primary: one that was cut off or has come back, and the one that has taken its place. The one that others replicate
-// from is the better guess, and where that does not decide, the current one stays: moving all clients from one to the
-// other and back is worse than either. Where Sentinel watches the servers its report decides, see [`newest_report`].
-
-/// What a look at one server has found.
+/// A server's role according to a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FoundRole {
-    /// It has said what it is.
+    /// The server reported its role.
     Is(Role),
-    /// It has not answered, or not said.
+    /// The server did not reply, or did not report its role.
     Silent,
 }
 
-/// The place of the server to use in the list of those that were looked at; `None` when none will do.
+/// Returns the index in `found` of the server to use, or `None` if none qualifies.
 ///
-/// One that is used and does not answer is kept until another is a primary: it may be slow.
+/// Two servers may claim to be primary: one that was partitioned or has restarted, and its successor. The one with
+/// replicas is the better guess. On a tie the `current` server stays, since moving all clients back and forth is worse
+/// than either choice. If the current server does not reply, it is kept until another is a primary: it may only be
+/// slow.
+///
+/// With Sentinel, `newest_report` decides instead.
 pub(super) fn choose(found: &[FoundRole], current: Option<usize>) -> Option<usize> {
     let is = |place: usize, role: Role| found.get(place) == Some(&FoundRole::Is(role));
     let is_primary = |place: &usize| {
@@ -274,57 +280,55 @@ pub(super) fn choose(found: &[FoundRole], current: Option<usize>) -> Option<usiz
     all().find(replicated).or_else(|| all().find(is_primary)).or_else(|| current.filter(silent))
 }
 
-/// The newest report of several sentinels: each failover begins a new configuration epoch, and one
-/// that was cut off still reports an old one.
+/// Returns the report with the highest configuration epoch. Each failover starts a new epoch, and a partitioned
+/// sentinel still reports an old one.
 pub(super) fn newest_report(reports: impl IntoIterator<Item = SentinelReport>) -> Option<SentinelReport> {
-    // Of equal ones the first.
+    // On a tie, keep the first.
     reports.into_iter().reduce(|best, report| if report.epoch > best.epoch { report } else { best })
 }
 
-// Questions to servers on the proxy's own behalf: their role, and which one Sentinel takes for the primary.
-
-/// What a server is to those that replicate.
+/// A server's replication role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It takes writes.
+    /// Accepts writes.
     Primary {
-        /// Others replicate from it.
+        /// Whether it has replicas.
         replicated: bool,
     },
-    /// It follows another.
+    /// Replicates from another server.
     Replica {
-        /// Its link to that one is up.
+        /// Whether its replication link is up.
         follows: bool,
     },
 }
 
-/// What one sentinel says of a service.
+/// One sentinel's view of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SentinelReport {
-    /// Where its primary is.
+    /// Address of the service's primary.
     pub(super) address: Address,
-    /// The number of the failover that made it so.
+    /// Configuration epoch of the failover that promoted this primary.
     pub(super) epoch: u64,
 }
 
-/// Asks a server what it is; the error says why it does not tell.
+/// Queries a server's role. The inner error explains why the server did not report it.
 pub(super) async fn role(conversation: &mut Conversation) -> io::Result<Result<Role, String>> {
     let unclear = || Err("shows its role neither by ROLE nor by INFO".to_owned());
     if let Answer::Array(parts) = dial::ask_own(conversation, &[b"ROLE"]).await? {
-        // What follows the name differs from server to server; a primary's replicas come last.
+        // The fields after the role name vary between servers, but a primary's replica list is always last.
         return Ok(match parts.as_slice() {
             [Answer::Bulk(name), .., last] if name == "master" => {
                 Ok(Role::Primary { replicated: matches!(last, Answer::Array(replicas) if !replicas.is_empty()) })
             }
             [Answer::Bulk(name), ..] if name == "slave" || name == "replica" => {
-                // The second and third are Dragonfly's.
+                // `online` and `stable_sync` are Dragonfly's states.
                 let is_up = |state: &[u8]| matches!(state, b"connected" | b"online" | b"stable_sync");
                 Ok(Role::Replica { follows: matches!(parts.get(3), Some(Answer::Bulk(state)) if is_up(state)) })
             }
             _ => unclear(),
         });
     }
-    // A user may have the right to one and not to the other.
+    // Fall back to INFO: the user may have permission for only one of the two commands.
     let info = match dial::ask_own(conversation, &[b"INFO", b"replication"]).await? {
         Answer::Bulk(info) => info,
         Answer::Error(words) => {
@@ -341,7 +345,8 @@ pub(super) async fn role(conversation: &mut Conversation) -> io::Result<Result<R
     })
 }
 
-/// Asks a sentinel for the primary of `service`; the error is the sentinel's, or what is wrong with its answer.
+/// Queries a sentinel for the primary of `service`. The inner error is the sentinel's error reply, or describes a
+/// malformed reply.
 pub(super) async fn ask_sentinel(
     conversation: &mut Conversation,
     service: &str,
@@ -351,8 +356,9 @@ pub(super) async fn ask_sentinel(
         Answer::Error(text) => Err(text),
         _ => Err(Bytes::from_static(b"no answer of a sentinel")),
     };
-    // Until the last replica follows, the sentinel that leads a failover shows the former address there, with the new epoch.
-    // This is asked second, so that the address is never older than the epoch. A user without the right to it keeps the first.
+    // Until the last replica is reconfigured, the failover's leader reports the old address with the new epoch in
+    // SENTINEL MASTER. So query the address separately, and second, so that it is never older than the epoch. If the
+    // user lacks permission for this command, keep the first address.
     if let Ok(report) = &mut report
         && let Answer::Array(parts) =
             conversation.ask(&[b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", service.as_bytes()]).await?
@@ -364,7 +370,7 @@ pub(super) async fn ask_sentinel(
     Ok(report)
 }
 
-/// Names and values, in turns.
+/// Parses a sentinel's reply of alternating field names and values.
 pub(super) fn report(fields: &[Answer]) -> Option<SentinelReport> {
     let field = |wanted: &str| {
         let pair = fields.chunks_exact(2).find(|pair| matches!(pair, [Answer::Bulk(name), _] if name == wanted))?;
@@ -378,13 +384,11 @@ pub(super) fn report(fields: &[Answer]) -> Option<SentinelReport> {
     Some(SentinelReport { address, epoch: field("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
 }
 
-// The bond between a client's connection and the server behind it.
-//
-// A connection leads to the server that was the upstream when it was opened. When another takes its place, the client
-// has to connect again, as with a server that has failed over. Each connection has a mark for that, which its session
-// waits for: one word and one waker of its own, so that a session that wakes for each request pays next to nothing.
-
-/// Kept as long as the connection.
+/// Ties a connection to the server that was the upstream when it was opened. Held for the connection's lifetime.
+///
+/// When another server becomes the upstream, the attachment is *retired* and the client must reconnect, as after any
+/// failover. Each attachment has its own flag and waker, so that a session can poll it on every request at almost no
+/// cost.
 #[derive(Debug)]
 pub struct Attachment {
     number: u64,
@@ -394,19 +398,19 @@ pub struct Attachment {
 
 #[derive(Debug)]
 struct AttachmentState {
-    /// The choice of a server that it was opened under.
+    /// The upstream generation in which the connection was opened.
     choice: u64,
     is_retired: AtomicBool,
     has_refused_write: AtomicBool,
     session: AtomicWaker,
 }
 
-/// All that are open.
+/// Registry of all live attachments.
 #[derive(Debug, Default)]
 pub(super) struct Attachments {
     marks: DashMap<u64, Arc<AttachmentState>>,
     next: AtomicU64,
-    /// Those of earlier choices are retired, also when they come only now.
+    /// The latest generation. Attachments of earlier ones count as retired, even if they are registered later.
     choice: AtomicU64,
     /// Notified when a server has refused a write.
     doubted: Notify,
@@ -425,8 +429,8 @@ impl Attachments {
         Attachment { number, mark, all: Arc::clone(self) }
     }
 
-    /// Ends those that were opened under an earlier choice, and, where the chosen server is known to take writes, those
-    /// whose server did not. Returns how many.
+    /// Retires attachments from generations before `choice`. If the current upstream is known to accept writes
+    /// (`takes_writes`), also retires those that had a write refused. Returns the number newly retired.
     pub(super) fn retire(&self, choice: u64, takes_writes: bool) -> usize {
         self.choice.fetch_max(choice, Ordering::SeqCst);
         let is_over = |mark: &AttachmentState| {
@@ -436,14 +440,14 @@ impl Attachments {
         over.iter().filter(|mark| mark.retire()).count()
     }
 
-    /// Waits until a connection says that its server takes no writes.
+    /// Waits until a connection reports a refused write.
     pub(super) async fn doubted(&self) {
         self.doubted.notified().await;
     }
 }
 
 impl AttachmentState {
-    /// Returns whether that is news.
+    /// Sets the flag and wakes the session. Returns `false` if it was already retired.
     fn retire(&self) -> bool {
         let is_news = !self.is_retired.swap(true, Ordering::Release);
         self.session.wake();
@@ -452,18 +456,18 @@ impl AttachmentState {
 }
 
 impl Attachment {
-    /// One more, to the same server.
+    /// Creates another attachment to the same server and generation.
     pub(super) fn another(&self) -> Self {
         self.all.attach(self.mark.choice)
     }
 
-    /// Whether the server is the upstream no more.
+    /// Returns whether the server is no longer the upstream.
     pub fn is_retired(&self) -> bool {
         self.mark.is_retired.load(Ordering::Acquire) || self.mark.choice < self.all.choice.load(Ordering::SeqCst)
     }
 
-    /// Waits until the server is the upstream no more: the client is to be closed, so that it connects again. Safe to
-    /// cancel; one task waits at a time.
+    /// Waits until the server is no longer the upstream. The caller should then close the client, so that it
+    /// reconnects. Cancel safe; only one task may wait at a time.
     pub async fn retired(&self) {
         poll_fn(|context| {
             self.mark.session.register(context.waker());
@@ -472,8 +476,8 @@ impl Attachment {
         .await;
     }
 
-    /// The server has answered READONLY: it may have become a replica. If the upstream is found to be another server, or
-    /// to take writes after all, this connection is retired.
+    /// Records a `READONLY` error, which suggests that the server has become a replica, and triggers a health check.
+    /// The attachment is retired if the upstream turns out to be another server, or to accept writes after all.
     pub fn note_readonly(&self) {
         if !self.mark.has_refused_write.swap(true, Ordering::Relaxed) {
             self.all.doubted.notify_one();
@@ -556,14 +560,14 @@ mod attachment_tests {
     use super::*;
 
     #[tokio::test]
-    async fn connections_to_the_former_upstream_are_retired() {
+    async fn connections_to_the_previous_upstream_are_retired() {
         let all = Arc::new(Attachments::default());
         let (former, present) = (all.attach(1), all.attach(2));
         assert!(former.retired().now_or_never().is_none());
         assert_eq!(all.retire(2, false), 1);
         former.retired().await;
         assert!(present.retired().now_or_never().is_none());
-        // Logged once.
+        // Each connection is counted, and therefore logged, only once.
         assert_eq!(all.retire(2, false), 0);
         drop((former, present));
         assert!(all.marks.is_empty());

@@ -1,12 +1,13 @@
-//! A connection to the upstream over which many clients send their requests.
+//! A connection to the upstream that multiplexes the requests of many clients.
 //!
-//! Clients hand over whole requests that have one reply each, and the server answers in order: so whose a reply is follows
-//! from the order in which they were handed over. One task writes what all have said since its last turn, and reads for all
-//! of them; that saves most of the system calls that a connection for each client costs.
+//! Clients enqueue complete requests with one reply each, and the server replies in order, so a FIFO queue maps replies
+//! to clients. One task batches the writes and does all reads, which saves most of the system calls that dedicated
+//! connections need.
 //!
-//! Nobody waits for who does not read: a reply goes to its client's inbox whether that client takes it or not. The server is made
-//! to wait only where nobody else's reply is behind it. A connection on which somebody would have to wait, for much or for long,
-//! is *spent*: what was asked is answered, its clients go to another, and it ends. So does one that is some minutes old.
+//! A client that does not read never blocks the others: its replies are buffered in its inbox. Backpressure is applied
+//! to the server only if no other client has a reply outstanding. A connection on which a large or slow reply would
+//! cause head-of-line blocking is marked *spent* and drains: outstanding requests are answered, its clients move to
+//! another connection, and it closes. The same happens once it is a few minutes old.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -34,27 +35,27 @@ use crate::limits::{
 use crate::net::{Socket, is_temporary};
 use crate::protocol::{Extent, ReplyScanner, encode_request};
 
-/// How one connection is shared.
+/// Parameters of one shared connection.
 pub(super) struct SharedTerms {
-    /// What its clients have said of themselves.
+    /// The settings that all of its clients have in common.
     pub(super) options: ConnectOptions,
-    /// The database that is selected behind a script, on a server where the script's `SELECT` may outlive it.
+    /// The database to select again after each script, on servers where a script's `SELECT` may outlive the script.
     pub(super) behind_script: Option<String>,
-    /// After so long a silence an answer is overdue.
+    /// How long the server may be silent before an outstanding reply counts as overdue.
     pub(super) patience: Duration,
     pub(super) lifetime: Duration,
 }
 
-/// A connection that is shared, as its clients see it.
+/// State of a shared connection, used by its clients and its I/O task.
 pub(super) struct SharedConnection {
-    /// Gone when the connection has ended.
+    /// `None` once the connection has ended.
     link: Mutex<Option<SharedSocket>>,
-    /// Our end of it.
+    /// The socket's local address.
     address: Option<SocketAddr>,
     queue: Mutex<SharedQueue>,
-    /// Wakes the task that writes and reads.
+    /// Wakes the I/O task.
     news: Notify,
-    /// No further request belongs here: the connection is spent, or has ended.
+    /// Set when the connection is spent or has ended, and should get no new requests.
     is_over: AtomicBool,
     is_full: AtomicBool,
     attachment: Attachment,
@@ -62,26 +63,26 @@ pub(super) struct SharedConnection {
     terms: SharedTerms,
 }
 
-/// What the task reads and writes. Clients look at it, too: a server's end may lie there that the task has not seen yet.
+/// The I/O task's socket. Clients also inspect it, to detect an EOF that the task has not read yet.
 struct SharedSocket {
     socket: Socket,
-    /// Nothing has been asked that was not answered.
+    /// Whether no requests are outstanding.
     is_idle: bool,
-    /// The last write was not taken whole.
+    /// Whether the last write was incomplete.
     was_blocked: bool,
 }
 
-/// What clients have handed over, and who they are.
+/// The requests that are waiting to be written, and the inboxes of the connection's clients.
 #[derive(Default)]
 struct SharedQueue {
     requests: BytesMut,
     owed: VecDeque<Owed>,
     inboxes: HashMap<u64, Arc<ClientInbox>>,
-    /// No reply will come any more.
+    /// Set when the I/O task has ended, so that no more replies will arrive.
     has_ended: bool,
 }
 
-/// A client's part of a shared connection.
+/// One client's handle to a shared connection.
 pub struct ConnectionShare {
     number: u64,
     shared: Arc<SharedConnection>,
@@ -89,7 +90,8 @@ pub struct ConnectionShare {
 }
 
 impl SharedConnection {
-    /// Has a task of its own serve this connection, as long as anybody uses it. Returns it with its first share.
+    /// Spawns the I/O task, which runs for as long as the connection is in use. Returns the connection and its first
+    /// share.
     pub(super) fn begin(
         socket: Socket,
         attachment: Attachment,
@@ -98,7 +100,7 @@ impl SharedConnection {
     ) -> (Arc<Self>, Option<ConnectionShare>) {
         let shared = Arc::new(Self {
             address: address_of(&socket),
-            // The task looks first whether anything is left to read.
+            // Not idle until the task has checked that nothing is left to read.
             link: Mutex::new(Some(SharedSocket { socket, is_idle: false, was_blocked: false })),
             queue: Mutex::default(),
             news: Notify::new(),
@@ -113,7 +115,7 @@ impl SharedConnection {
         (shared, share)
     }
 
-    /// A share of it; `None` when it is over.
+    /// Adds a client. Returns `None` if the connection is spent or has ended.
     pub(super) fn join(self: &Arc<Self>) -> Option<ConnectionShare> {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let mut queue = self.queue();
@@ -125,20 +127,20 @@ impl SharedConnection {
         Some(ConnectionShare { number, shared: Arc::clone(self), inbox })
     }
 
-    /// How many clients use it.
+    /// Returns the number of clients.
     pub(super) fn clients(&self) -> usize {
         self.queue().inboxes.len()
     }
 
     pub(super) fn is_over(&self) -> bool {
-        // Nothing but its end can come over a connection on which nothing was asked.
+        // An idle connection becomes readable only if the server has closed it.
         let has_ended = |link: &SharedSocket| link.is_idle && link.socket.is_readable();
         self.is_over.load(Ordering::Acquire)
             || self.attachment.is_retired()
             || self.link.try_lock().is_ok_and(|link| link.as_ref().is_none_or(has_ended))
     }
 
-    /// Has its clients go to another, each when it has its replies.
+    /// Starts draining the connection: each client moves to another once it has received its replies.
     pub(super) fn spend(&self) {
         if !self.is_over.swap(true, Ordering::AcqRel) {
             self.queue().inboxes.values().for_each(|inbox| inbox.nudge());
@@ -146,7 +148,7 @@ impl SharedConnection {
         }
     }
 
-    /// Waits until the socket is ready for `interest`. An error shows when it is used.
+    /// Waits until the socket is ready for `interest`. Errors surface on the next read or write.
     async fn ready(&self, interest: Option<Interest>) {
         poll_fn(|context| match (&*self.link(), interest) {
             (Some(link), Some(interest)) => link.socket.poll_ready(context, interest).map(drop),
@@ -165,17 +167,17 @@ impl SharedConnection {
 }
 
 impl ConnectionShare {
-    /// Whether the connection is of no use for further requests.
+    /// Returns whether the connection should get no new requests.
     pub(super) fn is_over(&self) -> bool {
         self.shared.is_over() || self.inbox.has_ended()
     }
 
-    /// Whether the client has taken the connection from the others for a while.
+    /// Returns whether this client's traffic is heavy enough to delay the other clients.
     pub(super) fn is_large(&self) -> bool {
         self.inbox.is_large()
     }
 
-    /// What the connection is to the choice of the upstream.
+    /// Returns the attachment that ties the connection to its server.
     pub(super) fn attachment(&self) -> &Attachment {
         &self.shared.attachment
     }
@@ -193,7 +195,7 @@ impl ConnectionShare {
         note_own_from(|| self.shared.address, words);
     }
 
-    /// Has all others go to another connection.
+    /// Leaves the connection to this client by making all others move.
     pub(super) fn dismiss_others(&self) {
         self.inbox.note_large();
         self.shared.spend();
@@ -204,11 +206,11 @@ impl ConnectionShare {
     }
 
     pub(super) fn try_read(&self, buffer: &mut BytesMut) -> io::Result<usize> {
-        // Looked at first: what had come before the end is there then.
+        // Load the flag before taking data, so that replies delivered before the end are not missed.
         let has_ended = self.inbox.has_ended();
         let (count, has_room) = self.inbox.take(buffer);
         if has_room {
-            // The server may have been made to wait.
+            // The I/O task may have paused reading because this inbox was full.
             self.shared.news.notify_one();
         }
         if count == 0 && !has_ended { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
@@ -247,7 +249,7 @@ impl ConnectionShare {
         Ok(bytes.len())
     }
 
-    /// Waits until there is something to read, or room for a request, as `interest` asks. Safe to cancel.
+    /// Waits until there is data to read or capacity for a request, according to `interest`. Cancel safe.
     pub(super) async fn ready(&self, interest: Interest) {
         poll_fn(|context| {
             self.inbox.register(context.waker());
@@ -260,7 +262,7 @@ impl ConnectionShare {
         .await;
     }
 
-    /// The client has nothing more to say.
+    /// Signals that the client will send no more requests.
     pub(super) fn leave(&self) {
         self.inbox.leave();
     }
@@ -278,7 +280,7 @@ impl Drop for ConnectionShare {
     }
 }
 
-/// How many requests these bytes are, where all of them are whole and exact.
+/// Counts the requests in `bytes`. Returns `None` unless all are complete, well-formed RESP arrays.
 fn count_requests(mut bytes: &[u8]) -> Option<u64> {
     let mut count = 0;
     while !bytes.is_empty() {
@@ -289,19 +291,20 @@ fn count_requests(mut bytes: &[u8]) -> Option<u64> {
     Some(count)
 }
 
-/// Whether one of these requests may be of the EVAL family. An argument that looks so costs only a command.
+/// Returns whether `requests` may contain a command of the `EVAL` family. A false positive on an argument only costs an
+/// extra `SELECT`.
 fn has_script(requests: &[u8]) -> bool {
     requests.windows(5).any(|begin| begin.eq_ignore_ascii_case(b"\neval"))
 }
 
-/// The task that writes and reads for all.
+/// The I/O task of a shared connection.
 struct SharedTask {
     shared: Arc<SharedConnection>,
     upstreams: Arc<Upstreams>,
 }
 
 impl Drop for SharedTask {
-    /// However it ends, nobody waits for it any more.
+    /// Wakes all clients with EOF, however the task ended.
     fn drop(&mut self) {
         *self.shared.link() = None;
         let mut queue = self.shared.queue();
@@ -323,13 +326,13 @@ impl SharedTask {
         }
     }
 
-    /// Returns when nobody uses the connection any more.
+    /// Runs the I/O loop. Returns `Ok` once the connection is unused.
     async fn serve(&self) -> io::Result<()> {
         let (shared, terms) = (&*self.shared, &self.shared.terms);
         let (mut output, mut replies) = (BytesMut::new(), SharedReplies::new());
         let mut read_in_turn = 0;
         let mut outdated = pin!(timeout(terms.lifetime, shared.attachment.retired()));
-        // One timer for all answers: what was owed at one look, with nothing heard until the next, is overdue.
+        // One timer serves all requests: a reply is overdue if nothing was received between two ticks.
         let (mut look, mut silent_looks) = (pin!(sleep(terms.patience)), 0);
         loop {
             if output.is_empty() {
@@ -366,7 +369,7 @@ impl SharedTask {
                     silent_looks += 1;
                     look.as_mut().reset(Instant::now() + terms.patience);
                 }
-                // Others that are about to say something go first, and all of it in one write.
+                // Yield, so that other ready clients can enqueue their requests for the same write.
                 () = shared.news.notified() => yield_now().await,
                 () = shared.ready(interest) => {}
                 () = async { sleep(SHARED_REST).await }, if is_deserted => {
@@ -380,12 +383,12 @@ impl SharedTask {
         }
     }
 
-    /// Whether no other can be opened with its password.
+    /// Returns whether the server now refuses this connection's password, so that the connection is needed as a spare.
     fn is_wanted_elsewhere(&self) -> bool {
         self.upstreams.logins.find(&self.shared.terms.options.credentials).is_some_and(|login| login.is_refused())
     }
 
-    /// Whether nobody has asked for anything, and nobody is there. Then nobody can join any more.
+    /// If there are no clients and no queued requests, closes the connection to new clients and returns `true`.
     fn end_if_unused(&self) -> bool {
         let queue = self.shared.queue();
         let is_unused = queue.requests.is_empty() && queue.inboxes.is_empty();
@@ -393,7 +396,7 @@ impl SharedTask {
         is_unused
     }
 
-    /// Takes what clients have said since the last time.
+    /// Moves the queued requests to `output`, and their pending-reply entries to `replies`.
     fn take_requests(&self, output: &mut BytesMut, replies: &mut SharedReplies) {
         let mut queue = self.shared.queue();
         std::mem::swap(output, &mut queue.requests);
@@ -409,7 +412,7 @@ impl SharedTask {
         }
     }
 
-    /// Writes what the server takes, and reads once. Returns how much has come.
+    /// Writes until the socket would block, then reads once. Returns the number of bytes read.
     fn exchange(&self, output: &mut BytesMut, replies: &mut SharedReplies) -> io::Result<usize> {
         let mut link = self.shared.link();
         let link = link.as_mut().ok_or(ErrorKind::NotConnected)?;
@@ -422,7 +425,8 @@ impl SharedTask {
             }
         }
         if mem::replace(&mut link.was_blocked, was_blocked) && !was_blocked {
-            // What clients have said meanwhile was announced while it could not be taken.
+            // Notifications for requests queued while the socket was blocked have already been consumed, so notify
+            // again.
             self.shared.news.notify_one();
         }
         let mut read = 0;
@@ -453,22 +457,20 @@ impl fmt::Debug for ConnectionShare {
     }
 }
 
-// Whose a reply is that has come over a shared connection.
-
-/// The next so many replies are for this client.
+/// An entry in the FIFO of pending replies: the next `count` replies belong to `inbox`.
 pub(super) struct Owed {
     pub(super) inbox: Arc<ClientInbox>,
     pub(super) count: u64,
 }
 
-/// What the server has said, and to whom.
+/// Demultiplexes the replies on a shared connection into the clients' inboxes.
 pub(super) struct SharedReplies {
     pub(super) owed: VecDeque<Owed>,
     pub(super) bytes: BytesMut,
-    /// How much of them the scanner has seen.
+    /// Length of the prefix of `bytes` that has been scanned.
     scanned: usize,
     scanner: ReplyScanner,
-    /// How much there is of the reply that has not ended, with what was delivered of it.
+    /// Bytes received so far of the incomplete reply, including those already delivered.
     reply_length: usize,
 }
 
@@ -478,19 +480,20 @@ impl SharedReplies {
         Self { owed, bytes: BytesMut::new(), scanned: 0, scanner, reply_length: 0 }
     }
 
-    /// Whether the server may wait until a client has read: nobody else's reply is behind.
+    /// Returns whether reading should pause: the next client's inbox is full, and no other client is waiting for a
+    /// reply.
     fn are_held(&self) -> bool {
         self.owed.len() == 1 && self.owed.front().is_some_and(|owed| owed.inbox.is_full())
     }
 
-    /// Whether whoever came now would wait for much that is another's.
+    /// Returns whether a new request would have to wait for a large amount of another client's data.
     fn are_many(&self) -> bool {
         self.reply_length >= SHARED_INBOX_BYTES || self.owed.front().is_some_and(|owed| owed.inbox.is_full())
     }
 
-    /// Gives each client what is its own: whole replies, and of a long one what there is.
+    /// Delivers complete replies to their inboxes. A long reply is streamed as it arrives.
     pub(super) fn deliver(&mut self) -> io::Result<()> {
-        // What lies between these two is for the first that is owed something.
+        // `begin..end` is the undelivered data for the client at the front of `owed`.
         let (mut begin, mut end) = (0, 0);
         while let Some(rest) = self.bytes.get(self.scanned..).filter(|rest| !rest.is_empty()) {
             let scan = self.scanner.scan(rest).map_err(io::Error::other)?;
@@ -534,7 +537,7 @@ mod tests {
     use super::*;
     use crate::relay::tests::upstreams;
 
-    /// A connection whose server reads nothing, its only client, and the server's end.
+    /// Creates a connection whose server never reads. Returns its only share and the server's socket.
     fn shared_for(lifetime: Duration) -> (ConnectionShare, UnixStream) {
         let (upstreams, (ours, theirs)) = (upstreams(1, None, 0), UnixStream::pair().expect("two sockets"));
         let terms =
@@ -543,9 +546,9 @@ mod tests {
         (share.expect("it is new"), theirs)
     }
 
-    /// Its session would ask again and again, and with one worker nothing else would run.
+    /// Otherwise the session would busy-loop, and starve all other tasks on a single worker.
     #[tokio::test]
-    async fn who_waits_for_room_is_not_woken_by_unread_replies() {
+    async fn unread_replies_do_not_wake_a_blocked_writer() {
         let (share, _server) = shared_for(Duration::from_secs(300));
         while share.try_write(b"*1\r\n$4\r\nPING\r\n").is_ok() {}
         share.inbox.deliver(b"+PONG\r\n");
@@ -554,7 +557,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_old_connection_ends_when_its_clients_have_gone_to_another() {
+    async fn expired_connection_closes_after_its_clients_leave() {
         let (began, lifetime) = (Instant::now(), Duration::from_secs(300));
         let (share, mut server) = shared_for(lifetime);
         share.ready(Interest::READABLE).await;
@@ -576,7 +579,7 @@ mod distribution_tests {
     use crate::limits::SHARED_LARGE_BYTES;
 
     #[test]
-    fn replies_go_to_their_clients_however_they_are_cut() {
+    fn replies_reach_their_clients_at_any_chunk_size() {
         let stream = b"+a1\r\n$3\r\na21\r\n:1\r\n*2\r\n+c\r\n+c\r\n+a3\r\n";
         for size in 1..=stream.len() {
             let inboxes: [Arc<ClientInbox>; 3] = Default::default();
@@ -596,7 +599,7 @@ mod distribution_tests {
     }
 
     #[test]
-    fn a_long_reply_is_passed_on_as_it_comes() {
+    fn long_reply_is_streamed() {
         let (inbox, mut replies) = (Arc::<ClientInbox>::default(), SharedReplies::new());
         inbox.expect(1, 10);
         replies.owed.push_back(Owed { inbox: Arc::clone(&inbox), count: 1 });
@@ -613,7 +616,7 @@ mod distribution_tests {
     }
 
     #[test]
-    fn a_reply_to_nobody_ends_the_connection() {
+    fn unsolicited_reply_ends_the_connection() {
         let mut replies = SharedReplies::new();
         replies.bytes.extend_from_slice(b"+OK\r\n");
         assert!(replies.deliver().is_err());
