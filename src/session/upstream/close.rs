@@ -1,12 +1,13 @@
-//! The end of a connection to the upstream, from either side.
+//! Closing the upstream connection, from either side.
 //!
-//! When the upstream goes, all that lived in its connection goes with it: a selected database, a transaction, watched
-//! keys. A client that went on would not know. So its connection is closed, behind what had come whole. Only a client that
-//! holds or waits for locks, and would lose nothing else, goes on without: another connection is opened when it needs one.
+//! When the upstream closes, the connection's state is lost: the selected database, a transaction, watched keys. The
+//! client would not notice, so its connection is closed too, after the complete replies. The exceptions are a client
+//! that holds or waits for locks and loses no state, and an idle client of a shared connection. They stay connected,
+//! and a new upstream connection is opened on demand.
 //!
-//! When the client's stream ends, it may still wait for replies, and a server may drop what it has not run when its
-//! client's stream ends. So our half towards the upstream is ended when no reply is expected any more; or when the upstream
-//! itself waits, for a list to fill, on behalf of a client that is not there to be served.
+//! After the client's EOF it may still be waiting for replies, and a server may drop pending requests when it sees EOF.
+//! So the write half towards the upstream is shut down only once no reply is outstanding, or when the upstream is
+//! blocked (in `BLPOP`, say) on behalf of the departed client.
 
 use std::mem;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::session::client::{ClientStage, ClientStream};
 use crate::session::mode::{ConnectionState, Mode, ReplyPreview};
 
 impl UpstreamRelay {
-    /// The upstream has ended the connection. `None`: the client goes on without it.
+    /// Handles EOF from the upstream. Returns `None` if the client stays connected.
     pub(in crate::session) fn upstream_ended(
         &mut self,
         client: &ClientStream,
@@ -51,7 +52,7 @@ impl UpstreamRelay {
         self.down = None;
         self.gate = match mem::replace(&mut self.gate, RequestGate::Open) {
             RequestGate::Asking(OwnQuestion::Barrier { pending, .. }) => {
-                // One that has never answered was opened for this question: the next would end as well.
+                // A connection that never replied was opened for this barrier, and a retry would be closed as well.
                 self.down = (!self.admission.has_answered).then(|| self.upstreams.hang_up());
                 RequestGate::Holding(pending)
             }
@@ -69,8 +70,9 @@ impl UpstreamRelay {
         None
     }
 
-    /// Whether the client needs its connection for the sake of locks, and nothing is lost with the upstream's that could
-    /// not be said again.
+    /// Returns whether the client can stay connected after the upstream has closed. It must lose no reply and no state
+    /// that cannot be replayed. It must also hold or wait for locks, unless it had no dedicated connection and its
+    /// server is still the upstream.
     fn can_do_without(&self, client: &ClientStream, session: &SessionView<'_>) -> bool {
         let asked = match &self.gate {
             RequestGate::Open | RequestGate::Reading(_) => 0,
@@ -98,8 +100,10 @@ impl UpstreamRelay {
                 || session.held.any())
     }
 
-    /// Whether the client can go elsewhere with its next request and miss nothing but what a new connection says anyway.
-    /// Not while it says that: libraries give up a command after the second connection that ends before it was sent.
+    /// Returns whether the client could be disconnected now and lose nothing but its handshake.
+    ///
+    /// Returns `false` during the handshake itself: libraries fail a command if two connections close before it is
+    /// sent.
     pub(in crate::session) fn is_between_commands(&self) -> bool {
         matches!(self.gate, RequestGate::Open)
             && self.delimiter.is_between_requests()
@@ -109,14 +113,15 @@ impl UpstreamRelay {
             && self.last_request == LastRequest::Command
     }
 
-    /// The connection to the upstream has ended, or is of no use any more, and the client's ends with it.
+    /// Marks the upstream connection as lost, because it has closed or is unusable. Returns the event that closes the
+    /// client's connection too.
     pub(in crate::session) fn lose(&mut self) -> RelayEvent {
         let has_said_quit = self.mode.state() == ConnectionState::Closing;
         if self.leaving.is_none() && !has_said_quit {
             tracing::debug!("the upstream has ended the connection");
             self.upstreams.note_loss();
         }
-        // Who ends its own half of the connection after ours has run what it ever will.
+        // A server that closes in response to the proxy's half-close will run nothing more.
         let has_left = self.has_own_line() && self.leaving.is_some();
         let in_doubt = !has_left && !self.has_run_all();
         self.replies.end();
@@ -128,12 +133,12 @@ impl UpstreamRelay {
         RelayEvent::Lost { said_goodbye: has_said_quit && !self.expects_replies() }
     }
 
-    /// Ends our half of the connection once a client that has ended its own has got its replies.
+    /// Propagates the client's EOF by shutting down the write half, once the outstanding replies have arrived.
     pub(in crate::session) fn end_behind(&mut self, client: &mut ClientStream, in_flight: usize) {
         if client.stage != ClientStage::Ended || self.leaving.is_some() {
             return;
         }
-        // What waits behind a command that blocks is not run when its client has ended, as no server would run it.
+        // After EOF, requests queued after a blocked command are dropped, as a server would drop them.
         let is_gate_hopeless =
             matches!(self.gate, RequestGate::Open | RequestGate::Resetting) && self.mode.is_blocked();
         let is_done = (client.needs_input || is_gate_hopeless)
@@ -146,7 +151,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// The server is the upstream no more. A client that has nothing there loses only its line at first, and may do without.
+    /// Handles the server no longer being the upstream. An idle client without a dedicated connection only loses its
+    /// line for now, and may be able to stay connected.
     pub(super) fn retire(&mut self) {
         if !self.has_own_line() && self.is_quiet() {
             self.close_line();
@@ -156,34 +162,35 @@ impl UpstreamRelay {
         }
     }
 
-    /// Ends our half of the connection: the upstream says what it still has to say, and ends its own.
+    /// Shuts down the write half. The upstream then sends its remaining replies and closes.
     pub(super) fn leave(&mut self) {
         if let UpstreamConnection::Open(line) = &mut self.connection {
-            // If it fails, the connection is gone, which the next read shows.
+            // An error means that the connection is gone, which the next read reports.
             let _ = line.shutdown_write();
             self.leaving = Some(Instant::now() + LINGERING_CLOSE);
         }
     }
 
-    /// Whether all has been answered that ever will be.
+    /// Returns whether no more replies can be expected.
     fn has_answered(&self) -> bool {
-        // A request of which the rest will never come is never answered.
+        // A partly sent request will never be completed, so it gets no reply.
         let expects_replies =
             if self.delimiter.is_between_requests() { self.expects_replies() } else { self.mode.expects_before_last() };
-        // With a lost count this would wait for ever, unless a barrier has found it again.
+        // With an unreliable reply count, waiting might never end, unless a barrier has resynchronized the count.
         !expects_replies
             || self.is_cut_short()
             || self.mode.has_lost_count()
             || self.mode.state() == ConnectionState::Raw
     }
 
-    /// Whether a client of which no further request is taken can be closed, and loses nothing by it.
+    /// Returns whether the client can be closed without losing a reply, provided that no more of its requests are
+    /// accepted.
     pub(in crate::session) fn may_close(&self) -> bool {
         self.has_answered() && self.is_gate_idle()
     }
 
-    /// Where replies cannot be counted, a barrier shows that all has been run: some servers drop what they have not. Returns
-    /// whether it has to be waited for.
+    /// Sends a final barrier if the reply count is unreliable, since some servers drop pending requests at EOF. Returns
+    /// whether the half-close must wait for it.
     fn wants_last_barrier(&mut self) -> bool {
         let is_over = match self.last_barrier {
             LastBarrier::GivenUp => true,
@@ -204,15 +211,15 @@ impl UpstreamRelay {
         true
     }
 
-    /// Whether a client whose stream has ended has nothing more to expect from the upstream.
+    /// Returns whether a client that has sent EOF has nothing more to receive from the upstream.
     pub(in crate::session) fn is_finished(&self) -> bool {
         matches!(self.connection, UpstreamConnection::Closed | UpstreamConnection::Lost { .. })
             && self.is_gate_idle()
             && !self.has_deliverable()
     }
 
-    /// Whether a lock is to be released as soon as the upstream has answered, or was silent for too long. So it is for a client
-    /// that is gone by then.
+    /// Returns whether a release is waiting at the gate for a barrier's reply or timeout. The release must run even if
+    /// the client disconnects in the meantime.
     pub(in crate::session) fn holds_release(&self) -> bool {
         use LockCommand::{Rmunlock, Runlock};
         let RequestGate::Asking(OwnQuestion::Barrier { pending: Route::Lock(command), .. }) = &self.gate else {
@@ -221,24 +228,24 @@ impl UpstreamRelay {
         matches!(command, Runlock(_) | Rmunlock(_))
     }
 
-    /// Whether no command of ours waits at the gate that has come whole.
+    /// Returns whether no complete local command is waiting at the gate.
     fn is_gate_idle(&self) -> bool {
         matches!(self.gate, RequestGate::Open | RequestGate::Reading(_) | RequestGate::Skipping)
     }
 
-    /// The client is gone: what it had sent is sent on, and run, before the connection is closed. Returns whether that is
-    /// certain.
+    /// Flushes the requests of a disconnected client and waits for them to run, then closes the connection. Returns
+    /// whether they are known to have run.
     pub(in crate::session) async fn finish(mut self: Box<Self>, mut rest: BytesMut) -> bool {
         rest.truncate(self.send_len);
         if !self.is_open() {
             return self.has_run_all();
         }
-        // A server that takes longer is left with what it has.
+        // A slower server is left with the requests that it has received so far.
         timeout(LINGERING_CLOSE, self.drain(rest)).await.unwrap_or(false)
     }
 
-    /// Returns whether the server has ended the connection in order, behind all expected replies: it has run what was
-    /// sent.
+    /// Writes `rest`, half-closes and reads to EOF. Returns whether the server closed cleanly after all expected
+    /// replies, which shows that it ran every request.
     async fn drain(&mut self, mut rest: BytesMut) -> bool {
         let UpstreamConnection::Open(line) = &mut self.connection else { return true };
         let mut ended = false;
@@ -254,7 +261,7 @@ impl UpstreamRelay {
                     return false;
                 }
             }
-            // What it says does not matter any more, only that it was said.
+            // The replies are only counted, then discarded.
             let mode = &mut self.mode;
             let read = self.replies.read_and_discard(line, |kind| {
                 mode.answered(ReplyPreview { kind, bytes: &[] });
@@ -277,21 +284,19 @@ impl UpstreamRelay {
     }
 }
 
-// Ending commands that block upstream, when their clients are to be closed.
-//
-// A command that waits for a list to fill may be served at any moment. Closing its connection could lose what it was
-// given just then. `CLIENT UNBLOCK` cannot: either the command ends with nothing, or its reply is on its way.
-
-/// Ends the commands of all clients, over connections that they share: when thousands are to be closed in one moment, nobody
-/// waits for the answer to another.
+/// Ends blocking commands with `CLIENT UNBLOCK` before their clients are closed.
+///
+/// A blocked command may be served at any moment, so closing its connection could lose an element that it has just
+/// popped. With `CLIENT UNBLOCK`, either the command returns nothing or its reply is already on the way. The requests
+/// are pipelined over shared connections, so that thousands of clients can be closed concurrently.
 #[derive(Debug, Default)]
 pub(in crate::session) struct Unblocker {
-    /// The log says once why the upstream ends nothing.
+    /// Ensures that a refused `CLIENT UNBLOCK` is logged only once.
     has_warned: AtomicBool,
 }
 
 impl Unblocker {
-    /// Asks the upstream to end what the connection of this number waits for. Returns whether it can do that at all.
+    /// Sends `CLIENT UNBLOCK id`. Returns whether the upstream ran the command, even if the client was not blocked.
     async fn unblock(&self, upstreams: Arc<Upstreams>, id: u64) -> bool {
         let Ok(Opened { line, .. }) = upstreams.share(ConnectOptions::default()).await else { return false };
         let mut server = Conversation::new(line, READ_AHEAD_BYTES, 1);
@@ -313,7 +318,7 @@ impl Unblocker {
 }
 
 impl UpstreamRelay {
-    /// The client is to be closed, and waits for a command that may block for ever: has it ended.
+    /// Starts unblocking the client's blocking command, if there is one, so that the client can be closed.
     pub(in crate::session) fn unblock(&mut self, unblocker: &Arc<Unblocker>) {
         if !self.mode.is_blocked() || self.unblocking.is_some() || self.leaving.is_some() || self.has_unsent() {
             return;
@@ -324,7 +329,8 @@ impl UpstreamRelay {
             let ClientId::Known(id) = id else { return false };
             let can_be_ended = timeout(LINGERING_CLOSE, unblocker.unblock(upstreams, id)).await.unwrap_or(false);
             if can_be_ended {
-                // Its reply is on its way. If another command blocks then, or it had not begun to, that is asked for next.
+                // Give the reply time to arrive. If the next command blocks too, or this one had not blocked yet, the
+                // caller then retries.
                 sleep(UNBLOCK_AGAIN).await;
             }
             can_be_ended

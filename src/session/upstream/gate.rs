@@ -1,4 +1,14 @@
-//! What stands between the client's requests and the upstream.
+//! The gate: an ordering barrier between relayed requests and local commands, which the proxy handles itself.
+//!
+//! Before a local command runs, the proxy may have to query the upstream, to confirm that earlier requests have run and
+//! that the client is authenticated. This file sends those queries and handles their replies. It also sends background
+//! requests (`Aside`), which no client waits for.
+//!
+//! While the upstream is unreachable, lock commands keep working, and clients can connect and complete their handshake.
+//! Any other command closes the client's connection, as an unreachable server would: client libraries then reconnect
+//! and repeat their setup, but are not designed for an error on a connection that stays open. Applications that can
+//! handle one may set `upstream_down: error`, and then lose the connection only if the command would have left state in
+//! it.
 
 use std::borrow::Cow;
 
@@ -21,108 +31,110 @@ use crate::router::{Route, SessionMode};
 use crate::session::mode::ConnectionState;
 use crate::{local, router};
 
-/// Why the request at the front of the input is read by the proxy.
+/// Why the proxy decodes the next request instead of relaying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadFor {
-    /// It is a lock command, `INFO redlock` or one of the COMMAND family, where it may run.
+    /// A lock command, `INFO redlock` or a `COMMAND` subcommand, in a state in which it may run.
     Running,
-    /// It is lock code on an adopted key, where it may run, or belongs to a transaction with such a key.
+    /// Lock code on an adopted key in a state in which it may run, or part of a transaction with such a key.
     Adopted,
-    /// It is a lock command in a transaction, in a subscription, or without replies.
+    /// A lock command inside a transaction or subscription, or while replies are switched off.
     Misplaced(ConnectionState),
-    /// It is the EXEC of a transaction in which a lock command was refused.
+    /// The `EXEC` of a transaction in which a lock command was refused.
     DiscardingTransaction,
-    /// The client has yet to send the proxy's password, or sends it.
+    /// The client has not sent the proxy's password yet, or this request carries it.
     Authentication,
-    /// It is what clients say on connecting, and the upstream is away.
+    /// A handshake command while the upstream is unreachable, or a `QUIT` without a dedicated connection.
     Greeting,
 }
 
-/// What the upstream is asked on the proxy's own account.
+/// A request that the proxy sends to the upstream itself. The gate stays closed until it is answered.
 #[derive(Debug)]
 pub(super) enum OwnQuestion {
-    /// An ECHO: whether everything before has been run, and whether this connection may ask at all.
+    /// An `ECHO` of `nonce`. Its reply shows that all earlier requests have run, and whether the connection is
+    /// authenticated.
     Barrier { nonce: [u8; NONCE_BYTES], pending: Route },
-    /// Whether it knows `CLIENT REPLY`.
+    /// A probe for whether the upstream supports `CLIENT REPLY`.
     ReplySwitch,
-    /// What it knows of commands.
+    /// A `COMMAND` query, whose reply is merged with the proxy's own commands.
     Merge(Merge),
-    /// To discard a transaction.
+    /// A `DISCARD` of the current transaction.
     Discard,
-    /// To run its part of a transaction with adopted locks.
+    /// The `EXEC` of the upstream's part of a transaction with adopted locks.
     Exec,
-    /// To take the configured credentials again, in so many commands.
+    /// The commands that restore the configured credentials and database, with the number of replies outstanding.
     Credentials(usize),
 }
 
-/// Hex digits of a barrier's text.
+/// Length of a barrier's nonce, in hex digits.
 pub(super) const NONCE_BYTES: usize = 40;
 
-/// What stands between the client's requests and the upstream.
+/// State of the ordering barrier between the client's requests and the upstream.
 #[derive(Debug)]
 pub(super) enum RequestGate {
-    /// Nothing: they are passed on.
+    /// Requests are relayed.
     Open,
-    /// A command of ours is being read, at the front of the input.
+    /// A local command at the front of the input is being decoded.
     Reading(ReadFor),
-    /// A command of ours waits for a connection to the upstream.
+    /// A local command is waiting for a connection to the upstream.
     Holding(Route),
-    /// An answer is awaited.
+    /// Waiting for the reply to one of the proxy's own requests.
     Asking(OwnQuestion),
-    /// RESET is under way.
+    /// A `RESET` is in flight.
     Resetting,
-    /// The rest of a refused request is thrown away.
+    /// The rest of a refused request is being discarded.
     Skipping,
-    /// A request that is too large waits until those before it have been answered, to be refused.
+    /// An oversized request will be refused once all earlier ones have been answered.
     Refusing,
-    /// The upstream has not said what was waited for: its connection is to be ended.
+    /// An expected reply timed out, and the upstream connection must be closed.
     GivingUp,
 }
 
-/// How it is found out, for a client whose stream has ended, that all has been run where replies cannot be counted.
+/// Progress of the final barrier. After the client's EOF, it confirms that all requests have run if the reply count is
+/// unreliable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LastBarrier {
     NotNeeded,
-    /// Earlier replies decide whether the upstream can be asked.
+    /// Waiting for earlier replies, which determine whether a barrier can be sent.
     Awaited,
-    /// It has been asked.
+    /// The barrier has been sent.
     Sent,
-    /// It has not said in time.
+    /// The upstream did not reply in time.
     GivenUp,
 }
 
-/// Whether the upstream lets the client in, as its connection stands.
+/// Whether the upstream treats the current connection as authenticated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Consent {
-    /// It has not said since the connection began, or the client last said who it is.
+    /// Not confirmed since the connection was opened or the client last sent credentials.
     #[default]
     Unknown,
-    /// Its next reply is the one to a password.
+    /// The next reply is the response to the client's credentials.
     NextReply,
-    /// A barrier has passed, or a password.
+    /// Confirmed by a barrier or an accepted password.
     Given,
 }
 
-/// What is known of the connection's right to be answered.
+/// The known authentication state of the upstream connection.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     pub(super) consent: Consent,
-    /// The upstream has said something on this connection.
+    /// Whether the upstream has sent any reply on this connection.
     pub(super) has_answered: bool,
-    /// Whether the client has ever shown a password: what this connection may do says nothing about others.
+    /// Whether the client has ever sent a password. If so, its access does not show that other clients need none.
     pub(super) authenticated: bool,
-    /// The request that is being passed on is a RESET.
+    /// Whether the request being relayed is a `RESET`.
     pub(super) is_resetting: bool,
 }
 
 impl Admission {
-    /// A connection has been opened; `admitted`: by a barrier that has passed.
+    /// Resets the state for a new connection. `admitted` is set if a probe has already confirmed access.
     pub(super) fn begin(&mut self, admitted: bool) {
         self.consent = if admitted { Consent::Given } else { Consent::Unknown };
         self.has_answered = admitted;
     }
 
-    /// A reply has come.
+    /// Records a reply from the upstream.
     pub(super) fn answered(&mut self, is_error: bool) {
         self.has_answered = true;
         if self.consent == Consent::NextReply {
@@ -131,19 +143,17 @@ impl Admission {
     }
 }
 
-// Commands of the proxy's own, where there is an upstream: what has to be asked before they run, and what is answered.
-
-/// Whether the request names this command, with whatever arguments.
+/// Returns whether `request` is `command`, whatever its arguments.
 fn is_local(request: &Request, command: LocalCommand) -> bool {
     table::find(&request.arguments).is_ok_and(|entry| entry.action == table::Action::Local(command))
 }
 
-/// Whether this is of the COMMAND family, whose answer has a part that only the upstream knows.
+/// Returns whether `route` is a `COMMAND` request, whose reply must be merged with the upstream's.
 fn needs_merge(route: &Route) -> bool {
     matches!(route, Route::Local(request) if request.command != LocalCommand::Info)
 }
 
-/// What the upstream has to be asked for one of the COMMAND family.
+/// Returns the upstream query for a `COMMAND` request, or `None` if none is needed.
 fn merge_of(route: &Route) -> Option<Merge> {
     let Route::Local(request) = route else { return None };
     match needs_merge(route).then(|| local::CommandQuery::of(request))? {
@@ -153,7 +163,7 @@ fn merge_of(route: &Route) -> Option<Merge> {
 }
 
 impl UpstreamRelay {
-    /// A command of ours has come whole.
+    /// Handles a fully decoded local request.
     pub(super) fn take_local(
         &mut self,
         session: &SessionView<'_>,
@@ -181,7 +191,7 @@ impl UpstreamRelay {
 
     fn take_command(&mut self, session: &SessionView<'_>, request: Request) -> Option<RelayEvent> {
         let pending = match route(session, SessionMode::Open, request) {
-            // The order of checks is Redis': the number of arguments before the password, and that before the rest.
+            // Same order of checks as in Redis: arity, then authentication, then everything else.
             route @ Route::Refuse(CommandError::Arity(_)) => return Some(RelayEvent::Routed(route)),
             Route::Local(request) if request.command != LocalCommand::Info => match local::CommandQuery::of(&request) {
                 Ok(local::CommandQuery::Known(reply)) => return Some(RelayEvent::Reply(reply)),
@@ -193,7 +203,8 @@ impl UpstreamRelay {
         self.admit(session, pending)
     }
 
-    /// Runs a command when it is known that the client may.
+    /// Runs `pending` if the client is known to be authenticated and no barrier is needed. Otherwise holds it at the
+    /// gate.
     pub(super) fn admit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
         let knows = self.admission.consent == Consent::Given
             || session.service.asks_for_password()
@@ -209,7 +220,8 @@ impl UpstreamRelay {
         Some(RelayEvent::Routed(pending))
     }
 
-    /// A lock command needs the upstream's consent, as long as the upstream can be reached.
+    /// Advances the command held at the gate: connects, then asks the upstream to confirm the client's access. If the
+    /// upstream is unreachable, decides without it.
     pub(super) fn hold(&mut self, session: &SessionView<'_>) -> RelayStep {
         let reached = self.reach(session, true);
         if let Some(RelayStep::Wait) = reached {
@@ -230,9 +242,9 @@ impl UpstreamRelay {
         event.map_or(RelayStep::Onward, RelayStep::Do)
     }
 
-    /// Whether the answer to a barrier would come late, if at all.
+    /// Returns whether the reply to a barrier would be late or never arrive.
     fn would_ask_in_vain(&mut self) -> bool {
-        // A connection that is being opened now is for a message, not for the client.
+        // A connection that is still opening here was started to publish a message, not for a request of the client.
         if self.is_answer_late() || matches!(self.connection, UpstreamConnection::Opening(_)) {
             return true;
         }
@@ -242,7 +254,7 @@ impl UpstreamRelay {
         is_known
     }
 
-    /// Asks the upstream what has to be known before this may run. The connection is open.
+    /// Sends the barrier or `COMMAND` query that `pending` has to wait for. The connection must be open.
     pub(super) fn ask(&mut self, session: &SessionView<'_>, pending: Route) {
         if let Some(merge) = merge_of(&pending) {
             merge.encode(&mut self.own_requests);
@@ -257,15 +269,16 @@ impl UpstreamRelay {
         self.gate = RequestGate::Asking(OwnQuestion::Barrier { nonce, pending });
     }
 
-    /// Asks whether the upstream knows `CLIENT REPLY`: where it does not, as Dragonfly, what the client sends behind its own
-    /// is answered. ON changes nothing, and is answered by all.
+    /// Probes whether the upstream supports `CLIENT REPLY`. A server that does not, such as Dragonfly, keeps replying
+    /// after the client's `CLIENT REPLY OFF` or `SKIP`. The probe uses `ON`, which changes nothing and always gets a
+    /// reply.
     pub(super) fn ask_for_switch(&mut self) {
         self.send_own(&[b"CLIENT", b"REPLY", b"ON"]);
         self.mode.asked_for_switch();
         self.gate = RequestGate::Asking(OwnQuestion::ReplySwitch);
     }
 
-    /// Asks whether everything has been run that a client has sent whose stream has ended.
+    /// Sends the final barrier after the client's EOF, to confirm that all of its requests have run.
     pub(super) fn ask_before_end(&mut self) {
         let nonce = self.send_barrier();
         self.mode.asked(true);
@@ -273,12 +286,13 @@ impl UpstreamRelay {
         self.last_barrier = LastBarrier::Sent;
     }
 
-    /// The answer to what was asked has come whole; `passed` when it is the barrier's text.
+    /// Handles the complete reply to the request that the gate is waiting for. `passed` is set if it echoes the
+    /// barrier's nonce.
     pub(super) fn answered(&mut self, session: &SessionView<'_>, answer: BytesMut, passed: bool) -> Option<RelayEvent> {
         let RequestGate::Asking(question) = std::mem::replace(&mut self.gate, RequestGate::Open) else { return None };
         self.deadline = None;
         match question {
-            // A refusal comes in its turn as well.
+            // An error reply also arrives in order, so it serves as a barrier too.
             OwnQuestion::Barrier { pending, .. } if passed || answer.strip_prefix(b"-").is_some_and(is_let_in) => {
                 self.admission.consent = Consent::Given;
                 if !self.admission.authenticated {
@@ -310,7 +324,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// The upstream does not let this connection ask; its error is the answer.
+    /// Refuses `pending` with the error that the upstream returned for its barrier.
     fn refuse_by(&mut self, session: &SessionView<'_>, answer: BytesMut, pending: &Route) -> RelayEvent {
         if answer.starts_with(b"-NOAUTH") {
             self.upstreams.note_auth_requirement(AuthRequirement::Password);
@@ -324,7 +338,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// A lock command where it makes no sense.
+    /// Refuses a lock command inside a transaction or subscription, or while replies are switched off.
     fn refuse_misplaced(
         &mut self,
         session: &SessionView<'_>,
@@ -332,7 +346,8 @@ impl UpstreamRelay {
         request: Request,
     ) -> Option<RelayEvent> {
         if state == ConnectionState::Muted {
-            // Not run, nothing written; but what was to be skipped has been.
+            // The command neither runs nor gets a reply. It must still consume a pending `CLIENT REPLY SKIP`, so send
+            // an ECHO in its place.
             if self.mode.skips_next() && self.is_open() {
                 self.send_barrier();
                 self.mode.skipped();
@@ -341,7 +356,7 @@ impl UpstreamRelay {
         }
         let name = request.arguments.first().map(|name| String::from_utf8_lossy(name).to_ascii_lowercase());
         let reply = match route(session, SessionMode::Open, request) {
-            // The number of arguments comes before where the command stands, as in Redis.
+            // As in Redis, arity is checked before the connection's state.
             Route::Refuse(error @ CommandError::Arity(_)) => error.into(),
             _ if state == ConnectionState::Transaction => {
                 Reply::Error("ERR Command not allowed inside a transaction".into())
@@ -355,18 +370,18 @@ impl UpstreamRelay {
         Some(RelayEvent::Reply(reply))
     }
 
-    /// A client that has to send the proxy's password, or sends it.
+    /// Handles a request that carries the proxy's password, or comes from a client that has not sent it yet.
     fn authenticate(&mut self, session: &SessionView<'_>, request: Request) -> Option<RelayEvent> {
         let is_hello = is_local(&request, LocalCommand::Hello);
         if self.is_open() && !self.has_own_line() {
-            // It cannot be told: the next one is opened as the client is from now on.
+            // A shared connection's settings cannot be changed. The next line is opened with the client's new settings.
             self.close_line();
         }
-        // The upstream has to hear of the protocol as well, and its own answer is the better one.
+        // The upstream must switch protocols too, and its HELLO reply is preferable to the proxy's.
         let hello = (is_hello && self.is_open()).then(|| request.arguments.clone());
         match route(session, session.connection.mode(), request) {
             Route::Local(request) => Some(RelayEvent::Authenticate { request, hello }),
-            // Which commands there are is the upstream's to know.
+            // Only the upstream knows which commands exist, so do not report this one as unknown.
             Route::Refuse(CommandError::UnknownCommand { .. } | CommandError::UnknownSubcommand { .. }) => {
                 Some(RelayEvent::refuse(CommandError::NoAuthentication))
             }
@@ -378,7 +393,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// Passes a `HELLO` on without the password that was meant for the proxy, and has been accepted.
+    /// Forwards an accepted `HELLO` without its `AUTH` clause, which was meant for the proxy.
     pub(in crate::session) fn pass_hello(&mut self, words: &[Bytes], version: Version) {
         let mut kept: Vec<&[u8]> = Vec::new();
         let mut rest = words;
@@ -399,12 +414,12 @@ impl UpstreamRelay {
     }
 }
 
-/// Finds out who answers a request that is read here.
+/// Routes a request that the proxy has decoded.
 pub(super) fn route(session: &SessionView<'_>, mode: SessionMode, request: Request) -> Route {
     router::route(request, mode, session.connection.version(), &session.service.command_limits())
 }
 
-/// A random text, which no other reply can contain.
+/// Generates a random hex string that no other reply can contain.
 fn nonce() -> [u8; NONCE_BYTES] {
     let mut nonce = [0; NONCE_BYTES];
     for (digits, byte) in nonce.chunks_exact_mut(2).zip(SystemEntropy.token_bytes()) {
@@ -421,15 +436,8 @@ fn not_in_subscription(name: &str) -> Reply {
     )))
 }
 
-// While the upstream cannot be reached: locks go on, and clients may connect and say who they are.
-//
-// Everything else needs the upstream, and ends the client's connection, as a server that is away would: client
-// libraries connect again then, and set up the new connection. An error on a connection that lives on is what they are
-// not made for. Programs that are can have it (`upstream_down: error`), and lose the connection only where the command
-// would have left a state in it.
-
 impl UpstreamRelay {
-    /// A request for the upstream, which cannot be reached.
+    /// Handles a request that needs the upstream while no connection to it can be opened.
     pub(super) fn refuse_unavailable(&mut self, session: &SessionView<'_>, head: &Head) -> RelayStep {
         let is_rejected = self.down.as_ref().is_some_and(OpenError::is_rejection);
         if !is_rejected && self.is_greeting(head) {
@@ -440,7 +448,8 @@ impl UpstreamRelay {
             return self.begin_reading(ReadFor::Adopted);
         }
         if let Some(busy) = self.down.as_ref().and_then(OpenError::busy) {
-            // The command's own answer. But what follows a refused MULTI or WATCH must not run without it.
+            // The command itself would get the same BUSY error. But if it sets state, like MULTI or WATCH, close the
+            // connection: the following commands must not run without it.
             let busy = Reply::Error(busy.to_owned().into());
             if LeftState::of(head) != LeftState::Nothing {
                 return RelayStep::Do(RelayEvent::ReplyAndClose(busy));
@@ -454,7 +463,8 @@ impl UpstreamRelay {
         }
         let client = session.connection.client();
         let was_promised = session.connection.version() != Version::default() || !client.details().name.is_empty();
-        // Rejected: it is there, and does not let this connection be what the client believes that it is.
+        // After a rejected handshake, the upstream is reachable but refuses the settings that the client believes it
+        // has.
         if LeftState::of(head) != LeftState::Nothing || (is_rejected && was_promised) {
             return RelayStep::Do(RelayEvent::ReplyAndClose(self.why()));
         }
@@ -462,7 +472,7 @@ impl UpstreamRelay {
         RelayStep::Do(RelayEvent::Reply(self.why()))
     }
 
-    /// What a client says on connecting is answered as if there were no upstream, unless a password is due.
+    /// Answers a handshake command as if no upstream were configured, unless the upstream requires a password.
     pub(super) fn greet(&mut self, session: &SessionView<'_>, request: Request) -> RelayEvent {
         let is_quit = is_local(&request, LocalCommand::Quit);
         if self.upstreams.auth_requirement() == AuthRequirement::Password
@@ -474,8 +484,8 @@ impl UpstreamRelay {
         RelayEvent::Routed(route(session, SessionMode::Open, request))
     }
 
-    /// A lock command, for which the upstream should have been asked. A client with a password could not have sent
-    /// it: so it runs only where the upstream is known to need none.
+    /// Decides a command whose check with the upstream could not be made. The client's password cannot be verified, so
+    /// a lock command runs only if the upstream is known to require none, or the proxy checks passwords itself.
     pub(super) fn decide_unavailable(&self, session: &SessionView<'_>, pending: Route) -> RelayEvent {
         let is_known = session.service.asks_for_password();
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
@@ -493,9 +503,10 @@ impl UpstreamRelay {
         }
     }
 
-    /// The upstream has not said in time what a lock command had to know. It is slow, not away: the command runs if it
-    /// may without, and the answer is swallowed when it comes. Where replies cannot be counted none may ever come:
-    /// there the connection is given up.
+    /// Handles a timeout while waiting for the upstream's reply.
+    ///
+    /// The upstream counts as slow, not as down: the lock command runs if it may do so unconfirmed, and the late reply
+    /// is discarded. If the reply count is unreliable, the reply may never arrive, so the connection is abandoned.
     pub(super) fn wait_no_longer(&mut self, session: &SessionView<'_>) -> Option<RelayEvent> {
         if matches!(self.last_barrier, LastBarrier::Awaited | LastBarrier::Sent) {
             self.last_barrier = LastBarrier::GivenUp;
@@ -517,7 +528,7 @@ impl UpstreamRelay {
         None
     }
 
-    /// Why there is no connection.
+    /// Returns the error reply that explains why there is no connection.
     fn why(&self) -> Reply {
         Reply::Error(self.reason().into())
     }
@@ -526,17 +537,17 @@ impl UpstreamRelay {
         self.down.as_ref().map_or_else(|| "UPSTREAMDOWN".to_owned(), ToString::to_string)
     }
 
-    /// Whether this is what clients say on connecting, and can be repeated to the upstream later.
+    /// Returns whether this is a handshake command that the proxy can answer now and replay to the upstream later.
     pub(super) fn is_greeting(&self, head: &Head) -> bool {
         let command = Relayed::of(head);
         match command.topic {
             Topic::Hello => command.left == LeftState::Greeting,
-            // None of the longer names, which `head` omits, is known here: they are refused as by a server that does
-            // not know them. Clients try MAINT_NOTIFICATIONS on connecting, and go on.
+            // `head` omits long subcommand names, so they appear empty. The proxy knows none of them, and refuses them
+            // as an older server would. Clients try MAINT_NOTIFICATIONS in their handshake and tolerate the error.
             Topic::Client | Topic::ClientId | Topic::ClientName => {
                 matches!(head.word(1), b"setname" | b"setinfo" | b"id" | b"getname" | b"") && head.words > 1
             }
-            // A connection begins there, unless another database is configured.
+            // `SELECT 0` is a no-op on a new connection, unless another database is configured.
             Topic::Select => {
                 let selects = |words: &Vec<Vec<u8>>| words.first().is_some_and(|name| name == b"SELECT");
                 head.words == 2 && head.word(1) == b"0" && !self.upstreams.setup_commands().iter().any(selects)
@@ -546,39 +557,38 @@ impl UpstreamRelay {
     }
 }
 
-// Questions of the proxy's own that nobody waits for: the client goes on, and the answers are swallowed when they come.
-
-/// A question of the proxy's own that no client waits for; its answer is swallowed.
+/// A background request from the proxy to the upstream. The client does not wait for it, and never sees the reply.
 #[derive(Debug)]
 pub(super) enum Aside {
-    /// A barrier that was not waited for any longer: the upstream is slow, and the lock command behind it has been run.
+    /// A barrier that does not hold the gate: the final one, or one that timed out and whose lock command has already
+    /// been decided.
     Barrier([u8; NONCE_BYTES]),
-    /// So that the connection is not idle, or something is known to others. The answer does not matter.
+    /// A keep-alive or a `PUBLISH`. The reply is ignored.
     KeepAlive,
-    /// The upstream's number for this connection, by which a command that blocks can be ended.
+    /// A `CLIENT ID`, needed to unblock a blocking command later.
     ClientId,
-    /// A write that stands for those that went over other connections.
+    /// A write that makes `WAIT` or `WAITAOF` cover the client's writes over other connections.
     Mark,
-    /// What a command is, by its name.
+    /// A `COMMAND INFO` for the named command.
     Command(Box<[u8]>),
 }
 
-/// The number that the upstream has given a connection.
+/// The upstream's `CLIENT ID` for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientId {
     Unknown,
-    /// Asked for, or refused.
+    /// Requested, and either still in flight or refused.
     Asked,
     Known(u64),
 }
 
 impl UpstreamRelay {
-    /// Whether a barrier has been given up that may still be answered: another would be as late.
+    /// Returns whether a background barrier is still unanswered. Another barrier would be at least as late.
     pub(super) fn is_answer_late(&self) -> bool {
         self.asides.iter().any(|aside| matches!(aside, Aside::Barrier(_)))
     }
 
-    /// The answer to a question that nobody waits for has come.
+    /// Handles the reply to a background request.
     pub(super) fn take_aside(&mut self, aside: &Aside, answer: &[u8]) {
         match aside {
             Aside::Barrier(_) if answer.starts_with(b"-NOAUTH") => {
@@ -596,7 +606,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// Asks for the connection's number, once, in front of the first command that may block. Returns whether it did.
+    /// Sends `CLIENT ID` once per connection, before the first command that may block. Returns whether it was sent.
     pub(super) fn ask_for_id(&mut self) -> bool {
         if self.client_id != ClientId::Unknown || !self.may_ask_aside() {
             return false;
@@ -606,7 +616,7 @@ impl UpstreamRelay {
         true
     }
 
-    /// Writes a [`WaitMark`]. Returns whether it could.
+    /// Writes a [`WaitMark`]. Returns `false` if no background request can be sent now.
     pub(super) fn ask_for_mark(&mut self, durability: Durability) -> bool {
         let may_ask = self.may_ask_aside();
         if may_ask {
@@ -615,7 +625,7 @@ impl UpstreamRelay {
         may_ask
     }
 
-    /// Asks what the command of this name is. Returns whether it could.
+    /// Sends `COMMAND INFO name`. Returns `false` if no background request can be sent now.
     pub(super) fn ask_about(&mut self, name: &[u8]) -> bool {
         let may_ask = self.may_ask_aside();
         if may_ask {
@@ -624,15 +634,16 @@ impl UpstreamRelay {
         may_ask
     }
 
-    /// The client authenticates: if the connection's number was refused before, it may be answered now.
+    /// Allows `CLIENT ID` to be retried. Called when the client authenticates, since an earlier refusal may no longer
+    /// apply.
     pub(super) fn forget_refusal(&mut self) {
         if self.client_id == ClientId::Asked {
             self.client_id = ClientId::Unknown;
         }
     }
 
-    /// Sees to it that the upstream hears something now and then, where something lives in the connection that would end
-    /// with it, and the client `waits` for locks or holds some.
+    /// Schedules a keep-alive if the client holds or waits for locks (`waits`), and its dedicated connection has state
+    /// that an idle timeout would destroy. Otherwise cancels it.
     pub(in crate::session) fn keep_alive(&mut self, waits: bool) {
         if !self.contents.ends_with_connection() || !self.has_own_line() || !waits {
             self.keep_alive = None;
@@ -641,8 +652,10 @@ impl UpstreamRelay {
         }
     }
 
-    /// Publishes a message for lock code that does so in its script, and answers it at once. Where the upstream cannot be
-    /// told, those who wait for the message look again when their own time is over.
+    /// Publishes the messages that a lock script on an adopted key would have published, without delaying the script's
+    /// reply.
+    ///
+    /// This is best effort: if the messages cannot be sent, their subscribers retry after their own timeout.
     pub(in crate::session) fn publish(&mut self, publications: &[&Publication], connection: &Connection) {
         if matches!(self.connection, UpstreamConnection::Closed) && self.down.is_none() {
             self.open(connection, false);
@@ -659,20 +672,20 @@ impl UpstreamRelay {
     }
 
     pub(super) fn ask_to_publish(&mut self, [channel, message]: &Publication) {
-        // It is the client's, and `MONITOR` shows it.
+        // Not hidden from `MONITOR`, since it is sent on the client's behalf.
         encode_request(&[b"PUBLISH", channel, message], &mut self.own_requests);
         self.expect_aside(Aside::KeepAlive);
     }
 
-    /// It is time that the upstream hears something.
+    /// Sends a keep-alive if the connection is idle.
     pub(super) fn say_something(&mut self) {
         if self.asides.is_empty() && self.may_ask_aside() {
             self.ask_aside(&[b"ECHO", b"redlock-proxy"], Aside::KeepAlive);
         }
     }
 
-    /// Whether a question can be put between the client's requests, and its answer be recognised among theirs. Nothing may be
-    /// under way: behind a MULTI it would become a part of the transaction.
+    /// Returns whether a background request can be inserted between the client's requests, and its reply be identified.
+    /// No request may be in flight: after a `MULTI`, it would become part of the transaction.
     fn may_ask_aside(&self) -> bool {
         matches!(self.gate, RequestGate::Open)
             && self.is_settled()
@@ -690,14 +703,14 @@ impl UpstreamRelay {
         self.asides.push_back(aside);
     }
 
-    /// Has an `ECHO` of a random text sent; returns the text.
+    /// Queues an `ECHO` of a random nonce, and returns the nonce.
     fn send_barrier(&mut self) -> [u8; NONCE_BYTES] {
         let nonce = nonce();
         self.send_own(&[b"ECHO", &nonce]);
         nonce
     }
 
-    /// Has a command sent that stands for none of the client's.
+    /// Queues a command on the proxy's own behalf, hidden from clients' `MONITOR`.
     pub(super) fn send_own(&mut self, words: &[&[u8]]) {
         if let UpstreamConnection::Open(line) = &self.connection {
             line.note_own(words);

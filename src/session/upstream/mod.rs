@@ -1,21 +1,22 @@
-//! The relay: one client's connection to the upstream, and the gate between relayed commands and the proxy's own.
+//! The relay: one client's connection to the upstream, and the gate that orders relayed commands and local ones (those
+//! that the proxy handles itself).
 //!
-//! Requests are delimited where they lie in the read buffer; what may be sent leaves it by one write, untouched, and
-//! the replies come back the same way. A command of the proxy's own closes the gate: nothing behind it is looked at,
-//! and it begins when everything before it has been answered, which the upstream's replies show, or a barrier does.
-//! When it has been decided the gate opens again. So the order of effects is that of the client's requests, whether the
-//! proxy or the upstream runs them.
+//! Requests are delimited in place in the read buffer and forwarded unchanged, in one write. Replies come back the same
+//! way. The gate is an ordering barrier. A local command closes it: later requests are not examined, and the command
+//! starts once all earlier ones have been answered. That is known from counting the upstream's replies, or else from a
+//! *barrier* request, an `ECHO` of a nonce. The gate reopens when the command has been decided. Commands therefore take
+//! effect in request order, whether the proxy or the upstream runs them.
 //!
-//! Both directions advance whenever they can, neither waits for the other: a server stops reading a client that does
-//! not read, and so would we. What cannot go on is held back by not reading: from the client when the upstream does not
-//! take its requests, from the upstream when the client does not take its replies.
+//! The two directions make progress independently. Otherwise the proxy would stop reading from a client that is not
+//! reading its replies, as a server does. Backpressure is applied by not reading: from the client while the upstream
+//! accepts no requests, and from the upstream while the client accepts no replies.
 //!
-//! The relay owns the connection to the upstream and what is known of it, and nothing of the session. It takes requests
-//! off the client's input and returns, as an [`RelayEvent`], what the session has to do: run a lock command, send a reply,
-//! close. The session does it and comes back for the next.
+//! The relay owns the upstream connection and its state, but no part of the session. It consumes requests from the
+//! client's input and returns a [`RelayEvent`] when the session has to act, for example to run a lock command, send a
+//! reply or close. The session does so and calls the relay again.
 //!
-//! `requests` brings requests to the gate, `adopting` those about adopted locks, and `gate` takes through it what is ours.
-//! `moving` takes the client from one line to the next, `replies` looks at what comes back, `close` ends the connection.
+//! `requests` feeds requests to the gate, `adopting` handles those on adopted locks, and `gate` admits local commands.
+//! `moving` switches the client between lines, `replies` inspects the replies, and `close` shuts the connection down.
 
 mod adopting;
 mod close;
@@ -54,32 +55,32 @@ use crate::protocol::{ProtocolError, Reply, RequestDelimiter, Version};
 use crate::relay::{ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams};
 use crate::router::{LocalRequest, Route};
 
-/// What the session has to do on the relay's behalf. Before anything that is said to the client stand the replies that
-/// have come from the upstream.
+/// An action that the session must perform for the relay. Replies already received from the upstream go to the client
+/// before any reply that the event produces.
 #[derive(Debug)]
 pub(super) enum RelayEvent {
-    /// A request of the proxy's own has passed the gate: do as the router has said.
+    /// A local request has passed the gate: execute the route.
     Routed(Route),
-    /// Answer a command with the proxy's password. The arguments of a HELLO that is accepted go on to the
-    /// upstream.
+    /// Handle a command that carries the proxy's password. If it is a `HELLO` and is accepted, forward the arguments in
+    /// `hello` to the upstream.
     Authenticate { request: LocalRequest, hello: Option<Vec<Bytes>> },
     /// Send this reply.
     Reply(Reply),
-    /// Send replies that are encoded.
+    /// Send these already encoded replies.
     ReplyEncoded(BytesMut),
-    /// Remember what the client says about itself. The upstream answers it.
+    /// Record the client's settings from this request. The upstream sends the reply.
     Note(LocalRequest),
     /// Send this reply, then close the client's connection.
     ReplyAndClose(Reply),
-    /// The input is no request: say so, then close the client's connection.
+    /// The input is not a valid request: report the error, then close the client's connection.
     RefuseInput(ProtocolError),
-    /// RESET has been run: the connection is as it began.
+    /// `RESET` has run: restore the connection's initial state.
     Reset,
-    /// Close the client's connection behind its pending replies.
+    /// Close the client's connection after its pending replies.
     Close,
-    /// The connection to the upstream is gone, and the client's with it.
+    /// The upstream connection is gone, so the client's must be closed too.
     Lost {
-        /// The client had said QUIT, and been answered.
+        /// Whether the client had sent `QUIT` and it was answered.
         said_goodbye: bool,
     },
 }
@@ -90,33 +91,33 @@ impl RelayEvent {
     }
 }
 
-/// What the relay has to know of the session that it works for.
+/// The parts of the session that the relay reads.
 pub(super) struct SessionView<'a> {
     pub(super) service: &'a Service,
     pub(super) connection: &'a Connection,
     pub(super) replies: &'a ReplyQueue<LockReply>,
     pub(super) locks: &'a SessionLocks,
     pub(super) held: &'a HeldLocks,
-    /// Lock commands that have not ended.
+    /// Number of lock commands in flight.
     pub(super) in_flight: usize,
 }
 
 /// The connection to the upstream.
 enum UpstreamConnection {
-    /// Not needed so far.
+    /// Not open. It is opened on demand.
     Closed,
     Opening(Opening),
     Open(Line),
-    /// It has ended, and with it all that lived in it. `in_doubt`: something that was sent over it may still be run.
+    /// Ended, with the loss of its state. `in_doubt` is set if requests sent over it may still run.
     Lost {
         in_doubt: bool,
     },
 }
 
-/// What the client has asked the upstream for last.
+/// The kind of the client's most recent request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastRequest {
-    /// Something with which clients open a connection: the command for which they open it is to come.
+    /// A handshake command. The command that the client connected for is still to come.
     Introduction,
     Command,
 }
@@ -126,44 +127,44 @@ pub(super) struct UpstreamRelay {
     upstreams: Arc<Upstreams>,
     connection: UpstreamConnection,
     lines: Lines,
-    /// What is to be published as soon as it is open.
+    /// Messages to publish as soon as the connection is open.
     unpublished: Vec<Publication>,
-    /// Why the connection could not be opened, for the requests that had come by then.
+    /// The error from the last attempt to connect. It applies to the requests that had been received by then.
     down: Option<OpenError>,
     gate: RequestGate,
     delimiter: RequestDelimiter,
-    /// How many bytes at the front of the client's input are to be sent.
+    /// Number of bytes at the front of the client's input that are ready to be forwarded.
     send_len: usize,
-    /// Commands of the proxy's own, to be sent behind these.
+    /// Requests generated by the proxy, to be sent after those `send_len` bytes.
     own_requests: BytesMut,
-    /// Commands sent to the upstream that were not counted yet.
+    /// Number of relayed commands not yet added to the counters.
     uncounted: u64,
     mode: Mode,
     contents: Contents,
-    /// What adopted locks have to do with the transaction that is open, or is to come.
+    /// The involvement of adopted locks in the current or next transaction.
     transaction: Option<Box<adopting::LockTransaction>>,
     last_request: LastRequest,
     admission: Admission,
-    /// Questions of the proxy's own that have been sent and that nobody waits for, in their order.
+    /// The proxy's background requests that are in flight, in order.
     asides: VecDeque<Aside>,
-    /// The upstream's number for this connection.
+    /// The upstream's `CLIENT ID` for this connection.
     client_id: ClientId,
     replies: ReplyBuffer,
-    /// Something has happened by which the gate may open.
+    /// Set after an event that may allow the gate to open.
     recheck_gate: bool,
-    /// When the upstream has to have said what is waited for.
+    /// Deadline for the reply that is being waited for.
     deadline: Option<Instant>,
-    /// It has not.
+    /// Set when `deadline` has passed.
     is_overdue: bool,
-    /// When the upstream has to hear something, lest it takes the connection for idle.
+    /// When to send a keep-alive, so that the upstream does not close the connection as idle.
     keep_alive: Option<Instant>,
-    /// The upstream is being asked to end a command that blocks; whether it can be.
+    /// The `CLIENT UNBLOCK` in flight. Resolves to whether the upstream can unblock the command.
     unblocking: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     last_barrier: LastBarrier,
     mark: WaitMark,
-    /// The client has sent `MONITOR` over this line, and is not shown all.
+    /// Hides the proxy's own commands once the client has sent `MONITOR` over this line.
     monitor_filter: Option<Box<MonitorFilter>>,
-    /// Our half of the connection has been ended; set to when the upstream has to have ended its own.
+    /// Set once the write half has been shut down: the deadline for the upstream to close its half.
     leaving: Option<Instant>,
 }
 
@@ -200,27 +201,28 @@ impl UpstreamRelay {
         })
     }
 
-    /// New requests have come: the upstream is worth another try.
+    /// Clears the connect error, so that newly received requests trigger another attempt.
     pub(super) fn try_again(&mut self) {
         self.down = None;
     }
 
-    /// The next request can wait for a slow upstream, so it does not fail because an earlier one could not.
+    /// Clears the connect error if it was a fast failure. The next request can wait for a slow upstream, so it should
+    /// not fail because an earlier one could not.
     fn forget_haste(&mut self) {
         self.down.take_if(|error| error.is_hasty());
     }
 
-    /// Something has happened by which the gate may open.
+    /// Records an event that may allow the gate to open.
     pub(super) fn recheck_gate(&mut self) {
         self.recheck_gate = true;
     }
 
-    /// Whether there is a reason to look at the gate again.
+    /// Returns whether the gate should be checked again.
     pub(super) fn wants_recheck(&self) -> bool {
         self.recheck_gate
     }
 
-    /// How much of the client's input is yet to be sent.
+    /// Returns the number of bytes of the client's input that are waiting to be forwarded.
     pub(super) fn send_len(&self) -> usize {
         self.send_len
     }
@@ -230,12 +232,13 @@ impl UpstreamRelay {
         self.mode.expects_beyond(self.asides.len())
     }
 
-    /// Whether the client waits for something that may never happen, rightly.
+    /// Returns whether the client may legitimately wait indefinitely: for a reply, for subscribed messages, or on a raw
+    /// stream.
     pub(super) fn is_patient(&self) -> bool {
         self.expects_replies() || self.mode.is_subscribed() || self.mode.state() == ConnectionState::Raw
     }
 
-    /// Whether a command of ours waits at the gate: what the client sends behind it is read up to the buffer's limit.
+    /// Returns whether a local command is waiting at the gate. Later input is still read, up to the buffer limit.
     pub(super) fn is_gate_closed(&self) -> bool {
         matches!(
             self.gate,
@@ -247,12 +250,12 @@ impl UpstreamRelay {
         )
     }
 
-    /// The protocol that the connection speaks, by the upstream's replies.
+    /// Returns the connection's protocol version, as confirmed by the upstream's replies.
     pub(super) fn version(&self) -> Version {
         self.mode.version()
     }
 
-    /// Whether the client is in the middle of a reply, or its connection is not made of replies any more.
+    /// Returns whether a reply is partly delivered, or the connection has become a raw byte stream.
     pub(super) fn is_inside_reply(&self) -> bool {
         self.replies.is_streaming() || self.mode.state() == ConnectionState::Raw
     }
@@ -262,12 +265,12 @@ impl UpstreamRelay {
         self.mode.state() == ConnectionState::Closing
     }
 
-    /// Whether the reply that is being delivered may never be whole, though the server has said it.
+    /// Returns whether the reply being streamed may stay incomplete even though the server has finished sending it.
     fn is_cut_short(&self) -> bool {
         self.replies.is_streaming() && self.mode.may_stay_unfinished()
     }
 
-    /// Whether nothing of what was sent can still be run: it has been, or never will be.
+    /// Returns whether every request sent has either run or never will.
     pub(super) fn has_run_all(&self) -> bool {
         match self.connection {
             UpstreamConnection::Closed | UpstreamConnection::Opening(_) => true,
@@ -276,18 +279,18 @@ impl UpstreamRelay {
         }
     }
 
-    /// Gives back what memory is not needed while the session waits.
+    /// Frees buffers that are not needed while the session is idle.
     pub(super) fn rest(&mut self) {
         self.replies.rest();
     }
 
-    /// Whether all that was asked has been answered: the effects of what was sent before are there, and no reply of
-    /// ours can come between the parts of another.
+    /// Returns whether all of the client's requests have been sent and fully answered. They have then taken effect, and
+    /// a local reply cannot land in the middle of a relayed one.
     fn is_settled(&self) -> bool {
         !self.has_unsent() && !self.expects_replies() && !self.replies.is_streaming()
     }
 
-    /// Whether something is to be sent to the upstream.
+    /// Returns whether any bytes are waiting to be sent to the upstream.
     fn has_unsent(&self) -> bool {
         self.send_len > 0 || !self.own_requests.is_empty()
     }
@@ -296,8 +299,8 @@ impl UpstreamRelay {
         matches!(self.connection, UpstreamConnection::Open(_))
     }
 
-    /// What is waited for may never come, where the replies cannot be counted: so not for ever. What a command that
-    /// blocks waits for may take as long as it likes.
+    /// Sets a deadline if the reply count is unreliable, since the expected reply may then never arrive. Blocking
+    /// commands are exempt, and may wait indefinitely.
     fn limit_patience(&mut self) {
         let expects_replies = !self.has_unsent() && self.expects_replies();
         if expects_replies && self.mode.has_lost_count() && !self.mode.is_blocked() && self.deadline.is_none() {
@@ -305,8 +308,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// Opens the connection, or begins to; what the client has said about itself is said ahead. With a `probe` it is given up
-    /// when the server does not answer in time.
+    /// Starts opening the connection, with a handshake that replays the client's settings. With `probe`, the attempt
+    /// fails if the server does not reply in time.
     fn open(&mut self, connection: &Connection, probe: bool) {
         self.open_as(connection, probe, self.contents.identity().credentials.clone());
     }
@@ -344,10 +347,8 @@ impl UpstreamRelay {
     }
 }
 
-// For what the upstream is waited for.
-
 impl UpstreamRelay {
-    /// When the next of the relay's time limits is reached. All are about an open connection.
+    /// Returns the relay's earliest deadline. Deadlines apply only while the connection is open.
     pub(super) fn due(&self) -> Option<Instant> {
         if !self.is_open() {
             return None;
@@ -355,7 +356,7 @@ impl UpstreamRelay {
         earlier(earlier(self.leaving, self.deadline), earlier(self.keep_alive, self.lines.due()))
     }
 
-    /// Acts on one time limit that is reached at `now`; returns whether there was one.
+    /// Handles one deadline that has passed at `now`. Returns whether there was one.
     pub(super) fn expire(&mut self, now: Instant, buffer_bytes: usize) -> bool {
         let is_over = |due: Option<Instant>| due.is_some_and(|due| due <= now);
         if !is_over(self.due()) {
@@ -375,7 +376,7 @@ impl UpstreamRelay {
         true
     }
 
-    /// What the upstream is waited for.
+    /// Returns the readiness to wait for on the upstream connection.
     fn interest(&self, buffer_bytes: usize) -> Option<Interest> {
         match (self.replies.len() < buffer_bytes, self.has_unsent()) {
             (true, true) => Some(Interest::READABLE | Interest::WRITABLE),
@@ -385,7 +386,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// Waits until the upstream can go on. Safe to cancel.
+    /// Waits until the relay can make progress with the upstream. Cancel safe.
     async fn ready(&mut self, buffer_bytes: usize) {
         let interest = self.interest(buffer_bytes);
         match &mut self.connection {
@@ -417,7 +418,7 @@ impl UpstreamRelay {
     }
 }
 
-/// Waits until the upstream of this relay can go on; for ever where there is none. Safe to cancel.
+/// Waits until `relay` can make progress with the upstream, or forever if it is `None`. Cancel safe.
 pub(in crate::session) async fn ready(relay: Option<&mut UpstreamRelay>, buffer_bytes: usize) {
     match relay {
         Some(relay) => relay.ready(buffer_bytes).await,
@@ -425,7 +426,7 @@ pub(in crate::session) async fn ready(relay: Option<&mut UpstreamRelay>, buffer_
     }
 }
 
-/// Waits until the upstream has been asked to end a command, where it is.
+/// Waits for the `CLIENT UNBLOCK` in flight, or forever if there is none.
 async fn unblocked(unblocking: &mut Option<Pin<Box<dyn Future<Output = bool> + Send>>>) -> bool {
     match unblocking {
         Some(unblocking) => unblocking.await,

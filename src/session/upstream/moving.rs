@@ -1,5 +1,5 @@
-//! Moving a client from one line to the next, as [`Lines`](crate::relay::Lines) asks, and keeping account of what the next has
-//! to be told.
+//! Moves a client between lines as [`Lines`](crate::relay::Lines) decides, and tracks the settings to replay on the
+//! next one.
 
 use bytes::BytesMut;
 
@@ -16,15 +16,18 @@ use crate::session::mode::{ClientIdentity, ConnectionState};
 /// The channel or key of a mark. Nothing reads it.
 const MARK: &[u8] = b"redlock-proxy:mark";
 
-/// WAIT and WAITAOF cover only the writes of their own connection, and with sharing the client may have written over others. A
-/// mark is a later write over the current connection: when it is durable, so are all earlier ones.
+/// State of the client's *mark*, a write that makes `WAIT` and `WAITAOF` work with sharing.
+///
+/// These commands cover only the writes of their own connection, and the client may have written over others. A mark is
+/// a later write over the current connection: once it is durable, so are all earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitMark {
     /// The client has used no other connection.
     Unneeded,
     Missing,
     Asked(Durability),
-    /// It holds until the client changes connections, so that polling does not chase ever newer marks.
+    /// The mark stays valid until the client changes connections, so that a polling client does not wait for ever newer
+    /// marks.
     Set(Durability),
     Refused,
 }
@@ -34,7 +37,7 @@ impl WaitMark {
     pub(super) fn command(durability: Durability) -> &'static [&'static [u8]] {
         match durability {
             Durability::Replicas => &[b"PUBLISH", MARK, b""],
-            // PUBLISH is replicated, but never appended to the file.
+            // PUBLISH is replicated, but never written to the append-only file.
             Durability::AppendOnlyFile => &[b"SET", MARK, b"", b"PX", b"1"],
         }
     }
@@ -43,7 +46,7 @@ impl WaitMark {
         self == Self::Unneeded || matches!(self, Self::Set(marked) if marked >= durability)
     }
 
-    /// Records the upstream's reply to that command.
+    /// Records the upstream's reply to the command that writes the mark.
     pub(super) fn answered(&mut self, reply: &[u8]) {
         *self = match *self {
             Self::Asked(durability) if !reply.starts_with(b"-") => Self::Set(durability),
@@ -53,8 +56,8 @@ impl WaitMark {
 }
 
 impl UpstreamRelay {
-    /// Sees to it that the next request goes over a connection that it may use; `command` where it is understood.
-    /// `Some`: not yet.
+    /// Switches to a line that is suitable for the next request, if necessary. `command` is `None` if the request could
+    /// not be parsed. Returns `Some` if the request cannot be relayed yet.
     pub(super) fn choose_line(
         &mut self,
         client: &ClientStream,
@@ -95,8 +98,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// The upstream has begun to want a password, and refuses the client's settings without one. Where the next request brings it,
-    /// tries again with that, and returns true.
+    /// Retries a handshake that failed with `NOAUTH`, if the next request carries credentials. This happens when the
+    /// upstream has started to require a password. Returns whether a retry was started.
     pub(super) fn open_with_password(
         &mut self,
         client: &ClientStream,
@@ -115,7 +118,8 @@ impl UpstreamRelay {
         false
     }
 
-    /// Sees to it that it is known what the upstream says of a command that is not in our table. `Some`: not yet.
+    /// Queries the upstream about a command that is not in the proxy's table. Returns `Some` while the request must
+    /// wait for the result.
     pub(super) fn find_out(&mut self, head: &Head, command: Relayed) -> Option<RelayStep> {
         let name = head.word(0);
         if !self.lines.needs_description(&self.upstreams, name, command) || !self.mode.is_in_step() {
@@ -128,7 +132,8 @@ impl UpstreamRelay {
         Some(RelayStep::Wait)
     }
 
-    /// Sees to it that WAIT and WAITAOF cover what the client has written over any connection. `Some`: not yet, or it cannot be.
+    /// Ensures that `WAIT` and `WAITAOF` cover the client's writes over all connections. Returns `Some` if the request
+    /// must wait or is refused.
     pub(super) fn cover_writes(&mut self, command: Relayed) -> Option<RelayStep> {
         let durability = self.lines.needs_mark(command).filter(|&durability| !self.mark.covers(durability))?;
         // Only the replies to a pipelined MULTI or EXEC show whether this command is inside a transaction.
@@ -176,19 +181,19 @@ impl UpstreamRelay {
         }
     }
 
-    /// Whether nothing is under way on the line, of the client's or of our own.
+    /// Returns whether no request is in flight on the line, whether the client's or the proxy's.
     pub(super) fn is_quiet(&self) -> bool {
         self.is_settled() && self.asides.is_empty() && !self.is_gate_closed()
     }
 
-    /// It is time to see whether an idle client still needs its line.
+    /// Runs the idle check, and gives the line back if the client no longer needs it.
     pub(super) fn look_at_line(&mut self, buffer_bytes: usize) {
         if self.lines.look(&self.upstreams, self.backlog(buffer_bytes), self.contents.is_bound()) {
             self.close_line();
         }
     }
 
-    /// Gives back a line that is spent, so that it can end.
+    /// Gives back a spent shared line once it is quiet, so that the connection can close.
     pub(in crate::session) fn leave_spent_line(&mut self) {
         if matches!(&self.connection, UpstreamConnection::Open(line) if line.is_spent())
             && self.is_quiet()
@@ -198,12 +203,12 @@ impl UpstreamRelay {
         }
     }
 
-    /// Whether the client has a line in which something can live.
+    /// Returns whether the client has an open dedicated connection.
     pub(super) fn has_own_line(&self) -> bool {
         matches!(&self.connection, UpstreamConnection::Open(line) if line.keeps_state())
     }
 
-    /// All that was asked over this line has been answered; the next request goes over another.
+    /// Gives back the current line, which must have no outstanding replies. The next request opens another.
     pub(super) fn close_line(&mut self) {
         if let UpstreamConnection::Open(line) = std::mem::replace(&mut self.connection, UpstreamConnection::Closed) {
             let ClientIdentity { credentials, database, .. } = self.contents.identity().clone();
@@ -214,7 +219,7 @@ impl UpstreamRelay {
         (self.deadline, self.keep_alive, self.monitor_filter) = (None, None, None);
     }
 
-    /// Keeps account of who the client is, behind a `request` that [identifies](Relayed::identifies) it.
+    /// Tracks the client's credentials and database after a `request` that [identifies](Relayed::identifies) it.
     pub(super) fn note_identity(&mut self, session: &SessionView<'_>, head: &Head, command: Relayed, request: &[u8]) {
         let identity = self.contents.identity();
         let said = match command.topic {
@@ -226,13 +231,13 @@ impl UpstreamRelay {
                 .map(|credentials| ClientIdentity { credentials, ..identity.clone() }),
             _ => None,
         };
-        // What is said among other requests may be refused without being noticed, and in a transaction it may never be run.
+        // The refusal of a pipelined request may go unnoticed, and a request in a transaction may never run.
         let is_alone = !self.mode.expects_before_last() && self.mode.state() == ConnectionState::Normal;
         self.contents.identified(said, is_alone);
     }
 }
 
-/// The words by which this request authenticates: `AUTH …`, or `HELLO version AUTH user password`.
+/// Extracts the credentials from `AUTH …` or `HELLO version AUTH user password`.
 fn credentials(session: &SessionView<'_>, topic: Topic, request: &[u8]) -> Option<Credentials> {
     let limits = session.service.request_limits(SessionMode::Open);
     let words = RequestDecoder::default().decode(&mut BytesMut::from(request), &limits).ok()??.arguments;
