@@ -1,11 +1,11 @@
-//! The commands that the proxy answers: what they are called, how they are written, what they may say back.
+//! The commands that the proxy handles: their names, syntax and replies.
 //!
-//! A lock command is parsed here once, into typed fields ([`Rlock`], [`Runlock`], [`Rextend`] …); code that holds one of
-//! these values holds a valid command. Replies are made by the same files, so that one file contains everything about one
-//! command. [`table`] lists all commands, those of the proxy and those of Redis' own that it answers: routing, arity,
-//! COMMAND and its documentation all read that one table.
+//! Each lock command is parsed once into a typed value ([`Rlock`], [`Runlock`], [`Rextend`] …), so holding such a value
+//! implies a valid command. One file per command contains both its parser and its replies. [`table`] lists the proxy's
+//! commands and the Redis commands that it answers itself; routing, arity checks, `COMMAND` and its documentation all
+//! use that table.
 //!
-//! Pure: arguments in, values out. Nothing here knows a socket, a primary or the time.
+//! This module is pure: it does no I/O, reads no clock and knows nothing about primaries.
 
 pub mod adopt;
 mod error;
@@ -43,37 +43,37 @@ use crate::lock::{Drift, Resource, Token, Ttl, Validity};
 use crate::protocol::Reply;
 pub use crate::protocol::parse_integer as integer;
 
-/// A lock command, valid in itself.
+/// A parsed and validated lock command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LockCommand {
-    /// Take a lock.
+    /// Acquires a lock.
     Rlock(Rlock),
-    /// Give it back.
+    /// Releases a lock.
     Runlock(Runlock),
-    /// Keep it longer.
+    /// Extends a lock.
     Rextend(Rextend),
-    /// Take several.
+    /// Acquires several locks.
     Rmlock(Rmlock),
-    /// Give several back.
+    /// Releases several locks.
     Rmunlock(Rmunlock),
-    /// Keep several longer.
+    /// Extends several locks.
     Rmextend(Rmextend),
-    /// Look at one.
+    /// Reports the state of one lock.
     Rinspect(Rinspect),
-    /// Look at the primaries.
+    /// Reports the state of the primaries.
     Rprimaries,
-    /// Make the configured ones the members of the set.
+    /// Makes the configured primaries the members of the set.
     ApplyPrimaries(ApplyPrimaries),
-    /// Look which locks are held.
+    /// Lists the locks that are held.
     Rlocks(Rlocks),
-    /// End somebody else's.
+    /// Forcibly releases a lock, whichever client holds it.
     Rbreak(Rbreak),
-    /// What lock code says to one server, on a key that is adopted.
+    /// An operation of single-server lock code on an adopted key.
     Adopted(Box<Adopted>),
 }
 
 impl LockCommand {
-    /// What the command is about; commands on one resource keep their order.
+    /// Returns the locks that the command refers to. Commands on the same resource run in order.
     pub fn resources(&self) -> Resources {
         match self {
             Self::Rlock(Rlock { resource, .. })
@@ -89,7 +89,7 @@ impl LockCommand {
         }
     }
 
-    /// Its name, in lower case.
+    /// Returns the command's name in lowercase.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Rlock(_) => rlock::RLOCK.name,
@@ -106,7 +106,7 @@ impl LockCommand {
         }
     }
 
-    /// The options of a command that takes locks; `None` for every other.
+    /// Returns the options of `RLOCK` or `RMLOCK`, or `None` for any other command.
     pub fn options(&self) -> Option<&Options> {
         match self {
             Self::Rlock(command) => Some(&command.options),
@@ -115,25 +115,25 @@ impl LockCommand {
         }
     }
 
-    /// Whether it may take a lock.
+    /// Returns whether the command may acquire a lock.
     pub fn takes(&self) -> bool {
         self.options().is_some() || matches!(self, Self::Adopted(command) if command.takes())
     }
 
-    /// Whether it may wait for a lock, and with it everything that its client sends after it.
+    /// Returns whether the command may wait for a lock, which also blocks the client's later requests.
     pub fn waits(&self) -> bool {
         self.options().is_some_and(Options::waits)
     }
 }
 
-/// The locks that a command names, none of them twice. Cheap to clone.
+/// The locks that a command refers to, without duplicates. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Resources {
-    /// It names none.
+    /// No lock.
     None,
-    /// One.
+    /// A single lock.
     One(Resource),
-    /// Several.
+    /// The locks of a multi-lock command.
     Several(Arc<[Resource]>),
 }
 
@@ -149,37 +149,35 @@ impl Deref for Resources {
     }
 }
 
-/// What configuration says about the arguments of lock commands.
+/// Configured limits on the arguments of lock commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandLimits {
-    /// Longest name of a lock, in bytes.
+    /// Maximum length of a lock name, in bytes.
     pub key_bytes: usize,
-    /// The largest ttl that may be granted now.
+    /// Maximum TTL that may currently be granted.
     pub max_ttl: Ttl,
-    /// The largest by configuration, which is in force when every primary has learnt it.
+    /// Configured maximum TTL. It takes effect once every primary has recorded it.
     pub configured_max_ttl: Ttl,
-    /// The smallest ttl that leaves any validity after drift, in milliseconds.
+    /// Minimum TTL that leaves any validity after the clock drift allowance, in milliseconds.
     pub smallest_ttl_ms: u64,
-    /// The longest time that a client may wait for a lock.
+    /// Maximum time that a client may wait for a lock.
     pub max_wait: Duration,
 }
 
 impl CommandLimits {
-    /// The limits under this allowance for drifting clocks.
+    /// Creates the limits, deriving the minimum TTL from `drift`.
     pub fn new(key_bytes: usize, max_ttl: Ttl, drift: Drift, max_wait: Duration) -> Self {
         Self { key_bytes, max_ttl, configured_max_ttl: max_ttl, smallest_ttl_ms: drift.smallest_ttl_ms(), max_wait }
     }
 }
 
-/// A validity as clients read it.
+/// Encodes a validity as an integer reply in milliseconds.
 fn milliseconds(validity: Validity) -> Reply {
-    // At most the largest ttl, a day.
+    // Cannot overflow: a validity is at most the maximum TTL of one day.
     Reply::Integer(i64::try_from(validity.as_millis()).unwrap_or(i64::MAX))
 }
 
-// A cursor over the arguments of one command, from left to right: the first mistake is the one that is reported.
-
-/// The arguments behind a command's name that have not been read yet.
+/// A cursor that parses a command's arguments from left to right, so that the first error is the one reported.
 #[derive(Debug)]
 struct ArgumentCursor<'a> {
     command: &'static str,
@@ -187,28 +185,28 @@ struct ArgumentCursor<'a> {
 }
 
 impl<'a> ArgumentCursor<'a> {
-    /// All arguments of the command `command`, which is named in errors.
+    /// Creates a cursor over `arguments`, which exclude the command name. `command` is used in error messages.
     fn new(command: &'static str, arguments: &'a [Bytes]) -> Self {
         Self { command, rest: arguments.iter() }
     }
 
-    /// The next argument, which the command cannot do without. Arity is checked before commands are parsed, so that
-    /// the error is for callers that did not.
+    /// Returns the next argument, which is required. Arity is normally checked before parsing, so the error only
+    /// reaches callers that skip that check.
     fn required(&mut self) -> Result<&'a Bytes, CommandError> {
         self.rest.next().ok_or(CommandError::Arity(self.command))
     }
 
-    /// The next option word, `None` behind the last argument.
+    /// Returns the next option keyword, or `None` if no arguments are left.
     fn option(&mut self) -> Option<&'a Bytes> {
         self.rest.next()
     }
 
-    /// The value of an option: the word behind it, whatever it says.
+    /// Returns the next argument as an option's value, even if it looks like a keyword.
     fn value(&mut self) -> Result<&'a Bytes, CommandError> {
         self.rest.next().ok_or(CommandError::Syntax)
     }
 
-    /// Whether the next argument is this word, in any case; if so, it has been read.
+    /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
     fn next_is(&mut self, word: &[u8]) -> bool {
         let is_next = self.rest.as_slice().first().is_some_and(|next| next.eq_ignore_ascii_case(word));
         if is_next {
@@ -217,7 +215,7 @@ impl<'a> ArgumentCursor<'a> {
         is_next
     }
 
-    /// The next arguments as a number and so many names of locks, none of them twice.
+    /// Parses a count followed by that many distinct lock names.
     fn resources(&mut self, limits: &CommandLimits) -> Result<Arc<[Resource]>, CommandError> {
         let count = integer(self.required()?).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
         if count == 0 {
@@ -238,17 +236,17 @@ impl<'a> ArgumentCursor<'a> {
         Ok(resources.into())
     }
 
-    /// The next argument as the name of a lock.
+    /// Parses the next argument as a lock name.
     fn resource(&mut self, limits: &CommandLimits) -> Result<Resource, CommandError> {
         Ok(Resource::new(self.required()?, limits.key_bytes)?)
     }
 
-    /// The next argument as a token.
+    /// Parses the next argument as a token.
     fn token(&mut self) -> Result<Token, CommandError> {
         Ok(Token::new(self.required()?)?)
     }
 
-    /// The next argument as a ttl in milliseconds.
+    /// Parses the next argument as a TTL in milliseconds.
     fn ttl(&mut self, limits: &CommandLimits) -> Result<Ttl, CommandError> {
         let millis = integer(self.required()?).ok_or(CommandError::Integer)?;
         let allowed = u64::try_from(millis).ok().filter(|&millis| millis >= limits.smallest_ttl_ms);
@@ -263,7 +261,7 @@ impl<'a> ArgumentCursor<'a> {
         }
     }
 
-    /// Checks that a lock of this ttl can be renewed in time.
+    /// Checks that `ttl` is long enough for a session lock to be renewed in time.
     fn check_session_ttl(&self, ttl: Ttl, limits: &CommandLimits) -> Result<(), CommandError> {
         let smallest_ms = SESSION_TTL_MS.max(limits.smallest_ttl_ms);
         if ttl.as_millis() >= smallest_ms {
@@ -273,14 +271,14 @@ impl<'a> ArgumentCursor<'a> {
         Err(CommandError::TtlRange { command: self.command, smallest_ms, largest_ms })
     }
 
-    /// The value of WAIT.
+    /// Parses the value of the `WAIT` option.
     fn wait(&mut self, limits: &CommandLimits) -> Result<Duration, CommandError> {
         let millis = integer(self.value()?).ok_or(CommandError::Timeout)?;
         let wait = u64::try_from(millis).map(Duration::from_millis).map_err(|_| CommandError::TimeoutNegative)?;
         if wait > limits.max_wait { Err(CommandError::TimeoutRange(limits.max_wait)) } else { Ok(wait) }
     }
 
-    /// The end: what is left belongs to nobody.
+    /// Returns an arity error if any arguments are left.
     fn finish(mut self) -> Result<(), CommandError> {
         if self.rest.next().is_none() { Ok(()) } else { Err(CommandError::Arity(self.command)) }
     }
@@ -295,13 +293,13 @@ mod tests_support {
     use super::CommandLimits;
     use crate::lock::{Drift, Ttl};
 
-    /// The limits of a proxy with nothing but defaults.
+    /// Returns the limits of the default configuration.
     pub(super) fn limits() -> CommandLimits {
         let max_ttl = Ttl::from_millis(60_000).expect("in range");
         CommandLimits::new(4_096, max_ttl, Drift::from_parts_per_million(10_000), Duration::from_secs(3_600))
     }
 
-    /// Words as a request carries them.
+    /// Splits `line` at spaces into request arguments.
     pub(super) fn words(line: &str) -> Vec<Bytes> {
         line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
     }
@@ -328,7 +326,7 @@ mod args_tests {
     }
 
     #[test]
-    fn a_ttl_has_two_ways_to_be_wrong() {
+    fn ttl_must_be_an_integer_in_range() {
         let ttl = |word: &str| ArgumentCursor::new("rlock", &words(word)).ttl(&limits()).map(Ttl::as_millis);
         for word in ["", "x", "4.0", "04", "+4", "18446744073709551616"] {
             assert_eq!(ttl(word), Err(CommandError::Integer), "{word:?}");
@@ -342,12 +340,12 @@ mod args_tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(number: i64) {
+        fn formatted_integers_round_trip(number: i64) {
             prop_assert_eq!(integer(number.to_string().as_bytes()), Some(number));
         }
 
         #[test]
-        fn what_is_read_is_written_in_no_other_way(text in "[-+ 0-9]{0,21}") {
+        fn only_canonical_integers_are_parsed(text in "[-+ 0-9]{0,21}") {
             if let Some(number) = integer(text.as_bytes()) {
                 prop_assert_eq!(number.to_string(), text);
             }

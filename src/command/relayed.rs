@@ -1,34 +1,34 @@
-//! What is known of the commands that go to the upstream: one table of their names, which says of each
+//! The table of relayed commands. For each command name it records:
 //!
-//! - what it does to its connection ([`Effect`]). Nearly all commands do nothing of the kind: one reply comes, and that is it.
-//!   The others open transactions, bring messages unasked, switch replies off or end the protocol; the proxy, which counts
-//!   replies, must know them;
-//! - what it leaves there ([`LeftState`]). A connection to the upstream may be replaced by another, or done without, as long as
-//!   nothing lives in it that only it has: a selected database, a password that was shown, a subscription, a watched key;
-//! - what it is about ([`Topic`]), where the relay treats it apart from commands on data;
-//! - where its keys are ([`Places`]), by which commands on adopted locks are found.
+//! - its effect on the reply stream ([`Effect`]). Nearly all commands just produce one reply. The others open
+//!   transactions, cause unsolicited messages, switch replies off or leave the protocol, which the proxy must know
+//!   because it counts replies;
+//! - the connection state that it leaves ([`LeftState`]). An upstream connection can be replaced or dropped only while
+//!   it holds no state of its own, such as a selected database, an authentication, a subscription or a watched key;
+//! - its category ([`Topic`]), if the relay treats it differently from data commands;
+//! - the positions of its keys ([`Places`]), which are used to detect commands on adopted locks.
 //!
-//! Commands are recognized by their first words, so that nothing of a request needs to be decoded. The table has those of
-//! Redis 8, Valkey 9 and Dragonfly 1.40. Whatever is not in it counts as leaving a state, and as having one key, its first
-//! argument: a command that is newer than this table costs a client its connection where it could have kept it, never its state.
+//! Commands are recognized by their first words, so requests need not be decoded. The table covers Redis 8, Valkey 9
+//! and Dragonfly 1.40. An unknown command is assumed to leave state and to have its first argument as its only key. At
+//! worst, a newer command therefore causes an unnecessary disconnect, never a silent loss of state.
 
 use crate::protocol::{Head, Version};
 
-/// All that the table says of one request, looked up once.
+/// The classification of one relayed request, from a single table lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Relayed {
-    /// What it does to its connection.
+    /// The effect on the reply stream.
     pub effect: Effect,
-    /// What it leaves there, if it is accepted.
+    /// The connection state that the request leaves if it succeeds.
     pub left: LeftState,
-    /// What it is about.
+    /// The command's category.
     pub topic: Topic,
 }
 
-/// What a command is about, where its effect does not say enough.
+/// Category of a command, for distinctions that `Effect` does not make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Topic {
-    /// Data, the server as a whole, or something unknown.
+    /// A data command, a server-wide command or an unknown command.
     Other,
     /// `AUTH`
     Auth,
@@ -36,25 +36,25 @@ pub enum Topic {
     Hello,
     /// `SELECT`
     Select,
-    /// `CLIENT`: the connection, whatever else it asks.
+    /// Any other `CLIENT` subcommand.
     Client,
-    /// `CLIENT ID`: who asks may name the connection by it.
+    /// `CLIENT ID`. The client may later refer to the connection by this ID.
     ClientId,
-    /// `CLIENT SETNAME`: somebody may look for the connection by it.
+    /// `CLIENT SETNAME`. Other clients may look the connection up by this name.
     ClientName,
-    /// What ends a script, or looks at it, while the server refuses everything else.
+    /// A command that stops or inspects a running script, and is accepted while the server is busy with it.
     Kill,
     /// `WATCH`
     Watch,
-    /// `UNWATCH`, and those that end a transaction: no key is watched behind them.
+    /// `UNWATCH` and the commands that end a transaction, all of which clear the watched keys.
     Unwatch,
-    /// `WAIT`, `WAITAOF`: how durable the writes of the same connection are.
+    /// `WAIT` and `WAITAOF`, which wait for the durability of writes made on the same connection.
     OwnWrites(Durability),
-    /// A search, which runs beside other clients' commands for as long as it takes.
+    /// A search (`FT.*`), which may run for a long time, concurrently with other clients' commands.
     Search,
 }
 
-/// Where a client waits for its writes to arrive. A write that reaches the append-only file also reaches the replicas.
+/// The durability that a client waits for. A write that reaches the append-only file also reaches the replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Durability {
     /// `WAIT`
@@ -64,7 +64,7 @@ pub enum Durability {
 }
 
 impl Relayed {
-    /// Looks up the request that begins so.
+    /// Classifies the request that starts with `head`.
     #[inline]
     pub fn of(head: &Head) -> Self {
         let KnownCommand { does, leaves, topic, .. } = KnownCommand::of(head.word(0));
@@ -77,7 +77,7 @@ impl Relayed {
         Self { effect: Effect::by(does, head), left: LeftState::by(leaves, head), topic }
     }
 
-    /// Whether the table needs another word behind those of `head`.
+    /// Returns whether classifying the request needs one more word than `head` has.
     #[inline]
     pub fn wants_word(head: &Head) -> bool {
         KnownCommand::on_connection(head.word(0)).is_some_and(|known| match known {
@@ -90,7 +90,8 @@ impl Relayed {
         })
     }
 
-    /// Whether clients say this when they open a connection, before the command for which they open it.
+    /// Returns whether this is a handshake command, which clients send on a new connection before their first real
+    /// command.
     pub fn introduces(self) -> bool {
         matches!(
             self.topic,
@@ -98,19 +99,21 @@ impl Relayed {
         )
     }
 
-    /// Whether it makes its connection another for good, if it is accepted. Transactions and subscriptions end.
+    /// Returns whether the command permanently changes the connection's state if it succeeds. Transactions and
+    /// subscriptions do not count, since they end.
     pub fn identifies(self) -> bool {
         self.left == LeftState::Connection
             && !matches!(self.topic, Topic::Watch | Topic::ClientId | Topic::Kill)
             && !matches!(self.effect, Effect::Multi | Effect::Subscribe(..))
     }
 
-    /// Whether the table knows no more of it than of any name.
+    /// Returns whether the command has the default classification for names that are not in the table.
     pub fn is_unknown(self) -> bool {
         self == Self { effect: Effect::None, left: LeftState::Connection, topic: Topic::Other }
     }
 
-    /// Whether it may stand between the requests of others: one reply, no state, and no waiting.
+    /// Returns whether the command is safe on a shared connection: it has one reply, leaves no state and does not
+    /// block.
     pub fn is_plain(self) -> bool {
         self.effect == Effect::None
             && self.left == LeftState::Nothing
@@ -118,12 +121,12 @@ impl Relayed {
     }
 }
 
-/// What a command does to its connection, as far as the proxy has to know.
+/// A command's effect on the reply stream and the connection's mode, as far as the proxy must track it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// One reply.
     None,
-    /// One reply, which may take for ever.
+    /// One reply, but the command may block indefinitely.
     Blocks,
     /// `MULTI`
     Multi,
@@ -135,13 +138,13 @@ pub enum Effect {
     Reset,
     /// `QUIT`
     Quit,
-    /// `HELLO`, with the version that it asks for.
+    /// `HELLO`, with the requested protocol version.
     Hello(Option<Version>),
     /// `AUTH`
     Authenticate,
-    /// `SUBSCRIBE` and its kin: one confirmation for each of so many names.
+    /// `SUBSCRIBE` or a variant, with the number of channels or patterns. Each gets one confirmation.
     Subscribe(Class, u64),
-    /// `UNSUBSCRIBE` and its kin; no name stands for all.
+    /// `UNSUBSCRIBE` or a variant, with the number of channels or patterns. Zero means all.
     Unsubscribe(Class, u64),
     /// `CLIENT REPLY ON`
     RepliesOn,
@@ -149,15 +152,15 @@ pub enum Effect {
     RepliesOff,
     /// `CLIENT REPLY SKIP`
     SkipNext,
-    /// `REPLCONF ACK`, `REPLCONF GETACK`: no reply, as between servers.
+    /// `REPLCONF ACK` and `REPLCONF GETACK`, which belong to the replication protocol and get no reply.
     Unanswered,
     /// `MONITOR`
     Monitor,
-    /// `SYNC`, `PSYNC`: what follows is another protocol.
+    /// `SYNC` and `PSYNC`, which switch the connection to the replication protocol.
     Replicate,
 }
 
-/// What is subscribed to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// `SUBSCRIBE`
@@ -169,14 +172,14 @@ pub enum Class {
 }
 
 impl Effect {
-    /// The effect of the request that begins so.
+    /// Returns the effect of the request that starts with `head`.
     pub fn of(head: &Head) -> Self {
         Self::by(KnownCommand::of(head.word(0)).does, head)
     }
 
     #[inline]
     fn by(does: Does, head: &Head) -> Self {
-        // Without a name to subscribe to it is an error, which is one reply.
+        // Subscribing without a channel produces one error reply.
         let names = head.words.saturating_sub(1);
         match does {
             Does::Always(effect) => effect,
@@ -193,28 +196,28 @@ impl Effect {
                 b"skip" => Self::SkipNext,
                 _ => Self::None,
             },
-            // With a name that lacks its value it is an error, which is one reply.
+            // An option without a value produces one error reply.
             Does::Replconf if matches!(head.word(1), b"ack" | b"getack") && head.words % 2 == 1 => Self::Unanswered,
             Does::Client | Does::Replconf => Self::None,
         }
     }
 }
 
-/// What a request leaves in the connection that it is sent over.
+/// The state that a request leaves in its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum LeftState {
-    /// Nothing: another connection would answer the next request as well. `WAIT` alone looks back, at what was written
-    /// over the same connection.
+    /// No state: the next request could use any connection. Only `WAIT` and `WAITAOF` depend on earlier writes on the
+    /// same connection.
     #[default]
     Nothing,
-    /// What the proxy knows of the client, and can say again for it: its protocol, its name, its library.
+    /// Handshake state that the proxy tracks and can replay: protocol version, client name and library.
     Greeting,
-    /// Something that ends with the connection.
+    /// State that is lost when the connection closes.
     Connection,
 }
 
 impl LeftState {
-    /// What the request that begins so leaves, if it is accepted.
+    /// Returns the state that the request starting with `head` leaves if it succeeds.
     pub fn of(head: &Head) -> Self {
         Self::by(KnownCommand::of(head.word(0)).leaves, head)
     }
@@ -223,13 +226,13 @@ impl LeftState {
     fn by(leaves: Leaves, head: &Head) -> Self {
         match leaves {
             Leaves::Always(left) => left,
-            // With AUTH, and where it cannot be seen whether there is one, it says who the client is.
+            // Any other form of HELLO contains AUTH or may do so, and therefore changes the connection's user.
             Leaves::Hello if head.words <= 2 || (head.words == 4 && head.word(2) == b"setname") => Self::Greeting,
             Leaves::Client => match head.word(1) {
                 b"setname" | b"setinfo" => Self::Greeting,
                 b"getname" | b"getredir" | b"help" | b"info" | b"kill" | b"list" | b"pause" | b"trackinginfo"
                 | b"unblock" | b"unpause" => Self::Nothing,
-                // ID among them: who asks for it will name this connection by it.
+                // This includes ID, since the client will later refer to this connection by its ID.
                 _ => Self::Connection,
             },
             Leaves::Script if !matches!(head.word(1), b"debug" | b"") => Self::Nothing,
@@ -238,43 +241,43 @@ impl LeftState {
     }
 }
 
-/// Where the keys of a command are.
+/// The positions of a command's keys among its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Places {
-    /// There are none.
+    /// No keys.
     Nowhere,
-    /// This argument alone; the first is 1.
+    /// One key, at this position. The first argument is 1.
     One(u64),
-    /// The first two.
+    /// The first two arguments.
     Two,
-    /// All from this one on.
+    /// All arguments from this position on.
     From(u64),
-    /// All but the last.
+    /// All arguments except the last.
     AllButLast,
-    /// Each of which a value follows.
+    /// Alternating keys and values.
     Pairs,
-    /// As many as this argument says, behind it.
+    /// A key count at this position, followed by the keys.
     Counted(u64),
-    /// The first, and as many as the second says, behind it.
+    /// A destination key, then a key count, then the keys.
     TargetAndCounted,
-    /// As many as the first says, each with a value behind it.
+    /// A count, followed by that many key-value pairs.
     CountedPairs,
-    /// The first, and what stands behind this word, or one that begins so.
+    /// The first argument, and the argument after any keyword with this prefix.
     FirstAndBehind(&'static [u8]),
-    /// The first half of what stands behind STREAMS.
+    /// The first half of the arguments after `STREAMS`.
     Streams,
-    /// The third, and all behind KEYS.
+    /// The third argument, and all arguments after `KEYS`.
     Migrate,
 }
 
 impl Places {
-    /// The places of a command by its name, in lower case.
+    /// Returns the key positions for a lowercase command name.
     pub(super) fn of(name: &[u8]) -> Self {
         KnownCommand::of(name).keys
     }
 }
 
-/// One line of the table.
+/// One row of the command table.
 #[derive(Debug, Clone, Copy)]
 struct KnownCommand {
     does: Does,
@@ -283,7 +286,7 @@ struct KnownCommand {
     topic: Topic,
 }
 
-/// What a command does to its connection: always the same, or what its next words say.
+/// How to determine a command's `Effect`: it is either fixed or depends on the arguments.
 #[derive(Debug, Clone, Copy)]
 enum Does {
     Always(Effect),
@@ -294,7 +297,7 @@ enum Does {
     Replconf,
 }
 
-/// What it leaves there.
+/// How to determine a command's `LeftState`: it is either fixed or depends on the arguments.
 #[derive(Debug, Clone, Copy)]
 enum Leaves {
     Always(LeftState),
@@ -326,17 +329,17 @@ impl KnownCommand {
         Self { topic, ..self }
     }
 
-    /// The table, by names in lower case.
+    /// Looks up a lowercase command name.
     #[inline]
     fn of(name: &[u8]) -> Self {
         Self::on_connection(name).unwrap_or_else(|| Self::on_data(name))
     }
 
-    /// The part of the table that is about the connection.
+    /// Looks up commands that affect the connection.
     #[inline]
     fn on_connection(name: &[u8]) -> Option<Self> {
         Some(match name {
-            // They end what MULTI, WATCH and SUBSCRIBE have left.
+            // These clear the state left by MULTI, WATCH and SUBSCRIBE.
             b"discard" => Self::ending(Does::Always(Effect::Discard)).about(Topic::Unwatch),
             b"exec" => Self::ending(Does::Always(Effect::Exec)).about(Topic::Unwatch),
             b"quit" => Self::ending(Does::Always(Effect::Quit)),
@@ -345,7 +348,7 @@ impl KnownCommand {
             b"unsubscribe" => Self::ending(Does::Unsubscribe(Class::Channel)),
             b"punsubscribe" => Self::ending(Does::Unsubscribe(Class::Pattern)),
             b"sunsubscribe" => Self::ending(Does::Unsubscribe(Class::Shard)),
-            // They leave something in the connection, or may do so.
+            // These leave connection state, or may do so.
             b"auth" => Self::leaving(Does::Always(Effect::Authenticate)).about(Topic::Auth),
             b"multi" => Self::leaving(Does::Always(Effect::Multi)),
             b"monitor" => Self::leaving(Does::Always(Effect::Monitor)),
@@ -360,7 +363,7 @@ impl KnownCommand {
             b"select" => Self::leaving(ONE_REPLY).about(Topic::Select),
             b"watch" => Self { keys: Places::From(1), ..Self::leaving(ONE_REPLY) }.about(Topic::Watch),
             b"debug" | b"pfdebug" => Self { keys: Places::One(2), ..Self::leaving(ONE_REPLY) },
-            // Their next words say what they leave.
+            // The state that these leave depends on their arguments.
             b"hello" => Self { leaves: Leaves::Hello, ..Self::leaving(Does::Hello) }.about(Topic::Hello),
             b"client" => Self { leaves: Leaves::Client, ..Self::leaving(Does::Client) }.about(Topic::Client),
             b"function" | b"script" => Self { leaves: Leaves::Script, ..Self::leaving(ONE_REPLY) },
@@ -368,11 +371,11 @@ impl KnownCommand {
         })
     }
 
-    /// The part of the table that is about data and about the server as a whole.
+    /// Looks up data commands and server-wide commands, and supplies the default for unknown names.
     #[inline]
     fn on_data(name: &[u8]) -> Self {
         match name {
-            // On data: one reply at once, and nothing stays.
+            // Data commands: one immediate reply and no connection state.
             b"append" | b"bitcount" | b"bitfield" | b"bitfield_ro" | b"bitpos" | b"decr" | b"decrby" | b"delex"
             | b"delifeq" | b"digest" | b"dump" | b"expire" | b"expireat" | b"expiretime" | b"fieldexpire"
             | b"fieldttl" | b"geoadd" | b"geodist" | b"geohash" | b"geopos" | b"georadius_ro" | b"geosearch"
@@ -406,14 +409,14 @@ impl KnownCommand {
             b"lmpop" | b"sintercard" | b"zdiff" | b"zinter" | b"zintercard" | b"zmpop" | b"zunion" => {
                 Self::plain(Places::Counted(1))
             }
-            // A script's SELECT ends with the script; on a shared connection the relay sees to that.
+            // A SELECT in a script does not outlive the script. On a shared connection the relay enforces this.
             b"eval" | b"eval_ro" | b"evalsha" | b"evalsha_ro" | b"fcall" | b"fcall_ro" => {
                 Self::plain(Places::Counted(2))
             }
             b"zdiffstore" | b"zinterstore" | b"zunionstore" => Self::plain(Places::TargetAndCounted),
             b"georadius" | b"georadiusbymember" | b"sort" => Self::plain(Places::FirstAndBehind(b"store")),
             b"migrate" => Self::plain(Places::Migrate),
-            // They may wait for ever.
+            // These may block indefinitely.
             b"blpop" | b"brpop" | b"bzpopmax" | b"bzpopmin" => Self::blocking(Places::AllButLast),
             b"blmove" | b"blmovem" | b"brpoplpush" => Self::blocking(Places::Two),
             b"ts.read" => Self::blocking(Places::One(1)),
@@ -421,7 +424,7 @@ impl KnownCommand {
             b"xread" | b"xreadgroup" => Self::blocking(Places::Streams),
             b"wait" => Self::blocking(Places::Nowhere).about(Topic::OwnWrites(Durability::Replicas)),
             b"waitaof" => Self::blocking(Places::Nowhere).about(Topic::OwnWrites(Durability::AppendOnlyFile)),
-            // On the server as a whole.
+            // Server-wide commands.
             b"acl" | b"bgrewriteaof" | b"bgsave" | b"command" | b"commandlog" | b"config" | b"dbsize" | b"echo"
             | b"flushall" | b"flushdb" | b"info" | b"keys" | b"lastsave" | b"latency" | b"lolwut" | b"ping"
             | b"publish" | b"pubsub" | b"randomkey" | b"role" | b"save" | b"scan" | b"slowlog" | b"spublish"
@@ -433,8 +436,8 @@ impl KnownCommand {
     }
 }
 
-/// Whether this is a command of a common module that replies immediately and leaves no state. The module's prefix alone proves
-/// nothing: `TS.READ` blocks.
+/// Returns whether this is a command of a common module that replies immediately and leaves no state. The module's
+/// prefix alone proves nothing: `TS.READ` blocks.
 #[rustfmt::skip]
 fn is_plain_module_command(name: &[u8]) -> bool {
     let mut parts = name.splitn(2, |byte| *byte == b'.');
@@ -486,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_change_their_connection_are_known_in_any_case() {
+    fn effects_are_recognized_case_insensitively() {
         for (line, expected) in [
             ("MULTI", Effect::Multi),
             ("Exec", Effect::Exec),
@@ -513,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn all_others_are_answered_by_one_reply() {
+    fn other_commands_have_one_reply() {
         for line in [
             "GET a",
             "SET a b",
@@ -540,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_the_connection_has_is_known() {
+    fn stateful_commands_are_recognized() {
         for line in [
             "SELECT 3",
             "SELECT 0",
@@ -576,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_counts_as_leaving_a_state() {
+    fn unknown_commands_count_as_stateful() {
         for line in
             ["DEBUG SLEEP 0", "NEWCOMMAND a", "CLIENT NEWSUBCOMMAND", "ATTACH.SESSION 1", "JSON.NEW a", "GETX", ""]
         {
@@ -585,14 +588,14 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_can_be_said_again() {
+    fn handshake_commands_leave_replayable_state() {
         for line in ["HELLO", "HELLO 3", "hello 2 setname me", "CLIENT SETNAME me", "CLIENT SETINFO LIB-NAME x"] {
             assert_eq!(left(line), LeftState::Greeting, "{line}");
         }
     }
 
     #[test]
-    fn commands_on_data_and_on_the_server_leave_nothing() {
+    fn data_and_server_commands_leave_no_state() {
         for line in [
             "GET a",
             "set a b",
