@@ -1,9 +1,9 @@
-//! How a server is named: `host:port`, `[::1]:6379`, `redis://user:password@host/db`, `unix:/path`; with TLS
+//! Parses server addresses: `host:port`, `[::1]:6379`, `redis://user:password@host/db`, `unix:/path` and, with TLS,
 //! `rediss://host/?ca_file=/path`.
 //!
-//! Two spellings of one address are one address (hosts in lower case, IPv6 in its canonical form), since a primary
-//! that is named twice must not vote twice. Names are not resolved here. Errors never quote the text, since any
-//! part of it may be a password: the port of `redis://user:password`, or a whole entry where a comma in a password split a list.
+//! Addresses are normalized (lowercase hosts, canonical IPv6), since a primary that is listed twice must not vote
+//! twice. Host names are not resolved here. Errors never quote the input, since any part of it may be a password: the
+//! port of `redis://user:password`, or a whole entry if a comma in a password split a list.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -20,11 +20,11 @@ use crate::tls::{ClientTls, ServerTls};
 /// Where a server listens, without credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Address {
-    /// A host's name or IP address, and a port.
+    /// A host name or IP address, and a port.
     Tcp {
-        /// An IPv6 host stands without its brackets.
+        /// The host. IPv6 addresses are stored without brackets.
         host: String,
-        /// 0 only for listening: any free port.
+        /// The port. 0 is valid only for listeners, and means any free port.
         port: u16,
     },
     /// A Unix-domain socket's absolute path.
@@ -32,7 +32,8 @@ pub enum Address {
 }
 
 impl Address {
-    /// Whether only this machine can reach it. A name other than `localhost` may stand for anything.
+    /// Returns whether the address is reachable only from this machine. Host names other than `localhost` count as
+    /// remote, since they may resolve to anything.
     pub fn is_local(&self) -> bool {
         match self {
             Self::Tcp { host, .. } => {
@@ -44,7 +45,7 @@ impl Address {
 }
 
 impl fmt::Display for Address {
-    /// As errors and logs name it: `10.0.0.2:6379`, `[::1]:6379`, `unix:/run/dragonfly.sock`.
+    /// Formats the address for errors and logs: `10.0.0.2:6379`, `[::1]:6379`, `unix:/run/dragonfly.sock`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp { host, port } if host.contains(':') => write!(f, "[{host}]:{port}"),
@@ -54,7 +55,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// Why a text is no address: what is wrong with it and what would be right.
+/// An invalid address. The message states the problem and the correct form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AddressError(String);
@@ -72,7 +73,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, AddressError> {
 impl FromStr for Address {
     type Err = AddressError;
 
-    /// An address to listen on: no credentials, no database, no TLS.
+    /// Parses a listen address without credentials, database or TLS.
     fn from_str(text: &str) -> Result<Self, AddressError> {
         match Self::with_tls(text)? {
             (address, None) => Ok(address),
@@ -82,7 +83,7 @@ impl FromStr for Address {
 }
 
 impl Address {
-    /// An address to listen on, which may be `rediss://host:port/?cert_file=/path&key_file=/path`.
+    /// Parses a listen address, which may have the TLS form `rediss://host:port/?cert_file=/path&key_file=/path`.
     pub(super) fn with_tls(text: &str) -> Result<(Self, Option<Arc<ServerTls>>), AddressError> {
         let WrittenAddress { endpoint, options } = WrittenAddress::from_str(text)?;
         if endpoint.user.is_some() || endpoint.password.is_some() {
@@ -96,30 +97,31 @@ impl Address {
     }
 }
 
-/// A password; its `Debug` and `Display` show `<redacted>`. Its copies are one: a new password reaches all of them.
+/// A password whose `Debug` and `Display` print `<redacted>`. Clones share the value, so an update reaches all of them.
 #[derive(Clone)]
 pub struct Secret(Arc<RwLock<Arc<str>>>);
 
 impl Secret {
-    /// What is shown in place of a secret.
+    /// The placeholder that is printed instead of a secret.
     pub const REDACTED: &'static str = "<redacted>";
 
-    /// Rejected input as an error may quote it: hidden if it has the punctuation of a URL or a connection string.
+    /// Returns rejected input in a form that an error may quote. It is redacted if it has the punctuation of a URL or a
+    /// connection string.
     pub fn redact(text: &str) -> &str {
         if text.contains([':', '@', '=', ';', ',', '?', '&']) { Self::REDACTED } else { text }
     }
 
-    /// Hides the text where it is printed.
+    /// Wraps a password.
     pub fn new(secret: String) -> Self {
         Self(Arc::new(RwLock::new(secret.into())))
     }
 
-    /// The password itself, for the one who must send or compare it.
+    /// Returns the plain text, for sending or comparing it.
     pub fn expose(&self) -> Arc<str> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Has the other's text from now on, and with it every copy.
+    /// Replaces the password with that of `other`, in all clones.
     pub(super) fn renew(&self, other: &Self) {
         let text = other.expose();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = text;
@@ -149,22 +151,22 @@ impl fmt::Display for Secret {
 /// A server to connect to: address, credentials, database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Where it listens.
+    /// The server's address.
     pub address: Address,
-    /// The user to say with AUTH; the server's default user when there is none.
+    /// The user for `AUTH`, or `None` for the server's default user.
     pub user: Option<String>,
-    /// The password to say with AUTH; none: AUTH is not said.
+    /// The password for `AUTH`, or `None` to skip authentication.
     pub password: Option<Secret>,
-    /// The database to SELECT; 0 is where a connection begins.
+    /// The database to select. New connections start in database 0.
     pub database: u32,
-    /// With what to speak TLS there; `None`: not at all.
+    /// TLS settings, or `None` for plaintext.
     pub tls: Option<Arc<ClientTls>>,
-    /// By what the other proxies of a set know this primary, where that is not its address.
+    /// The name by which all proxies of a set identify this primary. If `None`, the address is used.
     pub name: Option<String>,
 }
 
 impl Endpoint {
-    /// A server without anything to say to it.
+    /// Creates an endpoint without credentials or TLS, in database 0.
     pub fn at(address: Address) -> Self {
         Self { address, user: None, password: None, database: 0, tls: None, name: None }
     }
@@ -173,7 +175,7 @@ impl Endpoint {
 impl FromStr for Endpoint {
     type Err = AddressError;
 
-    /// Any of the forms. A port that is 0 is taken as well: only a listener may have it, and only its caller knows.
+    /// Parses any address form. Port 0 is accepted: it is valid only for listeners, which is for the caller to check.
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let WrittenAddress { mut endpoint, options } = WrittenAddress::from_str(text)?;
         let tls = options.map(|options| client_options(&options)).transpose()?;
@@ -182,10 +184,10 @@ impl FromStr for Endpoint {
     }
 }
 
-/// An address as it was written, for whichever side it is.
+/// A parsed address whose TLS options have not yet been interpreted as client or server options.
 struct WrittenAddress {
     endpoint: Endpoint,
-    /// What stands behind the `?` of a `rediss://` address; `None`: there is no TLS.
+    /// The query parameters of a `rediss://` URL, or `None` without TLS.
     options: Option<Vec<(String, String)>>,
 }
 
@@ -205,7 +207,7 @@ impl WrittenAddress {
         match text.split_once("://") {
             Some(("redis", rest)) => Ok(Self { endpoint: url(rest, "redis")?, options: None }),
             Some(("rediss", rest)) => {
-                // Not before the last `@`: an unencoded `?` may stand in a password.
+                // Search for `?` only after the last `@`, since a password may contain an unencoded one.
                 let host = rest.rfind('@').unwrap_or(0);
                 let begin = rest.get(host..).and_then(|host_and_behind| host_and_behind.find('?'));
                 let (rest, options) = begin.map_or((rest, ""), |begin| rest.split_at(host + begin));
@@ -228,8 +230,9 @@ impl WrittenAddress {
 const CONNECTION_STRING: &str = "options of a connection string, such as `password=` and `ssl=`, are not supported; write \
                                  `redis://:password@host:port`, or `rediss://:password@host:port` for TLS";
 
-/// Whether the text has a password as other clients take it: `host:port,password=…`, `Password=…;`, `?auth=…`. With an `@` in
-/// the password, or after `unix:`, the rest would pass for an address, which is logged.
+/// Returns whether `text` has a password in the syntax of other clients: `host:port,password=…`, `Password=…;`,
+/// `?auth=…`. If the password contained an `@`, or followed `unix:`, part of it would otherwise be taken for the
+/// address, and logged.
 fn has_password_option(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     text.split([',', ';', '?', '&', '#', ' ']).filter_map(|option| option.split_once('=')).any(|(name, _)| {
@@ -238,7 +241,7 @@ fn has_password_option(text: &str) -> bool {
     })
 }
 
-/// `/run/redis.sock`, or `///run/redis.sock` of a URL.
+/// Parses a socket path: `/run/redis.sock`, or `///run/redis.sock` in URL form.
 fn unix(path: &str) -> Result<Address, AddressError> {
     let has_credentials = path.strip_prefix("//").is_some_and(|rest| !rest.starts_with('/') && rest.contains('@'));
     if has_credentials || (path.contains('?') && path.contains('=')) {
@@ -255,7 +258,7 @@ fn unix(path: &str) -> Result<Address, AddressError> {
     }
 }
 
-/// One of the options behind a `?`: `name=value`.
+/// Parses one `name=value` query parameter.
 fn option(text: &str) -> Result<(String, String), AddressError> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), decode(value, "option")?.unwrap_or_default())),
@@ -263,9 +266,9 @@ fn option(text: &str) -> Result<(String, String), AddressError> {
     }
 }
 
-/// What follows `redis://`: `[user:password@]host[:port][/database]`.
+/// Parses the part of a URL after the scheme: `[user:password@]host[:port][/database]`.
 fn url(rest: &str, scheme: &str) -> Result<Endpoint, AddressError> {
-    // The last `@`: an unencoded one in a password is a common slip, and harmless.
+    // Split at the last `@`: an unencoded one in a password is a common and harmless mistake.
     let (credentials, rest) = rest.rsplit_once('@').map_or((None, rest), |(before, after)| (Some(before), after));
     let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
     if place.contains(['?', '#']) || path.contains(['?', '#']) {
@@ -290,7 +293,7 @@ fn url(rest: &str, scheme: &str) -> Result<Endpoint, AddressError> {
     Ok(Endpoint { address: host_and_port(place, Some(6379))?, user, password, database, tls: None, name: None })
 }
 
-/// Percent-decoded; `None` when it is empty.
+/// Percent-decodes `text`. Returns `None` if it is empty. `what` names the field in errors.
 fn decode(text: &str, what: &str) -> Result<Option<String>, AddressError> {
     let valid = text.split('%').skip(1).all(|code| code.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2);
     match percent_decode_str(text).decode_utf8() {
@@ -300,7 +303,7 @@ fn decode(text: &str, what: &str) -> Result<Option<String>, AddressError> {
     }
 }
 
-/// `host:port`, where the port may be left out if there is a default.
+/// Parses `host:port`. The port is optional if there is a `default_port`.
 fn host_and_port(text: &str, default_port: Option<u16>) -> Result<Address, AddressError> {
     let (host, port) = if let Some(inside) = text.strip_prefix('[') {
         let Some((host, after)) = inside.split_once(']') else {

@@ -10,7 +10,7 @@ fn endpoint(text: &str) -> Result<Endpoint, String> {
 }
 
 #[test]
-fn every_form_of_an_address_is_understood() {
+fn every_address_form_is_parsed() {
     for (text, address) in [
         ("host:1", tcp("host", 1)),
         (" Host.Example:65535 ", tcp("host.example", 65535)),
@@ -37,7 +37,7 @@ fn credentials_and_database_are_percent_decoded() {
         ("redis://u@h", Some("u"), None, 0),
         ("redis://:@h", None, None, 0),
         ("redis://a%3Ab:p%40%25%2f%C3%BC@h:1/4294967295", Some("a:b"), Some("p@%/ü"), u32::MAX),
-        // Not encoded, and still what was meant.
+        // Unencoded special characters still parse as intended.
         ("redis://u:p@ss/w:rd@h", Some("u"), Some("p@ss/w:rd"), 0),
     ] {
         let endpoint = endpoint(text).expect(text);
@@ -51,7 +51,7 @@ fn credentials_and_database_are_percent_decoded() {
 }
 
 #[test]
-fn what_is_no_address_is_told_what_would_be_one() {
+fn invalid_address_error_shows_the_correct_form() {
     for (text, expected) in [
         ("", "write `host:port`"),
         ("host", "the address has no port; write `host:port`, as in `127.0.0.1:6379`"),
@@ -93,7 +93,7 @@ fn what_is_no_address_is_told_what_would_be_one() {
 }
 
 #[test]
-fn an_error_never_quotes_what_may_be_a_password() {
+fn errors_never_quote_a_possible_password() {
     for text in [
         "redis://u:hidden",
         "redis://u:hidden/0",
@@ -116,7 +116,7 @@ fn an_error_never_quotes_what_may_be_a_password() {
 }
 
 #[test]
-fn an_address_to_listen_on_has_neither_credentials_nor_database() {
+fn listen_address_rejects_credentials_and_database() {
     let listen = |text: &str| text.parse::<Address>().map_err(|error| error.to_string());
     assert_eq!(listen("redis://host"), Ok(tcp("host", 6379)));
     assert_eq!(listen("host:0"), Ok(tcp("host", 0)));
@@ -125,7 +125,7 @@ fn an_address_to_listen_on_has_neither_credentials_nor_database() {
 }
 
 #[test]
-fn what_tls_needs_stands_behind_the_address() {
+fn tls_options_are_parsed_from_the_query() {
     let tls = |text: &str| endpoint(text).expect(text).tls.map(|tls| tls.files().clone());
     assert_eq!(tls("redis://host"), None);
     assert_eq!(tls("rediss://host:1/2"), Some(ClientFiles::default()));
@@ -149,7 +149,7 @@ fn what_tls_needs_stands_behind_the_address() {
 }
 
 #[test]
-fn an_address_reads_back_what_it_shows() {
+fn displayed_address_round_trips() {
     for text in ["host:1", "[::1]:1", "unix:/run/a b", "[fe80::1%eth0]:1"] {
         assert_eq!(text.parse::<Address>().expect(text).to_string(), text);
     }

@@ -1,7 +1,8 @@
-//! What is wrong with a configuration, and where: a place, a key, a sentence.
+//! Configuration errors and warnings, each with a location, a key and a message.
 //!
-//! An operator should be able to mend everything in one go, so problems are collected and reported together,
-//! one per line. A sentence says what was wrong and what would be right; it never quotes a value that may be a secret.
+//! Problems are collected and reported together, one per line, so that an operator can fix them all in one pass. A
+//! message states the problem and the correct form, and never quotes a value that may be a secret. For unknown keys and
+//! variables it suggests the closest known name.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,16 +11,16 @@ use super::address::Secret;
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
 use super::raw::Raw;
 
-/// Where a value came from, as errors, warnings and `check` name it.
+/// The source of a value, as shown in errors, warnings and the output of `check`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Location {
-    /// A configuration file, and the line where that is known: `redlock.yaml:12`.
+    /// A configuration file and, if known, the line: `redlock.yaml:12`.
     File(Arc<str>, Option<usize>),
     /// An environment variable.
     Variable(String),
     /// A flag, with its dashes: `--primary`, `--set max_ttl_ms`.
     Flag(String),
-    /// Nobody gave the value.
+    /// The value was not set in any source.
     Default,
 }
 
@@ -34,14 +35,14 @@ impl fmt::Display for Location {
     }
 }
 
-/// One thing to say about one key, shown as `place: key: text`.
+/// One error or warning about a key, displayed as `place: key: text`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
-    /// Where to look.
+    /// The source of the value.
     pub place: Location,
-    /// Which key, as a path (`limits.connections`, `primaries[2]`); empty when it is about the whole source.
+    /// The key's path (`limits.connections`, `primaries[2]`), or empty if the finding concerns the whole source.
     pub key: String,
-    /// What is the matter, and what would be right.
+    /// The problem and how to fix it.
     pub text: String,
 }
 
@@ -54,7 +55,7 @@ impl Finding {
     }
 }
 
-/// Without control characters: one finding is one line, whatever somebody has named a key or a file.
+/// Replaces control characters, so that a finding stays on one line whatever a key or file is named.
 pub(super) fn one_line(text: &str) -> String {
     text.replace(char::is_control, "?")
 }
@@ -71,19 +72,19 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Everything that is wrong with a configuration: at least one finding; the file's first, from its top down.
+/// All errors in a configuration; never empty. Those in the file come first, in line order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problems(Vec<Finding>);
 
 impl Problems {
-    /// `None` when nothing was found.
+    /// Returns `None` if `findings` is empty.
     pub(super) fn new(mut findings: Vec<Finding>) -> Option<Self> {
-        // Stable and by place only: what is wrong with one line stays in the order in which it was found.
+        // A stable sort by location keeps the findings for one line in the order of detection.
         findings.sort_by(|a, b| a.place.cmp(&b.place));
         if findings.is_empty() { None } else { Some(Self(findings)) }
     }
 
-    /// The findings, in the order in which they are shown.
+    /// Returns the findings in display order.
     pub fn findings(&self) -> &[Finding] {
         &self.0
     }
@@ -103,17 +104,16 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-// Names that nobody knows, and what was probably meant.
-
-/// The name of a key with this `value`, as an error may show it. A password ends up in a key where the space after the colon is
-/// missing, and where a comma splits it in `{password: ab,cd}`; such a key has no value.
+/// Returns the key's `name` for use in an error, redacted if it may be part of a password. A password is parsed as a
+/// key if the space after the colon is missing, or if a comma splits it as in `{password: ab,cd}`; such a key has no
+/// `value`.
 pub(super) fn redact_key<'a>(name: &'a str, value: &Raw) -> &'a str {
     let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.') || !c.is_ascii());
     let is_known = matches!(name, "address" | "user" | "name" | "service") || nearest(name).is_some();
     if is_word && (is_known || *value != Raw::Nothing) { name } else { Secret::REDACTED }
 }
 
-/// What to say about a key that does not exist.
+/// Returns the error message for an unknown key.
 pub(super) fn unknown_key(name: &str) -> String {
     match nearest(name) {
         Some(key) => format!("is not a key; did you mean `{}`?", key.path),
@@ -121,10 +121,10 @@ pub(super) fn unknown_key(name: &str) -> String {
     }
 }
 
-/// What to say about a variable that begins like ours and is none.
+/// Returns the error message for an unknown variable that has the proxy's prefix.
 pub(super) fn unknown_variable(name: &str) -> String {
     let rest = name.strip_prefix(VARIABLE_PREFIX).unwrap_or(name);
-    // What Kubernetes puts into every container beside a service that is called redlock-proxy.
+    // Kubernetes injects these variables into every container if a service is named redlock-proxy.
     let of_service_link = rest.starts_with("SERVICE_HOST")
         || rest.starts_with("SERVICE_PORT")
         || rest == "PORT"
@@ -141,12 +141,12 @@ pub(super) fn unknown_variable(name: &str) -> String {
     }
 }
 
-/// The key whose path, or whose name within its section, is spelled most like `name`; `None` when none is near.
+/// Returns the key whose path or name within its section is closest to `name`, or `None` if none is close.
 fn nearest(name: &str) -> Option<&'static Key> {
     let bare = name.rsplit('.').next().unwrap_or(name);
     let distance = |key: &Key| {
         let (_, own) = key.section_and_name();
-        // A right name in the wrong section, or without its unit, is as near as one slip of the pen.
+        // The right name in the wrong section, or without its unit suffix, counts as one typo.
         let without_unit = own.strip_prefix(bare).is_some_and(|rest| matches!(rest, "_ms" | "_bytes"));
         let by_name = if without_unit { 1 } else { edits(bare, own) + usize::from(name != own) };
         edits(name, key.path).min(by_name)
@@ -155,7 +155,7 @@ fn nearest(name: &str) -> Option<&'static Key> {
     (distance <= name.chars().count() / 3).then_some(key)
 }
 
-/// How many characters must be put in, taken out or replaced to make one of the other (Levenshtein's distance).
+/// Returns the Levenshtein distance: the number of insertions, deletions and substitutions that turn `from` into `to`.
 fn edits(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_of_the_pen_finds_the_key_that_was_meant() {
+    fn typo_suggests_the_intended_key() {
         for (name, expected) in [
             ("primarys", "primaries"),
             ("max_ttl", "max_ttl_ms"),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_sets_is_told_from_a_slip() {
+    fn kubernetes_variables_are_distinguished_from_typos() {
         for name in ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_REDIS", "PORT", "PORT_6379_TCP_ADDR"] {
             let text = unknown_variable(&format!("REDLOCK_PROXY_{name}"));
             assert!(text.contains("enableServiceLinks: false"), "{name}: {text}");

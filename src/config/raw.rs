@@ -1,9 +1,9 @@
-//! What the user wrote, before anybody asks whether it makes sense: a small tree of values.
+//! Unvalidated configuration input: file decoding, YAML parsing into a small value tree, and `${NAME}` substitution.
 //!
-//! The YAML parser is named here and nowhere else. It reports where a syntax error is, but not where a value came from
-//! that parses and turns out to be wrong. Positions are therefore looked up when they are needed: the text is read
-//! again by a visitor that raises an error on reaching the wanted path, and the parser says where that happened.
-//! That is exact for block and flow style alike, and costs nothing while all is well.
+//! This is the only file that uses the YAML parser. The parser reports the position of syntax errors, but not of values
+//! that parse and later fail validation. Positions are therefore looked up on demand: the text is parsed again with a
+//! visitor that fails at the wanted path, and the parser reports where that error occurred. This is exact for both
+//! block and flow style, and costs nothing unless a position is needed.
 
 use std::fmt;
 
@@ -11,40 +11,40 @@ use serde::de::{DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAc
 use serde::{Deserialize, de};
 use serde_yaml::Deserializer;
 
-/// A value as it was written.
+/// An unvalidated configuration value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Raw {
-    /// `null`, `~`, or nothing behind the colon.
+    /// `null`, `~`, or nothing after the colon.
     Nothing,
     /// `true` or `false`.
     Boolean(bool),
-    /// A whole number.
+    /// An integer.
     Integer(i128),
     /// Any other number.
     Number(f64),
     /// Text, quoted or not.
     Text(String),
-    /// Text from a variable or a flag, which stands for whatever the key wants. `quotable` is how an error may quote
-    /// it: what came out of a `${VAR}` may be a secret, and only the way it was written is shown.
+    /// Untyped text from a variable or a flag, to be converted to the key's type. `quotable` is the form that errors
+    /// may show: the text before substitution, since the value of a `${VAR}` may be a secret.
     Loose { text: String, quotable: String },
     /// A list.
     List(Vec<Raw>),
-    /// Keys and values in their order, the same key twice included.
+    /// A mapping's entries in source order, including duplicate keys.
     Map(Vec<(String, Raw)>),
-    /// A value with a `!tag` of its own.
+    /// A value with a custom `!tag`.
     Tagged,
-    /// A value that has been found wrong and reported already.
+    /// An invalid value that has already been reported.
     Refused,
 }
 
 impl Raw {
-    /// Text from a variable or a flag.
+    /// Wraps text from a variable or a flag.
     pub(super) fn loose(text: impl Into<String>) -> Self {
         let text = text.into();
         Self::Loose { quotable: text.clone(), text }
     }
 
-    /// What an error calls it: the kind, not the value.
+    /// Describes the value's type for an error message, without revealing the value.
     pub(super) fn describe(&self) -> &'static str {
         match self {
             Self::Nothing => "nothing",
@@ -60,27 +60,27 @@ impl Raw {
     }
 }
 
-/// A step from the root of a document to a value.
+/// One step of the path from a document's root to a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PathStep {
-    /// Into a mapping, to the n-th entry of that name (from 0: more than one is a mistake that has a place).
+    /// The n-th entry with this name in a mapping, counted from 0. Duplicate keys are errors, but must be locatable.
     Key(String, usize),
-    /// Into a list, to the n-th entry (from 0).
+    /// The n-th item of a list, counted from 0.
     Item(usize),
 }
 
-/// Why a text is not a YAML document: the line, where the parser knows it, and the reason.
+/// A YAML syntax error, with its line if the parser reports one.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SyntaxError {
     pub(super) line: Option<usize>,
     pub(super) reason: String,
 }
 
-/// Reads a YAML document.
+/// Parses a YAML document.
 pub(super) fn parse(text: &str) -> Result<Raw, SyntaxError> {
     Raw::deserialize(Deserializer::from_str(text)).map_err(|error| {
         let mut reason = error.to_string();
-        // The only messages of the parser that quote a value, as for `!!int Xy7k2`.
+        // These are the only parser errors that quote a value, which may be a secret, as in `!!int Xy7k2`.
         if reason.contains("invalid value: ") || reason.contains("invalid type: byte") {
             "a value does not fit its tag".clone_into(&mut reason);
         }
@@ -88,18 +88,18 @@ pub(super) fn parse(text: &str) -> Result<Raw, SyntaxError> {
     })
 }
 
-/// The line, from 1, on which the value at `path` stands, or its nearest parent that exists.
+/// Returns the 1-based line of the value at `path`, or of its nearest existing parent.
 pub(super) fn line(text: &str, path: &[PathStep]) -> Option<usize> {
     locate(text, path).map(|location| location.line())
 }
 
-/// The source text from the start of the value at `path`, with its anchor, tag and comment. That of a key's value ends before the
-/// next line that is not indented below the key.
+/// Returns the source text from the start of the value at `path`, including its anchor, tag and comment. For a mapping
+/// value, the text ends before the next line that is not indented more than the key.
 pub(super) fn spelling<'a>(text: &'a str, path: &[PathStep]) -> Option<&'a str> {
     let location = locate(text, path)?;
     let rest = text.get(location.index()..)?;
     let Some(PathStep::Key(name, _)) = path.last() else { return Some(rest) };
-    // The location is the key's. Where the key is not there it is a parent's.
+    // `location` points at the key, or at a parent if the key does not exist.
     let (_, value) = rest.split_once(':').filter(|(key, _)| key.contains(name.as_str()))?;
     let is_below = |line: &str| line.trim().is_empty() || line.len() - line.trim_start().len() >= location.column();
     let mut lines = value.split_inclusive('\n');
@@ -154,7 +154,7 @@ impl<'de> Visitor<'de> for RawVisitor {
     }
 
     fn visit_u128<E>(self, value: u128) -> Result<Raw, E> {
-        // Far above every range; that it is too large is all that matters.
+        // Saturate: such a value is out of every key's range anyway.
         Ok(Raw::Integer(i128::try_from(value).unwrap_or(i128::MAX)))
     }
 
@@ -189,10 +189,10 @@ impl<'de> Visitor<'de> for RawVisitor {
     }
 }
 
-/// There is no value of this type: looking up a position always ends in the error that carries it.
+/// Uninhabited result of a position lookup, which always ends in an error that carries the position.
 enum Never {}
 
-/// What is raised where the path ends. Nobody sees it.
+/// Creates the error that ends a position lookup. Its message is never shown.
 fn here<E: Error>() -> E {
     E::custom("here")
 }
@@ -210,7 +210,7 @@ impl<'de> DeserializeSeed<'de> for Locate<'_> {
     }
 }
 
-// Whatever is not visited here is an error of the wrong type, and its position the one that is looked for.
+// The default visitor methods fail with a type error, which carries the wanted position too.
 impl<'de> Visitor<'de> for Locate<'_> {
     type Value = Never;
 
@@ -234,7 +234,7 @@ impl<'de> Visitor<'de> for Locate<'_> {
         let Some((PathStep::Key(name, occurrence), rest)) = self.path.split_first() else { return Err(here()) };
         let mut earlier = 0;
         let wanted = |earlier| (earlier == *occurrence).then_some(name.as_str());
-        // The key itself is the place when the path ends here: its value may begin on a later line.
+        // If the path ends here, report the key's position: its value may begin on a later line.
         while let Some(key) = map.next_key_seed(KeySeed { stop_at: wanted(earlier).filter(|_| rest.is_empty()) })? {
             if key != *name {
                 map.next_value::<IgnoredAny>()?;
@@ -249,7 +249,7 @@ impl<'de> Visitor<'de> for Locate<'_> {
     }
 }
 
-/// Reads a mapping's key as it is written, and raises the error when it is the one to stop at.
+/// Deserializes a mapping key as text, and ends the position lookup if it equals `stop_at`.
 struct KeySeed<'a> {
     stop_at: Option<&'a str>,
 }
@@ -274,15 +274,14 @@ impl Visitor<'_> for KeySeed<'_> {
     }
 }
 
-// Text files as editors, spreadsheets and shells save them: UTF-8 or UTF-16, with a byte-order mark or without.
-
-/// The text of a file; else the line where it stops being text, if that is known, and what would be right.
+/// Decodes a text file as editors, spreadsheets and shells save it: UTF-8 or UTF-16, with or without a byte-order mark.
+/// The error has the line of the first invalid byte, if known, and a message with the fix.
 pub(super) fn decode(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
     match bytes.as_slice() {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err((None, "is UTF-32; save it as UTF-8".to_owned())),
         [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // Without a mark: a file begins with a letter or a sign of ASCII, half of which is zero in UTF-16.
+        // Without a byte-order mark, assume that the first character is ASCII. In UTF-16, one of its two bytes is zero.
         [1..=0x7f, 0, ..] => utf16(&bytes, u16::from_le_bytes),
         [0, 1..=0x7f, ..] => utf16(&bytes, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, text @ ..] => utf8(text.to_vec()),
@@ -308,8 +307,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, (Option<usize
     text.ok_or_else(|| (None, "looks like UTF-16 and is cut off or damaged; save it as UTF-8".to_owned()))
 }
 
-/// The first character that looks like a space and is none to YAML: its line, and its name. `tabs`: also a tab by which a
-/// line is indented, which YAML allows in some places.
+/// Finds the first character that looks like whitespace but is not whitespace to YAML, and returns its line and a
+/// description. With `tabs`, also finds tabs in indentation, which YAML allows only in some places.
 pub(super) fn odd_space(text: &str, tabs: bool) -> Option<(usize, &'static str)> {
     let name = |c: char| match c {
         '\u{a0}' => Some("a no-break space (U+00A0)"),
@@ -326,7 +325,7 @@ pub(super) fn odd_space(text: &str, tabs: bool) -> Option<(usize, &'static str)>
     })
 }
 
-/// Control and format characters, and every space but the ordinary one.
+/// Returns whether `c` is a control or format character, or any whitespace except the ASCII space.
 pub(super) fn is_invisible(c: char) -> bool {
     c.is_control()
         || (c.is_whitespace() && c != ' ')
@@ -334,15 +333,14 @@ pub(super) fn is_invisible(c: char) -> bool {
         || matches!(c, '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{e0000}'..='\u{e0fff}')
 }
 
-// `${NAME}` in the configuration file: a value from the environment, so that a secret need not stand in the file.
-
-/// Replaces `${NAME}` and `${NAME:-default}` by what `lookup` gives, and `$$` by `$`.
+/// Replaces `${NAME}` and `${NAME:-default}` with the result of `lookup`, and `$$` with `$`. This lets the
+/// configuration file take secrets from the environment.
 ///
-/// `None` when there is no `$` in the text. As in a shell, the default also stands in for an empty variable.
+/// Returns `None` if `text` contains no `$`. As in a shell, the default also applies if the variable is empty.
 ///
 /// # Errors
 ///
-/// A sentence about the first thing that is wrong; it quotes names of variables, never their values.
+/// Returns a message about the first problem. It may quote variable names, but never their values.
 pub(super) fn substitute(
     text: &str,
     lookup: impl Fn(&str) -> Result<Option<String>, String>,
@@ -369,7 +367,7 @@ pub(super) fn substitute(
     Ok(Some(result))
 }
 
-/// The value of what stands between the braces.
+/// Evaluates the `NAME` or `NAME:-default` between the braces.
 fn value(inside: &str, lookup: impl Fn(&str) -> Result<Option<String>, String>) -> Result<String, String> {
     let (name, default) = match inside.split_once(":-") {
         Some((name, default)) => (name, Some(default)),
@@ -418,7 +416,7 @@ limits:
 ";
 
     #[test]
-    fn a_document_is_read_as_it_is_written() {
+    fn parse_preserves_types_order_and_duplicates() {
         let list = |items: &[&str]| Raw::List(items.iter().map(|&item| Raw::Text(item.to_owned())).collect());
         let map = |entries: Vec<(&str, Raw)>| Raw::Map(entries.into_iter().map(|(k, v)| (k.to_owned(), v)).collect());
         assert_eq!(
@@ -439,7 +437,7 @@ limits:
     }
 
     #[test]
-    fn every_value_has_its_line_in_block_and_in_flow_style() {
+    fn lines_are_found_in_block_and_flow_style() {
         for (path, expected) in [
             (vec![Key("listen", 0)], 2),
             (vec![Key("listen", 0), Item(0)], 3),
@@ -459,13 +457,13 @@ limits:
     }
 
     #[test]
-    fn what_is_not_there_has_the_line_of_its_parent() {
+    fn missing_value_has_the_line_of_its_parent() {
         assert_eq!(line(TEXT, &[Key("listen", 0), Item(7)]), Some(3));
         assert_eq!(line(TEXT, &[Key("limits", 1), Key("none", 0)]), Some(14));
     }
 
     #[test]
-    fn what_is_not_yaml_is_refused_with_its_line() {
+    fn invalid_yaml_is_rejected_with_its_line() {
         for (text, expected_line, expected_reason) in [
             ("a: 1\n\tb: 2\n", Some(2), "tab character"),
             ("a: [1\nb: 2\n", Some(2), "did not find expected"),
@@ -477,7 +475,7 @@ limits:
             assert_eq!(error.line, expected_line, "{text:?}: {}", error.reason);
             assert!(error.reason.contains(expected_reason), "{text:?}: {}", error.reason);
         }
-        // Nested far too deep, and aliases that multiply: refused, not run out of stack or memory.
+        // Excessive nesting and alias bombs must be rejected without exhausting the stack or memory.
         assert!(parse(&"[".repeat(10_000)).is_err());
         let bomb: String = (0..20).fold("a0: &a0 [x, x, x, x, x, x, x, x]\n".to_owned(), |text, n| {
             text + &format!("a{}: &a{} [{}]\n", n + 1, n + 1, format!("*a{n}, ").repeat(8))
@@ -491,7 +489,7 @@ mod decode_tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_in_the_encodings_that_editors_write() {
+    fn common_editor_encodings_are_decoded() {
         let text = "attempts: 3 # süß\n";
         let units: Vec<u16> = text.encode_utf16().collect();
         let bytes = |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<u8>>();
@@ -514,7 +512,7 @@ mod decode_tests {
     }
 
     #[test]
-    fn what_looks_like_a_space_and_is_none_is_named() {
+    fn whitespace_lookalikes_are_identified() {
         for (text, expected) in [
             ("a: 1\n\u{a0} b: 2\n", Some((2, "a no-break space (U+00A0)"))),
             ("a:\u{200b}1\n", Some((1, "an invisible character"))),
@@ -543,7 +541,7 @@ mod substitute_tests {
     }
 
     #[test]
-    fn a_variable_is_replaced_by_its_value_or_else_by_its_default() {
+    fn variable_is_replaced_by_its_value_or_default() {
         for (text, expected) in [
             ("${SET}", "value"),
             ("a${SET}b${SET}c", "avaluebvaluec"),
@@ -556,7 +554,7 @@ mod substitute_tests {
             ("$${SET}", "${SET}"),
             ("pa$$$$word", "pa$$word"),
             ("${UNSET:-a:-b}", "a:-b"),
-            // What a variable holds is a value, not a template.
+            // A variable's value is not expanded again.
             ("${TRICK}", "${SET}$$"),
         ] {
             assert_eq!(with_environment(text), Ok(Some(expected.to_owned())), "{text}");
@@ -565,7 +563,7 @@ mod substitute_tests {
     }
 
     #[test]
-    fn what_cannot_be_replaced_is_refused_with_what_would_be_right() {
+    fn substitution_errors_show_the_fix() {
         for (text, expected) in [
             ("${UNSET}", "the variable UNSET is not set; set it, or write `${UNSET:-default}`"),
             ("$SET", "write `$$` for a dollar"),

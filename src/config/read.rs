@@ -1,11 +1,11 @@
-//! From what was written to what it means, one key at a time.
+//! Converts raw values into typed, validated ones, one key at a time.
 //!
-//! Every reader takes a key of the table, checks the value against the key's own range and notes how `check` shows it.
-//! A value that is wrong becomes a finding and the default stands in for it, so that the rest is read as well; nobody
-//! gets a configuration in which that happened.
+//! Each reader takes a key from the key table, checks the value against the key's range, and records how `check`
+//! displays it. An invalid value is recorded as a finding and replaced by the default, so that the remaining keys are
+//! validated too. A configuration with such errors is never returned.
 //!
-//! Each entry of a list has a place of its own, and one that is wrong does not keep the others from being read. What the
-//! entries are is the matter of `listen.rs`, `servers.rs` and `adopt.rs`.
+//! Each list entry has its own location, and an invalid entry does not prevent the others from being read. The entries
+//! themselves are interpreted in `servers.rs` and `adopt.rs`.
 
 mod spelling;
 
@@ -25,12 +25,12 @@ use crate::limits::{
 };
 use crate::telemetry;
 
-/// The settings, while they are being read.
+/// Reads typed values from the merged sources, and collects errors and warnings.
 pub(super) struct Values {
     pub(super) settings: GivenValues,
     pub(super) problems: Vec<Finding>,
     pub(super) warnings: Vec<Finding>,
-    /// What `check` prints, in the order of reading.
+    /// The values that `check` prints, in the order in which they were read.
     pub(super) shown: Vec<(&'static Key, Shown, Location)>,
 }
 
@@ -41,29 +41,29 @@ impl Values {
         values
     }
 
-    /// Reports that the key's value is wrong.
+    /// Records an error for `key`.
     pub(super) fn wrong(&mut self, key: &Key, text: impl Into<String>) {
         let place = self.settings.place(key);
         self.problems.push(Finding::new(place, key.path, text));
     }
 
-    /// Reports something about the key's value that keeps nothing from starting.
+    /// Records a warning for `key`. Warnings do not prevent startup.
     pub(super) fn warn(&mut self, key: &Key, text: impl Into<String>) {
         let place = self.settings.place(key);
         self.warnings.push(Finding::new(place, key.path, text));
     }
 
-    /// Whether somebody gave the key.
+    /// Returns whether any source sets `key`.
     pub(super) fn is_given(&self, key: &Key) -> bool {
         self.settings.given(key).is_some()
     }
 
-    /// A whole number, or the default.
+    /// Reads an integer, falling back to the key's default.
     pub(super) fn integer(&mut self, key: &'static Typed<Integer>) -> u64 {
         self.integer_or(key, key.value.default)
     }
 
-    /// A whole number, or this where nobody gave the key.
+    /// Reads an integer, falling back to `default`.
     pub(super) fn integer_or(&mut self, key: &'static Typed<Integer>, default: u64) -> u64 {
         let Integer { range, zero, .. } = &key.value;
         let fits = |&number: &u64| range.contains(&number) || (zero.is_some() && number == 0);
@@ -76,7 +76,7 @@ impl Values {
         value
     }
 
-    /// `tcp.user_timeout_ms`, in milliseconds, which is `otherwise` what follows from other keys.
+    /// Reads `tcp.user_timeout_ms`, falling back to `otherwise`, which the caller derives from other keys.
     pub(super) fn user_timeout(&mut self, otherwise: u64) -> u64 {
         let key = &keys::TCP_USER_TIMEOUT_MS;
         let value = self.value(key, |raw| {
@@ -92,11 +92,11 @@ impl Values {
         value
     }
 
-    /// `clock_drift_factor`, in parts per million.
+    /// Reads `clock_drift_factor`, in parts per million.
     pub(super) fn clock_drift(&mut self) -> u32 {
         let key = &keys::CLOCK_DRIFT_FACTOR;
         let value = self.value(key, |raw| {
-            // A float's shortest decimal form is what was written, as far as it fits six places.
+            // A float's shortest decimal form reproduces the input exactly if that has at most six decimal places.
             let number = match raw {
                 Raw::Integer(number) => number.to_string(),
                 Raw::Number(number) => number.to_string(),
@@ -118,7 +118,7 @@ impl Values {
         value
     }
 
-    /// `key_prefix`: text of a bounded length.
+    /// Reads `key_prefix` and checks its length.
     pub(super) fn key_prefix(&mut self) -> String {
         let key = &keys::KEY_PREFIX;
         let value = self.value(key, |raw| {
@@ -133,7 +133,7 @@ impl Values {
         value
     }
 
-    /// `set_name`: the name of a set of primaries.
+    /// Reads `set_name`, the name of the set of primaries.
     pub(super) fn set_name(&mut self) -> String {
         let key = &keys::SET_NAME;
         let value = self.value(key, |raw| {
@@ -145,18 +145,18 @@ impl Values {
         value
     }
 
-    /// Yes or no.
+    /// Reads a boolean, falling back to the key's default.
     pub(super) fn boolean(&mut self, key: &'static Typed<Boolean>) -> bool {
         let value = self.value(key, |raw| boolean(raw, &key.range())).unwrap_or(key.value.0);
         self.show(key, value.to_string());
         value
     }
 
-    /// What the word stands for that was chosen.
+    /// Reads one of the key's keywords and returns the value that it maps to. The first keyword is the default.
     pub(super) fn choice<T: Copy, const N: usize>(&mut self, key: &'static Typed<Choice<T, N>>) -> T {
         let Choice { words, meanings } = &key.value;
         let value = self.value(key, |raw| {
-            // Tools that write YAML 1.1 make `true` of `on`.
+            // YAML 1.1 tools rewrite `on` as `true`.
             let word = if matches!(raw, Raw::Boolean(true)) && words.contains(&"on") { "on" } else { word(raw)? };
             let word = word.trim().to_ascii_lowercase().replace('-', "_");
             words.iter().position(|known| *known == word).ok_or_else(|| not_quite(raw, "is not known", &key.range()))
@@ -166,7 +166,7 @@ impl Values {
         meanings[value]
     }
 
-    /// `log.level`: a tracing filter.
+    /// Reads `log.level`, a tracing filter.
     pub(super) fn log_level(&mut self) -> String {
         let key = &keys::LOG_LEVEL;
         let value = self.value(key, |raw| {
@@ -184,7 +184,7 @@ impl Values {
         value
     }
 
-    /// `quorum`: how many primaries must agree, if that was said.
+    /// Reads `quorum`, the number of primaries that must agree. Returns `None` if it is unset or invalid.
     pub(super) fn quorum(&mut self) -> Option<i128> {
         let key = &keys::QUORUM;
         self.value(key, |raw| match raw {
@@ -194,14 +194,14 @@ impl Values {
         .flatten()
     }
 
-    /// The password of `key`, or what the file has that `file_key` names; empty is none.
+    /// Reads a password from `key`, or from the file named by `file_key`. An empty password counts as none.
     pub(super) fn password(&mut self, key: &'static Key, file_key: &'static Key) -> Option<Secret> {
         let strength = |values: &Self, key: &Key| values.settings.given(key).map(|given| given.origin.strength());
         let (inline, file) = (strength(self, key), strength(self, file_key));
         let mut password = self.value(key, secret).flatten();
         let mut path = self.value(file_key, secret_path).flatten();
         match inline.cmp(&file) {
-            // The stronger source has the last word, also when that is an empty password.
+            // The source with higher precedence wins, even if it sets an empty password.
             Ordering::Greater => path = None,
             Ordering::Less if path.is_some() => password = None,
             Ordering::Equal if password.is_some() && path.is_some() => {
@@ -217,13 +217,13 @@ impl Values {
         self.password_file(&path, &place, file_key.path)
     }
 
-    /// The first line of a file that holds a password.
+    /// Reads a password from the first line of the file at `path`.
     pub(super) fn password_file(&mut self, path: &str, place: &Location, key: &str) -> Option<Secret> {
         let mut wrong = |text: String| self.problems.push(Finding::new(place.clone(), key, text));
         let text = match read_text(Path::new(path)) {
             Ok(text) => text,
             Err((_, reason)) => {
-                // What does not look like a path may be the password itself, given to the wrong key.
+                // Redact a value that does not look like a path: it may be the password itself, set on the wrong key.
                 let is_path = path.starts_with(['/', '.']) && !path.contains('+');
                 let shown = quote(if is_path { Secret::redact(path) } else { Secret::REDACTED });
                 wrong(format!("{shown} {reason}; it must be a readable file whose first line is the password"));
@@ -243,7 +243,8 @@ impl Values {
         Some(Secret::new(line.to_owned()))
     }
 
-    /// Reads the fields of an entry that is a mapping, one by one; an address alone is a mapping of one.
+    /// Calls `read` for each field of a mapping entry, and records its errors. Any other value is treated as a lone
+    /// `address` field.
     pub(super) fn each_field(
         &mut self,
         entry: &mut ListEntry<'_>,
@@ -272,7 +273,8 @@ impl Values {
         }
     }
 
-    /// The entries of a list. `None` when nobody gave the key, or it is wrong as a whole and reported.
+    /// Returns the entries of a list. Returns `None` if the key is unset, or if the list as a whole is invalid, which
+    /// is reported.
     pub(super) fn entries<'a>(&mut self, key: &'a Key, most: usize, example: &str) -> Option<Vec<ListEntry<'a>>> {
         let Given { value, origin } = self.settings.given(key)?.clone();
         let values = match listed(value) {
@@ -300,7 +302,8 @@ impl Values {
         self.problems.push(Finding::new(entry.origin.place(&entry.part), named(entry.key.path, &entry.part), text));
     }
 
-    /// The value as `read` understands it; `None` when nobody gave one, or it is wrong and was reported.
+    /// Converts the key's value with `read`. Returns `None` if the key is unset, or if the value is invalid, which is
+    /// reported.
     pub(super) fn value<T>(&mut self, key: &Key, read: impl FnOnce(&Raw) -> Result<T, String>) -> Option<T> {
         let read = match &self.settings.given(key)?.value {
             Raw::Refused => return None,
@@ -309,20 +312,20 @@ impl Values {
         read.map_err(|text| self.wrong(key, text)).ok()
     }
 
-    /// Notes how `check` shows the key's value.
+    /// Records how `check` displays the key's value.
     pub(super) fn show(&mut self, key: &'static Key, value: impl Into<String>) {
         let place = self.settings.place(key);
         self.shown.push((key, Shown::Value(value.into()), place));
     }
 
-    /// Notes how `check` shows a list: its lines.
+    /// Records the lines with which `check` displays a list.
     pub(super) fn show_list(&mut self, key: &'static Key, lines: Vec<String>) {
         let place = self.settings.place(key);
         self.shown.push((key, Shown::List(lines), place));
     }
 }
 
-/// One entry of a list: what was written, and where.
+/// One entry of a list, with its origin and its path within the key.
 pub(super) struct ListEntry<'a> {
     pub(super) key: &'a Key,
     pub(super) value: Raw,
@@ -330,10 +333,10 @@ pub(super) struct ListEntry<'a> {
     pub(super) part: Vec<PathStep>,
 }
 
-/// The entries of what should be a list: also one that stands alone, and several with commas between them, as a variable has
-/// them. Anything else comes back.
+/// Coerces a value to a list. Also accepts a single entry, and comma-separated text as used in variables. Any other
+/// value is returned as the error.
 pub(super) fn listed(value: Raw) -> Result<Vec<Raw>, Raw> {
-    // A flag or a variable may have the list as the file would. `[::1]` and `[ab]:*` stay what they are.
+    // A flag or variable may contain a YAML flow list. `[::1]` and `[ab]:*` are not lists.
     if let Raw::Loose { text, .. } = &value
         && text.trim_start().starts_with('[')
         && text.trim().trim_matches(['[', ']']).parse::<std::net::Ipv6Addr>().is_err()
@@ -350,7 +353,8 @@ pub(super) fn listed(value: Raw) -> Result<Vec<Raw>, Raw> {
     }
 }
 
-/// A flag or a variable may have a mapping as the file would, on one line. A hash tag, such as `{jobs}`, stays what it is.
+/// Parses text from a flag or variable as a YAML flow mapping if it looks like one. Other values, including hash tags
+/// such as `{jobs}`, are returned unchanged.
 pub(super) fn mapping(value: Raw) -> Raw {
     match &value {
         Raw::Loose { text, .. }
@@ -362,7 +366,7 @@ pub(super) fn mapping(value: Raw) -> Raw {
     }
 }
 
-/// Text as an error may quote it: as it was written, unless it may hold a password.
+/// Returns a text value in the form that an error may quote: as written, or redacted if it may contain a password.
 pub(super) fn quotable(raw: &Raw) -> Option<&str> {
     match raw {
         Raw::Text(text) | Raw::Loose { quotable: text, .. } => Some(Secret::redact(text)),
@@ -370,7 +374,7 @@ pub(super) fn quotable(raw: &Raw) -> Option<&str> {
     }
 }
 
-/// A value that is text but not the right one.
+/// Builds the error message for an invalid text value. `what` states the problem, and `right` the valid values.
 fn not_quite(raw: &Raw, what: &str, right: &str) -> String {
     match quotable(raw) {
         Some(text) => format!("`{}` {what}; right is: {right}", text.escape_debug()),
@@ -391,7 +395,7 @@ pub(super) fn integer(raw: &Raw, range: &str) -> Result<i128, String> {
         Raw::Integer(number) => Ok(*number),
         // Helm and spreadsheets write 604800000 as 6.048e+08.
         Raw::Number(number) => whole(*number).ok_or_else(|| wrong_kind(raw, "an integer", range)),
-        // Templates put everything in quotes.
+        // Templates often quote every value.
         Raw::Text(text) | Raw::Loose { text, .. } => {
             let text = text.trim();
             let number = text.parse().ok().or_else(|| whole(text.parse().ok()?));
@@ -401,7 +405,7 @@ pub(super) fn integer(raw: &Raw, range: &str) -> Result<i128, String> {
     }
 }
 
-/// A number without decimal places, exactly.
+/// Converts `number` to an integer. Returns `None` if it has a fractional part or does not fit.
 fn whole(number: f64) -> Option<i128> {
     number.to_string().parse().ok()
 }
@@ -409,7 +413,7 @@ fn whole(number: f64) -> Option<i128> {
 pub(super) fn boolean(raw: &Raw, range: &str) -> Result<bool, String> {
     match raw {
         Raw::Boolean(value) => Ok(*value),
-        // `yes` and `on` are booleans to many tools that write YAML.
+        // Many tools that write YAML treat `yes` and `on` as booleans.
         Raw::Text(text) | Raw::Loose { text, .. } => match text.trim().to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
             "false" | "no" | "off" => Ok(false),
@@ -419,7 +423,7 @@ pub(super) fn boolean(raw: &Raw, range: &str) -> Result<bool, String> {
     }
 }
 
-/// A password is never quoted, whatever is wrong with it.
+/// Reads a password; null or empty means none. Errors never quote the value.
 pub(super) fn secret(raw: &Raw) -> Result<Option<Secret>, String> {
     match raw {
         Raw::Nothing => Ok(None),
@@ -427,7 +431,7 @@ pub(super) fn secret(raw: &Raw) -> Result<Option<Secret>, String> {
     }
 }
 
-/// A path; nothing is none.
+/// Reads the path of a password file; null means none.
 fn secret_path(raw: &Raw) -> Result<Option<String>, String> {
     match raw {
         Raw::Nothing => Ok(None),
@@ -435,7 +439,7 @@ fn secret_path(raw: &Raw) -> Result<Option<String>, String> {
     }
 }
 
-/// Text, wherever it came from.
+/// Reads text from any source.
 pub(super) fn text(raw: &Raw) -> Result<&str, String> {
     match raw {
         Raw::Text(text) | Raw::Loose { text, .. } => Ok(text),
@@ -444,12 +448,12 @@ pub(super) fn text(raw: &Raw) -> Result<&str, String> {
     }
 }
 
-/// One of some words. `off` is a boolean to many tools, which write `false` for it.
+/// Reads a keyword. Accepts `false` for `off`, since many YAML tools rewrite it that way.
 fn word(raw: &Raw) -> Result<&str, String> {
     if let Raw::Boolean(false) = raw { Ok("off") } else { text(raw) }
 }
 
-/// A decimal number between 0 and 4294 with at most six decimal places, in millionths.
+/// Parses a decimal number between 0 and 4294 with at most six decimal places, and returns it in millionths.
 fn parts_per_million(number: &str) -> Option<u32> {
     let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
     if decimals.len() > 6 || !whole.bytes().chain(decimals.bytes()).all(|b| b.is_ascii_digit()) {
@@ -459,7 +463,7 @@ fn parts_per_million(number: &str) -> Option<u32> {
     whole.parse::<u32>().ok()?.checked_mul(1_000_000)?.checked_add(millionths)
 }
 
-/// Whether this may be the name of a set of primaries.
+/// Returns whether `name` is a valid name for a set of primaries.
 pub fn is_set_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     (1..=SET_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed)

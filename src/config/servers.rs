@@ -1,5 +1,8 @@
-//! Servers that the proxy connects to: the primaries, and the upstream, which is one server, several of which one is the
-//! primary, or a service that Sentinel watches.
+//! Reads the keys that contain addresses, with their credentials and TLS settings.
+//!
+//! The proxy connects to the primaries and to the upstream, which is a single server, a list of servers of which one is
+//! the primary, or a Sentinel service. It listens on the addresses in `listen`, and on `admin.listen` for operators.
+//! TLS settings come from a `tls:` field or from the query of a `rediss://` URL.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -14,26 +17,27 @@ use super::{Key, Listen, SentinelService, Upstream, keys};
 use crate::limits::{LISTEN_DEFAULT, LISTENERS, MEMBER_NAME_BYTES, PRIMARIES, UPSTREAM_SERVERS};
 use crate::tls::{ClientFiles, ClientTls, FileError, Files, ServerFiles, ServerTls, Tls};
 
-/// A server as it was written, its fields read one by one.
+/// The fields of a server entry, before they are checked against each other.
 #[derive(Default)]
 pub(super) struct ServerFields {
     address: Option<Endpoint>,
     user: Option<String>,
     password: Option<Secret>,
     pub(super) password_file: Option<String>,
-    /// Read when it is known whose it is.
+    /// Left raw until the rest of the entry is known.
     pub(super) tls: Option<Raw>,
     name: Option<String>,
 }
 
-/// Whether a primary may be called so: one word that a record of the set's members can have in it.
+/// Returns whether `name` is a valid name for a primary: a single word that can be stored in the set's membership
+/// record.
 pub fn is_member_name(name: &str) -> bool {
     let is_one_word = !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || c.is_control());
     is_one_word && !name.starts_with(['+', '=']) && name.len() <= MEMBER_NAME_BYTES
 }
 
 impl ServerFields {
-    /// Reads a field that says who asks; `None` when it is another.
+    /// Reads a credential or `tls` field. Returns `None` if `name` is any other field.
     pub(super) fn credential(&mut self, name: &str, raw: &Raw) -> Option<Result<(), String>> {
         Some(match name {
             "user" => text(raw).map(|user| self.user = Some(user.to_owned()).filter(|user| !user.is_empty())),
@@ -49,7 +53,7 @@ impl ServerFields {
 }
 
 impl Values {
-    /// The primaries. Empty where something was wrong, or there is only an upstream.
+    /// Reads the primaries. The result is empty if the list is invalid, or if only an upstream is configured.
     pub(super) fn primaries(&mut self) -> Vec<Endpoint> {
         let key = &keys::PRIMARIES;
         let says = |key: &Key| {
@@ -88,7 +92,8 @@ impl Values {
         primaries
     }
 
-    /// One server, and the file that its password came from. `None` when it has no address.
+    /// Reads one server entry, and returns it with the path of its password file, if any. Returns `None` if it has no
+    /// valid address.
     pub(super) fn server(&mut self, entry: &mut ListEntry<'_>) -> Option<(Endpoint, Option<String>)> {
         let before = self.problems.len();
         let mut fields = self.fields(entry);
@@ -121,7 +126,7 @@ impl Values {
         Some((endpoint, file))
     }
 
-    /// User and password, wherever they were written.
+    /// Returns the user and password, reading the password file if there is one.
     pub(super) fn credentials(
         &mut self,
         entry: &ListEntry<'_>,
@@ -143,7 +148,7 @@ impl Values {
         (user, password)
     }
 
-    /// The fields of a server.
+    /// Reads the fields of a server entry.
     fn fields(&mut self, entry: &mut ListEntry<'_>) -> ServerFields {
         let mut fields = ServerFields::default();
         let is_primary = entry.key.path == keys::PRIMARIES.path;
@@ -172,7 +177,7 @@ impl Values {
 }
 
 impl Values {
-    /// The upstream, if there is one.
+    /// Reads the upstream, if one is configured.
     pub(super) fn upstream(&mut self) -> Option<Upstream> {
         let key = &keys::UPSTREAM;
         let given = self.settings.given(key).cloned();
@@ -204,7 +209,7 @@ impl Values {
         let (server, file) = self.server(&mut entry)?;
         match Shown::endpoint(&server, file.as_deref()).as_slice() {
             [address] => self.show(key, address.trim_start_matches("- ")),
-            // As an entry of a list it has a dash in front; here it is a mapping of its own.
+            // Strip the list-item prefix, since a single server is displayed as a plain mapping.
             lines => {
                 self.show_list(key, lines.iter().map(|line| line.get(2..).unwrap_or_default().to_owned()).collect());
             }
@@ -212,7 +217,7 @@ impl Values {
         Some(Upstream::Server(server))
     }
 
-    /// `{sentinels: […], service: NAME}`, with what to say to the servers that they name.
+    /// Reads `{sentinels: […], service: NAME}`, with the connection settings for the servers that the sentinels report.
     fn service(&mut self, entry: &mut ListEntry<'static>) -> Option<SentinelService> {
         let (mut sentinels, mut name, mut database, mut address_map) = (None, None, 0, Vec::new());
         let mut fields = ServerFields::default();
@@ -289,7 +294,7 @@ impl Values {
         self.different_servers(entries)
     }
 
-    /// Servers of which none may be named twice, and how they are shown.
+    /// Reads a list of servers and reports duplicates. Also returns the lines that `check` displays.
     fn different_servers(&mut self, entries: Vec<ListEntry<'_>>) -> (Vec<Endpoint>, Vec<String>) {
         let (mut servers, mut lines): (Vec<Endpoint>, Vec<String>) = Default::default();
         for mut entry in entries {
@@ -305,7 +310,7 @@ impl Values {
 }
 
 impl SentinelService {
-    /// One of its servers, by the address that the sentinels announce.
+    /// Returns the endpoint for an address that the sentinels announce, after applying `address_map`.
     pub fn server(&self, announced: Address) -> Endpoint {
         let is_it = |from: &Address| from.to_string().eq_ignore_ascii_case(&announced.to_string());
         let address = self.address_map.iter().find(|(from, _)| is_it(from)).map_or(announced, |(_, to)| to.clone());
@@ -322,20 +327,19 @@ fn pairs_of_addresses(raw: &Raw) -> Result<Vec<(Address, Address)>, String> {
     pairs.iter().map(|(from, to)| Ok((address(from)?, address(text(to)?)?))).collect()
 }
 
-/// Whether text from a variable or a flag is a list: each part must be an address, since a password may hold a comma.
+/// Returns whether `text` is a comma-separated list. Every part must be a valid address, since a password may also
+/// contain a comma.
 fn names_several(text: &str) -> bool {
     text.contains(',') && text.split(',').all(|part| Endpoint::from_str(part).is_ok())
 }
 
-/// Whether a variable or a flag says nothing: `REDLOCK_PROXY_UPSTREAM=`.
+/// Returns whether a variable or flag is blank, as in `REDLOCK_PROXY_UPSTREAM=`.
 fn is_empty(value: &Raw) -> bool {
     matches!(value, Raw::Loose { text, .. } if text.trim().is_empty())
 }
 
-// Where to listen: addresses, and what is served at each. `admin.listen`, where operators look, is one of them.
-
 impl Values {
-    /// Addresses to listen on.
+    /// Reads the listen addresses, and what is served on each.
     pub(super) fn listen(&mut self) -> Vec<Listen> {
         let key = &keys::LISTEN;
         let entries = self.entries(key, LISTENERS, LISTEN_DEFAULT);
@@ -406,7 +410,7 @@ impl Values {
     }
 }
 
-/// Text only: a number may have been meant as octal or not.
+/// Parses a file mode. Only text is accepted, since a number may have been meant as octal or as decimal.
 fn file_mode(raw: &Raw) -> Result<u32, String> {
     let mode = text(raw).ok().and_then(|digits| u32::from_str_radix(digits.trim(), 8).ok());
     mode.filter(|mode| *mode <= 0o777).ok_or_else(|| "is no mode; write octal digits in quotes: \"0660\"".to_owned())
@@ -424,7 +428,7 @@ fn group_number(raw: &Raw) -> Result<u32, String> {
     })
 }
 
-/// The lines of one entry: an address alone where there is nothing else to say.
+/// Returns the lines that `check` displays for a listener: only the address if it has no options.
 fn shown(listen: &Listen) -> Vec<String> {
     let address = quote(&listen.address.to_string());
     let mut lines = if listen.locks_only { vec!["  locks_only: true".to_owned()] } else { Vec::new() };
@@ -440,7 +444,7 @@ fn shown(listen: &Listen) -> Vec<String> {
 }
 
 impl Values {
-    /// An address to listen on, or none. A port alone is one of this machine, since nobody is asked for a password there.
+    /// Reads `admin.listen`. A bare port binds to loopback, since the admin endpoint has no authentication.
     pub(super) fn admin(&mut self) -> Option<Address> {
         let key = &keys::ADMIN_LISTEN;
         let address = self.value(key, |raw| match raw {
@@ -466,9 +470,7 @@ fn on_this_machine(port: &str) -> Result<Address, String> {
     Ok(Address::Tcp { host: "127.0.0.1".to_owned(), port })
 }
 
-// The `tls:` of a server or of an address to listen on, and the same behind the `?` of a `rediss://` address.
-
-/// The fields as they were written.
+/// TLS settings of a server or listener, from its `tls:` field or the query of its `rediss://` URL.
 #[derive(Debug, Default)]
 pub(super) struct TlsFields {
     ca_file: Option<PathBuf>,
@@ -479,9 +481,9 @@ pub(super) struct TlsFields {
     insecure_skip_verify: bool,
 }
 
-/// What `tls:` of a server may be.
+/// The TLS fields allowed for a server that the proxy connects to.
 const CLIENT_FIELDS: &str = "`ca_file`, `cert_file`, `key_file`, `server_name` and `insecure_skip_verify`";
-/// What `tls:` of an address to listen on may be.
+/// The TLS fields allowed for a listener.
 const SERVER_FIELDS: &str = "`cert_file`, `key_file` and `client_ca_file`";
 
 impl TlsFields {
@@ -535,19 +537,20 @@ impl TlsFields {
 
 fn path(raw: &Raw) -> Result<Option<PathBuf>, String> {
     let path = text(raw)?;
-    // Later errors quote the path. The second form is the first in Base64, as in a Kubernetes secret.
+    // Reject PEM content, since later errors quote the path. The second prefix is `-----BEGIN` in Base64, as in a
+    // Kubernetes secret.
     if path.contains("-----BEGIN") || path.starts_with("LS0tLS1CRUdJT") {
         return Err("is the content of a PEM file; write the file's path".to_owned());
     }
     Ok(Some(path).filter(|path| !path.is_empty()).map(PathBuf::from))
 }
 
-/// What stands behind the `?` of the address of a server.
+/// Reads the TLS settings from the query of a server's URL.
 pub(super) fn client_options(options: &[(String, String)]) -> Result<ClientFiles, AddressError> {
     read_options(options, TlsFields::set_client)?.client().map_err(AddressError::of)
 }
 
-/// What stands behind the `?` of an address to listen on.
+/// Reads the TLS settings from the query of a listener's URL.
 pub(super) fn server_options(options: &[(String, String)]) -> Result<ServerFiles, AddressError> {
     read_options(options, TlsFields::set_server)?.server().map_err(AddressError::of)
 }
@@ -565,7 +568,7 @@ fn read_options(
 }
 
 impl Values {
-    /// The `tls:` of a server, or what its address says of it. Files that cannot be used are reported.
+    /// Reads a server's TLS settings from its `tls:` field or its URL. Reports files that cannot be used.
     pub(super) fn client_tls(
         &mut self,
         entry: &ListEntry<'_>,
@@ -592,7 +595,7 @@ impl Values {
         self.check_files(entry, &*tls).then_some(tls)
     }
 
-    /// The `tls:` of an address to listen on.
+    /// Reads a listener's `tls:` field.
     pub(super) fn server_tls(&mut self, entry: &ListEntry<'_>, written: Raw) -> Option<Arc<ServerTls>> {
         let fields = self.tls_fields(entry, written, TlsFields::set_server)?;
         let files = fields.server().map_err(|text| self.wrong_entry(&tls_of(entry), text)).ok()?;
@@ -622,7 +625,8 @@ impl Values {
         (self.problems.len() == before).then_some(fields)
     }
 
-    /// Reads the files once, so that a proxy does not start with certificates that it cannot use.
+    /// Loads the TLS files once, so that the proxy does not start with unusable certificates. Returns whether they are
+    /// usable.
     pub(super) fn check_files<F: Files>(&mut self, entry: &ListEntry<'_>, tls: &Tls<F>) -> bool {
         let Err(error) = tls.parts() else { return true };
         let FileError { field, .. } = &error;
@@ -635,13 +639,14 @@ impl Values {
     }
 }
 
-/// The place of an entry's `tls:`.
+/// Returns an entry that locates errors at the `tls:` field of `entry`.
 fn tls_of<'a>(entry: &ListEntry<'a>) -> ListEntry<'a> {
     let part = [entry.part.as_slice(), &[PathStep::Key("tls".to_owned(), 0)]].concat();
     ListEntry { key: entry.key, value: Raw::Nothing, origin: entry.origin.clone(), part }
 }
 
-/// The lines of a server's `tls:`; none where its address says it all.
+/// Returns the lines that `check` displays for a server's `tls:`. There are none if all settings are defaults, since
+/// `rediss://` implies them.
 pub(super) fn client_lines(tls: &ClientTls) -> Vec<String> {
     let ClientFiles { ca, identity, server_name, insecure } = tls.files();
     let mut lines = Vec::new();
@@ -655,7 +660,7 @@ pub(super) fn client_lines(tls: &ClientTls) -> Vec<String> {
     lines
 }
 
-/// The lines of the `tls:` of an address to listen on.
+/// Returns the lines that `check` displays for a listener's `tls:`.
 pub(super) fn server_lines(tls: &ServerTls) -> Vec<String> {
     let ServerFiles { identity, client_ca } = tls.files();
     let client_ca = client_ca.as_deref().map(|path| format!("  client_ca_file: {}", quote(&path.to_string_lossy())));

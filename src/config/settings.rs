@@ -1,7 +1,10 @@
-//! Who gave which key: flags before environment before file before default.
+//! Merges the configuration sources. In order of precedence they are flags, environment, file and defaults.
 //!
-//! This step knows names, not meanings: it finds unknown keys, keys given twice and sections that are none, and keeps
-//! for each key the strongest value with its origin. A list from a stronger source replaces the whole list.
+//! This step checks names, not values: it reports unknown keys, duplicate keys and malformed sections, and keeps for
+//! each key the value with the highest precedence and its origin. Lists are replaced as a whole, not merged.
+//!
+//! This file also renders the effective configuration as YAML for `check`. The output can be loaded again, except that
+//! passwords are redacted.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -22,28 +25,28 @@ use crate::limits::CONFIG_FILE_BYTES;
 /// One value given on the command line.
 #[derive(Debug, Clone)]
 pub struct Flag {
-    /// The flag as errors name it: `--primary`, `--set max_ttl_ms`.
+    /// The flag as shown in errors: `--primary`, `--set max_ttl_ms`.
     pub name: String,
     /// The key that it sets.
     pub key: String,
-    /// Its value; as in the environment, a list's entries are separated by commas.
+    /// The value. As in the environment, list entries are separated by commas.
     pub value: String,
-    /// Whether the value is one entry of a list, which repetitions make longer (`--listen`, `--primary`).
+    /// Whether the value is one list entry, so that repeating the flag appends to the list (`--listen`, `--primary`).
     pub entry: bool,
 }
 
-/// Everything a configuration is made of.
+/// The inputs from which a configuration is loaded.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     /// The configuration file, if there is one.
     pub file: Option<PathBuf>,
-    /// The environment: `REDLOCK_PROXY_…`, and what `${NAME}` in the file refers to.
+    /// The environment, for `REDLOCK_PROXY_…` variables and for `${NAME}` references in the file.
     pub environment: Vec<(OsString, OsString)>,
-    /// The flags, in their order.
+    /// The flags, in command-line order.
     pub flags: Vec<Flag>,
 }
 
-/// Where a value came from, with what it takes to name the line of each of its parts.
+/// The source of a value, with enough context to find the line of any of its parts.
 #[derive(Debug, Clone)]
 pub(super) enum Origin {
     File { document: Arc<Document>, path: Vec<PathStep> },
@@ -65,7 +68,7 @@ impl Document {
 }
 
 impl Origin {
-    /// The place of the value, or of one of its parts.
+    /// Returns the location of `part` within the value, or of the whole value if `part` is empty.
     pub(super) fn place(&self, part: &[PathStep]) -> Location {
         match self {
             Self::File { document, path } => document.place(&[path, part].concat()),
@@ -74,7 +77,7 @@ impl Origin {
         }
     }
 
-    /// The text of the file and the value's path in it, if it came from there.
+    /// Returns the file's text and the value's path in it, or `None` if the value is not from the file.
     pub(super) fn source(&self) -> Option<(&str, &[PathStep])> {
         match self {
             Self::File { document, path } => Some((&document.text, path)),
@@ -82,7 +85,7 @@ impl Origin {
         }
     }
 
-    /// Flags are stronger than variables, and those than the file.
+    /// Returns the source's precedence: flags override variables, which override the file.
     pub(super) fn strength(&self) -> u8 {
         match self {
             Self::File { .. } => 0,
@@ -99,20 +102,20 @@ pub(super) struct Given {
     pub(super) origin: Origin,
 }
 
-/// The strongest value of each key that anybody gave.
+/// The highest-precedence value of each key that is set.
 #[derive(Debug, Default)]
 pub(super) struct GivenValues {
     given: HashMap<&'static str, Given>,
-    /// The file's name, for what is wrong with the file as a whole.
+    /// The file's name, for errors about the file as a whole.
     file: Option<Arc<str>>,
-    /// What looks like a space in the file and is none.
+    /// Location and description of the file's first character that looks like whitespace but is not.
     odd_space: Option<(Location, &'static str)>,
-    /// Whether there is a file of which nothing could be read.
+    /// Whether a file was specified but could not be read or parsed.
     unreadable: bool,
 }
 
 impl GivenValues {
-    /// Reads all sources. What could not be read or understood is among the findings, and missing from the settings.
+    /// Reads all sources. Unreadable or unrecognized input is reported in the findings and left out of the result.
     pub(super) fn read(sources: &Sources) -> (Self, Vec<Finding>) {
         let mut reader =
             SourceReader { settings: Self::default(), findings: Vec::new(), environment: &sources.environment };
@@ -128,26 +131,27 @@ impl GivenValues {
         self.given.get(key.path)
     }
 
-    /// Marks the key's value as wrong and already reported.
+    /// Marks the key's value as invalid and already reported.
     pub(super) fn refuse(&mut self, key: &Key) {
         if let Some(given) = self.given.get_mut(key.path) {
             given.value = Raw::Refused;
         }
     }
 
-    /// What to say of a character that looks like a space and is none: nobody can see the mistake.
+    /// Returns a finding for a character in the file that looks like whitespace but is not, since the operator cannot
+    /// see that mistake.
     pub(super) fn odd_space(&self) -> Option<Finding> {
         let (place, what) = self.odd_space.as_ref()?;
         Some(Finding::new(place.clone(), "", format!("there is {what} in this line; write ordinary spaces")))
     }
 
-    /// Where the key's value came from.
+    /// Returns the location of the key's value.
     pub(super) fn place(&self, key: &Key) -> Location {
         self.given(key).map_or(Location::Default, |given| given.origin.place(&[]))
     }
 
-    /// The place of a required key that nobody gave: the file, if there is one. `None` when it is unknown whether
-    /// it was given.
+    /// Returns the location at which to report a missing required key: the file, if there is one. Returns `None` if the
+    /// file is unreadable, since it may contain the key.
     pub(super) fn place_of_missing(&self) -> Option<Location> {
         let place = self.file.clone().map_or(Location::Default, |name| Location::File(name, None));
         if self.unreadable { None } else { Some(place) }
@@ -165,7 +169,7 @@ impl SourceReader<'_> {
         self.findings.push(Finding::new(place, key, text));
     }
 
-    /// Nothing of the file is known: what is missing in it is not reported.
+    /// Reports the file as unreadable, which suppresses errors about missing keys.
     fn unreadable(&mut self, place: Location, text: String) {
         self.settings.unreadable = true;
         self.wrong(place, "", text);
@@ -176,7 +180,7 @@ impl SourceReader<'_> {
         self.settings.file = Some(name.clone());
         let text = match read_text(path) {
             Ok(text) => text,
-            // It may be an address that was given to the wrong flag.
+            // Redact the name: it may be a URL with a password that was passed to the wrong flag.
             Err((line, reason)) => return self.unreadable(Location::File(Secret::redact(&name).into(), line), reason),
         };
         let root = match raw::parse(&text) {
@@ -206,7 +210,7 @@ impl SourceReader<'_> {
         }
     }
 
-    /// Takes the entries of the whole document (`section` is empty) or of one section.
+    /// Reads the entries of one section, or of the top level if `section` is empty.
     fn read_section(
         &mut self,
         section: &str,
@@ -234,7 +238,7 @@ impl SourceReader<'_> {
             } else if is_section {
                 match value {
                     Raw::Map(entries) => self.read_section(&name, &path, document, entries),
-                    // A section of which every key is commented out.
+                    // A section in which every key is commented out.
                     Raw::Nothing => {}
                     other => {
                         let text =
@@ -255,7 +259,7 @@ impl SourceReader<'_> {
         }
     }
 
-    /// Puts variables into every text of a value. False when that failed somewhere.
+    /// Recursively substitutes variables in all text within `value`. Returns `false` if any substitution failed.
     fn substitute(&mut self, key: &str, origin: &Origin, part: &mut Vec<PathStep>, value: &mut Raw) -> bool {
         match value {
             Raw::Text(text) => match substitute(text, |name| self.variable(name)) {
@@ -291,7 +295,7 @@ impl SourceReader<'_> {
         }
     }
 
-    /// The variable that `${NAME}` refers to.
+    /// Looks up the environment variable for a `${NAME}`.
     fn variable(&self, name: &str) -> Result<Option<String>, String> {
         match self.environment.iter().find(|(variable, _)| variable == name) {
             Some((_, value)) => value
@@ -356,7 +360,7 @@ impl SourceReader<'_> {
     }
 }
 
-/// A part of a key's value, as errors name it: `primaries[2].user`.
+/// Formats the path to a part of a key's value for errors: `primaries[2].user`.
 pub(super) fn named(key: &str, part: &[PathStep]) -> String {
     part.iter().fold(key.to_owned(), |path, step| match step {
         PathStep::Key(name, _) => format!("{path}.{name}"),
@@ -364,7 +368,7 @@ pub(super) fn named(key: &str, part: &[PathStep]) -> String {
     })
 }
 
-/// Reads a small text file; else the line where it goes wrong, where there is one, and the reason.
+/// Reads a text file of at most `CONFIG_FILE_BYTES`. The error has the offending line, if any, and the reason.
 pub(super) fn read_text(path: &Path) -> Result<String, (Option<usize>, String)> {
     let unreadable = |error| (None, format!("cannot be read: {error}"));
     let mut bytes = Vec::new();
@@ -376,8 +380,8 @@ pub(super) fn read_text(path: &Path) -> Result<String, (Option<usize>, String)> 
     decode(bytes)
 }
 
-/// Whether Kubernetes has set this variable: it tells every container where the services of its namespace are, and the
-/// service `redlock-proxy` has names that begin like ours.
+/// Returns whether this is a Kubernetes service link variable. Kubernetes injects them into every container in a
+/// service's namespace, and those of a service named `redlock-proxy` have the proxy's prefix.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_port_of = |protocol: &str| {
         let parts = name.split_once(protocol).and_then(|(before, _)| before.rsplit_once("_PORT_"));
@@ -390,21 +394,17 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
         || ["_TCP", "_UDP", "_SCTP"].into_iter().any(is_port_of)
 }
 
-// The effective configuration as YAML: what `check` prints.
-//
-// It can be loaded again, except that passwords are not in it.
-
-/// A value as it is shown.
+/// A value formatted for the YAML output of `check`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Shown {
-    /// Behind the colon.
+    /// Printed on the key's line, after the colon.
     Value(String),
-    /// In lines of their own below the key.
+    /// Printed on separate lines below the key.
     List(Vec<String>),
 }
 
 impl Shown {
-    /// The lines of one server in a list. Its password is shown as the file that it came from, or as a mark.
+    /// Formats one server as a list item. Its password is shown as the path of its file, or redacted.
     pub(super) fn endpoint(endpoint: &Endpoint, password_file: Option<&str>) -> Vec<String> {
         let scheme = if endpoint.tls.is_some() { "rediss" } else { "redis" };
         let address = match &endpoint.address {
@@ -423,7 +423,7 @@ impl Shown {
         std::iter::once(format!("- address: {address}")).chain(lines.iter().map(|line| format!("  {line}"))).collect()
     }
 
-    /// The lines of a user and a password, where there are such.
+    /// Formats the user and password fields, if they are set.
     pub(super) fn credentials(user: Option<&str>, has_password: bool, password_file: Option<&str>) -> Vec<String> {
         let user = user.map(|user| format!("user: {}", quote(user)));
         let password = match password_file {
@@ -434,7 +434,7 @@ impl Shown {
     }
 }
 
-/// Text as the configuration file has it: in double quotes, its dollars doubled.
+/// Quotes `text` for the configuration file: in double quotes, with escapes, and with each `$` doubled.
 pub(super) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -454,7 +454,7 @@ pub(super) fn quote(text: &str) -> String {
     quoted
 }
 
-/// Every key with its value, and where the value came from as a comment.
+/// Renders every key and its value as YAML, with the value's source as a comment.
 pub(super) fn document(keys: &[&Key], shown: &[(&'static Key, Shown, Location)]) -> String {
     let mut text = String::new();
     let mut open = "";

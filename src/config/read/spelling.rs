@@ -1,11 +1,11 @@
-//! Values that parse, but probably not to what their author meant.
+//! Detects values that parse, but probably not as their author intended.
 //!
-//! YAML reads an unquoted `#Xy7k2` as a comment and `&Xy7k2` as an anchor, so that such a password is null and authentication is
-//! off. The parsed value does not show this; its source text does.
+//! YAML reads an unquoted `#Xy7k2` as a comment and `&Xy7k2` as an anchor, so such a password becomes null and turns
+//! authentication off. Only the source text reveals this, not the parsed value.
 //!
-//! An invisible character in a name that all proxies must agree on, such as the carriage return of a variables file saved on
-//! Windows, splits them into two groups that grant the same lock. It is refused rather than trimmed: running proxies may already
-//! use the name with that character, and a proxy that trimmed it would cause the same split.
+//! An invisible character in a name that all proxies must agree on, such as a carriage return from an environment file
+//! saved on Windows, splits them into two groups that grant the same lock. It is refused rather than trimmed: running
+//! proxies may already use the name with that character, and a proxy that trimmed it would cause the same split.
 
 use super::{Values, listed};
 use crate::config::error::Finding;
@@ -13,16 +13,16 @@ use crate::config::keys::{self, KEYS, Key};
 use crate::config::raw::{self, PathStep, Raw, is_invisible};
 use crate::config::settings::{Given, named};
 
-/// Fields whose null switches authentication off.
+/// Fields in which null turns authentication off.
 const PASSWORDS: [&str; 4] = ["password", "password_file", "second_password", "second_password_file"];
 /// Fields that are compared byte for byte: among proxies, with clients' keys, or by sentinels.
 const NAMES: [&str; 4] = ["key_prefix", "adopt", "name", "service"];
 
-/// What is the matter with one value.
+/// The problem found with one value.
 #[derive(Debug)]
 enum Verdict {
     Refuse(String),
-    /// It may be intended, and earlier versions accepted it.
+    /// The value may be intentional, and earlier versions accepted it.
     Warn(String),
 }
 
@@ -34,7 +34,8 @@ struct YamlSource<'a> {
 }
 
 impl Values {
-    /// Checks every given value. A key with a refused part counts as reported, and is not read any further.
+    /// Checks every value that is set. If any part of a key's value is refused, the key is marked as reported and is
+    /// not read further.
     pub(super) fn check_spelling(&mut self) {
         for key in KEYS {
             let Some(Given { value, origin }) = self.settings.given(key).cloned() else { continue };
@@ -60,7 +61,7 @@ fn as_read(key: &Key, value: Raw) -> Raw {
     if key.path == keys::ADOPT.path { listed(value).map_or_else(|other| other, Raw::List) } else { value }
 }
 
-/// Collects the verdicts on `value`, which belongs to `field` and is this `part` of its key, and on all values within it.
+/// Recursively collects the verdicts on `value`. `field` is the name of its field, and `part` its path within the key.
 fn visit(
     field: &str,
     value: &Raw,
@@ -101,7 +102,8 @@ fn visit(
     }
 }
 
-/// Whether the value is from a flag, a variable or a `${NAME}`. A `$$` in the file also makes a value loose.
+/// Returns whether the value comes from a flag, a variable or a `${NAME}`. `Raw::Loose` alone does not show that, since
+/// a `$$` in the file also produces it.
 fn comes_from_variable(value: &Raw) -> bool {
     matches!(value, Raw::Loose { text, quotable } if quotable.replace("$$", "$") != *text || quotable == text)
 }
@@ -111,7 +113,7 @@ fn password(value: &Raw, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
         Raw::Nothing => ("", ""),
         Raw::Text(text) => (text.as_str(), text.as_str()),
         Raw::Loose { text, quotable } => (quotable.as_str(), text.as_str()),
-        // Its reader refuses it.
+        // Other types are rejected when the key is read.
         _ => return None,
     };
     let misread = source.and_then(|source| misread(raw::spelling(source.text, &source.path)?, literal, source.text));
@@ -121,7 +123,8 @@ fn password(value: &Raw, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
     })
 }
 
-/// Whether YAML has taken some or all of a password for its own syntax; `value` is what remains.
+/// Checks whether YAML has parsed some or all of a password as syntax. `spelling` is the source text, and `value` the
+/// parsed result.
 fn misread(spelling: &str, value: &str, document: &str) -> Option<Verdict> {
     let refuse = |what| Some(Verdict::Refuse(format!("is read by YAML as {what}, not as text; put it in quotes")));
     let warn = |what| Some(Verdict::Warn(format!("loses {what}; put it in quotes")));
@@ -165,7 +168,7 @@ fn is_anchor_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_')
 }
 
-/// Whether this begins with a comment that looks like a value: no space follows its `#`.
+/// Returns whether `text` starts with a comment that may have been meant as a value, because no space follows its `#`.
 fn may_be_text(text: &str) -> bool {
     text.starts_with('#') && text.trim_start_matches('#').starts_with(|c: char| !c.is_whitespace())
 }
@@ -173,7 +176,7 @@ fn may_be_text(text: &str) -> bool {
 fn name(text: &str, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
     let outer_space = (text.starts_with(' ') || text.ends_with(' ')).then(|| "a space at its start or end".to_owned());
     let found = text.chars().find(|&c| is_invisible(c)).map(describe).or(outer_space)?;
-    // In quotes a space can be seen, and so can an escape sequence.
+    // Inside quotes, spaces and escape sequences are visible, and so probably intentional.
     let is_visible = source.and_then(|source| raw::spelling(source.text, &source.path)).is_some_and(|spelling| {
         let written = spelling.trim_start().lines().next().unwrap_or_default();
         written.starts_with(['"', '\'']) && !written.contains(|c| is_invisible(c) && text.contains(c))

@@ -1,4 +1,5 @@
-//! Every key in every source, and what the errors say. Files are real ones, in a folder of the test's own.
+//! Tests of every key in every source, and of the error messages. Each test uses real files in its own temporary
+//! directory.
 
 mod secrets;
 mod servers;
@@ -14,13 +15,13 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// The sources of one test, and the folder that its file is in.
+/// The configuration sources of one test, and the directory that holds its file.
 struct Given {
     folder: TempDir,
     sources: Sources,
 }
 
-/// Nothing but three primaries, by flag.
+/// Returns sources that set only three primaries, by flags.
 fn three_primaries() -> Given {
     ["a:1", "b:2", "c:3"].into_iter().fold(nothing(), |given, primary| given.entry("--primary", "primaries", primary))
 }
@@ -54,7 +55,7 @@ impl Given {
         self
     }
 
-    /// A key by one of the three sources; `value` is written as it is.
+    /// Sets `key` through `source`. `value` is inserted verbatim.
     fn key(self, source: Source, key: &Key, value: &str) -> Self {
         match source {
             Source::File => self.file(yaml(key.path, value)),
@@ -88,7 +89,7 @@ impl Given {
         text.replace(&format!("{}/", self.folder.path().display()), "")
     }
 
-    /// The path of a file beside the configuration file.
+    /// Writes a file next to the configuration file, and returns its path.
     fn write(&self, name: &str, text: &str) -> String {
         let path = self.folder.path().join(name);
         fs::write(&path, text).expect("written");
@@ -106,7 +107,7 @@ enum Source {
 const SOURCES: [Source; 3] = [Source::File, Source::Variable, Source::Flag];
 
 impl Source {
-    /// What an error begins with when a key's value came from here.
+    /// Returns the prefix of an error about `key` if its value came from this source.
     fn place(self, key: &Key) -> String {
         let line = if key.path.contains('.') { 2 } else { 1 };
         match self {
@@ -124,7 +125,7 @@ fn yaml(path: &str, value: &str) -> String {
     }
 }
 
-/// Three primaries, and the neighbours that a key's whole range needs, at values that leave it free.
+/// Returns three primaries, with related keys set so that the whole range of `key` is valid.
 fn room_for(key: &Key) -> Given {
     let neighbour = match key.path {
         "node_timeout_ms" => Some(("silence_timeout_ms", "600000")),

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// How clients and hosting services write a password; `@@` stands for it.
+/// Password syntaxes of clients and hosting services. `@@` is the placeholder for the password.
 const SYNTAXES: [&str; 24] = [
     "redis://user:@@@host:1/0",
     "rediss://:@@@host:1?ssl_cert_reqs=none",
@@ -32,7 +32,7 @@ const SYNTAXES: [&str; 24] = [
     "{sentinels: ['host:1'], service: main, pasword: @@}",
 ];
 
-/// Where in a file a value may be put, besides the keys themselves.
+/// Nested positions in a file at which a value can appear, in addition to the keys themselves.
 const FIELDS: [&str; 8] = [
     "primaries:\n  - @@\n",
     "primaries:\n  - address: @@\n",
@@ -44,17 +44,18 @@ const FIELDS: [&str; 8] = [
     "@@\n",
 ];
 
-/// Each of its parts between punctuation contains this.
+/// A substring of every punctuation-separated part of the test passwords, so that partial leaks are detected.
 const PART: &str = "xy7k";
 
-/// Everything that the user gets to see.
+/// Returns all output that the user would see.
 fn output(given: &Given) -> String {
     given
         .load()
         .map_or_else(|refusal| refusal, |effective| format!("{:?}\n{}", effective.warnings, effective.to_yaml()))
 }
 
-/// Puts `value` into a key by each source, and into a field of the file.
+/// Asserts that the password in `value` does not leak when it is set on `key` through each source, or on `field` in the
+/// file.
 fn assert_hidden(value: &str, key: &Key, field: &str) {
     let quoted = settings::quote(value);
     let given = SOURCES.map(|source| nothing().key(source, key, value)).into_iter().chain([
@@ -72,13 +73,13 @@ fn assert_hidden(value: &str, key: &Key, field: &str) {
     }
 }
 
-/// All but those that accept nearly any text, and show it.
+/// Returns all keys except those that accept nearly any text and display it.
 fn strict_keys() -> Vec<&'static Key> {
     KEYS.iter().copied().filter(|key| !["key_prefix", "adopt", "log.level"].contains(&key.path)).collect()
 }
 
 #[test]
-fn no_syntax_of_an_address_shows_its_password() {
+fn no_address_syntax_leaks_its_password() {
     for syntax in SYNTAXES {
         for (key, field) in [&keys::PRIMARIES, &keys::UPSTREAM, &keys::LISTEN].into_iter().cycle().zip(FIELDS) {
             assert_hidden(&syntax.replace("@@", "Xy7k,xy7k,xy7k="), key, field);
@@ -88,13 +89,13 @@ fn no_syntax_of_an_address_shows_its_password() {
 
 proptest! {
     #[test]
-    fn no_key_shows_a_connection_string(
+    fn no_key_leaks_a_connection_string(
         syntax in prop::sample::select(SYNTAXES.as_slice()),
         password in "[!-/:-@\\[-`{-~]?Xy7k([!-/:-@\\[-`{-~]xy7k){0,2}=?",
         key in prop_oneof![Just(&*keys::PRIMARIES), Just(&*keys::UPSTREAM), prop::sample::select(strict_keys())],
         field in prop::sample::select(FIELDS.as_slice()),
     ) {
-        // These are valid addresses: of the host `xy7k`, and of the user `Xy7k`.
+        // These are valid addresses, with the host `xy7k` and the user `Xy7k` respectively.
         prop_assume!(!(syntax == "redis://@@@host:1" && password.contains(':')));
         prop_assume!(!(syntax == "redis://user:@@" && password.contains('@')));
         assert_hidden(&syntax.replace("@@", &password), key, field);
@@ -102,7 +103,7 @@ proptest! {
 }
 
 #[test]
-fn a_connection_string_is_told_the_form_of_an_address() {
+fn connection_string_error_shows_the_address_form() {
     let refusal = nothing().variable("REDLOCK_PROXY_PRIMARIES", "host:6380,password=Xy7k=,ssl=True").refusal();
     assert!(refusal.contains("`rediss://:password@host:port`"), "{refusal}");
 }

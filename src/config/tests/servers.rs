@@ -1,11 +1,11 @@
-//! Lists of servers, and the quorum.
+//! Tests of server lists and the quorum.
 
 use std::str::FromStr as _;
 
 use super::*;
 
 #[test]
-fn listen_takes_addresses_and_nothing_that_belongs_to_a_primary() {
+fn listen_accepts_addresses_but_no_primary_settings() {
     let key = &keys::LISTEN;
     let shown =
         |given: Given| given.config().listen.iter().map(|listen| listen.address.to_string()).collect::<Vec<_>>();
@@ -40,7 +40,7 @@ fn listen_takes_addresses_and_nothing_that_belongs_to_a_primary() {
         assert!(refusal.starts_with(expected), "{text}: {refusal}");
         assert!(!refusal.contains("hidden"), "{refusal}");
     }
-    // One where a list is meant.
+    // A single entry is accepted in place of a list.
     for text in ["listen: a:1\n", "listen: {address: 'a:1'}\n"] {
         assert_eq!(shown(three_primaries().file(text)), ["a:1"], "{text}");
     }
@@ -116,7 +116,7 @@ fn primaries_are_addresses_or_mappings() {
 }
 
 #[test]
-fn a_wrong_primary_is_named_with_its_line() {
+fn invalid_primary_is_reported_with_its_line() {
     for (text, expected) in [
         ("- a:1\n- A:1\n", "3: primaries[1]: is the same server as primaries[0]; it has one vote, name it once"),
         ("- '[::1]:1'\n- '[0:0::1]:1'\n", "3: primaries[1]: is the same server as primaries[0]"),
@@ -156,14 +156,14 @@ fn a_wrong_primary_is_named_with_its_line() {
 }
 
 #[test]
-fn without_primaries_the_error_names_two_ways_out() {
+fn missing_primaries_error_suggests_two_fixes() {
     let text = "primaries: none is named; name them with --primary, or try `redlock-proxy dev`";
     assert_eq!(nothing().refusal(), text);
     assert_eq!(nothing().file("attempts: 3\n").refusal(), format!("redlock.yaml: {text}"));
 }
 
 #[test]
-fn even_and_single_primaries_are_warned_of() {
+fn even_or_single_primary_count_warns() {
     let warnings = |primaries: &str| nothing().variable("REDLOCK_PROXY_PRIMARIES", primaries).warnings();
     let place = "REDLOCK_PROXY_PRIMARIES: primaries: ";
     assert_eq!(
@@ -197,7 +197,7 @@ fn a_quorum_is_the_majority_or_more() {
 }
 
 #[test]
-fn the_upstream_is_one_server_written_like_a_primary_or_none() {
+fn upstream_is_optional_and_written_like_a_primary() {
     let key = &keys::UPSTREAM;
     let endpoint = |user: Option<&str>, password: Option<&str>, database| Endpoint {
         address: Address::Tcp { host: "u".to_owned(), port: 1 },
@@ -265,7 +265,7 @@ fn the_upstream_may_be_several_servers() {
     for source in [Source::Variable, Source::Flag] {
         let with = |value: &str| three_primaries().key(source, key, value).config().upstream;
         assert_eq!(with("u:1, redis://:p@v:1"), servers(&["u:1", "redis://:p@v:1"]));
-        // A password may hold a comma, as ever.
+        // A comma in a password does not make the value a list.
         let one = Endpoint::from_str("redis://:p,q@v:1").expect("an address");
         assert_eq!(with("redis://:p,q@v:1"), Some(Upstream::Server(one)));
     }
@@ -319,7 +319,7 @@ fn the_upstream_may_be_a_service_that_sentinel_watches() {
 }
 
 #[test]
-fn what_an_entry_or_a_mapping_cannot_be_is_refused() {
+fn invalid_entries_and_mappings_are_refused() {
     for (key, value, expected) in [
         ("listen", "{address: 'unix:/a', mode: 660}", "is no mode; write octal digits in quotes"),
         ("listen", "{address: 'unix:/a', mode: '0999'}", "is no mode"),
@@ -338,7 +338,7 @@ fn what_an_entry_or_a_mapping_cannot_be_is_refused() {
 }
 
 #[test]
-fn what_check_shows_of_a_proxy_that_only_relays_loads_again() {
+fn check_output_of_a_relay_only_proxy_loads_again() {
     let given = nothing().flag("upstream", "{sentinels: ['a:1'], service: s, address_map: {'b:1': 'c:2'}}");
     let given = given.flag("listen", "{address: 'unix:/a', mode: '660', group: root, replicas: true}");
     let (config, again) = (given.config(), nothing().file(given.yaml()).config());

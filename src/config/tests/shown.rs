@@ -1,11 +1,11 @@
-//! What `check` prints.
+//! Tests of the output of `check`.
 
 use std::fmt::Write as _;
 
 use super::*;
 
 #[test]
-fn what_check_prints_has_every_key_and_loads_again() {
+fn check_output_has_every_key_and_loads_again() {
     let given = nothing();
     let file = given.write("secret", "hidden\n");
     let text = format!(
@@ -33,7 +33,7 @@ limits:
 }
 
 #[test]
-fn check_tells_where_each_value_comes_from() {
+fn check_shows_the_source_of_each_value() {
     let given = three_primaries()
         .file("attempts: 4\nlimits:\n  key_bytes: 5\nauth: {password: hidden}\n")
         .variable("REDLOCK_PROXY_LOG__FORMAT", "json")
@@ -65,7 +65,7 @@ fn check_tells_where_each_value_comes_from() {
 }
 
 #[test]
-fn a_password_is_shown_nowhere() {
+fn passwords_are_never_shown() {
     let file = "auth: {password: 'hidden-1'}
 primaries:
   - redis://u:hidden-2@a:1

@@ -1,4 +1,4 @@
-//! Which source counts, what names are known, and where an error is placed.
+//! Tests of source precedence, unknown names and error locations.
 
 use std::ffi::OsString;
 
@@ -15,14 +15,14 @@ fn a_flag_beats_a_variable_beats_the_file_beats_the_default() {
     assert_eq!(attempts(&given), 5);
     let given = given.flag("attempts", "6");
     assert_eq!(attempts(&given), 6);
-    // A list replaces the whole list.
+    // Lists are replaced, not merged.
     assert_eq!(given.config().listen, [Address::Tcp { host: "v".to_owned(), port: 1 }.into()]);
-    // What a stronger source replaced is not even looked at.
+    // An overridden value is not validated.
     assert_eq!(attempts(&three_primaries().file("attempts: many\n").flag("attempts", "7")), 7);
 }
 
 #[test]
-fn names_that_are_no_keys_are_refused_with_the_nearest() {
+fn unknown_keys_are_refused_with_a_suggestion() {
     for (text, expected) in [
         ("max_ttl: 5\n", "1: max_ttl: is not a key; did you mean `max_ttl_ms`?"),
         ("connections: 5\n", "1: connections: is not a key; did you mean `limits.connections`?"),
@@ -57,7 +57,7 @@ fn names_that_are_no_keys_are_refused_with_the_nearest() {
 }
 
 #[test]
-fn a_file_that_is_no_configuration_is_refused_clearly() {
+fn malformed_file_is_refused_with_a_clear_error() {
     for (bytes, expected) in [
         (b"".as_slice(), ": is empty; name at least `primaries:`"),
         (b"# nothing\n", ": is empty; name at least `primaries:`"),
@@ -67,7 +67,7 @@ fn a_file_that_is_no_configuration_is_refused_clearly() {
         (b"attempts: [3\n", ":2: is not YAML: "),
         (b"attempts: 3\n# caf\xe9\n", ":2: is not UTF-8"),
     ] {
-        // Without primaries: what is missing in a file that cannot be read is not reported on top.
+        // No primaries are set, but missing keys are not reported in addition to an unreadable file.
         let refusal = nothing().file(bytes).refusal();
         assert!(refusal.starts_with(&format!("redlock.yaml{expected}")), "{refusal}");
         assert_eq!(refusal.lines().count(), 1, "{refusal}");
@@ -81,7 +81,7 @@ fn a_file_that_is_no_configuration_is_refused_clearly() {
 }
 
 #[test]
-fn a_space_that_is_none_is_named_with_its_line() {
+fn whitespace_lookalike_is_reported_with_its_line() {
     let refusal = three_primaries().file("limits:\n\u{a0}\u{a0}waiters: 5\n").refusal();
     assert!(refusal.contains("is not a key"), "{refusal}");
     let expected = "redlock.yaml:2: there is a no-break space (U+00A0) in this line; write ordinary spaces";
@@ -91,7 +91,7 @@ fn a_space_that_is_none_is_named_with_its_line() {
 }
 
 #[test]
-fn all_problems_are_told_at_once_in_the_order_of_their_places() {
+fn all_problems_are_reported_in_location_order() {
     let text = "\
 attempts: 0
 primaries:
@@ -114,7 +114,7 @@ REDLOCK_PROXY_LOG__FORMAT: log.format: `xml` is not known; right is: text or jso
 }
 
 #[test]
-fn variable_in_a_file_takes_the_type_that_its_key_wants() {
+fn substituted_variable_takes_the_type_of_its_key() {
     let given = |text: &str| three_primaries().file(text).variable("VALUE", "7").variable("HIDDEN", "hidden");
     assert_eq!(given("attempts: ${VALUE}\n").config().attempts, 7);
     assert_eq!(given("attempts: ${UNSET:-8}\n").config().attempts, 8);
@@ -132,7 +132,7 @@ fn variable_in_a_file_takes_the_type_that_its_key_wants() {
 }
 
 #[test]
-fn variables_that_kubernetes_sets_are_no_configuration() {
+fn kubernetes_service_variables_are_ignored() {
     // For the services `redlock-proxy` and `redlock-proxy-main`.
     let variables = [
         ("REDLOCK_PROXY_SERVICE_HOST", "10.96.3.4"),

@@ -1,10 +1,10 @@
-//! Values that parse to something other than what was meant: passwords that are YAML syntax, names with invisible characters.
+//! Tests of values that do not parse as intended: passwords that are YAML syntax, and names with invisible characters.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Every place for a password in a file; `@@` stands for it.
+/// Every position for a password in a file. `@@` is the placeholder for the password.
 const PLACES: [&str; 8] = [
     "# süß\nauth:\n  password: @@\n",
     "auth:\r\n  \"password\": @@\r\n  # a comment\r\nattempts: 3\r\n",
@@ -21,7 +21,7 @@ fn with_password(place: &str, password: &str) -> Given {
     given.file(place.replace("@@", password))
 }
 
-/// The password that `place` sets.
+/// Returns the password that `place` sets in `config`.
 fn password_at(place: &str, config: &Config) -> Option<String> {
     let password = match &config.upstream {
         Some(Upstream::Server(server)) => &server.password,
@@ -66,7 +66,7 @@ fn yaml_in_a_flag_or_a_variable_is_checked_too() {
             }
         }
     }
-    // Anywhere else such text is no YAML.
+    // Elsewhere, a flag's value is not parsed as YAML.
     let config = three_primaries().flag("auth.password", "#Xy7k2").config();
     assert_eq!(config.password, Some(Secret::new("#Xy7k2".to_owned())));
 }
@@ -113,7 +113,7 @@ fn a_password_that_may_be_cut_or_padded_gets_a_warning() {
 }
 
 proptest! {
-    /// Every printable character but `$` and the quotes, whose meaning in the file is documented.
+    /// Covers every printable character except `$` and quotes, whose meaning in the file is documented.
     #[test]
     fn an_unquoted_password_is_never_changed_silently(
         place in prop::sample::select(PLACES.as_slice()),
@@ -154,7 +154,7 @@ fn an_invisible_character_in_a_shared_name_is_refused() {
     assert_eq!(three_primaries().file("key_prefix: shop\r\nattempts: 3\r\n").config().key_prefix, "shop");
 }
 
-/// This is how a proxy joins others that have always had the character.
+/// Escaping lets a new proxy join running ones whose name already contains the character.
 #[test]
 fn an_escaped_character_in_a_shared_name_is_kept() {
     for (written, expected) in [(r#""shop:\r""#, "shop:\r"), ("'shop: '", "shop: "), (r#""$$\u200b""#, "$\u{200b}")] {

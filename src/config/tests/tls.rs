@@ -1,4 +1,4 @@
-//! Certificates and keys: where they are named, and what is said of those that are of no use.
+//! Tests of the settings for certificates and keys, and of the errors for unusable files.
 
 use support::Authority;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::tls::ClientFiles;
 
 #[test]
-fn a_server_names_its_authority_and_the_proxys_certificate() {
+fn server_accepts_a_ca_and_a_client_certificate() {
     let authority = Authority::new();
     let (ca, own) = (authority.ca_file(), authority.issue("proxy", &["proxy.example"]));
     let (certificate, key) = (&own.cert_file, &own.key_file);
@@ -48,13 +48,13 @@ listen:
         warnings.iter().any(|text| text.contains("primaries[3].tls: anybody can pose as this server")),
         "{warnings:?}"
     );
-    // What `check` prints loads again.
+    // The output of `check` loads again.
     let again = nothing().file(given.load().expect("valid").to_yaml().replace("<redacted>", "secret"));
     assert_eq!(format!("{:?}", again.config()), format!("{config:?}"));
 }
 
 #[test]
-fn files_that_tls_cannot_use_are_named_with_their_line() {
+fn unusable_tls_files_are_reported_with_their_line() {
     let authority = Authority::new();
     let (one, other) = (authority.issue("one", &["a"]), authority.issue("other", &["a"]));
     let (certificate, key, wrong_key) = (one.cert_file, one.key_file, other.key_file);

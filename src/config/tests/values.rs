@@ -1,9 +1,9 @@
-//! One value at a time: defaults, ranges and kinds.
+//! Tests of single values: defaults, ranges and types.
 
 use super::*;
 use crate::limits::{CLOCK_DRIFT_PPM, KEY_PREFIX_BYTES, SET_NAME_BYTES};
 
-/// Where each whole number of the table ends up, as its key counts it.
+/// Returns the value in `config` of the integer key `path`, in the key's unit.
 fn number(config: &Config, path: &str) -> u128 {
     let milliseconds = |duration: Option<Duration>| duration.map_or(0, |duration| duration.as_millis());
     let limits = &config.limits;
@@ -74,7 +74,7 @@ fn integers_have_default_and_range_from_every_source() {
 }
 
 #[test]
-fn a_whole_number_is_nothing_else() {
+fn integer_keys_reject_other_types() {
     for key in KEYS.iter().filter(|key| matches!(key.kind, Kind::Integer { .. })) {
         for (value, expected) in [
             ("five", "`five` is not an integer"),
@@ -149,7 +149,7 @@ fn the_key_prefix_is_text_of_at_most_256_bytes() {
 }
 
 #[test]
-fn the_log_is_text_or_json_at_a_level_that_is_one() {
+fn log_format_and_level_are_validated() {
     let log = three_primaries().config().log;
     assert_eq!(log, Log { level: "info".to_owned(), format: LogFormat::Text });
     for source in SOURCES {
@@ -168,7 +168,7 @@ fn the_log_is_text_or_json_at_a_level_that_is_one() {
 }
 
 #[test]
-fn a_password_comes_from_one_place_and_an_empty_one_is_none() {
+fn password_has_one_source_and_empty_means_none() {
     let password = |given: &Given| given.config().password.map(|secret| secret.expose());
     assert_eq!(password(&three_primaries()), None);
     for source in SOURCES {
@@ -185,7 +185,7 @@ fn a_password_comes_from_one_place_and_an_empty_one_is_none() {
     let both = three_primaries().file("auth:\n  password: hidden\n  password_file: /x\n").refusal();
     assert!(both.starts_with("redlock.yaml:3: auth.password_file: stands beside `auth.password`; keep one"), "{both}");
 
-    // From different sources the stronger one decides, also for none at all.
+    // The source with higher precedence wins, even if it sets no password.
     let given = three_primaries();
     let file = given.write("secret", "of the file\n");
     let given = given.file(format!("auth:\n  password_file: {file}\n"));
@@ -201,7 +201,7 @@ fn a_password_comes_from_one_place_and_an_empty_one_is_none() {
 }
 
 #[test]
-fn a_password_file_must_hold_one_and_should_be_private() {
+fn password_file_must_be_nonempty_and_should_be_private() {
     use std::os::unix::fs::PermissionsExt as _;
     let with_file = |text: &str, mode: u32| {
         let given = three_primaries();
@@ -246,7 +246,7 @@ fn contradicting_values_are_reported_at_their_source() {
 }
 
 #[test]
-fn a_set_has_a_name_that_a_marker_can_hold() {
+fn set_name_must_fit_in_a_marker() {
     let key = &keys::SET_NAME;
     assert_eq!(three_primaries().config().set_name, "main");
     let longest = "x".repeat(SET_NAME_BYTES);
@@ -262,7 +262,7 @@ fn a_set_has_a_name_that_a_marker_can_hold() {
 }
 
 #[test]
-fn quarantine_and_new_sets_are_words() {
+fn quarantine_and_new_sets_take_keywords() {
     let config = three_primaries().config();
     assert_eq!((config.quarantine, config.new_set), (Quarantine::Auto, NewSet::Wait));
     for source in SOURCES {
@@ -274,7 +274,7 @@ fn quarantine_and_new_sets_are_words() {
 }
 
 #[test]
-fn a_value_means_the_same_however_a_tool_writes_it() {
+fn tool_specific_spellings_are_equivalent() {
     let given = |text: &str| three_primaries().file(text).config();
     for written in ["30000", "'30000'", "\"30000\"", "3e+04", "30000.0", "'3e+04'", "' 30000 '"] {
         assert_eq!(given(&format!("max_ttl_ms: {written}\n")).max_ttl.as_millis(), 30_000, "{written}");
@@ -302,7 +302,7 @@ fn a_boolean_is_true_or_false_from_every_source() {
         let with = |value: &str| three_primaries().key(source, key, value);
         assert!(with("true").config().session.release_on_close);
         assert!(!with("false").config().session.release_on_close);
-        // Tools that write YAML have other words for them.
+        // Tools that write YAML use other spellings for booleans.
         for (word, expected) in [("yes", true), ("'ON'", true), ("'True'", true), ("no", false), ("Off", false)] {
             let word = if source == Source::File { word } else { word.trim_matches('\'') };
             assert_eq!(with(word).config().session.release_on_close, expected, "{word} by {source:?}");
@@ -316,7 +316,7 @@ fn a_boolean_is_true_or_false_from_every_source() {
 }
 
 #[test]
-fn what_an_upstream_that_is_away_looks_like_is_a_word() {
+fn upstream_down_takes_a_keyword() {
     let key = &keys::UPSTREAM_DOWN;
     assert_eq!(three_primaries().config().upstream_down, UpstreamDown::Close);
     for source in SOURCES {
@@ -328,7 +328,7 @@ fn what_an_upstream_that_is_away_looks_like_is_a_word() {
 }
 
 #[test]
-fn node_timeout_makes_room_for_a_short_silence_timeout() {
+fn node_timeout_adapts_to_a_short_silence_timeout() {
     let timeout = |file: &str| three_primaries().file(file).config().node_timeout.as_millis();
     assert_eq!(timeout("attempts: 3\n"), 500);
     assert_eq!(timeout("silence_timeout_ms: 501\n"), 500);
@@ -347,7 +347,7 @@ fn the_user_timeout_follows_from_the_keep_alive_settings() {
         let with = |value: &str| quick().key(source, key, value);
         assert_eq!(user_timeout(with("2000")), Some(2_000));
         assert_eq!(user_timeout(with("0")), None);
-        // Linux would wait for it, and not for the keep-alive probes.
+        // Linux would wait for the longer user timeout instead of giving up after the keep-alive probes.
         assert_eq!(user_timeout(with("5000")), Some(4_000));
         let expected = format!("{}4000 ms holds: what the keep-alive settings add up to", source.place(key));
         assert!(with("5000").warnings().iter().any(|warning| warning.starts_with(&expected)));
