@@ -1,7 +1,7 @@
-//! The control plane of a primary, over the `redis` crate: what the server can do, and its scripts.
+//! The control plane of a primary: detects the server's capabilities and loads the scripts, using the `redis` crate.
 //!
-//! A connection of its own, opened and closed with each admission of a link: nothing here is in the way of a lock, and
-//! every timeout is set where the connection is made.
+//! It opens a separate, short-lived connection each time a link connects, so it never delays a lock operation. All
+//! timeouts are set where that connection is made.
 
 use std::time::Duration;
 
@@ -16,25 +16,25 @@ use super::{NoVoteReason, admission};
 use crate::config::{Endpoint, Tcp};
 use crate::net;
 
-/// The name under which commands are tried out, behind the configured prefix. No lock may have it.
+/// The reserved key, after the configured prefix, on which commands are tested. No lock may have this name.
 const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
 
-/// What a server is and can do.
+/// A server's identity and capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Survey {
-    /// The process that answered.
+    /// The ID of the server process that replied.
     pub(super) run: String,
     pub(super) dialect: Dialect,
-    /// Its name and version: `redis 7.0.15`.
+    /// The server's name and version, such as `redis 7.0.15`.
     pub(super) server: String,
     /// The eviction policy, when keys may be evicted.
     pub(super) eviction: Option<String>,
-    /// On how many threads it runs commands.
+    /// The number of threads on which the server executes commands.
     pub(super) threads: usize,
 }
 
 impl Survey {
-    /// Asks the server, and loads the scripts into it: one round trip, whatever it answers to each.
+    /// Queries the server and loads the scripts in one pipelined round trip, even if some of the commands fail.
     pub(super) async fn take(settings: &Settings) -> Result<Self, NoVoteReason> {
         let limit = settings.connect_timeout;
         let connected = connect_multiplexed(&settings.endpoint, Some(&settings.tcp), limit, Some(limit));
@@ -42,14 +42,14 @@ impl Survey {
         let trial = [&settings.key_prefix[..], TRIAL_KEY].concat();
         let mut questions = redis::pipe();
         questions.cmd("INFO");
-        // Which form of SET the server takes shows in its refusal of a ttl of 0, which comes after the options were
-        // understood: nothing is written.
+        // Detect support for `SET … NX GET` without writing anything: the server rejects a ttl of 0 only after it has
+        // parsed the options.
         questions.cmd("SET").arg(&trial).arg("0").arg("NX").arg("PX").arg(0).arg("GET");
         questions.cmd("DELEX").arg(&trial).arg("IFEQ").arg("0");
         questions.cmd("DELIFEQ").arg(&trial).arg("0");
         admission::ask(&mut questions, &trial, &settings.key_prefix);
         for script in scripts() {
-            // A server that forgets or refuses it gets the source with the call.
+            // If the server rejects or later loses a script, the link sends its source with the call.
             questions.cmd("SCRIPT").arg("LOAD").arg(script.source());
         }
         let answers: Vec<RedisResult<Value>> =
@@ -77,13 +77,13 @@ impl Survey {
         let may_group = look == LookForm::Mget && !info.contains_key(&"dragonfly_version");
         let scripts = if may_group { ScriptForm::Grouped } else { ScriptForm::Alone };
         let dialect = Dialect { acquire: acquire_form(set)?, delete, look, scripts };
-        // Only Dragonfly says so: elsewhere there is one.
+        // Only Dragonfly reports this; the other servers use one thread.
         let threads = info.get("thread_count").unwrap_or(1);
         Ok(Self { run: run_of(&info)?, dialect, server: server(&info), eviction: eviction(&info), threads })
     }
 }
 
-/// Connects and logs in for the `redis` crate, which then waits for each answer as long as `response_timeout`.
+/// Opens an authenticated `redis` crate connection that waits up to `response_timeout` for each reply.
 pub(crate) async fn connect_multiplexed(
     endpoint: &Endpoint,
     tcp: Option<&Tcp>,
@@ -93,12 +93,12 @@ pub(crate) async fn connect_multiplexed(
     let config = AsyncConnectionConfig::new().set_response_timeout(response_timeout);
     let socket = net::connect(endpoint, tcp, connect_timeout).await?;
     let (connection, driver) = MultiplexedConnection::new_with_config(&identity(endpoint), socket, config).await?;
-    // Ends with the connection.
+    // The driver task ends when the connection does.
     tokio::spawn(driver);
     Ok(connection)
 }
 
-/// Who the proxy is on this server, and in which database.
+/// Returns the credentials and database number with which the proxy connects to `endpoint`.
 pub(super) fn identity(endpoint: &Endpoint) -> RedisConnectionInfo {
     let mut identity = RedisConnectionInfo::default().set_db(i64::from(endpoint.database)).set_skip_set_lib_name();
     if let Some(user) = &endpoint.user {
@@ -110,8 +110,8 @@ pub(super) fn identity(endpoint: &Endpoint) -> RedisConnectionInfo {
     identity
 }
 
-/// The form of SET that the server takes, by its answer to the trial. A server that is out of memory refuses before it
-/// looks at the options. It still extends and releases, so it gets the form that every server takes.
+/// Chooses the form of `SET` from the reply to the trial command. A server that is out of memory rejects the command
+/// before parsing its options. It can still extend and release locks, so it gets the form that every server supports.
 fn acquire_form(answer: &RedisResult<Value>) -> Result<AcquireForm, NoVoteReason> {
     match answer {
         Ok(_) => Ok(AcquireForm::SetNxThenGet),
@@ -124,7 +124,8 @@ fn acquire_form(answer: &RedisResult<Value>) -> Result<AcquireForm, NoVoteReason
     }
 }
 
-/// Whether the server took the command; an error that has nothing to do with the command is not an answer to that.
+/// Returns whether the server accepted the trial command. An error unrelated to the command, such as `LOADING`, is
+/// returned as `Err`.
 fn known(answer: &RedisResult<Value>) -> Result<bool, NoVoteReason> {
     match answer {
         Ok(_) => Ok(true),
@@ -135,7 +136,8 @@ fn known(answer: &RedisResult<Value>) -> Result<bool, NoVoteReason> {
     }
 }
 
-/// Name and version, as the server says: servers compatible with Redis report a Redis version beside their own.
+/// Returns the server's name and version. Redis-compatible servers also report a Redis version, so their own is
+/// preferred.
 fn server(info: &InfoDict) -> String {
     let said = |field: &str| info.get::<String>(field).filter(|value| !value.is_empty());
     let (name, version) = match (said("dragonfly_version"), said("valkey_version")) {
@@ -143,11 +145,11 @@ fn server(info: &InfoDict) -> String {
         (None, Some(version)) => ("valkey", version),
         (None, None) => ("redis", said("redis_version").unwrap_or_else(|| "?".to_owned())),
     };
-    // It ends up in a reply: one short line.
+    // The text is included in replies, so reduce it to one short line.
     own_words(format!("{name} {version}").as_bytes()).to_string()
 }
 
-/// The policy by which the server may drop keys that have not expired; `None` when it may not.
+/// Returns the policy by which the server may evict unexpired keys, or `None` if it never does.
 fn eviction(info: &InfoDict) -> Option<String> {
     let limited = info.get::<u64>("maxmemory").is_some_and(|limit| limit > 0);
     let policy = info.get::<String>("maxmemory_policy").filter(|policy| policy != "noeviction");
@@ -159,7 +161,7 @@ fn text(error: &RedisError) -> String {
     error.to_string().to_lowercase()
 }
 
-/// What the `redis` crate says is wrong, in the words of NOQUORUM errors.
+/// Converts an error of the `redis` crate to the reason shown in `NOQUORUM` errors.
 pub(super) fn reason(error: &RedisError) -> NoVoteReason {
     if error.is_connection_refusal() {
         NoVoteReason::ConnectionRefused
@@ -174,10 +176,8 @@ pub(super) fn reason(error: &RedisError) -> NoVoteReason {
     }
 }
 
-// How one server takes, deletes, extends and takes over: found out once, when a link is opened, and a plain value from
-// there on. Nothing else asks what server it is talking to.
-
-/// The forms in which this server gets its commands.
+/// The command variants to use with one server. They are detected once, when a link connects; no other code checks
+/// which kind of server it is talking to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Dialect {
     pub(super) acquire: AcquireForm,
@@ -186,40 +186,41 @@ pub(super) struct Dialect {
     pub(super) scripts: ScriptForm,
 }
 
-/// How a record is set if there is none, and its holder asked for otherwise.
+/// How to set a lock record if it is absent, and read its holder otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AcquireForm {
     /// `SET key token NX PX ttl GET` returns the holder in the same command (Redis 7.0, Valkey, Dragonfly).
     SetNxGet,
-    /// `SET key token NX PX ttl` with `GET key` behind it.
+    /// `SET key token NX PX ttl`, followed by `GET key`.
     SetNxThenGet,
 }
 
-/// How it is asked who holds several locks.
+/// How to read the holders of several locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LookForm {
     /// `MGET key …`
     Mget,
-    /// `GET key` for each: the proxy's user may do no more.
+    /// `GET key` for each lock, if the proxy's user is not allowed to run `MGET`.
     Get,
 }
 
 /// How the operations of a batch call a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScriptForm {
-    /// Many in one call, which may use `MGET`.
+    /// Several operations share one call, which may use `MGET`.
     Grouped,
-    /// Each for itself. Dragonfly keeps keys on several threads, which a script for many keys would have to hold all at once.
+    /// One call per operation. Dragonfly shards keys across threads, and a multi-key script would block all of them at
+    /// once.
     Alone,
 }
 
-/// How a record is deleted if it bears the token.
+/// How to delete a lock record only if it holds the given token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeleteForm {
     /// `DELEX key IFEQ token` (Dragonfly 1.37, Redis 8.4)
     DelexIfeq,
     /// `DELIFEQ key token` (Valkey 9.0)
     Delifeq,
-    /// The script of Redis' own description of the algorithm.
+    /// The compare-and-delete script from the Redis documentation of Redlock.
     Script,
 }

@@ -1,10 +1,11 @@
-//! Operations of one batch that call the same script travel together, as one call with all their keys. Pure.
+//! Coalesces the operations of a batch that use the same script into one call with all their keys. No I/O.
 //!
-//! Beginning a script costs a server as much as what a lock does in it. So such operations are held back until their batch is
-//! gathered, which makes nobody wait: the batch is written as a whole. Others pass them meanwhile, but none on the same lock.
+//! Starting a script costs the server as much as the lock operation inside it. So script operations are held back until
+//! their batch is complete, which adds no latency because the batch is written as a whole. Other operations may
+//! overtake them, but never one on the same lock.
 //!
-//! A server refuses a call as a whole for the sake of one key, for instance one that its user may not touch. Nothing has been done
-//! then: each operation is sent again alone, and for a while all go so.
+//! A server can reject the whole call because of one key, for example one that its ACL denies. Nothing has been
+//! executed in that case: each operation is resent separately, and grouping is suspended for a while.
 
 use std::ptr;
 
@@ -19,33 +20,34 @@ use crate::limits::{GROUP_OPERATIONS, GROUPS_REST};
 use crate::lock::Resource;
 use crate::protocol::Answer;
 
-/// What one connection holds back of the batch that is being gathered.
+/// The script operations that one connection holds back while it builds a batch.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// One for each script that has been called.
+    /// One group for each script used so far.
     by_script: Vec<Group>,
-    /// How many operations are held, and about which locks.
+    /// The number of operations held back.
     held: usize,
+    /// The locks of those operations.
     locks: LockFilter,
-    /// Until then every operation goes alone.
+    /// Grouping is suspended until this time.
     rest: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Group {
     script: &'static GroupScript,
-    /// The first call brings the source.
+    /// Whether the next call sends the script's source, as the first one does, or its digest.
     call: ScriptCall,
     operations: Vec<Queued>,
 }
 
 impl Groups {
-    /// How many operations are held back.
+    /// Returns the number of operations held back.
     pub(super) fn len(&self) -> usize {
         self.held
     }
 
-    /// Writes the operation, now or by the next [`flush`](Self::flush).
+    /// Writes the operation now, or holds it back until the next [`flush`](Self::flush).
     pub(super) fn add(&mut self, queued: Queued, now: Instant, out: &mut Encoder<'_>, pipeline: &mut Pipeline) {
         let script = self.script_of(&queued.operation, out.dialect, now);
         if script.is_some() || self.held > 0 {
@@ -66,7 +68,7 @@ impl Groups {
         }
     }
 
-    /// Writes all that is held back.
+    /// Writes all operations that are held back.
     pub(super) fn flush(&mut self, out: &mut Encoder<'_>, pipeline: &mut Pipeline) {
         if std::mem::take(&mut self.held) > 0 {
             self.locks = LockFilter::default();
@@ -74,13 +76,14 @@ impl Groups {
         }
     }
 
-    /// The server has refused a call. It may have forgotten the scripts, too.
+    /// Suspends grouping after the server rejected a call. The server may also have lost the scripts, so their source
+    /// is resent.
     pub(super) fn refused(&mut self, now: Instant) {
         self.rest = Some(now + GROUPS_REST);
         self.by_script.iter_mut().for_each(|group| group.call = ScriptCall::Source);
     }
 
-    /// What was held back when the connection was lost.
+    /// Returns the operations that were still held back when the connection was lost.
     pub(super) fn into_operations(self) -> impl Iterator<Item = Queued> {
         self.by_script.into_iter().flat_map(|group| group.operations)
     }
@@ -121,19 +124,20 @@ pub(super) fn write_alone(queued: Queued, out: &mut Encoder<'_>, pipeline: &mut 
     pipeline.push(queued);
 }
 
-/// What each of so many operations is answered by the `answer` to their call; `Err` where that was refused.
+/// Splits the reply to a grouped call into one reply per operation. If the call was rejected or its reply is malformed,
+/// returns `Err` with one error reply per operation.
 pub(super) fn shares(answer: Answer, operations: usize) -> Result<Vec<Answer>, Vec<Answer>> {
     let errors = |words| vec![Answer::Error(Bytes::from_static(words)); operations];
     match answer {
         Answer::Array(shares) if shares.len() == operations => Ok(shares),
-        // As to one whose own script the server has forgotten: nothing was done, and it knows how to go on.
+        // Nothing was executed. Report it as `NOSCRIPT`, which makes each operation resend itself separately.
         Answer::Error(_) => Err(errors(b"NOSCRIPT for several keys")),
         _ => Err(errors(b"ERR no answer for each key")),
     }
 }
 
-/// A set of locks that may take others for its own: that only ends a group early. The permits of a lock count as one, since a look
-/// is about all of them.
+/// A Bloom filter of lock names, with one hash function. A false positive only flushes a group early. All permits of a
+/// lock count as one name, because an inspection reads all of them.
 #[derive(Debug)]
 struct LockFilter([u64; 64]);
 
@@ -144,7 +148,8 @@ impl Default for LockFilter {
 }
 
 impl LockFilter {
-    /// Fibonacci hashing, at a quarter of the standard hash's cost. Names that are chosen to collide only go alone.
+    /// Returns the word index and bit mask for a lock. Fibonacci hashing costs a quarter of the standard hash, and
+    /// names chosen to collide only lose the grouping.
     fn place(resource: &Resource) -> (usize, u64) {
         let mix = |hash: u64, part: u64| (hash.rotate_left(29) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let (words, rest) = resource.lock_name().as_chunks();

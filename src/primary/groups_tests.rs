@@ -1,4 +1,5 @@
-//! What is written for a batch, in which order, and who gets which answer. What the scripts do, `tests/suite/groups.rs` shows.
+//! Tests which requests a batch produces, in which order, and which operation gets which reply. The scripts themselves
+//! are tested in `tests/suite/groups.rs`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -33,7 +34,7 @@ enum Ask {
     LookAtPermits,
 }
 
-/// A round that writes down its votes.
+/// A round that records its votes.
 #[derive(Default)]
 struct Votes(Mutex<Vec<String>>);
 
@@ -47,7 +48,7 @@ impl<V: std::fmt::Debug> Ballot<V> for Votes {
     }
 }
 
-/// One connection, without a server.
+/// The encoding and reply matching of one connection, without a server.
 struct Connection {
     dialect: Dialect,
     groups: Groups,
@@ -64,7 +65,7 @@ impl Connection {
         Ticket::new(Arc::clone(&self.votes) as Arc<dyn Ballot<V>>, NodeId::new(0).expect("the first"))
     }
 
-    /// Its token is made of its `place` in the batch.
+    /// Builds an operation whose token encodes `place`, its index in the batch.
     fn operation(&self, ask: Ask, key: u16, place: usize) -> Operation {
         let resource = Resource::new(format!("k{key}"), 64).expect("a name");
         let ending = if matches!(ask, Ask::TakeShared | Ask::ReleaseShared) { ".shared" } else { "" };
@@ -87,7 +88,7 @@ impl Connection {
         }
     }
 
-    /// The words of each request of one batch.
+    /// Encodes one batch and returns the arguments of each request.
     fn write(&mut self, batch: &[(Ask, u16)], now: Instant) -> Vec<Vec<String>> {
         let mut output = BytesMut::new();
         let mut out = Encoder { dialect: self.dialect, call: ScriptCall::Digest, prefix: b"", output: &mut output };
@@ -106,7 +107,7 @@ impl Connection {
         requests
     }
 
-    /// The command of each request, and for how many keys it calls a script.
+    /// Encodes one batch and returns the command name of each request, with the number of keys for a script call.
     fn calls(&mut self, batch: &[(Ask, u16)], now: Instant) -> Vec<String> {
         let call = |words: Vec<String>| match words[0].as_str() {
             "EVAL" | "EVALSHA" => format!("{} {}", words[0], words[2]),
@@ -115,7 +116,7 @@ impl Connection {
         self.write(batch, now).into_iter().map(call).collect()
     }
 
-    /// These are all answers of the oldest batch.
+    /// Feeds in all replies to the oldest batch, and returns the resulting events and votes.
     fn answer(&mut self, answers: Vec<Answer>) -> (Vec<Event>, Vec<String>) {
         let ends: Vec<bool> =
             answers.into_iter().map(|answer| self.pipeline.answered(answer).expect("asked")).collect();
@@ -133,21 +134,21 @@ const MIXED: [(Ask, u16); 5] =
     [(Ask::Release, 1), (Ask::Take, 2), (Ask::Release, 3), (Ask::TakeShared, 4), (Ask::Release, 5)];
 
 #[test]
-fn calls_of_one_script_are_one_and_bring_its_source_once() {
+fn calls_of_a_script_are_grouped_and_send_its_source_once() {
     let (mut connection, now) = (Connection::new(DIALECT), Instant::now());
     assert_eq!(connection.calls(&MIXED, now), ["SET", "EVAL 3", "EVALSHA 1"]);
     assert_eq!(connection.calls(&MIXED, now), ["SET", "EVALSHA 3", "EVALSHA 1"]);
 }
 
 #[test]
-fn where_scripts_go_alone_nothing_is_held_back() {
+fn nothing_is_held_back_when_grouping_is_off() {
     let mut connection = Connection::new(Dialect { scripts: ScriptForm::Alone, ..DIALECT });
     let alone = "EVALSHA 1";
     assert_eq!(connection.calls(&MIXED, Instant::now()), [alone, "SET", alone, alone, alone]);
 }
 
 #[test]
-fn a_look_at_permits_passes_only_those_of_other_locks() {
+fn permit_inspection_overtakes_only_other_locks() {
     let batch = [(Ask::ReleasePermit, 1), (Ask::ReleasePermit, 2), (Ask::LookAtPermits, 3), (Ask::LookAtPermits, 2)];
     assert_eq!(Connection::new(DIALECT).calls(&batch, Instant::now()), ["MGET", "EVAL 2", "MGET"]);
 }
@@ -166,7 +167,7 @@ fn each_operation_gets_its_own_answers() {
 }
 
 #[test]
-fn an_operation_of_a_group_is_given_up_at_its_own_deadline() {
+fn grouped_operation_times_out_at_its_own_deadline() {
     let (mut connection, now) = (Connection::new(DIALECT), Instant::now());
     let mut out = Encoder { dialect: DIALECT, call: ScriptCall::Digest, prefix: b"", output: &mut BytesMut::new() };
     for (key, timeout) in [(1, Duration::from_secs(2)), (2, Duration::from_secs(1))] {
@@ -182,7 +183,7 @@ fn an_operation_of_a_group_is_given_up_at_its_own_deadline() {
 }
 
 #[test]
-fn behind_a_refusal_each_goes_alone_for_a_while() {
+fn rejected_call_suspends_grouping_for_a_while() {
     let (mut connection, now) = (Connection::new(DIALECT), Instant::now());
     let batch = [(Ask::Release, 1), (Ask::Release, 2)];
     connection.write(&batch, now);
@@ -195,7 +196,7 @@ fn behind_a_refusal_each_goes_alone_for_a_while() {
 }
 
 #[test]
-fn what_is_no_answer_for_each_key_is_no_vote() {
+fn malformed_group_reply_gives_silent_votes() {
     for answer in [Answer::Integer(1), Answer::Array(vec![Answer::Integer(1)]), Answer::Null, Answer::Oversized] {
         let mut connection = Connection::new(DIALECT);
         connection.write(&[(Ask::TakeShared, 1), (Ask::TakeShared, 2)], Instant::now());
@@ -211,7 +212,7 @@ fn any_ask() -> impl Strategy<Value = Ask> {
 
 proptest! {
     #[test]
-    fn all_is_written_once_and_in_its_order_for_each_key(
+    fn operations_are_written_once_and_in_order_per_key(
         batch in prop_oneof![Just(4_u16), Just(60), Just(5_000)]
             .prop_flat_map(|keys| prop::collection::vec((any_ask(), 0..keys), 0..400)),
     ) {

@@ -1,4 +1,8 @@
-//! Where operations wait for a link's task: bounded, and shut while there is no connection.
+//! The queues in front of a link.
+//!
+//! The `Inbox` is the bounded queue to which rounds submit operations. While there is no connection it is shut, and
+//! operations fail immediately. It also keeps the *pending* releases, which could not be delivered and will be retried.
+//! The link moves operations from the inbox to its `Backlog`, where they wait until they can be written.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -17,20 +21,20 @@ use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::limits::{LEFT_AT_ONCE, PENDING_AT_ONCE};
 
-/// The queue in front of one link.
+/// The bounded queue of operations submitted to one link.
 #[derive(Debug)]
 pub(super) struct Inbox {
     state: Mutex<InboxState>,
     wake: Arc<Notify>,
-    /// What the link has written and the server has not answered.
+    /// Number of operations that the link has taken and not finished, whether in its backlog or in flight.
     unanswered: AtomicUsize,
-    /// Most operations that are queued, unanswered or pending.
+    /// Maximum number of queued plus unanswered operations. The same limit applies separately to pending releases.
     pub(super) capacity: usize,
-    /// How many it takes on without making them wait.
+    /// The link's congestion window: how many operations it accepts without delaying any.
     window: AtomicUsize,
-    /// Somebody was told that there is no room, and is to hear when there is.
+    /// Whether a caller found the window full and must be notified when it has room.
     is_awaited: AtomicBool,
-    /// When the server said something last, or was asked something after it had answered all; `None`: it has answered all.
+    /// Since when the link has been waiting for data from the server, or `None` if nothing is in flight.
     waits_since: Mutex<Option<Instant>>,
     room_watchers: Mutex<Vec<Arc<Notify>>>,
     pub(super) status: Arc<Status>,
@@ -40,11 +44,11 @@ pub(super) struct Inbox {
 
 #[derive(Debug)]
 struct InboxState {
-    /// Why nothing can be sent; `None` while the link is open.
+    /// Why operations are rejected, or `None` while the link is connected.
     shut: Option<NoVoteReason>,
     queue: VecDeque<Queued>,
     pending: VecDeque<PendingRelease>,
-    /// How many of those, the first ones, were pending when the connection was opened.
+    /// Number of releases at the front of `pending` that were already there when the connection was opened.
     earlier: usize,
 }
 
@@ -70,7 +74,7 @@ impl Inbox {
         }
     }
 
-    /// Queues the operation, or says at once why not. A release stays pending in any case.
+    /// Queues the operation, or fails it immediately if the inbox is shut or full. A rejected release stays pending.
     pub(super) fn submit(&self, mut operation: Operation, timeout: Duration) {
         self.status.operations.increment();
         if matches!(operation, Operation::Release(_)) {
@@ -100,23 +104,23 @@ impl Inbox {
                 }
             }
         };
-        // Outside of the lock: the vote may wake a task, or end a round that submits withdrawals here.
+        // Vote outside the mutex: the vote may wake a task, or end a round that then submits withdrawals to this inbox.
         self.status.unsent.increment();
         self.cancel(&mut operation, refusal);
     }
 
-    /// Remembers the release that an operation leaves when it has come to nothing.
+    /// Keeps the release that a failed operation leaves behind, if any, for a retry.
     pub(super) fn keep_pending(&self, operation: &Operation) {
         self.add_pending(&mut self.lock(), operation);
     }
 
-    /// A release has been answered, or nothing that it could delete lives any more.
+    /// Records that a release is no longer outstanding: it was answered, has expired, or was dropped.
     pub(super) fn settled(&self) {
         self.counters.withdrawals_pending.decrement();
     }
 
-    /// As many as are `allowed` of the next releases that were pending when the connection was opened, which go before
-    /// anything new; `None` when all have been taken.
+    /// Takes the next releases that were pending when the connection was opened; they are sent before any new
+    /// operation. `allowed` maps the number available to the number to take. Returns `None` once all have been taken.
     pub(super) fn take_earlier_releases(&self, allowed: impl FnOnce(usize) -> usize) -> Option<Vec<PendingRelease>> {
         let mut state = self.lock();
         if state.earlier == 0 {
@@ -134,8 +138,8 @@ impl Inbox {
         (state.earlier > 0).then(Vec::new)
     }
 
-    /// Moves everything queued behind `queue`. Behind that go releases that became pending since, as far as there is
-    /// room: the records that they delete may still wait to be set.
+    /// Appends all queued operations to `queue`, followed by pending releases as far as capacity allows. The releases
+    /// go last because the acquires that they undo may still be among the queued operations.
     pub(super) fn take(&self, queue: &mut VecDeque<Queued>) {
         let mut state = self.lock();
         let taken = self.hand_over(&mut state, queue);
@@ -150,13 +154,14 @@ impl Inbox {
         }
     }
 
-    /// Whether more releases are pending, and there is room for them.
+    /// Returns whether releases are pending and there is capacity to send them.
     pub(super) fn has_room_for_pending(&self) -> bool {
         let state = self.lock();
         !state.pending.is_empty() && state.queue.len() + self.unanswered.load(Ordering::Relaxed) < self.capacity
     }
 
-    /// So many of the first pending releases, where they go on taking room; without those that have nothing left to delete.
+    /// Removes the first `count` pending releases and returns those that have not expired. They count as unanswered
+    /// from now on.
     fn take_pending(&self, state: &mut InboxState, count: usize) -> Vec<PendingRelease> {
         let now = self.clock.now();
         let mut living: Vec<_> = state.pending.drain(..count).collect();
@@ -166,12 +171,12 @@ impl Inbox {
         living
     }
 
-    /// Moves everything queued behind `queue`; pending releases stay here, where they are bounded.
+    /// Appends all queued operations to `queue`. Pending releases stay in the inbox, where their number is bounded.
     pub(super) fn take_queued(&self, queue: &mut VecDeque<Queued>) {
         self.hand_over(&mut self.lock(), queue);
     }
 
-    /// Moves everything queued behind `queue`, where it goes on taking room. Returns how much is taken.
+    /// Appends all queued operations to `queue` and counts them as unanswered. Returns the new unanswered count.
     fn hand_over(&self, state: &mut InboxState, queue: &mut VecDeque<Queued>) -> usize {
         let moved = state.queue.len();
         let taken = self.unanswered.fetch_add(moved, Ordering::Relaxed) + moved;
@@ -183,14 +188,14 @@ impl Inbox {
         taken
     }
 
-    /// From here on operations are queued.
+    /// Starts accepting operations.
     pub(super) fn open(&self) {
         let mut state = self.lock();
         state.shut = None;
         state.earlier = state.pending.len();
     }
 
-    /// From here on operations are unsent for this reason, and so is what is queued.
+    /// Stops accepting operations: those already queued and all later ones fail as unsent, with `reason`.
     pub(super) fn shut(&self, reason: &NoVoteReason) {
         let queued = {
             let mut state = self.lock();
@@ -208,7 +213,7 @@ impl Inbox {
         }
     }
 
-    /// Gives up an operation that has not left; a release stays pending.
+    /// Fails an operation that was never written. A release stays pending.
     pub(super) fn unsent(&self, mut queued: Queued, reason: NoVoteReason) {
         self.status.unsent.increment();
         self.keep_pending(&queued.operation);
@@ -222,33 +227,34 @@ impl Inbox {
         }
     }
 
-    /// Gives up an operation that has not left within its time: the server has said nothing for as long, or has had too much to
-    /// answer before it.
+    /// Fails an operation whose deadline passed before it was written. The reason is a timeout if the server was silent
+    /// for all that time, and overload otherwise.
     pub(super) fn timed_out(&self, queued: Queued) {
         let is_silent = self.silent_for() >= queued.timeout;
         let reason = if is_silent { NoVoteReason::TimedOut(queued.timeout) } else { NoVoteReason::Overloaded };
         self.unsent(queued, reason);
     }
 
-    /// What the link sleeps on, for others who have something for it.
+    /// Returns the handle that wakes the link's task.
     pub(super) fn wake(&self) -> Arc<Notify> {
         Arc::clone(&self.wake)
     }
 
-    /// Waits until something has been queued, or somebody else woke the link.
+    /// Waits until an operation is queued or the link is woken through its handle.
     pub(super) async fn filled(&self) {
         self.wake.notified().await;
     }
 
-    /// Called by the link's task with how much it has taken that is unanswered, and how much that may be. True when somebody
-    /// has waited for room, and there is some now.
+    /// Called by the link to publish its unanswered count and window size. Returns `true` if a caller was waiting for
+    /// room in the window and has now been notified.
     pub(super) fn set_unanswered(&self, unanswered: usize, window: usize) -> bool {
         self.unanswered.store(unanswered, Ordering::Relaxed);
         self.window.store(window, Ordering::Relaxed);
         self.is_awaited.load(Ordering::SeqCst) && self.len() < window && self.report_room()
     }
 
-    /// How many operations it is below its window, or above it; `None` while there is no connection.
+    /// Returns the number of free slots in the window, which is negative if it is exceeded, or `None` while
+    /// disconnected.
     pub(super) fn room(&self) -> Option<isize> {
         let taken = {
             let state = self.lock();
@@ -261,18 +267,18 @@ impl Inbox {
         Some(of(self.window.load(Ordering::Relaxed)) - of(taken))
     }
 
-    /// Called by the link's task: since when it waits for the server to say something.
+    /// Called by the link to publish since when it has been waiting for data from the server.
     pub(super) fn set_waits_since(&self, since: Option<Instant>) {
         *self.waits_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
     }
 
-    /// For how long the server has said nothing although something was asked.
+    /// Returns how long the server has sent nothing while requests were in flight.
     pub(super) fn silent_for(&self) -> Duration {
         let since = *self.waits_since.lock().unwrap_or_else(PoisonError::into_inner);
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Somebody has seen that there is no room, and waits to be told of some.
+    /// Requests a notification when the window has room again.
     pub(super) fn await_room(&self) {
         self.is_awaited.store(true, Ordering::SeqCst);
     }
@@ -293,7 +299,7 @@ impl Inbox {
         is_awaited
     }
 
-    /// Queued and unanswered operations.
+    /// Returns the number of queued plus unanswered operations.
     pub(super) fn len(&self) -> usize {
         let queued = self.lock().queue.len();
         queued + self.unanswered.load(Ordering::Relaxed)
@@ -313,7 +319,7 @@ impl Inbox {
         let Some(release) = operation.exchange().pending_release() else { return };
         state.pending.push_back(release);
         if state.pending.len() > self.capacity {
-            // The oldest has the least to live: what it would have deleted ends with its ttl.
+            // Drop the oldest release: the record that it would delete is the closest to expiring anyway.
             state.pending.pop_front();
             state.earlier = state.earlier.saturating_sub(1);
             self.settled();
@@ -321,19 +327,17 @@ impl Inbox {
     }
 }
 
-// What a link has taken from its inbox and not yet written. Pure.
-//
-// Usually all of it is written at once, as it came. Where something has to wait, what finishes something begun, or keeps
-// something held, goes before what begins anew; but not before anything on the same key that came earlier: a release must
-// not overtake the record that it deletes.
-
-/// Operations that wait to be written.
+/// Operations that a link has taken from its inbox and not yet written.
+///
+/// Usually they are all written immediately, in arrival order. Under congestion, operations that finish work already
+/// begun or keep a lock held have priority over those that start new work. They never overtake an earlier operation on
+/// the same key, because a release must not overtake the acquire that it undoes.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Those that go before the others.
+    /// The high-priority operations.
     first: BacklogQueue,
     others: BacklogQueue,
-    /// How many of the others are about each key; `None` while all wait in the order in which they came.
+    /// Number of operations in `others` for each key, or `None` while the backlog is in plain arrival order.
     keys: Option<BacklogKeys>,
 }
 
@@ -342,12 +346,13 @@ impl Backlog {
         self.first.length + self.others.length
     }
 
-    /// Whether something waits that goes before others.
+    /// Returns whether a high-priority operation is waiting.
     pub(super) fn has_first(&self) -> bool {
         self.first.length > 0
     }
 
-    /// Puts behind the others what `take` puts into an empty line. Returns for how long somebody waits for it at the least.
+    /// Appends the operations that `take` puts into an empty queue. Returns the shortest timeout of those that have a
+    /// deadline.
     pub(super) fn fill(&mut self, take: impl FnOnce(&mut VecDeque<Queued>)) -> Option<Duration> {
         let mut queue = std::mem::take(&mut self.others.spare);
         take(&mut queue);
@@ -359,7 +364,7 @@ impl Backlog {
         shortest
     }
 
-    /// Something has to wait: from here on, until nothing does, some go before others.
+    /// Switches to priority order, until the backlog is empty again.
     pub(super) fn sort(&mut self) {
         if self.keys.is_none() {
             self.keys = Some(BacklogKeys::default());
@@ -367,7 +372,7 @@ impl Backlog {
         }
     }
 
-    /// Puts it where it belongs while something waits.
+    /// Adds an operation to the queue for its priority.
     fn put(&mut self, queued: Queued) {
         let keys = self.keys.get_or_insert_default();
         if queued.operation.exchange().goes_first() && !keys.contain(&queued) {
@@ -378,7 +383,7 @@ impl Backlog {
         }
     }
 
-    /// The next one to be sent.
+    /// Removes and returns the next operation to write.
     pub(super) fn next(&mut self) -> Option<Queued> {
         if self.has_first() {
             return self.first.next();
@@ -391,17 +396,17 @@ impl Backlog {
         self.others.next()
     }
 
-    /// When somebody may have waited long enough.
+    /// Returns a lower bound on the earliest deadline.
     pub(super) fn earliest_deadline(&self) -> Option<Instant> {
         self.first.earliest.into_iter().chain(self.others.earliest).min()
     }
 
-    /// Takes those out for whom somebody has waited long enough.
+    /// Removes and returns the operations whose deadline has passed.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Queued> {
         self.take_if(|deadline| deadline <= now)
     }
 
-    /// Takes those out for whom somebody waits.
+    /// Removes and returns the operations that have a deadline, which are those whose vote a round waits for.
     pub(super) fn take_awaited(&mut self) -> Vec<Queued> {
         self.take_if(|_| true)
     }
@@ -427,8 +432,8 @@ impl IntoIterator for Backlog {
     }
 }
 
-/// How many operations are about each key. Two keys that look the same are taken for one, which only keeps an order that
-/// nobody needs.
+/// Counts operations by the hash of their key. A collision is harmless: it only preserves an order that was not
+/// required.
 #[derive(Debug, Default)]
 struct BacklogKeys(HashMap<u64, usize, BuildHasherDefault<DefaultHasher>>);
 
@@ -456,27 +461,28 @@ impl BacklogKeys {
     }
 }
 
-/// Operations in the order in which they are written.
+/// A FIFO queue of operations that can find expired deadlines without a full scan.
 #[derive(Debug, Default)]
 struct BacklogQueue {
-    /// A server that answers nothing lets many wait, which are not looked through one by one.
+    /// Chunks, each with its own earliest deadline. A stalled server causes a long backlog, which a scan skips chunk by
+    /// chunk.
     parts: VecDeque<BacklogPart>,
-    /// The memory of the last part that was used up, for the next.
+    /// The allocation of the last emptied chunk, kept for reuse.
     spare: VecDeque<Queued>,
     length: usize,
-    /// No deadline lies before this.
+    /// A lower bound on all deadlines in the queue.
     earliest: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct BacklogPart {
     queue: VecDeque<Queued>,
-    /// No deadline lies before this.
+    /// A lower bound on all deadlines in this chunk.
     earliest: Option<Instant>,
 }
 
 impl BacklogQueue {
-    /// Puts all of these behind the others.
+    /// Appends `queue` as one chunk.
     fn append(&mut self, queue: VecDeque<Queued>) {
         if queue.is_empty() {
             self.spare = queue;
@@ -513,7 +519,8 @@ impl BacklogQueue {
         self.spare.pop_front()
     }
 
-    /// Takes those out whose deadline is such a one; parts that have none are not looked through.
+    /// Removes and returns the operations whose deadline satisfies `is_one`. Skips chunks whose earliest deadline does
+    /// not.
     fn take_if(&mut self, is_one: impl Fn(Instant) -> bool) -> Vec<Queued> {
         let mut taken = Vec::new();
         if !self.earliest.is_some_and(&is_one) {
@@ -596,7 +603,7 @@ mod backlog_tests {
         assert_eq!((backlog.len(), names(backlog)), (3, "beg".to_owned()));
     }
 
-    /// An operation that goes before others.
+    /// Returns a high-priority operation.
     fn released(name: &'static str) -> Queued {
         let resource = Resource::new(Bytes::from_static(name.as_bytes()), 64).expect("a name");
         let token = Token::new(Bytes::from_static(b"T1")).expect("a token");
@@ -604,7 +611,7 @@ mod backlog_tests {
     }
 
     #[test]
-    fn what_finishes_something_goes_first_while_others_wait() {
+    fn releases_have_priority_under_congestion() {
         let mut backlog = Backlog::default();
         backlog.fill(|queue| queue.extend([announced("a", None), released("b")]));
         assert_eq!(names(backlog.next()), "a", "nothing has to wait: all go as they came");
@@ -619,14 +626,14 @@ mod backlog_tests {
 
     proptest! {
         #[test]
-        fn no_key_is_overtaken_by_itself(
+        fn operations_on_one_key_keep_their_order(
             steps in prop::collection::vec((0..5_usize, any::<bool>(), 0..10_u8), 0..200),
         ) {
             const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
             let now = Instant::now();
             let (mut backlog, mut left) = (Backlog::default(), Vec::new());
             for (number, (name, goes_first, step)) in steps.into_iter().enumerate() {
-                // The timeout says as which it came.
+                // The timeout field records the arrival order.
                 let mut queued = if goes_first { released(NAMES[name]) } else { announced(NAMES[name], None) };
                 queued.timeout = Duration::from_secs(number as u64);
                 queued.deadline = (step == 9).then_some(now);

@@ -1,4 +1,4 @@
-//! What a full, an open and a shut inbox do with an operation.
+//! Tests how an open, a full and a shut inbox handle operations.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -8,7 +8,7 @@ use crate::lock::{AcquireVote, Moment, NodeId, Resource, Token, Ttl};
 use crate::primary::operation::{Acquire, Release};
 use crate::primary::{Ballot, Ticket, Vote};
 
-/// A round that remembers the reasons it was given.
+/// A round that records the reason passed with each vote.
 #[derive(Default)]
 struct Recorder(Mutex<Vec<Option<NoVoteReason>>>);
 
@@ -64,7 +64,7 @@ fn release(inbox: &Inbox, round: Option<&Arc<Recorder>>) -> Operation {
     Release { resource: resource(), token: token(), until, notice: None, ticket: round.map(Recorder::ticket) }.into()
 }
 
-/// An inbox whose link has been open for a while.
+/// Returns an open inbox with no releases pending from previous connections.
 fn opened(capacity: usize) -> Inbox {
     let inbox = inbox(capacity);
     inbox.open();
@@ -72,7 +72,7 @@ fn opened(capacity: usize) -> Inbox {
     inbox
 }
 
-/// What the link would write, in order.
+/// Takes the operations that the link would write, and returns their kinds in order.
 fn written(inbox: &Inbox) -> Vec<&'static str> {
     let former = std::iter::from_fn(|| inbox.take_earlier_releases(|count| count));
     let mut queue: VecDeque<Queued> =
@@ -97,7 +97,7 @@ async fn release_without_room_follows_the_acquire_it_undoes() {
 }
 
 #[tokio::test]
-async fn releases_of_former_connections_precede_new_work() {
+async fn releases_from_previous_connections_precede_new_work() {
     let (inbox, round) = (inbox(8), Arc::new(Recorder::default()));
     inbox.submit(release(&inbox, None), TIMEOUT);
     inbox.open();
@@ -116,7 +116,7 @@ async fn pending_releases_are_taken_in_parts_and_stay_counted() {
     assert_eq!(parts, [PENDING_AT_ONCE, PENDING_AT_ONCE, 1]);
     assert_eq!(inbox.len(), count);
     assert!(!inbox.is_drained(), "nothing of it has been answered");
-    // What becomes pending while the connection lives.
+    // Releases that become pending while the connection is open.
     (0..count).for_each(|_| inbox.keep_pending(&release(&inbox, None)));
     assert_eq!(written(&inbox).len(), PENDING_AT_ONCE);
     assert_eq!(inbox.len(), count + PENDING_AT_ONCE);
@@ -137,7 +137,7 @@ async fn expired_release_is_pending_no_longer() {
     assert_eq!(inbox.take_earlier_releases(|count| count).map(|living| living.len()), Some(1));
     assert!(inbox.take_earlier_releases(|count| count).is_none());
     assert_eq!((inbox.counters.withdrawals_pending.value(), inbox.len()), (1, 1));
-    // The same of what became pending since: the one that lives is not held up by those that do not.
+    // Likewise for releases that became pending later: expired ones do not delay a live one.
     let expired: Vec<Operation> = (0..count).map(|_| release(&inbox, None)).collect();
     tokio::time::advance(TIMEOUT).await;
     expired.iter().chain([&release(&inbox, None)]).for_each(|operation| inbox.keep_pending(operation));
@@ -190,7 +190,7 @@ async fn closed_inbox_keeps_releases_only() {
 }
 
 #[tokio::test]
-async fn bell_rings_when_there_is_room_again() {
+async fn watcher_is_notified_when_the_window_has_room() {
     let (inbox, round, on_room) = (inbox(8), Arc::new(Recorder::default()), Arc::new(Notify::new()));
     let was_notified = || on_room.notified().now_or_never().is_some();
     inbox.notify_of_room(Arc::clone(&on_room));

@@ -1,7 +1,7 @@
-//! The names of the keys on a primary, some at a time: `SCAN`, over a connection of its own.
+//! Iterates over the keys of a primary with `SCAN`, on a dedicated connection.
 //!
-//! The server looks at a bounded number of keys for each question and serves others in between, so that locks are not held
-//! up, however many there are. Nothing is kept here but the place where the next question goes on.
+//! The server examines a bounded number of keys per call and serves other clients in between, so lock operations are
+//! not delayed however many keys there are. Only the cursor is kept between calls.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::control::{connect_multiplexed, reason};
 use crate::config::{Config, Endpoint, Tcp};
 use crate::limits::SCANNED_KEYS;
 
-/// Where the names are, and how they are reached.
+/// The endpoints and connection settings needed to scan the primaries.
 #[derive(Debug, Clone)]
 pub struct KeyScan {
     endpoints: Vec<Endpoint>,
@@ -24,12 +24,12 @@ pub struct KeyScan {
     silence_timeout: Duration,
 }
 
-/// The names on one primary that have not been read yet.
+/// A scan in progress on one primary.
 pub struct ScannedKeys {
     connection: MultiplexedConnection,
     pattern: Vec<u8>,
     prefix_bytes: usize,
-    /// Where to go on; `None` behind the last.
+    /// The cursor for the next `SCAN`, or `None` once the scan is complete.
     cursor: Option<Vec<u8>>,
 }
 
@@ -44,14 +44,14 @@ impl KeyScan {
         }
     }
 
-    /// Begins to read the names on the primary at this place of the configuration that match a glob-style pattern.
+    /// Starts a scan for names that match a glob-style pattern, on the primary at index `place` in the configuration.
     pub async fn keys(&self, place: usize, pattern: &[u8]) -> Result<ScannedKeys, NoVoteReason> {
         let connection = self.open(place).await?;
         let pattern = [escaped(&self.key_prefix), pattern.to_vec()].concat();
         Ok(ScannedKeys { connection, pattern, prefix_bytes: self.key_prefix.len(), cursor: Some(b"0".to_vec()) })
     }
 
-    /// A new connection to the primary at this place.
+    /// Connects to the primary at index `place`.
     async fn open(&self, place: usize) -> Result<MultiplexedConnection, NoVoteReason> {
         let endpoint = self.endpoints.get(place).ok_or(NoVoteReason::NotConnected)?;
         self.connect(endpoint).await.map_err(|error| reason(&error))
@@ -63,7 +63,8 @@ impl KeyScan {
 }
 
 impl ScannedKeys {
-    /// The next names, without the configured prefix; there may be none among them. `None` when all have been read.
+    /// Returns the next page of names, without the configured prefix, or `None` once the scan is complete. A page may
+    /// be empty.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, NoVoteReason> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
         let mut scan = redis::cmd("SCAN");
@@ -76,7 +77,7 @@ impl ScannedKeys {
     }
 }
 
-/// A pattern that only this text matches.
+/// Escapes glob metacharacters, so that the resulting pattern matches only `text`.
 pub(super) fn escaped(text: &[u8]) -> Vec<u8> {
     let is_special = |byte: u8| matches!(byte, b'*' | b'?' | b'[' | b']' | b'\\');
     text.iter().flat_map(|&byte| is_special(byte).then_some(b'\\').into_iter().chain([byte])).collect()

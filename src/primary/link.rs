@@ -1,16 +1,16 @@
-//! One ordered connection to one primary, kept open for as long as the proxy runs.
+//! The link: one ordered, pipelined connection to one primary, kept open for as long as the proxy runs.
 //!
-//! Everything queued since the last wake-up is written at once, in order, and the answers are counted in the same
-//! order: on one primary, what was submitted first on a key takes effect first. What is written together is a batch;
-//! the questions whose answers show whether the batch counts go behind its last operation.
+//! Operations queued since the last wake-up are written together as a batch, and their replies are processed in the
+//! same order. So on one primary, operations on a key take effect in the order in which they were submitted. Each batch
+//! ends with queries for the primary's clock and marker, whose replies show whether the batch's votes count.
 //!
-//! An operation ends in one of three ways. *Answered*: the server said what it did. *Silent*: the bytes left and no
-//! usable answer came in time; it may have been done, and the connection keeps its place among the answers. *Unsent*:
-//! the bytes never left, because there is no connection, the queue is full, or the round no longer wants it.
+//! An operation has one of three outcomes. *Answered*: the server reported the result. *Silent*: it was written, but no
+//! usable reply arrived in time; it may have been executed, and it keeps its slot in the reply order. *Unsent*: it was
+//! never written, because there is no connection, the queue is full, or its round no longer needs it.
 //!
-//! A slow server keeps its connection, since a new one would lose the order; it is replaced only when nothing at all
-//! has come for `silence_timeout_ms`, or when it breaks. The successor ends the former connection at the server, sends
-//! the releases that are still pending, and only then takes new work.
+//! A slow server keeps its connection, because reconnecting would lose the ordering. The connection is replaced only
+//! when it breaks, or when nothing has been received for `silence_timeout_ms`. The new connection kills the previous
+//! one on the server, sends the releases that are still pending, and only then takes new work.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -49,12 +49,12 @@ use crate::protocol::encode_request;
 use crate::telemetry::text;
 use crate::tls::plain_hint;
 
-/// What keeps one link.
+/// Drives one link: connects to the primary, serves the connection, and reconnects when it is lost.
 pub(super) struct Link {
     settings: Settings,
     inbox: Arc<Inbox>,
     stale: StaleConnections,
-    /// Set once, after the first try to connect.
+    /// Set to `true` once the first connection attempt has an outcome.
     tried: watch::Sender<bool>,
     opened_before: bool,
 }
@@ -64,15 +64,15 @@ impl Link {
         Self { settings, inbox, stale: StaleConnections::default(), tried, opened_before: false }
     }
 
-    /// Connects, serves until the connection is lost, and begins again, for ever.
+    /// Connects and serves the connection forever, reconnecting with exponential backoff.
     pub(super) async fn run(mut self) {
         let mut delay = RECONNECT_FIRST;
         loop {
-            // A bug in the dialogue with one primary must not take the others' links with it.
+            // A panic in one link must not take down the other links on the same task.
             let lived = AssertUnwindSafe(self.live(&mut delay)).catch_unwind().await;
             let reason = lived.unwrap_or_else(|_| self.shut_after_panic());
             let wait = match reason {
-                // It answers: look again as often as a voter is looked at.
+                // The server is reachable but may not vote: check it again at the normal probe interval.
                 NoVoteReason::Replica | NoVoteReason::DuplicateOf(_) | NoVoteReason::OfAnotherSet(_) => {
                     self.settings.probe_interval
                 }
@@ -83,7 +83,7 @@ impl Link {
         }
     }
 
-    /// Opens one connection and serves it until it is lost, for this reason.
+    /// Opens one connection and serves it until it is lost. Returns the reason for the loss or the failure to connect.
     async fn live(&mut self, delay: &mut Duration) -> NoVoteReason {
         match self.open().await {
             Ok(admitted) => {
@@ -101,10 +101,10 @@ impl Link {
         }
     }
 
-    /// Nothing may wait for a link that has panicked, whatever it was about.
+    /// Shuts the link after a panic, so that no round is left waiting for it.
     fn shut_after_panic(&self) -> NoVoteReason {
         let reason = internal_error();
-        // The same bug may be met again: then the rest is not done, but the inbox is shut before anything else.
+        // The same bug may panic again and skip the remaining cleanup. That is safe, because the inbox is shut first.
         let _ = std::panic::catch_unwind(AssertUnwindSafe(|| self.shut(&reason)));
         reason
     }
@@ -117,7 +117,7 @@ impl Link {
         }
     }
 
-    /// There is no connection: from here on nothing waits for one.
+    /// Marks the link as disconnected: queued and new operations fail immediately instead of waiting for a connection.
     fn shut(&self, reason: &NoVoteReason) {
         self.inbox.shut(reason);
         self.log_no_vote(reason);
@@ -131,7 +131,7 @@ impl Link {
         });
     }
 
-    /// Logs and shows why there is no connection; once for as long as the reason stays the same.
+    /// Records in the status why there is no connection. Warns only when the primary's state changes.
     fn log_no_vote(&self, reason: &NoVoteReason) {
         let status = &self.inbox.status;
         status.set_error(reason.to_string());
@@ -146,12 +146,12 @@ impl Link {
         }
     }
 
-    /// Serves one connection until it is lost, and settles what it leaves behind.
+    /// Serves one connection until it is lost, then settles its unfinished operations.
     async fn serve(&mut self, admitted: Admitted) -> NoVoteReason {
         let (client_id, run) = (admitted.client_id, admitted.run.clone());
         let mut connection = LinkConnection::new(&self.settings, &self.inbox, &self.tried, admitted);
         self.inbox.open();
-        // What the connection has not finished must be seen to in any case.
+        // The unfinished operations must be settled even after a panic.
         let ended = AssertUnwindSafe(connection.run()).catch_unwind().await;
         let reason = ended.unwrap_or_else(|_| internal_error());
         let left = connection.leave();
@@ -163,10 +163,10 @@ impl Link {
         reason
     }
 
-    /// Casts the missing votes of a lost connection, and remembers its pending releases.
+    /// Casts the outstanding votes of a lost connection, and keeps its releases pending for the next connection.
     async fn settle(&self, left: Unfinished, reason: &NoVoteReason) {
         let Unfinished { mut pipeline, mut queue, again, refused } = left;
-        // Rounds that still wait for a vote get it at once; they are those of the last `node_timeout_ms`.
+        // Votes that rounds still wait for are cast first, without yielding. They date from the last `node_timeout_ms`.
         let mut silent = pipeline.lose(reason);
         for queued in queue.take_awaited() {
             self.inbox.unsent(queued, reason.clone());
@@ -196,7 +196,7 @@ fn internal_error() -> NoVoteReason {
     NoVoteReason::Other("internal error".into())
 }
 
-/// Lets others go on while much is done one after the other.
+/// Yields to the scheduler every `LEFT_AT_ONCE` iterations of a long loop.
 #[derive(Debug, Default)]
 struct Rests {
     done: usize,
@@ -211,53 +211,52 @@ impl Rests {
     }
 }
 
-/// Between half of `delay` and all of it: proxies that lost a primary together do not come back together.
+/// Returns a random duration between `delay / 2` and `delay`, so that proxies that lost a primary at the same time do
+/// not reconnect at the same time.
 pub(super) fn jittered(delay: Duration) -> Duration {
     let half = delay / 2;
     let range_micros = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
     half + Duration::from_micros(SystemEntropy.jitter() % range_micros.saturating_add(1))
 }
 
-// One connection to a primary while it lives: when it is written, read and looked after, and what goes out.
-
-/// One connection while it lives.
+/// The state and event loop of one established connection to a primary: writes batches, reads replies, runs timers.
 struct LinkConnection<'a> {
     settings: &'a Settings,
     inbox: &'a Inbox,
-    /// Set when the first commands need not wait for the link any more.
+    /// Set to `true` when the first commands after startup no longer need to wait for this link.
     tried: &'a watch::Sender<bool>,
     wire: Wire,
-    /// The process at the other end.
+    /// The ID of the server process at the other end.
     run: String,
     dialect: Dialect,
     role_question: RoleQuestion,
     pipeline: Pipeline,
-    /// How many operations may be unanswered.
+    /// The congestion window, which limits the number of operations in flight.
     window: Window,
-    /// Taken from the inbox and not yet written.
+    /// Operations taken from the inbox and not yet written.
     queue: Backlog,
-    /// Taken from the queue, and written before the batch ends.
+    /// Operations taken from `queue` and held for a grouped script call. They are written before the batch ends.
     groups: Groups,
-    /// Operations whose script the server did not know.
+    /// Operations to resend with the script's source, because the server did not have the script.
     again: Vec<Queued>,
-    /// Releases that the server could not carry out; tried again with the next probe.
+    /// Releases that the server failed to execute. They are retried with the next probe.
     refused: Vec<Operation>,
-    /// When the last answer came, or the first of the unanswered was written.
+    /// Start of the silence timeout: when data last arrived, or when a batch was written to an idle connection.
     heard: Instant,
     next_probe: Instant,
-    /// Whether the primary votes, as was shown last.
+    /// Whether the primary votes, as last reported in the status.
     votes: Result<(), NoVoteReason>,
-    /// When there may be something to do about its marker; `None`: not before something happens.
+    /// When to check next whether the marker needs writing, or `None` if only an event can make that necessary.
     marker_task_at: Option<Instant>,
-    /// Why the marker could not be written when that was tried last.
+    /// The error of the last failed attempt to write the marker.
     unmarked: Option<Arc<str>>,
-    /// The revision of what is known of the members when it was last asked whether there is something to do.
+    /// The revision of the membership state when the marker task last ran.
     revision: u64,
-    /// Marker or record are written in the batch that is being gathered.
+    /// Whether the batch being built writes the marker or the members record.
     has_marked: bool,
 }
 
-/// What a connection leaves behind.
+/// The operations left over when a connection is lost.
 struct Unfinished {
     pipeline: Pipeline,
     queue: Backlog,
@@ -303,7 +302,7 @@ impl<'a> LinkConnection<'a> {
 
     fn leave(self) -> Unfinished {
         let Self { pipeline, queue, groups, mut again, refused, .. } = self;
-        // Only a panic leaves any.
+        // `groups` is empty unless a panic interrupted a batch.
         again.extend(groups.into_operations());
         Unfinished { pipeline, queue, again, refused }
     }
@@ -325,12 +324,12 @@ impl<'a> LinkConnection<'a> {
             let going = tokio::select! {
                 ready = self.wire.ready(interest) => ready.map_err(|_| NoVoteReason::ConnectionLost).and_then(|()| self.read().map(drop)),
                 () = self.inbox.filled() => {
-                    // Everybody who is ready goes first: what they have for the server goes with the same write.
+                    // Let all other ready tasks run first, so that their operations join the same write.
                     yield_now().await;
                     Ok(())
                 }
                 () = &mut timer => self.look_at_the_clock().await,
-                // Others have a turn between two batches.
+                // Yield to other tasks between two batches.
                 () = yield_now(), if more => Ok(()),
             };
             if let Err(reason) = going {
@@ -339,7 +338,8 @@ impl<'a> LinkConnection<'a> {
         }
     }
 
-    /// Writes what is left of a batch, or the next one. True when there is more that the socket may have room for.
+    /// Writes the rest of the current batch, or builds and writes the next one. Returns `true` if another batch can
+    /// follow immediately.
     fn write(&mut self) -> Result<bool, NoVoteReason> {
         let mut more = true;
         if self.wire.output.is_empty() {
@@ -356,14 +356,16 @@ impl<'a> LinkConnection<'a> {
         if self.wire.output.is_empty() {
             return Ok(more);
         }
-        // What is queued meanwhile waits, and its votes are cast in time by the clock.
+        // The socket is full. Move new operations to the backlog, where the timer enforces their deadlines.
         self.queue.fill(|queue| self.inbox.take_queued(queue));
         self.count();
         Ok(false)
     }
 
-    /// Encodes one batch: scripts to be sent again, then the probe, then releases pending from former connections, or what is
-    /// queued; and behind all of it, the questions whose answers show whether the batch counts. True when there is more.
+    /// Encodes one batch. Returns `true` if the window allows more operations to be written after it.
+    ///
+    /// The order is: operations to resend with their script's source, the probe, either pending releases from previous
+    /// connections or queued operations, and last the queries that show whether the batch's votes count.
     fn gather(&mut self) -> bool {
         for queued in std::mem::take(&mut self.again) {
             self.encode(queued, ScriptCall::Source);
@@ -386,7 +388,7 @@ impl<'a> LinkConnection<'a> {
             for release in former {
                 self.encode(Queued::unawaited(release.into_operation()), ScriptCall::Digest);
             }
-            // What is new waits, and its votes are cast in time by the clock.
+            // New operations wait in the backlog, where the timer enforces their deadlines.
             self.queue.fill(|queue| self.inbox.take_queued(queue));
         } else {
             self.gather_queued(now);
@@ -398,7 +400,7 @@ impl<'a> LinkConnection<'a> {
         self.window.allowed(waiting, self.pipeline.len(), now) > 0
     }
 
-    /// Encodes what is queued, as much as the window allows and fits into one batch.
+    /// Encodes as many queued operations as the window and the batch size limit allow.
     fn gather_queued(&mut self, now: Instant) {
         let shortest = if self.queue.has_first() {
             self.queue.fill(|queue| self.inbox.take_queued(queue))
@@ -408,7 +410,7 @@ impl<'a> LinkConnection<'a> {
         self.window.awaited_for(shortest.unwrap_or(Duration::MAX));
         let waiting = self.queue.len();
         let allowed = self.window.allowed(waiting, self.pipeline.len(), now);
-        // Where something has to wait, the primary's time is not spent on beginning what cannot be answered in time.
+        // Under congestion, shed new work that would miss its deadline, rather than spend the primary's time on it.
         let mut answered = now;
         if allowed < waiting {
             self.queue.sort();
@@ -420,7 +422,7 @@ impl<'a> LinkConnection<'a> {
         while self.pipeline.len() + self.groups.len() < most && out.output.len() < BATCH_BYTES {
             let Some(queued) = self.queue.next() else { break };
             if queued.is_due(if queued.operation.exchange().goes_first() { now } else { answered }) {
-                // A release stays pending, and comes back with the next batch.
+                // A release stays pending and is queued again with the next batch.
                 self.inbox.timed_out(queued);
             } else if queued.operation.exchange().may_send() {
                 self.groups.add(queued, now, &mut out, &mut self.pipeline);
@@ -431,7 +433,7 @@ impl<'a> LinkConnection<'a> {
         self.groups.flush(&mut out, &mut self.pipeline);
     }
 
-    /// Does what there is to be done about the primary's marker and the record of the members.
+    /// Writes the primary's marker and members record, or schedules a read of them, as the membership state requires.
     fn run_marker_task(&mut self, probes: bool, now: Instant) {
         let Some(members) = self.settings.members.as_deref() else { return };
         let revision = members.revision();
@@ -440,7 +442,7 @@ impl<'a> LinkConnection<'a> {
             return;
         }
         if self.votes.is_err() && has_news {
-            // Another link may have read what lets the primary vote.
+            // A reply on another link may have made this primary eligible to vote.
             self.report_status();
         }
         let moment = self.inbox.clock.now();
@@ -465,7 +467,8 @@ impl<'a> LinkConnection<'a> {
         };
     }
 
-    /// Puts the questions behind a batch whose answers show whether it counts; behind a probe at least that for the clock.
+    /// Ends the batch with the queries that show whether its votes count. Without membership checks, only a batch with
+    /// a probe gets such a query, for the clock.
     fn end_batch(&mut self, probes: bool, now: Instant) {
         if !self.pipeline.is_gathering() {
             return;
@@ -475,7 +478,7 @@ impl<'a> LinkConnection<'a> {
             self.wire.output.extend_from_slice(members.encoded_tail());
             self.pipeline.push_clock(asked);
             self.pipeline.push_marker();
-            // What was written is read again in the same batch.
+            // A marker or record that was just written is read back in the same batch.
             let has_marked = std::mem::take(&mut self.has_marked);
             if let Some(tail) = members.encoded_members_tail(self.settings.node, has_marked) {
                 self.wire.output.extend_from_slice(tail);
@@ -488,13 +491,13 @@ impl<'a> LinkConnection<'a> {
         self.pipeline.end_batch(now);
     }
 
-    /// Reports to the inbox what it does not see itself, so that its capacity holds.
+    /// Reports the operations held by this connection to the inbox, which counts them against its capacity.
     fn count(&mut self) {
         let unfinished = self.again.len() + self.refused.len();
         self.inbox.set_waits_since((!self.pipeline.is_empty()).then_some(self.heard));
         let unanswered = self.pipeline.len() + self.queue.len() + unfinished;
         if self.inbox.set_unanswered(unanswered, self.window.size() + unfinished) {
-            // What nobody has begun because of it would have been written.
+            // Callers held operations back because the window was full, so the window was the limiting factor.
             self.window.limited(self.heard);
         }
     }
@@ -506,8 +509,8 @@ impl<'a> LinkConnection<'a> {
     }
 
     async fn look_at_the_clock(&mut self) -> Result<(), NoVoteReason> {
-        // This process may have stood still, and the answers lie in the sockets. The runtime asks for them while a task yields,
-        // not before the timers.
+        // This process may have been paused while replies arrived, so read them before timing anything out. The runtime
+        // polls the sockets when a task yields, but not before it fires timers.
         yield_now().await;
         while self.read()? {}
         let now = Instant::now();
@@ -515,17 +518,17 @@ impl<'a> LinkConnection<'a> {
         if !self.pipeline.is_empty() && now.duration_since(self.heard) >= self.settings.silence_timeout {
             return Err(NoVoteReason::TimedOut(self.settings.silence_timeout));
         }
-        // What waits for the socket to have room has not left when its time is over.
+        // Operations whose deadline passed in the backlog were never sent.
         self.queue.take_due(now).into_iter().for_each(|queued| self.inbox.timed_out(queued));
         self.count();
         Ok(())
     }
 
-    /// When the clock must be looked at next.
+    /// Returns when the timer must fire next.
     fn next_wake(&self) -> Instant {
         let blocked = !self.wire.output.is_empty();
         let silence = (!self.pipeline.is_empty()).then(|| self.heard + self.settings.silence_timeout);
-        // While the socket has no room, the probe cannot be written and what is queued can run out of time.
+        // While the socket is full, the probe cannot be written, but queued operations can still time out.
         let probe = (!blocked).then_some(self.next_probe);
         let marker_task = self.marker_task_at.filter(|_| !blocked && self.votes.is_err());
         [silence, probe, marker_task, self.queue.earliest_deadline(), self.pipeline.earliest_deadline()]
@@ -536,10 +539,8 @@ impl<'a> LinkConnection<'a> {
     }
 }
 
-// What comes back on a connection to a primary: whether a batch counts, the votes cast, and what the log says of it.
-
 impl LinkConnection<'_> {
-    /// Reads what has arrived; true when there was something.
+    /// Reads and processes the available replies. Returns `true` if any data had arrived.
     fn read(&mut self) -> Result<bool, NoVoteReason> {
         if !self.wire.read()? {
             return Ok(false);
@@ -561,7 +562,7 @@ impl LinkConnection<'_> {
         Ok(())
     }
 
-    /// All answers of a batch have come: decides whether they count, and casts the votes.
+    /// Handles a batch whose replies have all arrived: decides whether they count, and casts the votes.
     fn settle(&mut self) -> Result<(), NoVoteReason> {
         if let Some((written, under_way)) = self.pipeline.written_at() {
             let reached = self.pipeline.tail().and_then(|tail| {
@@ -582,7 +583,7 @@ impl LinkConnection<'_> {
                 Event::GroupRefused => self.groups.refused(self.heard),
                 Event::Repeat(release) => self.refused.push(release),
                 Event::Probed(role, round_trip) if is_primary(&role) => self.inbox.status.measure(round_trip),
-                // It may well be a primary, and says what hinders it.
+                // The server may still be a primary: report its error rather than a wrong role.
                 Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
                 Event::Probed(role, _) => return Err(other_role(&role)),
                 Event::Clock(answer, asked) => {
@@ -593,7 +594,7 @@ impl LinkConnection<'_> {
                 Event::NotMarked(error) => {
                     let reason = own_words(&error);
                     self.inbox.status.set_error(format!("the marker cannot be written: {reason}"));
-                    // Retried with each probe, logged once for as long as the reason stays the same.
+                    // The write is retried with each probe, so log only when the reason changes.
                     if self.unmarked.as_ref() != Some(&reason) {
                         tracing::warn!(primary = %self.settings.endpoint.address, %reason, "the marker cannot be written");
                     }
@@ -604,7 +605,8 @@ impl LinkConnection<'_> {
         Ok(())
     }
 
-    /// What is wrong with the answers of the batch that has come back; nothing, when they count.
+    /// Checks the clock and marker read at the end of the answered batch. Returns why its votes do not count, or `None`
+    /// if they do. An error closes the connection.
     fn check_batch(&mut self) -> Result<Option<NoVoteReason>, NoVoteReason> {
         let (Some(members), Some(answers)) = (self.settings.members.as_deref(), self.pipeline.tail()) else {
             return Ok(None);
@@ -623,7 +625,7 @@ impl LinkConnection<'_> {
         Ok(wrong)
     }
 
-    /// Logs whether the primary votes and shows it in INFO, where that has changed.
+    /// Updates the primary's voting state in `INFO`, and logs it if it has changed.
     fn report_status(&mut self) {
         let (status, now, address) = (&self.inbox.status, self.inbox.clock.now(), &self.settings.endpoint.address);
         let node = self.settings.node;
@@ -632,7 +634,7 @@ impl LinkConnection<'_> {
             None => (Ok(()), false),
         };
         if is_beginning && votes.is_err() {
-            // There is nothing to warn of, and the first commands wait the few round trips.
+            // A new set starts voting within a few round trips: do not warn, and let the first commands wait for it.
             self.votes = Err(NoVoteReason::MembersUnknown);
             return status.set_state(PrimaryState::Quarantined, now);
         }
@@ -666,14 +668,12 @@ impl LinkConnection<'_> {
     }
 }
 
-// What one link is configured with.
-
-/// The part of the configuration that concerns one primary, and what all primaries of the set share.
+/// The configuration of one link: the settings for its primary, and the state shared by all primaries of the set.
 #[derive(Debug, Clone)]
 pub(super) struct Settings {
     pub(super) node: NodeId,
     pub(super) endpoint: Endpoint,
-    /// All primaries' addresses as texts, in the order of configuration.
+    /// The addresses of all primaries, in configuration order.
     pub(super) addresses: Arc<[Arc<str>]>,
     pub(super) key_prefix: Bytes,
     pub(super) connect_timeout: Duration,
@@ -683,9 +683,10 @@ pub(super) struct Settings {
     pub(super) reply_nesting: usize,
     pub(super) counters: Arc<Counters>,
     pub(super) server_runs: Arc<ServerRuns>,
-    /// How many links this primary has.
+    /// The number of links to this primary.
     pub(super) links: Arc<Links>,
-    /// Who may vote; `None`: every primary keeps its memory, whatever happens.
+    /// The membership state, which decides whether a primary may vote. `None` if primaries are trusted never to lose
+    /// data.
     pub(super) members: Option<Arc<SharedMembers>>,
 }
 

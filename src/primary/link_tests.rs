@@ -1,4 +1,4 @@
-//! Links to servers that follow a script, with the bugs of others in their way.
+//! Tests that a panic in one link does not affect the others, using scripted servers.
 
 use std::sync::Mutex;
 
@@ -12,7 +12,7 @@ use crate::lock::{AcquireVote, NodeId, Resource, Token, Ttl};
 use crate::primary::operation::Acquire;
 use crate::primary::{Ballot, LockNode, Primaries, Ticket};
 
-/// A round that cannot bear to hear that nothing was answered.
+/// A round that panics when it receives a `Silent` vote.
 #[derive(Default)]
 struct Fragile(Mutex<Vec<AcquireVote>>);
 
@@ -53,12 +53,12 @@ fn connect(nodes: &[ScriptedNode]) -> Primaries {
 }
 
 #[tokio::test]
-async fn a_panic_costs_one_link_and_that_comes_back() {
+async fn panic_affects_only_one_link_which_reconnects() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| ScriptedNode::start());
     let primaries = connect(&nodes);
     primaries.settled().await;
     assert_eq!(primaries.voting(), 3);
-    // The link is lost, and whoever waits for it panics when it hears so.
+    // The connection closes, and the waiting round panics on the resulting `Silent` vote.
     nodes[0].once("SET", Action::Close);
     let round = Arc::new(Fragile::default());
     round.ask(&*primaries.nodes()[0]);

@@ -1,15 +1,14 @@
-//! What other proxies publish about the locks that their clients wait for: one subscription to each primary, over the `redis`
-//! crate, beside the links.
+//! Pub/Sub subscriptions, one per primary, that receive other proxies' notices about locks that clients wait for.
 //!
-//! Notices are published over the links, directly behind the command that they are about. To hear them takes a
-//! connection of its own, since a subscribed one is good for nothing else. Everything that is heard is handed to a
-//! [`NoticeReceiver`], and so is whether anything can be heard: what is released while nobody listens is found by trying again.
+//! Notices are published over the links, directly after the command that they describe. Receiving them takes a separate
+//! connection, made with the `redis` crate, because a subscribed connection cannot run other commands. Each notice is
+//! passed to a [`NoticeReceiver`], as is each change of the subscription's state: while it is down, waiters detect
+//! releases by retrying.
 //!
-//! The crate queues what has come without a bound. Nothing is waited for between two notices, and a client that publishes there
-//! has a primary's password.
+//! The crate's queue of received messages is unbounded. That is acceptable because handling a notice never waits, and a
+//! client that can publish on the channel already has the primary's password.
 //!
-//! A subscription that is silent is a subscription on which nothing happens, or one that is dead. So it is asked for a
-//! sign of life as often as a link is.
+//! An idle subscription looks the same as a dead one, so it is pinged at the links' probe interval.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,23 +29,23 @@ use crate::limits::{RECONNECT_FIRST, RECONNECT_LONGEST};
 use crate::lock::NodeId;
 use crate::net;
 
-/// Receives what other proxies publish: the coordinator.
+/// Receives the notices that proxies publish. Implemented by the coordinator.
 pub trait NoticeReceiver: Send + Sync + 'static {
-    /// A notice has come from this primary; this proxy's own ones come as well.
+    /// Called for each notice received from `node`, including those that this proxy published.
     fn hear_notice(&self, notice: Notice, node: NodeId);
 
-    /// From here on this primary's notices are heard, or not any more.
+    /// Called when the subscription to `node` is established (`listens` is `true`) or lost.
     fn listens_to(&self, node: NodeId, listens: bool);
 }
 
-/// The subscriptions to all primaries; they live as long as this does.
+/// The subscriptions to all primaries. Dropping this closes them.
 #[derive(Debug)]
 pub struct NoticeListeners {
     _tasks: JoinSet<()>,
 }
 
 impl NoticeListeners {
-    /// Starts to listen; connects in the background.
+    /// Spawns one task per primary, which connects and subscribes in the background.
     pub fn start(config: &Config, receiver: &Arc<impl NoticeReceiver>) -> Self {
         let mut tasks = JoinSet::new();
         for (node, endpoint) in config.quorum.nodes().zip(&config.primaries) {
@@ -81,7 +80,7 @@ struct NoticeListener {
 }
 
 impl NoticeListener {
-    /// Subscribes, listens until the connection is lost, and begins again, for ever.
+    /// Subscribes and listens forever, reconnecting with exponential backoff.
     async fn run(self) {
         let mut delay = RECONNECT_FIRST;
         let mut is_logged = false;
@@ -99,13 +98,14 @@ impl NoticeListener {
                 Err(_) => NoVoteReason::TimedOut(self.connect_timeout),
             };
             self.log(&reason, &mut is_logged);
-            // Not in step with the proxies that lost it at the same time.
+            // Jitter keeps proxies that lost the primary at the same time from reconnecting in step.
             sleep(jittered(delay)).await;
             delay = (delay * 2).min(RECONNECT_LONGEST);
         }
     }
 
-    /// A server that refuses is worth a warning, once: an operator has to allow it. The link reports one that is away.
+    /// Logs why there is no subscription. A rejection by the server gets one warning, because an operator has to grant
+    /// the permission. An unreachable server is already reported by the link.
     fn log(&self, reason: &NoVoteReason, is_logged: &mut bool) {
         let primary = &self.endpoint.address;
         if matches!(reason, NoVoteReason::Other(_)) && !std::mem::replace(is_logged, true) {

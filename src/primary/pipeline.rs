@@ -1,4 +1,4 @@
-//! What was written to a link and not yet answered, in order. Pure.
+//! The requests in flight on a link, in write order. Matches replies to requests and enforces their deadlines. No I/O.
 
 use std::collections::VecDeque;
 use std::iter;
@@ -17,118 +17,119 @@ use crate::limits::HOLDER_BYTES;
 use crate::lock::Moment;
 use crate::protocol::Answer;
 
-/// An operation on its way, and how long somebody waits for its vote.
+/// A submitted operation and the deadline for its vote.
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) operation: Operation,
-    /// When the vote is cast without an answer; `None` once it has been, or when nobody waits for it.
+    /// When the operation times out. `None` if it already has, or if no round waits for its vote.
     pub(super) deadline: Option<Instant>,
-    /// How long that was from the beginning.
+    /// The timeout from which `deadline` was computed.
     pub(super) timeout: Duration,
 }
 
 impl Queued {
-    /// An operation for whose vote nobody waits.
+    /// Wraps an operation whose vote no round waits for.
     pub(super) fn unawaited(operation: Operation) -> Self {
         Self { operation, deadline: None, timeout: Duration::ZERO }
     }
 
-    /// Whether somebody has waited for the vote long enough.
+    /// Returns whether the deadline has passed.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now)
     }
 }
 
-/// Something that was written.
+/// A request that was written and awaits its replies.
 #[derive(Debug)]
 enum Written {
     Operation(Queued),
-    /// So many `operations` follow that make one call, each behind so many commands of its own.
+    /// The next `operations` entries share one script call. Each also sends `before` commands of its own ahead of that
+    /// call.
     Group {
         operations: usize,
         before: usize,
     },
-    /// The question for the server's role, and when it was asked.
+    /// The query for the server's role, and when it was sent.
     Probe(Instant),
-    /// A marker that is to be replaced.
+    /// A write of the marker.
     Marking,
-    /// The question for its clock, and when it was asked.
+    /// The query for the server's clock, and when it was sent.
     Clock(Moment),
-    /// The question for its marker.
+    /// The query for the server's marker.
     Marker,
-    /// The question for the record of the members, behind one for the clock.
+    /// A second clock query followed by the query for the members record: two replies.
     Members,
 }
 
-// An operation is moved a dozen times on its way. Up to this size a move is no call of `memcpy`.
+// An operation is moved about a dozen times. Up to this size, a move is inlined rather than a call to `memcpy`.
 const _: () = assert!(size_of::<Written>() <= 128);
 
-/// What was written together.
+/// Requests that were written together.
 #[derive(Debug, Default)]
 struct Batch {
     written: VecDeque<Written>,
-    /// How many answers there are to all of it.
+    /// The total number of replies expected.
     replies: usize,
-    /// When it was written, and how many operations were unanswered then.
+    /// When the batch was written, and the number of operations in flight at that time.
     written_at: Option<(Instant, usize)>,
-    /// No deadline of those that are still waited for lies before this.
+    /// A lower bound on the deadlines of the votes that are still awaited.
     earliest: Option<Instant>,
 }
 
-/// What a whole batch of answers says about itself.
+/// The replies to the queries at the end of a batch, which show whether the batch's votes count.
 #[derive(Debug)]
 pub(super) struct TailAnswers<'a> {
-    /// What the server's clock showed, which was asked at this moment.
+    /// The server's clock reading. `asked` is our own time when the query was sent.
     pub(super) clock: &'a Answer,
     pub(super) asked: Moment,
     pub(super) marker: &'a Answer,
-    /// The record of the members, where it was asked for.
+    /// The members record, if it was queried.
     pub(super) members: Option<&'a Answer>,
 }
 
-/// What an answer led to.
+/// The outcome of one answered request, for the link to act on.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// An operation has been answered; whether it was a release, which is pending no longer.
+    /// An operation has completed. If `release` is set, it was a release and is no longer pending.
     Answered { release: bool },
-    /// A record was set whose attempt had been given up.
+    /// The primary set a lock record for an attempt that had already been abandoned.
     LateGrant,
-    /// To be sent again, with the script's source.
+    /// The operation must be resent with the script's source.
     SendSource(Queued),
-    /// A release that the server could not carry out.
+    /// The server failed to execute this release, so it must be retried.
     Repeat(Operation),
-    /// The call for a group of operations was refused.
+    /// The server rejected a grouped script call.
     GroupRefused,
-    /// The answer to a probe, which took this long.
+    /// The reply to a probe, and its RTT.
     Probed(Answer, Duration),
-    /// What the server's clock shows, which was asked at this moment.
+    /// The server's clock reading, and our own time when the query was sent.
     Clock(Answer, Moment),
-    /// The marker could not be replaced.
+    /// Writing the marker failed with this error.
     NotMarked(Bytes),
-    /// Nothing of consequence.
+    /// No action is needed.
     Noted,
 }
 
 /// The operations and probes that a link has written and the server has not answered.
 ///
-/// A batch's answers are held until the last of them has come, since it may be the one by which the others count.
+/// A batch's replies are buffered until all have arrived, because the last ones decide whether the others count.
 #[derive(Debug)]
 pub(super) struct Pipeline {
     dialect: Dialect,
-    /// The batches that have been written, of which the first is being answered. Each is allocated on its own: a server that
-    /// answers nothing for a while lets many grow, and none has to be moved for that.
+    /// The written batches, oldest first. Each has its own allocation, so no operations are copied when a stalled
+    /// server makes this queue grow.
     batches: VecDeque<Batch>,
-    /// The batch that is being gathered.
+    /// The batch that is being built.
     open: Batch,
-    /// The memory of the last batch that was settled, for the next.
+    /// The allocation of the last settled batch, kept for reuse.
     spare: VecDeque<Written>,
-    /// For the votes of so many batches, the first ones, nobody waits any more.
+    /// Number of batches at the front that have no awaited votes left. Deadline scans skip them.
     given_up: usize,
-    /// How many operations have been written.
+    /// Number of operations in flight.
     operations: usize,
-    /// What has come of the first batch's answers.
+    /// The replies received so far for the oldest batch.
     answers: VecDeque<Answer>,
-    /// The earliest of all batches.
+    /// A lower bound on the deadlines in all batches.
     earliest: Option<Instant>,
     votes: Arc<VoteCounts>,
 }
@@ -148,7 +149,7 @@ impl Pipeline {
         }
     }
 
-    /// Has its votes counted here.
+    /// Makes the pipeline record its vote statistics in `votes`.
     pub(super) fn counting(self, votes: &Arc<VoteCounts>) -> Self {
         Self { votes: Arc::clone(votes), ..self }
     }
@@ -157,7 +158,7 @@ impl Pipeline {
         self.batches.is_empty() && self.open.written.is_empty()
     }
 
-    /// How many operations are unanswered.
+    /// Returns the number of operations in flight.
     pub(super) fn len(&self) -> usize {
         self.operations
     }
@@ -168,7 +169,7 @@ impl Pipeline {
         self.open.written.push_back(Written::Operation(queued));
     }
 
-    /// Operations of one kind, whose last replies come together in one.
+    /// Adds operations of one kind that share a script call. The call's reply holds the last reply of each.
     pub(super) fn push_group(&mut self, group: Drain<'_, Queued>) {
         let Some(first) = group.as_slice().first() else { return };
         let (operations, before) = (group.len(), first.operation.exchange().reply_count(self.dialect) - 1);
@@ -186,32 +187,32 @@ impl Pipeline {
         self.open.replies += replies;
     }
 
-    /// The question for the role.
+    /// Adds the role query.
     pub(super) fn push_probe(&mut self, now: Instant) {
         self.put(Written::Probe(now), 1);
     }
 
-    /// A marker to be replaced.
+    /// Adds a write of the marker.
     pub(super) fn push_marking(&mut self) {
         self.put(Written::Marking, 1);
     }
 
-    /// The question for the clock.
+    /// Adds the clock query.
     pub(super) fn push_clock(&mut self, moment: Moment) {
         self.put(Written::Clock(moment), 1);
     }
 
-    /// The question for the marker, behind that for the clock.
+    /// Adds the marker query, which must follow the clock query.
     pub(super) fn push_marker(&mut self) {
         self.put(Written::Marker, 1);
     }
 
-    /// The question for the members, behind that for the marker.
+    /// Adds the members query, which must follow the marker query.
     pub(super) fn push_members(&mut self) {
         self.put(Written::Members, 2);
     }
 
-    /// What has been pushed since the last batch is one.
+    /// Closes the batch that is being built, unless it is empty.
     pub(super) fn end_batch(&mut self, now: Instant) {
         if self.is_gathering() {
             self.open.written_at = Some((now, self.operations));
@@ -220,7 +221,7 @@ impl Pipeline {
         }
     }
 
-    /// Whether something was pushed that belongs to no batch yet.
+    /// Returns whether requests have been added since the last batch was closed.
     pub(super) fn is_gathering(&self) -> bool {
         !self.open.written.is_empty()
     }
@@ -230,27 +231,28 @@ impl Pipeline {
         self.open.replies += replies;
     }
 
-    /// When the next vote may have to be cast without an answer.
+    /// Returns the earliest time at which a vote may time out.
     pub(super) fn earliest_deadline(&self) -> Option<Instant> {
         self.earliest
     }
 
-    /// Keeps the next answer. True when it is the last of a batch, which is to be [settled](Self::settle) then; an error
-    /// when nothing was asked.
+    /// Buffers the next reply. Returns `true` if it completes a batch, which must then be [settled](Self::settle), and
+    /// an error if no request is in flight.
     pub(super) fn answered(&mut self, answer: Answer) -> Result<bool, Answer> {
         let Some(batch) = self.batches.front() else { return Err(answer) };
-        // No holder, and not worth the memory until the batch is settled.
+        // A value this long cannot be a holder's token, so do not keep it in memory until the batch is settled.
         let is_long = matches!(&answer, Answer::Bulk(value) if value.len() > HOLDER_BYTES);
         self.answers.push_back(if is_long { Answer::Oversized } else { answer });
         Ok(self.answers.len() == batch.replies)
     }
 
-    /// When the batch whose answers have come was written, and how many operations were unanswered then.
+    /// Returns when the oldest batch was written, and the number of operations in flight at that time.
     pub(super) fn written_at(&self) -> Option<(Instant, usize)> {
         self.batches.front()?.written_at
     }
 
-    /// What the batch whose answers have come says about them; `None` when it was not asked for that.
+    /// Returns the clock and marker replies of the fully answered batch, or `None` if it did not end with those
+    /// queries.
     pub(super) fn tail(&self) -> Option<TailAnswers<'_>> {
         let mut last = self.batches.front()?.written.iter().rev().peekable();
         let mut answers = self.answers.iter().rev();
@@ -271,8 +273,8 @@ impl Pipeline {
         }
     }
 
-    /// What the next thing of the batch whose answers have come led to; `None` at its end. Votes count unless
-    /// something is said to be wrong with the whole batch, and only in rounds of this generation of members.
+    /// Settles the next request of the fully answered batch and returns its outcome, or `None` at the end of the batch.
+    /// Votes count only if `wrong` is `None`, and only in rounds that use this membership `generation`.
     pub(super) fn settle(&mut self, wrong: Option<&NoVoteReason>, generation: u32, now: Instant) -> Option<Event> {
         let Some(written) = self.batches.front_mut()?.written.pop_front() else {
             self.spare = self.batches.pop_front()?.written;
@@ -304,7 +306,7 @@ impl Pipeline {
         })
     }
 
-    /// Puts the answers to a group as they would have come if each of its operations had gone alone.
+    /// Rearranges the replies to a grouped call as if each of its operations had been sent separately.
     fn ungroup(&mut self, operations: usize, before: usize) -> Event {
         let mut own: Vec<Answer> = self.answers.drain(..self.answers.len().min(operations * before)).collect();
         let (shares, event) = match groups::shares(self.answers.pop_front().unwrap_or(Answer::Null), operations) {
@@ -349,18 +351,19 @@ impl Pipeline {
         }
     }
 
-    /// Casts the votes whose time is over as silent; what was written keeps its place. Returns how many there were.
+    /// Casts a silent vote for each operation whose deadline has passed, and returns their number. The operations keep
+    /// their slots in the reply order.
     pub(super) fn sweep(&mut self, now: Instant) -> u64 {
         self.give_up(|deadline| deadline <= now, |queued| NoVoteReason::TimedOut(queued.timeout))
     }
 
-    /// The connection is lost: votes that are still awaited are cast as silent. Returns how many there were.
+    /// Casts a silent vote for each operation still awaited when the connection is lost, and returns their number.
     pub(super) fn lose(&mut self, reason: &NoVoteReason) -> u64 {
         self.give_up(|_| true, |_| reason.clone())
     }
 
-    /// Casts the votes of which the deadline `is_due` as silent. A server that answers nothing leaves much unanswered: only
-    /// batches in which somebody may be due are looked through.
+    /// Casts a silent vote for each operation whose deadline satisfies `is_due`. A stalled server leaves many
+    /// operations in flight, so only batches that may contain such a deadline are scanned.
     fn give_up(&mut self, is_due: impl Fn(Instant) -> bool, reason: impl Fn(&Queued) -> NoVoteReason) -> u64 {
         let mut silent = 0;
         self.earliest = None;
@@ -396,7 +399,7 @@ impl Pipeline {
     }
 }
 
-/// The earlier of two deadlines that may not exist.
+/// Returns the earlier of two optional deadlines.
 pub(super) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),

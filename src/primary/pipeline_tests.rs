@@ -1,4 +1,4 @@
-//! Answers find what they answer: one by one, in order, however many there are to each.
+//! Tests that replies are matched to their requests in order, however many replies each request has.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,7 +18,7 @@ const DIALECT: Dialect = Dialect {
 };
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Rounds that write down every vote.
+/// A round that records every vote.
 #[derive(Default)]
 struct Votes(Mutex<Vec<String>>);
 
@@ -48,7 +48,7 @@ fn job() -> (Resource, Token, Ttl) {
     (resource, token, Ttl::from_millis(30_000).expect("in range"))
 }
 
-/// An attempt that has three answers; its votes count as those of `node`.
+/// Returns a fenced acquire, which has three replies and votes as `node`.
 fn fenced(votes: &Arc<Votes>, node: usize) -> Queued {
     let (resource, token, ttl) = job();
     let (number, retention, ticket) = (FenceNumber::SMALLEST, Duration::from_secs(1), votes.ticket::<RaiseVote>(node));
@@ -57,7 +57,7 @@ fn fenced(votes: &Arc<Votes>, node: usize) -> Queued {
     queued(Acquire { resource, token, ttl, raise, asks_ttl: false, ticket })
 }
 
-/// An extension, which has one answer.
+/// Returns an extension, which has one reply.
 fn extension(votes: &Arc<Votes>, node: usize) -> Queued {
     let (resource, token, ttl) = job();
     queued(Extend { resource, token, ttl, ticket: votes.ticket::<ExtendVote>(node) })
@@ -71,19 +71,19 @@ fn bulk() -> Answer {
     Answer::Bulk(Bytes::from_static(b"T1"))
 }
 
-/// Hands the pipeline an answer that does not end its batch.
+/// Feeds the pipeline a reply that does not complete its batch.
 fn partly(pipeline: &mut Pipeline, answer: Answer) {
     assert!(matches!(pipeline.answered(answer), Ok(false)));
 }
 
-/// Hands the pipeline the answer that ends its batch, and has the batch settled.
+/// Feeds the pipeline the reply that completes its batch, and settles the batch.
 fn wholly(pipeline: &mut Pipeline, answer: Answer, wrong: Option<&NoVoteReason>) -> Vec<Event> {
     assert!(matches!(pipeline.answered(answer), Ok(true)));
     std::iter::from_fn(|| pipeline.settle(wrong, 0, Instant::now())).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_count_when_all_of_their_batch_have_come() {
+async fn votes_are_cast_once_the_whole_batch_is_answered() {
     let (votes, now) = (Arc::new(Votes::default()), Instant::now());
     let mut pipeline = Pipeline::new(DIALECT);
     pipeline.push_probe(now);
@@ -129,7 +129,7 @@ async fn discounted_batch_has_no_votes() {
     let votes = Arc::new(Votes::default());
     let mut pipeline = Pipeline::new(DIALECT);
     let quarantined = |left| NoVoteReason::Quarantined(QuarantineReason::Flushed, left);
-    // One that has just ended may have ended before the operations were run.
+    // A quarantine with no time left may have ended before the operations were executed.
     for wrong in [quarantined(Duration::from_secs(1)), quarantined(Duration::ZERO), NoVoteReason::ConnectionLost] {
         pipeline.push(fenced(&votes, 0));
         pipeline.push(extension(&votes, 1));
@@ -200,11 +200,11 @@ async fn votes_time_out_when_due_in_any_write_order() {
         let nodes: String = votes.taken().iter().filter_map(|vote| vote.chars().next()).collect();
         assert_eq!(nodes, given_up, "after {after_ms} ms");
         assert_eq!(silent, given_up.len() as u64);
-        // Who sleeps until the earliest deadline misses none.
+        // A caller that sleeps until the earliest deadline misses no timeout.
         assert!(given_up.is_empty() || earliest.is_some_and(|at| at <= began + Duration::from_millis(after_ms)));
     }
     assert_eq!(pipeline.earliest_deadline(), None);
-    // Their answers still have their places.
+    // The timed-out operations keep their slots in the reply order.
     assert_eq!(pipeline.len(), 7);
 }
 
@@ -220,7 +220,7 @@ async fn refused_marker_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_votes_count_unless_they_say_that_nothing_is_there() {
+async fn late_votes_count_unless_they_report_an_absent_key() {
     let votes = Arc::new(Votes::default());
     let mut pipeline = Pipeline::new(DIALECT);
     for node in 0..2 {

@@ -1,4 +1,8 @@
-//! Why a primary gives no vote, in the words of NOQUORUM errors, logs and RPRIMARIES.
+//! The reasons why a primary gives no vote, as shown in `NOQUORUM` errors, logs and `RPRIMARIES`.
+//!
+//! This module also classifies a server's error replies, which always become a reason and never a vote. Error codes
+//! differ between servers: Dragonfly replies `-ERR Out of memory`, for example. Some servers also prefix an error
+//! raised in a script with its location, which must be stripped before the code can be read.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,19 +10,19 @@ use std::time::Duration;
 
 use crate::limits::{REASON_BYTES, TOKEN_HEX_DIGITS};
 
-/// The command that gets a set going which cannot go on by itself.
+/// The command with which an operator starts a set that cannot recover by itself.
 pub(super) const BEGIN: &str = "redlock-proxy primaries begin";
 
-/// Why a primary may have forgotten locks.
+/// Why a primary may have lost lock records, and is therefore quarantined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum QuarantineReason {
     Restarted,
     Flushed,
     ClockStepped,
     RoleChanged,
-    /// No primary was ever seen with a memory: the set is new, or has lost everything.
+    /// No primary has been seen with earlier state: the set is new, or has lost all its data.
     NewSet,
-    /// The last change of the members has brought it.
+    /// The primary was added by the last membership change.
     NewMember,
 }
 
@@ -40,34 +44,35 @@ impl fmt::Display for QuarantineReason {
 pub enum NoVoteReason {
     TimedOut(Duration),
     ConnectionRefused,
-    /// No connection yet, or none since the last was lost.
+    /// The link has not connected yet, or has not reconnected since its connection was lost.
     NotConnected,
     /// The connection ended with the request unanswered.
     ConnectionLost,
     Replica,
-    /// It watches servers, and keeps no keys.
+    /// The server is a Redis Sentinel, which stores no keys.
     Sentinel,
-    /// It keeps some keys only, and refers to others for the rest.
+    /// The server is a Redis Cluster node, which stores only some keys and redirects for the rest.
     ClusterNode,
-    /// The same server as another configured primary, whose address this is.
+    /// The server is the same as the configured primary with this address.
     DuplicateOf(Arc<str>),
-    /// Marked as one of another set, of this name and size.
+    /// The server's marker belongs to another set, with this name and size.
     OfAnotherSet(Arc<str>),
-    /// No member of the set; these are.
+    /// The server is not a member of the set. The text lists the members.
     NoMember(Arc<str>),
-    /// A member that does not carry the newest record of the members yet.
+    /// The server is a member, but does not store the newest members record yet.
     MembersUnknown,
-    /// The members have changed since it was asked.
+    /// The membership changed after the request was sent.
     MembersChanged,
-    /// The set is new, and begins when these can be reached as well.
+    /// The set is new, and starts once the listed primaries are reachable too.
     Unbegun(Arc<str>),
-    /// It has no marker, which others of the set have: by that alone nobody knows whether it is a member.
+    /// The server has no marker while others of the set do, which is not enough to tell whether it is a member.
     Unmarked,
-    /// It has forgotten the record of the members, and too few others show that the one which is known still holds.
+    /// The server has lost its members record, and too few other members confirm that the known record is still
+    /// current.
     Unwitnessed,
-    /// Two sets claim it, or another one; these are their members.
+    /// Two sets claim this server or another configured primary. The text lists the members of both.
     Disputed(Arc<str>),
-    /// It may have forgotten locks, for this reason, and does not vote for so long yet.
+    /// The server may have lost locks for the given reason, and does not vote for the given remaining time.
     Quarantined(QuarantineReason, Duration),
     OutOfMemory,
     ReadOnly,
@@ -75,11 +80,11 @@ pub enum NoVoteReason {
     Busy,
     TooManyClients,
     AuthenticationFailed,
-    /// It answered, but nothing was left of the ttl.
+    /// The server replied, but only after the lock's ttl had run out.
     AnsweredTooLate,
-    /// Too much waits for it: this was never sent.
+    /// The request was never sent, because too many operations were waiting for this primary.
     Overloaded,
-    /// The server's error text, already cut and free of control bytes.
+    /// The server's error text, truncated and free of control characters.
     Other(Arc<str>),
 }
 
@@ -125,14 +130,9 @@ impl fmt::Display for NoVoteReason {
     }
 }
 
-// Reading a server's error for what it is: the node's reason, never a vote.
-//
-// Codes differ between servers: Dragonfly says `-ERR Out of memory`. And where a script ran the command, some put the
-// place before its error, which has to be taken off before a code can be read.
-
-/// Whether the error says that the key is of another type, from a command or from within a script.
+/// Returns whether the error, from a command or a script, says that the key has the wrong type.
 pub(super) fn is_wrong_type(error: &[u8]) -> bool {
-    // The second is DELEX's on Redis 8.4.
+    // The second text is what `DELEX` returns on Redis 8.4.
     has_code(error, b"WRONGTYPE") || contains(error, b"Key should be of string type")
 }
 
@@ -141,12 +141,12 @@ pub(super) fn is_no_script(error: &[u8]) -> bool {
     error.starts_with(b"NOSCRIPT")
 }
 
-/// Whether a script was refused a command for lack of a right.
+/// Returns whether the error says that the ACL denied a command inside a script.
 pub(super) fn is_forbidden_in_script(error: &[u8]) -> bool {
     contains(error, b"executing the script can't run this command")
 }
 
-/// The reason that a NOQUORUM error gives for this answer of a server.
+/// Converts a server's error reply to the reason shown in `NOQUORUM` errors.
 pub(super) fn classify(error: &[u8]) -> NoVoteReason {
     let codes: [(&[u8], NoVoteReason); 9] = [
         (b"OOM", NoVoteReason::OutOfMemory),
@@ -169,7 +169,7 @@ pub(super) fn classify(error: &[u8]) -> NoVoteReason {
         return NoVoteReason::TooManyClients;
     }
     if is_forbidden_in_script(error) {
-        // Redis does not say which. All others are tried out before a primary votes.
+        // Redis does not name the command, but all other commands are tested before a primary may vote.
         return NoVoteReason::Other("NOPERM its user may not run 'pttl' or 'pexpire', which extend locks".into());
     }
     let said = said_by_command(error);
@@ -177,12 +177,13 @@ pub(super) fn classify(error: &[u8]) -> NoVoteReason {
     NoVoteReason::Other(own_words(if has_code { said } else { error }))
 }
 
-/// Hex digits in a row that are taken for a token, or for as much of one as a server quotes.
+/// Minimum number of consecutive hex digits that are treated as a token, or as the part of one that a server quotes.
 const TOKEN_LIKE_DIGITS: usize = TOKEN_HEX_DIGITS / 2;
 
-/// The server's error text: one line of at most 200 bytes, control bytes replaced. Some errors quote the arguments of
-/// the command, and a token is one of them: a list of arguments is cut off, and what looks like a token is replaced
-/// wherever it stands, since each server quotes in its own way.
+/// Sanitizes a server's error text: one line of at most 200 bytes, with control characters replaced.
+///
+/// Some errors quote the command's arguments, which include the token. So an argument list is cut off, and anything
+/// that looks like a token is redacted wherever it appears, because each server quotes differently.
 pub(super) fn own_words(error: &[u8]) -> Arc<str> {
     let quoted = find(error, b", with args beginning with").unwrap_or(error.len());
     let words: String = String::from_utf8_lossy(&error[..quoted])
@@ -216,7 +217,7 @@ fn has_code(error: &[u8], code: &[u8]) -> bool {
     behind.is_some_and(|rest| rest.first().is_none_or(|next| !next.is_ascii_alphanumeric()))
 }
 
-/// An error as the command gave it that a script ran.
+/// Strips the script location from an error, leaving the error of the command that the script ran.
 ///
 /// | server | says |
 /// |---|---|
@@ -234,7 +235,7 @@ fn said_by_command(error: &[u8]) -> &[u8] {
     said.strip_prefix(b"-").unwrap_or(said)
 }
 
-/// What stands behind the first `part`.
+/// Returns the text after the first occurrence of `part`.
 fn behind<'a>(text: &'a [u8], part: &[u8]) -> Option<&'a [u8]> {
     text.get(find(text, part)? + part.len()..)
 }
@@ -247,7 +248,7 @@ fn find(text: &[u8], part: &[u8]) -> Option<usize> {
     text.windows(part.len()).position(|window| window == part)
 }
 
-/// The answer is of a type that no server gives to what was asked.
+/// Returns the reason for a reply whose type does not fit the request.
 pub(super) fn unexpected() -> NoVoteReason {
     NoVoteReason::Other("an answer of an unexpected type".into())
 }
@@ -278,7 +279,7 @@ mod tests {
                 "ERR Error running script (call to f_6a): @user_script:1: attempt to compare nil",
                 "ERR Error running script (call to f_6a): @user_script:1: attempt to compare nil",
             ),
-            // A name is no code.
+            // A code that appears inside the message is not the error's code.
             ("ERR no such thing as 'the-OOM'", "ERR no such thing as 'the-OOM'"),
             ("LOADING Redis is loading the dataset in memory", "loading"),
             ("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.", "busy"),
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn another_type_is_recognised_inside_scripts_too() {
+    fn wrong_type_is_recognised_inside_scripts_too() {
         assert!(is_wrong_type(b"WRONGTYPE Operation against a key holding the wrong kind of value"));
         assert!(is_wrong_type(
             b"ERR Error running script (call to 6a): @user_script:2: -WRONGTYPE Operation against a key"
@@ -329,7 +330,7 @@ mod tests {
         ] {
             assert_eq!(&*own_words(error.as_bytes()), words);
         }
-        // Not cut in the middle, where what is left of it would be too short to be recognised.
+        // Redaction comes before truncation, which could leave a fragment too short to be recognised as a token.
         assert!(!own_words(format!("{}{token}", "x".repeat(190)).as_bytes()).contains(&token[..10]));
     }
 }

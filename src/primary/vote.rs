@@ -1,6 +1,6 @@
-//! One primary's vote in one round, the right to cast it, and the [`Question`] that gathers the votes of all.
+//! Votes of primaries, the tickets by which they are cast, and the [`Question`] that collects them for one round.
 //!
-//! A [`Ticket`] that is dropped, by a bug or by a task that ends, counts as silence: no round waits for ever.
+//! A [`Ticket`] that is dropped, by a bug or because its task ends, casts a silent vote, so no round waits forever.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -16,22 +16,25 @@ use crate::lock::{
     TakeOverVote,
 };
 
-/// A vote that can also be missing.
+/// A primary's vote, with values for the cases in which the primary gave no reply.
 pub trait Vote: Sized {
-    /// The request left and no usable answer came.
+    /// The request was sent, but no usable reply arrived.
     const SILENT: Self;
-    /// The request never left.
+    /// The request was never sent.
     const UNSENT: Self;
 
-    /// The vote of a primary that is quarantined in place of this one: it does not count.
+    /// Returns the vote to cast instead of this one if the primary is quarantined. It does not count towards a quorum.
     #[must_use]
     fn quarantined(self) -> Self {
         Self::SILENT
     }
 
-    /// Whether the vote counts although it is read behind its deadline, as by a proxy that stood still. It may where the
-    /// round looks at what is left of the lock. That nothing is there must be known in time: a quarantine, which is as much
-    /// longer than any lock, may have ended meanwhile.
+    /// Returns whether the vote still counts if it is read after its deadline, for example because the proxy was
+    /// paused.
+    ///
+    /// That is safe if the round checks the lock's remaining validity. A late "key absent" reply must not count: the
+    /// primary may have lost its data and left quarantine since, because a quarantine outlasts the longest lock only by
+    /// that timeout.
     fn counts_late(&self) -> bool {
         false
     }
@@ -77,7 +80,7 @@ impl Vote for PermitsVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;
 
-    /// It decides nothing: whether a permit is free shows when it is taken.
+    /// This vote is only a hint: the attempt to acquire a permit decides whether it is free.
     fn counts_late(&self) -> bool {
         true
     }
@@ -111,34 +114,35 @@ impl Vote for ReleaseVote {
     const UNSENT: Self = Self::Unknown;
 }
 
-/// A round as its tickets see it.
+/// The interface through which tickets report to their round.
 pub trait Ballot<V>: Send + Sync {
-    /// Whether a request may still leave for `node`; from a `true` on it counts as sent.
+    /// Returns whether the request may still be sent to `node`. After `true`, the round treats it as sent.
     fn may_send(&self, node: NodeId) -> bool;
-    /// Whether a request that a primary could not carry out may leave for it again: whatever withdraws it has not left yet.
+    /// Returns whether a request that `node` failed to execute may be resent. It may not once its withdrawal could have
+    /// been sent.
     fn may_repeat(&self, node: NodeId) -> bool {
         self.may_send(node)
     }
-    /// The vote of `node`, and what was wrong with it where it is missing.
+    /// Records the vote of `node`. If the primary gave no usable vote, `reason` says why.
     fn cast(&self, node: NodeId, vote: V, reason: Option<NoVoteReason>);
-    /// The generation of members by which the round counts: votes that were given under another do not add up with its own.
-    /// `None` where nothing is counted.
+    /// Returns the membership generation in which the round counts votes, or `None` if it counts none. Votes from
+    /// different generations must not be added up.
     fn generation(&self) -> Option<u32> {
         None
     }
-    /// Whether the round began more than [`ROUND_LONGEST`] ago, where its votes give somebody a right.
-    /// A primary that voted at its beginning may have forgotten that and been refilled since: a later vote must not add up with it.
+    /// Returns whether the round's votes grant a right and the round began more than [`ROUND_LONGEST`] ago. A primary
+    /// that voted early may since have lost its data and been refilled, so a later vote must not be added to that one.
     fn is_overdue(&self) -> bool {
         false
     }
 
-    /// The record in the way goes on living on `node` for so long; `None`: for ever, or it is not known.
+    /// Reports the remaining ttl of the conflicting record on `node`. `None` means that it never expires or is unknown.
     fn report_ttl(&self, _node: NodeId, _left: Option<Duration>) {}
-    /// `node` has set the record, whether its vote counts or not.
+    /// Reports that `node` has set the lock record, whether or not its vote counts.
     fn report_set(&self, _node: NodeId) {}
 }
 
-/// The right, and the duty, to cast one primary's vote in one round.
+/// A one-shot handle for casting one primary's vote in one round. If it is dropped unused, it casts a silent vote.
 pub struct Ticket<V: Vote> {
     ballot: Arc<dyn Ballot<V>>,
     node: NodeId,
@@ -150,48 +154,49 @@ impl<V: Vote> Ticket<V> {
         Self { ballot, node, is_cast: false }
     }
 
-    /// To be asked just before the request's bytes are handed to the socket. After `false` the round has no use for
-    /// the request any more: it must not be sent, and is [`unsent`](Self::unsent).
+    /// Returns whether the round still needs the request. Call it just before the request is written to the socket.
+    /// After `false` the request must not be sent, and is [`unsent`](Self::unsent).
     pub fn may_send(&self) -> bool {
         self.ballot.may_send(self.node)
     }
 
-    /// Whether a request that could not be carried out may be sent again.
+    /// Returns whether a request that the primary failed to execute may be resent.
     pub fn may_repeat(&self) -> bool {
         self.ballot.may_repeat(self.node)
     }
 
-    /// The generation of members by which the round counts, where it counts.
+    /// Returns the membership generation in which the round counts votes, or `None` if it counts none.
     pub fn generation(&self) -> Option<u32> {
         self.ballot.generation()
     }
 
-    /// For how long the record that is in the way still lives. To be reported before the vote is cast.
+    /// Reports the remaining ttl of the conflicting record. Must be called before the vote is cast.
     pub fn report_ttl(&self, left: Option<Duration>) {
         self.ballot.report_ttl(self.node, left);
     }
 
-    /// The primary has set the record. To be reported before the vote is cast.
+    /// Reports that the primary has set the lock record. Must be called before the vote is cast.
     pub fn report_set(&self) {
         self.ballot.report_set(self.node);
     }
 
-    /// The primary's usable answer.
+    /// Casts the vote that the primary replied with.
     pub fn answer(mut self, vote: V) {
         self.cast(vote, None);
     }
 
-    /// The request left; no usable answer came, for this reason.
+    /// Casts a silent vote: the request was sent, but no usable reply arrived.
     pub fn silent(mut self, reason: NoVoteReason) {
         self.cast(V::SILENT, Some(reason));
     }
 
-    /// The request never left, for this reason.
+    /// Casts an unsent vote: the request was never sent.
     pub fn unsent(mut self, reason: NoVoteReason) {
         self.cast(V::UNSENT, Some(reason));
     }
 
-    /// Casts the vote, for who must keep the ticket with its operation. Only the first one counts: false afterwards.
+    /// Casts the vote without consuming the ticket, for operations that must keep it. Only the first call has an
+    /// effect; later ones return `false`.
     pub fn cast(&mut self, vote: V, reason: Option<NoVoteReason>) -> bool {
         let is_first = !std::mem::replace(&mut self.is_cast, true);
         if is_first && reason.is_none() && self.ballot.is_overdue() {
@@ -202,7 +207,7 @@ impl<V: Vote> Ticket<V> {
         is_first
     }
 
-    /// Casts the missing vote of an operation that was given up. True when the vote was still to be cast.
+    /// Casts the silent or unsent vote of a cancelled operation. Returns `false` if a vote had already been cast.
     pub(super) fn cancel(&mut self, cancelled: Cancelled, reason: NoVoteReason) -> bool {
         let vote = match cancelled {
             Cancelled::Unsent => V::UNSENT,
@@ -226,16 +231,16 @@ impl<V: Vote> fmt::Debug for Ticket<V> {
     }
 }
 
-/// The reasons for which primaries gave no vote.
+/// For each primary, the reason why it gave no vote, if any.
 pub(crate) type NoVoteReasons = [Option<NoVoteReason>; PRIMARIES];
 
 pub(crate) const NO_REASONS: NoVoteReasons = [const { None }; PRIMARIES];
 
-/// What a [`Question`] makes of its votes.
+/// The tally of a [`Question`]: accumulates votes and decides when there are enough.
 pub(crate) trait Count: Send + 'static {
     type Vote: Vote;
 
-    /// Counts one more. True when the votes so far are enough.
+    /// Adds one vote. Returns `true` if the votes so far decide the result.
     fn count(&mut self, node: NodeId, vote: Self::Vote, quorum: Quorum) -> bool;
 
     /// See [`Ballot::is_overdue`].
@@ -244,8 +249,8 @@ pub(crate) trait Count: Send + 'static {
     }
 }
 
-/// A round of one stage: the primaries are asked one thing, and their votes are counted as they come. Every round is one but an
-/// attempt at a lock, which has several stages and something to withdraw.
+/// A single-stage round: one request goes to the primaries, and their votes are counted as they arrive. All rounds are
+/// of this kind except an acquire attempt, which has several stages and may need a withdrawal.
 pub(crate) struct Question<C> {
     pub(crate) quorum: Quorum,
     votes: Watched<Votes<C>>,
@@ -260,12 +265,12 @@ struct Votes<C> {
 }
 
 impl<C: Count> Question<C> {
-    /// A question to all primaries of the quorum.
+    /// Creates a round that waits for all primaries of `quorum`.
     pub(crate) fn new(count: C, quorum: Quorum) -> Arc<Self> {
         Self::awaiting(quorum.nodes().collect(), count, quorum)
     }
 
-    /// A question that is complete when these primaries have been heard of.
+    /// Creates a round that is complete once the primaries in `awaited` have voted.
     pub(crate) fn awaiting(awaited: NodeSet, count: C, quorum: Quorum) -> Arc<Self> {
         Arc::new(Self { quorum, votes: Watched::new(Votes { count, awaited, is_enough: false, reasons: None }) })
     }
@@ -274,22 +279,22 @@ impl<C: Count> Question<C> {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<C::Vote>>, node)
     }
 
-    /// Waits until the votes are enough, or no more will come, and reads them as they are in that moment.
+    /// Waits until the result is decided or all votes are in, then calls `read` on the tally.
     pub(crate) async fn answer<R>(&self, mut read: impl FnMut(&mut C) -> R) -> R {
         self.votes.wait(|votes| (votes.is_enough || votes.awaited.is_empty()).then(|| read(&mut votes.count))).await
     }
 
-    /// Waits until every primary has been heard of: those that are silent are, when their time is over.
+    /// Waits until all votes are in. A primary that does not reply gets a silent vote at its deadline.
     pub(crate) async fn complete(&self) {
         self.votes.wait(|votes| votes.awaited.is_empty().then_some(())).await;
     }
 
-    /// Reads the votes so far.
+    /// Calls `read` on the current tally.
     pub(crate) fn with<R>(&self, read: impl FnOnce(&C) -> R) -> R {
         self.votes.with(|votes| read(&votes.count))
     }
 
-    /// What was wrong with the primaries that gave no vote.
+    /// Returns, for each primary that gave no vote, the reason.
     pub(crate) fn reasons(&self) -> NoVoteReasons {
         self.votes.with(|votes| votes.reasons.as_deref().cloned().unwrap_or(NO_REASONS))
     }
@@ -320,7 +325,7 @@ impl<C: Count> Ballot<C::Vote> for Question<C> {
     }
 }
 
-/// A state that one task waits on and many change.
+/// Mutex-protected state that many tasks update and one task waits on.
 pub(crate) struct Watched<S> {
     inner: Mutex<(S, Option<Waker>)>,
 }
@@ -331,7 +336,7 @@ impl<S> Watched<S> {
     }
 
     fn lock(&self) -> MutexGuard<'_, (S, Option<Waker>)> {
-        // Nothing that runs under this lock panics; if it did, the state of a finished assignment is as good as any.
+        // No code under this mutex panics. If it did, the state would still be usable, so poisoning is ignored.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -339,7 +344,7 @@ impl<S> Watched<S> {
         change(&mut self.lock().0)
     }
 
-    /// Changes the state; wakes the waiting task when `change` says so.
+    /// Updates the state, and wakes the waiting task if `change` returns `true`.
     pub(crate) fn change(&self, change: impl FnOnce(&mut S) -> bool) {
         let mut guard = self.lock();
         let waker = if change(&mut guard.0) { guard.1.take() } else { None };
@@ -349,12 +354,12 @@ impl<S> Watched<S> {
         }
     }
 
-    /// Waits until `ready` finds something.
+    /// Waits until `ready` returns `Some`.
     pub(crate) fn wait<R>(&self, mut ready: impl FnMut(&mut S) -> Option<R>) -> impl Future<Output = R> {
         poll_fn(move |context| self.poll(context.waker(), &mut ready).map_or(Poll::Pending, Poll::Ready))
     }
 
-    /// What `ready` finds. Where that is nothing, the next change that matters wakes `waker`.
+    /// Returns the result of `ready`. If that is `None`, registers `waker` for the next update that requests a wake-up.
     pub(crate) fn poll<R>(&self, waker: &Waker, ready: impl FnOnce(&mut S) -> Option<R>) -> Option<R> {
         let mut guard = self.lock();
         let found = ready(&mut guard.0);

@@ -1,116 +1,124 @@
-//! How many operations may be under way on a link: as many as keep the primary at work, and its answers quick. Pure.
+//! Delay-based congestion control for a link: limits the operations in flight so that the primary stays busy and its
+//! replies stay fast. No I/O.
 //!
-//! What is written cannot be taken back, and is done also when nobody waits for it any more. So no more is written than what is
-//! on the way, and what a short queue at the primary holds, by which it is never without work: by Little's law, `under way ×
-//! right round trip / measured round trip`. A little more than that lets the windows of several proxies on one primary become
-//! equal. It shrinks where the queue is too long, never because few ask.
+//! A written operation cannot be cancelled, and the primary executes it even after its caller has timed out. So the
+//! window covers only the bandwidth-delay product plus a short queue at the primary, which keeps the primary from going
+//! idle. By Little's law, that is `in flight × target RTT / measured RTT`. A small additive increase on top makes the
+//! windows of several proxies on one primary converge. The window shrinks when the queue is too long, never because
+//! demand is low.
 //!
-//! How long something lay at the primary is seen by the primary's clock, which is asked behind each batch: what it shows, less our
-//! clock when the batch was written, is the longer the longer the queue is. So a proxy that has too much to do, and reads
-//! late, does not take that for the primary's queue. Where the clock is not asked, the round trip has to do.
+//! Queueing delay is measured as one-way delay, as in LEDBAT. Each batch ends by reading the primary's clock, and that
+//! reading minus our clock at the time of the write grows with the queue. So an overloaded proxy that reads its replies
+//! late does not mistake its own delay for queueing at the primary. If the primary's clock is not read, the RTT is used
+//! instead.
 //!
-//! The two clocks drift apart, which would look like a queue that grows or shrinks. Round trips are measured on our clock alone,
-//! and bound how much of a change can be queueing; the rest is drift, and moves the baseline ([`Baseline`]).
+//! The two clocks drift apart, which would look like a queue that grows or shrinks. RTTs are measured on our clock
+//! alone, and bound how much of a change can be queueing; the rest is drift, and moves the baseline ([`Baseline`]).
 //!
-//! Under lasting load nobody sees the empty way, since queues are in all that is measured: one's own, and those of other
-//! proxies. So all let their links run nearly empty now and then, for some milliseconds, and in the same moment: when the
-//! primary's clock shows a whole multiple of the interval. With that a proxy that began under load, and took the others'
-//! queue for the way, learns better, and a way that has become longer is found.
+//! Under sustained load every sample includes queueing delay, from this proxy or from others, so the base delay cannot
+//! be observed. All proxies therefore periodically drain their links for some milliseconds to measure it (compare BBR's
+//! `ProbeRTT`). These base delay probes are synchronized: they start when the primary's clock reaches a multiple of the
+//! probe interval. They correct a proxy that started under load and mistook the other proxies' queue for path delay,
+//! and they detect a path that has become longer.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// However slow the answers are, so many may be under way: as many as a primary does in the time of the queue that does so many
-/// in a second, and never less than this.
+/// The minimum window is what a primary executes during the target queueing delay at this many operations per second,
+/// but at least `LEAST` operations.
 const LEAST_RATE: u64 = 1_600;
 const LEAST: usize = 4;
-/// With how many it begins: what an ordinary primary does in some milliseconds, and a slow one in less than anybody waits.
+/// Initial window: a typical primary executes this many operations in a few milliseconds, and a slow one before they
+/// time out.
 const FIRST: usize = 256;
-/// With how many places in the queue all begin anew after a look.
+/// Maximum number of operations that a proxy keeps queued at the primary after a base delay probe.
 const ANEW: usize = 64;
-/// What is written at once has questions behind it: where much waits, they are not asked for less than this.
+/// Batch size while the window is the limit. It amortizes the clock and marker queries that end every batch.
 const BATCH: usize = 64;
-/// How long operations are to lie at the primary: this fraction of what they are waited for, within bounds. A longer queue makes
-/// up for machines that do nothing for some milliseconds now and then.
+/// The target queueing delay at the primary is the operations' timeout divided by this, within the bounds below. A
+/// longer queue keeps the primary busy when a machine stalls for a few milliseconds.
 const QUEUE_FRACTION: u32 = 8;
 const SHORTEST_QUEUE: Duration = Duration::from_millis(1);
 const LONGEST_QUEUE: Duration = Duration::from_millis(20);
-/// A queue is too long when it was for so many times as long without a break.
+/// The window shrinks once the queueing delay has stayed above its target for this many times the target.
 const PATIENCE: u32 = 3;
-/// A queue that is shorter than this fraction of the round trip shows a primary without work.
+/// The primary counts as idle if the queueing delay is below the path RTT divided by this.
 const IDLE_FRACTION: u32 = 50;
-/// How much more than right a window grows in each round trip: the root of the operations in a second, times the queue in units
-/// of this.
+/// Scales the additive increase: each RTT, the window grows by
+/// `sqrt(operations per second) × target queueing delay / SHARE`.
 const SHARE: Duration = Duration::from_millis(80);
-/// How often the empty way is looked at: every two seconds, or each power of two of seconds that is so many times the way.
+/// Interval between base delay probes. It is doubled, at most `LOOK_DOUBLINGS` times, until it is at least `LOOK_WAYS`
+/// times the path RTT.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const LOOK_WAYS: u32 = 40;
 const LOOK_DOUBLINGS: u32 = 6;
-/// How long nearly nothing is written before the way is empty: twice what lies at a primary, since clocks are not quite the same.
+/// How long a probe drains the link before it measures: twice the longest target queueing delay, because the proxies'
+/// clocks differ slightly.
 const EMPTYING: Duration = LONGEST_QUEUE.saturating_mul(2);
-/// For how long it is measured then. The median counts: on a busy machine the least one is rare.
+/// How long a probe measures after draining. It uses the median sample, because on a busy machine the minimum is rare.
 const LOOKING: Duration = Duration::from_millis(10);
 const LOOKS: usize = 15;
 
-/// Sizes are counted in thousandths of an operation.
+/// One operation in fixed-point units: sizes are counted in thousandths of an operation.
 const ONE: u64 = 1_000;
 
-/// The bound of what is unanswered on one link.
+/// The congestion window of one link: the limit on its operations in flight.
 #[derive(Debug)]
 pub struct Window {
     size: u64,
     most: u64,
-    /// For how long somebody waits at the least, of those who asked of late and of those before.
+    /// The shortest operation timeout seen since the last base delay probe, and in the interval before it.
     shortest: (Duration, Duration),
     /// `None` until the first batch has been answered.
     base: Option<Baseline>,
-    /// The part of the last round trips that was no queue.
+    /// The path RTT: the recent RTT without queueing delay.
     way: Duration,
     round: Round,
-    /// Since when the queue is too long.
+    /// Since when the queueing delay has been above its target.
     slow_since: Option<Instant>,
-    /// It has never been too long.
+    /// Whether the window is in slow start, which lasts until the queue is too long for the first time.
     is_starting: bool,
-    /// When the empty way is to be looked at next, and whether all proxies do it then.
+    /// When the next base delay probe is due, and whether it is synchronized with the other proxies.
     next_look: Option<(Instant, bool)>,
     look: Option<Look>,
     looks: u32,
-    /// All have looked in the same moment.
+    /// Whether a synchronized probe has completed.
     has_looked: bool,
 }
 
-/// What was written at once, and has been answered.
+/// The measurements of a batch whose replies have arrived.
 #[derive(Debug, Clone, Copy)]
 pub struct Answered {
     pub written: Instant,
-    /// How many operations were unanswered with it.
+    /// Number of operations in flight when the batch was written, including its own.
     pub under_way: usize,
-    /// What the primary's clock showed behind it, less ours when it was written, in microseconds.
+    /// The one-way delay in microseconds: the primary's clock at the end of the batch minus our clock at the write.
     pub reached: Option<i64>,
 }
 
-/// What is seen while everything that is under way is answered once.
+/// Measurements over one round trip of the link (unrelated to a round of votes).
 #[derive(Debug)]
 struct Round {
     began: Instant,
-    /// The least time in the queue, and on the way.
+    /// The minimum queueing delay.
     queued: Duration,
+    /// The minimum path RTT.
     way: Duration,
-    /// The most operations that were under way.
+    /// The maximum number of operations in flight.
     most: usize,
-    /// The largest size that was right by Little's law.
+    /// The largest window that Little's law gave for any batch.
     right: u64,
-    /// More was to be written than was allowed.
+    /// Whether the window held operations back.
     is_limited: bool,
 }
 
-/// A look at the empty way.
+/// A base delay probe in progress: the link is drained, and then its delay is measured.
 #[derive(Debug)]
 struct Look {
-    /// What is written from then on finds the primary idle.
+    /// Batches written from this time on are assumed to find the primary idle.
     empty_from: Instant,
-    /// What was measured of that.
+    /// The samples of those batches.
     measured: Vec<Sample>,
     is_common: bool,
 }
@@ -150,7 +158,7 @@ impl Round {
 }
 
 impl Window {
-    /// One that is never larger than `most`.
+    /// Creates a window that never exceeds `most` operations.
     pub fn new(most: usize, now: Instant) -> Self {
         Self {
             size: in_thousandths(FIRST.min(most)),
@@ -168,14 +176,14 @@ impl Window {
         }
     }
 
-    /// How many operations may be unanswered.
+    /// Returns the maximum number of operations in flight.
     pub fn size(&self) -> usize {
         let size = usize::try_from(self.size / ONE).unwrap_or(usize::MAX);
         if self.look.is_some() || self.base.is_none() { size.min(LEAST) } else { size }
     }
 
-    /// How many of those that wait are written, where these are unanswered: some at a time, so that the primary has work while
-    /// the first are on their way back.
+    /// Returns how many of the `waiting` operations may be written while `unanswered` are in flight. If not all fit,
+    /// they go in small batches, so that the primary has work while earlier replies travel back.
     pub fn allowed(&mut self, waiting: usize, unanswered: usize, now: Instant) -> usize {
         if waiting <= self.size().saturating_sub(unanswered) {
             return waiting;
@@ -186,18 +194,18 @@ impl Window {
         if has_room { batch.min(waiting) } else { 0 }
     }
 
-    /// More was to be written than is allowed.
+    /// Records that the window held operations back, and starts a base delay probe if one is due.
     pub fn limited(&mut self, now: Instant) {
         self.round.is_limited = true;
         if let Some((at, is_common)) = self.next_look.take_if(|(at, _)| *at <= now) {
-            // Who begins too late for that looks alone.
+            // A probe that starts too late is not synchronized with the other proxies.
             let is_common = is_common && now <= at + EMPTYING / 2;
             let empty_from = if is_common { at + EMPTYING } else { now + EMPTYING };
             self.look = Some(Look { empty_from, measured: Vec::new(), is_common });
         }
     }
 
-    /// Somebody waits for no longer than this.
+    /// Records the timeout of an operation. The shortest timeout determines the target queueing delay.
     pub fn awaited_for(&mut self, timeout: Duration) {
         self.shortest.0 = self.shortest.0.min(timeout);
     }
@@ -215,7 +223,7 @@ impl Window {
                 if look.measured.len() < LOOKS {
                     look.measured.push(sample);
                 }
-                // Who was ready earlier would be in the others' way.
+                // Resuming earlier would disturb the other proxies' measurements.
                 if now >= look.empty_from + LOOKING {
                     self.end_look(now);
                 }
@@ -234,9 +242,9 @@ impl Window {
         }
     }
 
-    /// The primary's clock shows this unix time.
+    /// Schedules the next base delay probe from a reading of the primary's clock.
     pub fn clock(&mut self, unix_micros: u64, now: Instant) {
-        // One that was not begun in time was not needed: there was no load.
+        // A probe that did not start on time was not needed, because there was no load.
         if self.next_look.is_none_or(|(at, _)| at + 2 * self.aim() < now) {
             let (every, is_common) = self.look_interval();
             let every = micros(every);
@@ -249,10 +257,10 @@ impl Window {
         self.way = round.way;
         if round.queued > queue {
             let since = *self.slow_since.get_or_insert(round.began);
-            // Else it is a machine that was busy for a moment.
+            // A shorter spike only means that a machine was briefly busy.
             if now.duration_since(since) >= PATIENCE * queue {
-                // A nearly idle link has not caused the delay, and its few samples say nothing about the primary's capacity. It
-                // falls back no further than to the size of a new link (compare TCP's restart window).
+                // A nearly idle link has not caused the delay, and its few samples say nothing about the primary's
+                // capacity. It falls back no further than to the size of a new link (compare TCP's restart window).
                 let is_quiet = !round.is_limited && in_thousandths(round.most) <= self.least();
                 let target = if is_quiet { in_thousandths(FIRST) } else { round.right };
                 self.is_starting &= is_quiet;
@@ -263,7 +271,7 @@ impl Window {
             if round.is_limited {
                 let is_idle = round.queued < (queue / 4).max(round.way / IDLE_FRACTION);
                 let at_least = match (self.is_starting, is_idle) {
-                    // No faster than what comes of it is seen.
+                    // Slow start: grow to at most twice the load whose effect has been measured.
                     (true, _) => in_thousandths(round.most * 2).clamp(self.size, self.size * 2),
                     (false, true) => self.size + self.size / 4,
                     (false, false) => self.size,
@@ -272,7 +280,8 @@ impl Window {
             }
         }
         if round.is_limited {
-            // Depends on nothing but what one gets of the primary: who gets less grows more.
+            // Additive increase. It depends only on this proxy's throughput, and is relatively larger for a proxy with
+            // a smaller share.
             let in_a_second = round.right.saturating_mul(1_000_000) / micros(self.aim());
             self.size += in_a_second.saturating_mul(ONE).isqrt() * micros(queue) / micros(SHARE);
         }
@@ -283,7 +292,7 @@ impl Window {
         let Some(Look { mut measured, is_common, .. }) = self.look.take() else { return };
         measured.sort_unstable();
         let (Some(&median), Some(before)) = (measured.get(measured.len() / 2), self.base) else { return };
-        // Alone one sees the others' queue, and learns only that the way is shorter.
+        // An unsynchronized probe includes the other proxies' queue, so it can only lower the base delay.
         let base = if is_common {
             Baseline { typical: median, min_rtt: measured.iter().map(|sample| sample.rtt).fold(median.rtt, i64::min) }
         } else {
@@ -292,9 +301,10 @@ impl Window {
         let change = base.typical.delay.saturating_sub(before.typical.delay);
         let longer = Duration::from_micros(change.max(0).unsigned_abs());
         let shorter = Duration::from_micros(change.min(0).unsigned_abs());
-        // On another way the window was much too small.
+        // The path is much longer now, so the window is far too small: re-enter slow start.
         self.is_starting |= longer > 2 * self.aim();
-        // What is under way on the way itself is kept. For their places in the queue all begin anew, and equal.
+        // Keep the bandwidth-delay product, but reset the share of the queue, so that all proxies start again as
+        // equals.
         let on_the_way = self.size.saturating_mul(micros(self.way.saturating_sub(shorter))) / micros(self.aim());
         self.size = self.size.min(on_the_way + in_thousandths(ANEW));
         self.way = (self.way + longer).saturating_sub(shorter);
@@ -305,7 +315,8 @@ impl Window {
         self.round = Round::new(now);
     }
 
-    /// The time from one look to the next, and whether it is the same for all: who has just begun looks more often.
+    /// Returns the interval between base delay probes, and whether all proxies use the same one. A new link probes more
+    /// often.
     fn look_interval(&self) -> (Duration, bool) {
         let enough = self.way.saturating_mul(LOOK_WAYS);
         let doublings = (0..LOOK_DOUBLINGS).find(|doublings| LOOK_EVERY * (1 << doublings) >= enough);
@@ -313,20 +324,21 @@ impl Window {
         (LOOK_EVERY * (1 << doublings.min(self.looks)), doublings <= self.looks)
     }
 
-    /// How long operations are to lie at the primary.
+    /// Returns the target queueing delay at the primary.
     pub fn queue(&self) -> Duration {
         let shortest = self.shortest.0.min(self.shortest.1);
         let queue = (shortest / QUEUE_FRACTION).clamp(SHORTEST_QUEUE, LONGEST_QUEUE);
-        // What it takes for the way may be the others' queue: then theirs is long enough for all.
+        // Until a synchronized probe, the base delay may include other proxies' queues, which already keep the primary
+        // busy.
         if self.has_looked { queue } else { SHORTEST_QUEUE.max(queue / 2) }
     }
 
-    /// The smallest size: answers that are late for another reason would else leave the primary without work.
+    /// Returns the minimum window. Without it, replies that are late for other reasons would leave the primary idle.
     fn least(&self) -> u64 {
         in_thousandths(LEAST).max(LEAST_RATE * micros(self.queue()) / 1_000)
     }
 
-    /// What round trips should take.
+    /// Returns the target RTT: the path RTT plus the target queueing delay.
     pub fn aim(&self) -> Duration {
         self.way + self.queue()
     }

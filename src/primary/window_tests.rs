@@ -1,4 +1,4 @@
-//! A window in front of a primary that does one operation after the other, and of which the cost of each is known.
+//! Tests the congestion window against a simulated primary that executes operations serially, at a known cost each.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,25 +9,25 @@ use super::*;
 
 const SECOND: u64 = 1_000_000;
 
-/// One proxy; all times in microseconds.
+/// The load from one proxy. All times are in microseconds.
 #[derive(Clone, Copy)]
 struct Load {
-    /// Its way to the primary and back.
+    /// The path RTT to the primary.
     way: u64,
-    /// So many clients ask again as soon as they have been answered.
+    /// Number of closed-loop clients: each sends its next request as soon as it has a reply.
     clients: usize,
     from: u64,
-    /// How late it reads what has come.
+    /// How long the proxy takes to read a reply that has arrived.
     late: u64,
-    /// Whether it asks for the primary's clock.
+    /// Whether the proxy reads the primary's clock.
     has_clock: bool,
-    /// How far the primary's clock has drifted from its own at a time.
+    /// The drift of the primary's clock from the proxy's, as a function of time.
     drift: fn(u64) -> i64,
-    /// Until then it has only one client.
+    /// Until this time the proxy has only one client.
     quiet_until: u64,
 }
 
-/// What a proxy was served in each second, and its longest round trip in it.
+/// A proxy's completed operations and longest RTT, for each second.
 struct Served {
     operations: Vec<usize>,
     longest: Vec<u64>,
@@ -36,19 +36,19 @@ struct Served {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Ask(usize),
-    /// So many operations of one proxy, written at this time as the last of those that were unanswered then.
+    /// A batch reaches the primary: proxy, number of operations, time of the write, operations in flight at that time.
     Arrival(usize, usize, u64, usize),
-    /// The answer to an arrival, with what the primary's clock showed.
+    /// The proxy reads a batch's replies: the fields of `Arrival`, then the primary's clock reading.
     Answer(usize, usize, u64, usize, u64),
 }
 
-/// What becomes of these proxies, whose clients are patient, on one primary: `cost` is how long it takes for an operation, and `detour` by how much every
-/// way is longer, each at a time.
+/// Simulates `proxies` on one primary, with a long timeout. `cost` is the service time of an operation and `detour` is
+/// added to every path RTT; both are functions of time.
 fn serve(proxies: &[Load], seconds: usize, cost: impl Fn(u64) -> u64, detour: impl Fn(u64) -> u64) -> Vec<Served> {
     serve_within(Duration::from_millis(500), proxies, seconds, cost, detour)
 }
 
-/// Serves the proxies, where nobody waits for longer than `timeout`.
+/// Like `serve`, with the given operation timeout.
 fn serve_within(
     timeout: Duration,
     proxies: &[Load],
@@ -83,7 +83,7 @@ fn serve_within(
                         break;
                     }
                     *unanswered += written;
-                    // Nothing overtakes on a connection.
+                    // A connection delivers in order.
                     arrived[of] = arrived[of].max(now + one_way);
                     events.push(Reverse((arrived[of], Event::Arrival(of, written, now, *unanswered))));
                 }
@@ -111,7 +111,7 @@ fn serve_within(
     all
 }
 
-/// One proxy near the primary.
+/// A proxy with a short path to the primary.
 fn near(clients: usize) -> Load {
     Load { way: 100, clients, from: 0, late: 0, has_clock: true, drift: |_| 0, quiet_until: 0 }
 }
@@ -133,7 +133,7 @@ fn a_primary_is_kept_busy_and_answers_quickly() {
 }
 
 #[test]
-fn who_waits_for_a_short_time_only_is_answered_within_it() {
+fn short_timeouts_keep_the_queue_short() {
     // A tenth of a ttl of 40 ms.
     let timeout = Duration::from_millis(4);
     for cost in [20, 100, 400] {
@@ -145,7 +145,7 @@ fn who_waits_for_a_short_time_only_is_answered_within_it() {
 }
 
 #[test]
-fn few_clients_are_never_held_up() {
+fn few_clients_are_never_throttled() {
     for clients in [1, 4, 64] {
         let [served] = &serve(&[near(clients)], 4, same(10), same(0))[..] else { panic!("one proxy") };
         let alone = 100 + 20 + 10 * clients as u64;
@@ -180,7 +180,7 @@ fn proxies_on_one_primary_share_it() {
 }
 
 #[test]
-fn who_begins_under_load_neither_starves_nor_is_starved() {
+fn proxy_joining_under_load_causes_no_starvation() {
     let later = Load { from: 2_300_000, ..near(3_000) };
     let served = serve(&[near(3_000), later], 12, same(20), same(0));
     for served in &served {
@@ -193,7 +193,7 @@ fn who_begins_under_load_neither_starves_nor_is_starved() {
 }
 
 #[test]
-fn a_way_that_becomes_longer_or_shorter_is_learnt() {
+fn window_adapts_to_a_changed_path_rtt() {
     for (before, after) in [(0, 5_000), (0, 60_000), (60_000, 0)] {
         let detour = |now| if now < 3_400_000 { before } else { after };
         let [served] = &serve(&[near(6_000)], 24, same(20), detour)[..] else { panic!("one proxy") };
@@ -202,7 +202,7 @@ fn a_way_that_becomes_longer_or_shorter_is_learnt() {
 }
 
 #[test]
-fn a_primary_that_stood_still_is_as_busy_as_before() {
+fn throughput_recovers_after_a_primary_stalls() {
     let cost = |now| if (3_500_000..3_502_000).contains(&now) { 15_000 } else { 20 };
     let [served] = &serve(&[near(3_000)], 10, cost, same(0))[..] else { panic!("one proxy") };
     assert!(served.operations[3..6].iter().any(|count| *count < 30_000), "{:?}", served.operations);
@@ -210,30 +210,30 @@ fn a_primary_that_stood_still_is_as_busy_as_before() {
 }
 
 #[test]
-fn answers_that_are_late_by_chance_cost_little() {
-    // Each batch takes up to 20 ms longer, whatever its size, as on a machine that has too much to do.
+fn random_jitter_costs_little_throughput() {
+    // Each batch takes up to 20 ms longer, whatever its size, as on an overloaded machine.
     let late = |now: u64| now.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     let [served] = &serve(&[near(3_000)], 10, same(100), |now| late(now) % 20_000)[..] else { panic!("one proxy") };
     assert!(served.operations[2..].iter().all(|count| *count > 5_000), "{:?}", served.operations);
 }
 
 #[test]
-fn a_proxy_that_reads_late_is_no_slow_primary() {
-    // As long as it takes, so many clients can be answered ten times in a second.
+fn late_reads_are_not_mistaken_for_a_slow_primary() {
+    // With a read delay of 100 ms, each client can get at most ten replies a second.
     let proxy = Load { late: 100_000, ..near(3_000) };
     let [served] = &serve(&[proxy], 10, same(10), same(0))[..] else { panic!("one proxy") };
     assert!(served.operations[3..].iter().all(|count| *count > 22_000), "{:?}", served.operations);
 }
 
 #[test]
-fn a_slower_primary_is_asked_for_less_at_once() {
+fn window_shrinks_when_the_primary_slows_down() {
     let cost = |now| if (3_400_000..6_000_000).contains(&now) { 400 } else { 20 };
     let [served] = &serve(&[near(3_000)], 10, cost, same(0))[..] else { panic!("one proxy") };
     assert!(served.longest[5] < 200_000, "{:?}", served.longest);
     assert!(served.operations[7..].iter().all(|count| *count > 45_000), "{:?}", served.operations);
 }
 
-/// What a clock gains in the first ten seconds at 1 %.
+/// The drift of a clock that runs 1% fast for the first ten seconds.
 fn early_gain(now: u64) -> i64 {
     i64::try_from(now.min(10 * SECOND) / 100).expect("small")
 }
@@ -278,7 +278,7 @@ fn clock_drift_under_load_leaves_the_primary_busy() {
 
 proptest! {
     #[test]
-    fn some_may_always_be_written_and_never_too_many(
+    fn window_always_allows_progress_and_stays_in_bounds(
         most in 1_usize..2_000,
         steps in prop::collection::vec((0_u64..3_000_000, 0_usize..3_000, 0_u64..5_000_000), 1..200),
     ) {

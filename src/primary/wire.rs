@@ -1,4 +1,4 @@
-//! A connection to a primary: bytes out, answers in.
+//! The transport of a link: writes requests to a primary and parses its replies.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -12,10 +12,10 @@ use crate::net::{Conversation, connect};
 use crate::protocol::Answer;
 use crate::tls::Failure;
 
-/// How much is read at once.
+/// Number of bytes requested from the socket per read.
 const READ_BYTES: usize = 16 * 1024;
 
-/// A conversation with a primary, whose failures are told as reasons not to vote.
+/// A `Conversation` with a primary, whose I/O errors are converted to `NoVoteReason`.
 #[derive(Debug)]
 pub(super) struct Wire(Conversation);
 
@@ -34,7 +34,7 @@ impl DerefMut for Wire {
 }
 
 impl Wire {
-    /// Connects, logs in and selects the database.
+    /// Connects, authenticates and selects the database.
     pub(super) async fn connect(settings: &Settings) -> Result<Self, NoVoteReason> {
         let Settings { endpoint, tcp, connect_timeout, reply_nesting, .. } = settings;
         let connected = connect(endpoint, Some(tcp), *connect_timeout).await;
@@ -54,32 +54,32 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Waits until there is something to read, or room to write.
+    /// Waits until the socket is ready for `interest`.
     pub(super) async fn ready(&self, interest: tokio::io::Interest) -> io::Result<()> {
         self.0.transport.ready(interest).await
     }
 
-    /// Writes as much of `output` as the socket takes now.
+    /// Writes as much of `output` as the socket accepts without blocking.
     pub(super) fn write(&mut self) -> Result<(), NoVoteReason> {
         self.0.write().map_err(|error| lost(&error))
     }
 
-    /// Reads what has arrived; true when there was something.
+    /// Reads the available data without blocking. Returns `true` if there was any.
     pub(super) fn read(&mut self) -> Result<bool, NoVoteReason> {
         self.0.read(READ_BYTES).map_err(|error| lost(&error))
     }
 
-    /// The next whole answer of what has been read.
+    /// Parses the next reply from the read buffer, or returns `None` if it is incomplete.
     pub(super) fn answer(&mut self) -> Result<Option<Answer>, NoVoteReason> {
         self.0.answer().map_err(|error| lost(&error))
     }
 
-    /// Sends one command and waits for its answer.
+    /// Sends one command and waits for its reply.
     pub(super) async fn ask(&mut self, command: &[&[u8]]) -> Result<Answer, NoVoteReason> {
         self.0.ask(command).await.map_err(|error| lost(&error))
     }
 
-    /// Sends what is in `output`, and waits for so many answers.
+    /// Sends the contents of `output` and waits for `count` replies.
     pub(super) async fn answers(&mut self, count: usize) -> Result<Vec<Answer>, NoVoteReason> {
         let mut answers = Vec::with_capacity(count);
         while answers.len() < count {
@@ -91,7 +91,7 @@ impl Wire {
         Ok(answers)
     }
 
-    /// Like [`ask`](Self::ask), for a command that is useless when refused.
+    /// Like [`ask`](Self::ask), but turns an error reply into `Err`.
     pub(super) async fn demand(&mut self, command: &[&[u8]]) -> Result<Answer, NoVoteReason> {
         match self.ask(command).await? {
             Answer::Error(error) => Err(classify(&error)),
@@ -100,7 +100,8 @@ impl Wire {
     }
 }
 
-/// The connection has failed. TLS says why, and so does the reader of what is no reply; nobody else does.
+/// Converts an I/O error to a reason. Only TLS and protocol errors have useful details; all others become
+/// `ConnectionLost`.
 fn lost(error: &io::Error) -> NoVoteReason {
     match Failure::of(error) {
         Some(failure) => NoVoteReason::Other(own_words(failure.to_string().as_bytes())),
