@@ -1,4 +1,4 @@
-//! `redlock-proxy check`: what the proxy would run on, and why so.
+//! `redlock-proxy check`: validates the configuration, and prints the effective settings and where each comes from.
 
 use std::env;
 

@@ -1,5 +1,4 @@
-//! What a package brings beside the program: completions for shells, and manual pages. Both are made of the command line's own
-//! description.
+//! Generates shell completions and manual pages for packaging, both from the `clap` definition of the command line.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +9,7 @@ use clap_complete::Shell;
 use super::args::Arguments;
 use super::{Exit, print};
 
-/// Prints what a shell reads to complete the command line.
+/// Prints the completion script for `shell`.
 pub(super) fn complete(shell: Shell) -> Exit {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut listed(), "redlock-proxy", &mut script);
@@ -18,7 +17,7 @@ pub(super) fn complete(shell: Shell) -> Exit {
     Exit::Done
 }
 
-/// Writes a page for the program and one for each subcommand into a folder.
+/// Writes the manual pages for the program and each subcommand into `folder`.
 pub(super) fn manual(folder: &Path) -> Exit {
     match std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(listed(), folder)) {
         Ok(()) => Exit::Done,
@@ -31,7 +30,7 @@ fn could_not(folder: &Path, error: &io::Error) -> Exit {
     Exit::Unavailable
 }
 
-/// The command line without the subcommands that are the program's own.
+/// Returns the command-line definition without the hidden, internal subcommands.
 fn listed() -> Command {
     let all = Arguments::command();
     Command::new("redlock-proxy")
@@ -48,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn completions_know_what_help_lists_and_no_more() {
+    fn completions_omit_hidden_subcommands() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut listed(), "redlock-proxy", &mut script);

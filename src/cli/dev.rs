@@ -1,12 +1,12 @@
-//! `redlock-proxy dev`: a whole set-up to try out on one machine, gone without a trace afterwards.
+//! `redlock-proxy dev`: runs a complete throwaway deployment on one machine.
 //!
-//! It starts real servers, not imitations, the primaries that vote and one more as the upstream of everything else. So
-//! what is seen here is what production does: one may be killed or stopped by hand, and the locks go on. Everything is
-//! in memory and on loopback ports; the one folder holds the servers' logs and is removed at the end. The proxy itself
-//! is the ordinary one, from the ordinary configuration: what `dev` decides is handed over as flags would be, so that
-//! environment variables still set the rest.
+//! It starts real servers: the primaries, and one more as the upstream for all other commands. So it behaves as
+//! production does: the user can kill or stop a primary, and the locks keep working. All data is in memory and all
+//! ports are on loopback. One temporary folder holds the servers' logs and is removed on exit. The proxy is the
+//! ordinary one with the ordinary configuration: `dev` passes its choices as flags, so environment variables still set
+//! the rest.
 //!
-//! Not for production: servers on one machine fail together, and it listens without a password unless one is set.
+//! Not for production: servers on one machine fail together, and the proxy has no password unless one is set.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
@@ -37,14 +37,14 @@ use crate::net::Inherited;
 use crate::server::{BindError, Server};
 use crate::telemetry;
 
-/// Where redis-cli connects without options.
+/// The port to which `redis-cli` connects by default.
 const USUAL_PORT: u16 = 6379;
-/// How many ports from there on are tried before giving up.
+/// Number of further ports to try if the default port is taken.
 const PORTS_TRIED: u16 = 100;
 
-/// Starts everything, and returns when it has ended and everything is down again.
+/// Starts the servers and the proxy, and returns once all of them have shut down.
 ///
-/// Must be called on the main thread: the servers' lives are tied to the thread that starts them.
+/// Must be called on the main thread, because the servers are killed when the thread that started them exits.
 pub(super) fn run(args: DevArgs) -> ExitCode {
     let ended = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime.block_on(try_out(args)),
@@ -60,14 +60,15 @@ pub(super) fn run(args: DevArgs) -> ExitCode {
     exit.into()
 }
 
-/// Becomes the server that `dev` asked for. Returns only when it cannot; `dev` shows the reason, from the server's log.
+/// Replaces this process with the server that `dev` requested. Returns only on failure; `dev` then shows the error from
+/// the server's log.
 pub(super) fn exec(server: &ExecArgs) -> ExitCode {
     let error = exec::exec(server);
     eprintln!("cannot run {}: {error}", server.program().display());
     Exit::Unavailable.into()
 }
 
-/// Why there is nothing to try out.
+/// Why `dev` failed.
 #[derive(Debug, thiserror::Error)]
 enum DevError {
     #[error(transparent)]
@@ -89,7 +90,7 @@ enum DevError {
 }
 
 async fn try_out(args: DevArgs) -> Result<(), DevError> {
-    // From here on these signals no longer end the program by themselves, so that no server is ever left to itself.
+    // Install the signal handlers first, so that a signal cannot end the program and leave a server running.
     let mut ending = Ending::listen().map_err(cannot("receive signals"))?;
     let search_path = env::var_os("PATH").unwrap_or_default();
     let program = Program::find(args.server.as_deref(), &search_path).await?;
@@ -122,14 +123,14 @@ struct Servers {
     primaries: Vec<LocalPrimary>,
 }
 
-/// Where they listen.
+/// The listening addresses of the servers.
 struct Addresses {
     upstream: SocketAddr,
     primaries: Vec<SocketAddr>,
 }
 
-/// The proxy itself, from what `--primary ADDR… --upstream ADDR --listen ADDR` would make of the configuration to its
-/// last connection. The first signal drains it, a second one ends it at once.
+/// Runs the proxy as if started with `--primary ADDR… --upstream ADDR --listen ADDR`. The first signal starts a
+/// graceful shutdown, and a second one ends it immediately.
 async fn serve(
     addresses: &Addresses,
     listen: &Address,
@@ -144,7 +145,7 @@ async fn serve(
         ..SettingsArgs::default()
     };
     let (config, warnings) = Config::load(&flags.sources(env::vars_os()))?;
-    // Kept to the end: dropping it writes the last lines.
+    // The guard must live until the end: dropping it flushes the log.
     let _log = telemetry::start(&config.log.level, config.log.format).map_err(DevError::Log)?;
     for warning in warnings {
         warn!("{warning}");
@@ -156,7 +157,7 @@ async fn serve(
     let signals = async {
         ending.wait().await;
         info!("shutting down; a second signal ends at once");
-        // The server may have ended of itself.
+        // The server may already have stopped.
         let _ = stop.send(());
         ending.wait().await;
     };
@@ -167,21 +168,22 @@ async fn serve(
     Ok(())
 }
 
-/// What `dev` sets by itself. Its first screen ends with what to type, so little is logged, and there is room for all
-/// clients; a variable of the environment that is set is left to say otherwise.
+/// Returns the settings that `dev` overrides. Logging is reduced so that the startup output ends with the command to
+/// try, and the connection limit is one that the machine can serve. An environment variable takes precedence over
+/// either.
 fn settings(is_set: impl Fn(&str) -> bool) -> Vec<(String, String)> {
     let chosen = [
         ("log.level", "warn", "REDLOCK_PROXY_LOG__LEVEL"),
         ("limits.connections", "1000", "REDLOCK_PROXY_LIMITS__CONNECTIONS"),
     ];
     let chosen = chosen.into_iter().filter(|(_, _, variable)| !is_set(variable)).map(|(key, value, _)| (key, value));
-    // Nobody has ever held a lock there.
+    // The servers are new and have never held a lock, so they can vote immediately.
     chosen.chain([("new_set", "at_once")]).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 async fn start_servers(program: &Program, count: usize, folder: &Path) -> Result<Servers, DevError> {
-    // One after the other, on this task: see `LocalPrimary::start` on the thread, and a port that is in use is not
-    // found free a second time.
+    // Start them sequentially on this task: `LocalPrimary::start` must run on the main thread, and two concurrent
+    // starts could pick the same free port.
     let mut primaries = Vec::with_capacity(count);
     for number in 1..=count {
         primaries.push(start(program, format!("primary-{number}"), folder).await?);
@@ -193,8 +195,8 @@ async fn start(program: &Program, name: String, folder: &Path) -> Result<LocalPr
     LocalPrimary::start(program, &name, folder).await.map_err(|source| DevError::Start { name, source })
 }
 
-/// Reports a server that ends by itself, and takes all of them down when the sender is dropped: a task ends when its
-/// server has.
+/// Spawns a task per server, which logs if the server exits and kills it when the returned sender is dropped. Each task
+/// ends once its server has exited.
 fn look_after(servers: Servers) -> (watch::Sender<()>, JoinSet<()>) {
     let (up, still_up) = watch::channel(());
     let mut tasks = JoinSet::new();
@@ -214,7 +216,7 @@ fn look_after(servers: Servers) -> (watch::Sender<()>, JoinSet<()>) {
     (up, tasks)
 }
 
-/// The signals that end the program: Ctrl-C, `kill`, and the terminal's closing.
+/// Listeners for the signals that end the program: SIGINT, SIGTERM and SIGHUP.
 struct Ending([Signal; 3]);
 
 impl Ending {
@@ -234,8 +236,8 @@ impl Ending {
     }
 }
 
-/// The address to listen on, and what there is to say about it. An address that was asked for is taken as it is, and
-/// fails where the proxy binds it if somebody else has it.
+/// Returns the address to listen on, and a note for the user if the default port is taken. An explicit address is not
+/// checked here: if it is in use, binding it fails later.
 fn where_to_listen(wanted: Option<Address>) -> Result<(Address, String), DevError> {
     if let Some(wanted) = wanted {
         return Ok((wanted, String::new()));
@@ -253,7 +255,7 @@ fn cannot(what: &'static str) -> impl FnOnce(io::Error) -> DevError {
     move |source| DevError::System { what, source }
 }
 
-/// What is where, and the command to try.
+/// Formats the startup output: the servers' addresses, the log folder and a command to try.
 fn description(program: &Program, addresses: &Addresses, folder: &Path, listening: &[Address]) -> String {
     let Program { path, kind, version } = program;
     let mut text = format!("{kind} {version} ({})\n", path.display());
@@ -271,7 +273,7 @@ fn description(program: &Program, addresses: &Addresses, folder: &Path, listenin
     text
 }
 
-/// The options by which redis-cli connects to this address; 127.0.0.1 is its default.
+/// Returns the `redis-cli` command line that connects to `address`. Its default host is 127.0.0.1.
 fn redis_cli(address: &Address) -> String {
     match address {
         Address::Unix(path) => format!("redis-cli -s {}", path.display()),
@@ -282,14 +284,12 @@ fn redis_cli(address: &Address) -> String {
     }
 }
 
-// The folder of a run, which holds its servers' logs and goes with it.
-//
-// A `dev` that is killed outright cannot remove its own, so the next one does. It knows a folder that is in use by the lock
-// on it, which the kernel takes back when a process ends, however that ends.
-
 const PREFIX: &str = "redlock-proxy-dev-";
 
-/// A new folder that nobody else removes.
+/// The temporary folder for the servers' logs of one `dev` run.
+///
+/// A `dev` that is killed with SIGKILL cannot remove its folder, so the next run does. A folder in use is protected by
+/// a `flock`, which the kernel releases however the process ends.
 #[derive(Debug)]
 struct RunFolder {
     folder: TempDir,
@@ -297,16 +297,16 @@ struct RunFolder {
 }
 
 impl RunFolder {
-    /// Makes one, and removes those of runs that were killed.
+    /// Removes the folders of killed runs, then creates and locks a new one.
     fn make() -> io::Result<Self> {
         remove_abandoned(&env::temp_dir());
         loop {
             let folder = tempfile::Builder::new().prefix(PREFIX).tempdir()?;
-            // Another run may take it for an abandoned one, as long as there is no lock on it.
+            // Until it is locked, another run may remove it as abandoned. Retry if that happens.
             match lock(folder.path()) {
                 Ok(_) if !folder.path().exists() => {}
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::NotFound) => {}
-                // Where folders cannot be locked, nobody removes another's.
+                // If the file system does not support locks, no run removes another's folder.
                 in_use => return Ok(Self { folder, _in_use: in_use.ok() }),
             }
         }
@@ -316,20 +316,21 @@ impl RunFolder {
         self.folder.path()
     }
 
-    /// Removes it with all that is in it.
+    /// Removes the folder and its contents.
     fn remove(self) -> io::Result<()> {
         self.folder.close()
     }
 }
 
-/// The lock on a folder, for as long as the file is open.
+/// Takes an exclusive `flock` on `folder` without blocking. It is held until the returned file is closed.
 fn lock(folder: &Path) -> io::Result<File> {
     let file = File::open(folder)?;
     flock(&file, FlockOperation::NonBlockingLockExclusive)?;
     Ok(file)
 }
 
-/// What cannot be read or removed stays: a run does not fail for what another has left.
+/// Removes this user's run folders that are not locked. Errors are ignored: another run's leftovers must not fail this
+/// one.
 fn remove_abandoned(temporary: &Path) {
     let Ok(entries) = fs::read_dir(temporary) else { return };
     for folder in entries.flatten().filter(is_of_this_user) {
@@ -339,38 +340,31 @@ fn remove_abandoned(temporary: &Path) {
     }
 }
 
-/// Whether it is a run's folder of the same user: anybody may put something of that name there, a link included.
+/// Returns whether `entry` is a run folder owned by this user. The name is not enough: any user can create such an
+/// entry, even a symlink.
 fn is_of_this_user(entry: &DirEntry) -> bool {
     let is_named = entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX));
     is_named && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
 }
 
-// One server process of `dev`: started, waited for, and never left behind.
-//
-// It must not outlive the program that started it, not even when that program is killed outright: `exec` sees to that,
-// on Linux. Elsewhere servers end with `dev` in every way but SIGKILL.
-//
-// The server gets a process group of its own. A Ctrl-C at the terminal thus reaches `dev` alone, which ends the proxy
-// first, while the primaries can still take the pending releases.
-
-/// How long a server may take until it answers; they take milliseconds.
+/// Maximum time for a new server to answer `PING`. It usually takes milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two pings of a server that is starting: nothing announces that it is ready.
+/// Interval between pings of a starting server, which has no other way to signal that it is ready.
 const START_POLL: Duration = Duration::from_millis(10);
-/// How often another port is tried after somebody else took the one that had just been free.
+/// Maximum number of ports to try, since another process may take a free port before the server binds it.
 const PORT_ATTEMPTS: usize = 10;
-/// How much of a dead server's output an error shows: the end of it, where the reason stands.
+/// Maximum number of bytes of a failed server's output shown in an error. They come from the end, where the cause is.
 const OUTPUT_SHOWN_BYTES: usize = 2000;
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    /// A process, a file or a port could not be had.
+    /// A system call for a process, file or port failed.
     #[error("cannot {what}: {source}")]
     System {
         /// What was attempted.
         what: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The server ended before it answered.
@@ -397,7 +391,13 @@ enum StartError {
     },
 }
 
-/// A running server. Dropping it kills it.
+/// A running server process, which is killed on drop.
+///
+/// It must not outlive `dev`, even if `dev` is killed with SIGKILL. The `exec` module ensures that on Linux; on other
+/// systems SIGKILL is the one case in which servers are left behind.
+///
+/// The server has its own process group, so Ctrl-C at the terminal reaches only `dev`. That lets `dev` stop the proxy
+/// first, while the primaries can still accept its pending releases.
 #[derive(Debug)]
 struct LocalPrimary {
     address: SocketAddr,
@@ -407,8 +407,8 @@ struct LocalPrimary {
 impl LocalPrimary {
     /// Starts `program` on a free loopback port and waits until it answers; its output goes to `NAME.log`.
     ///
-    /// Must be polled on a thread that lives as long as the program, which means the main one: what Linux calls the
-    /// parent's death is the death of the *thread* that started the child.
+    /// Must be polled on the main thread, which lives as long as the program: Linux sends the parent-death signal when
+    /// the *thread* that started the child exits.
     async fn start(program: &Program, name: &str, folder: &Path) -> Result<Self, StartError> {
         let log = folder.join(format!("{name}.log"));
         let mut attempts_left = PORT_ATTEMPTS;
@@ -436,7 +436,8 @@ impl LocalPrimary {
             },
             status = primary.process.wait() => return Err(ended(path(), port, status, log)),
         }
-        // The answer may have been another server's, which took the port first; then ours is dead or dying of it.
+        // The reply may have come from another server that took the port first. In that case ours has exited or is
+        // about to.
         match primary.process.try_wait() {
             Ok(None) => Ok(primary),
             Ok(Some(status)) => Err(ended(path(), port, Ok(status), log)),
@@ -444,13 +445,13 @@ impl LocalPrimary {
         }
     }
 
-    /// Waits for the server's own end.
+    /// Waits for the server to exit.
     async fn ended(&mut self) -> io::Result<ExitStatus> {
         self.process.wait().await
     }
 
-    /// Ends the server, and returns when it is gone. At once by SIGKILL: it keeps nothing that would need saving, and a
-    /// server that its user has stopped to see what happens would not hear anything gentler.
+    /// Kills the server with SIGKILL and waits for it to exit. It has no data to save, and a server that the user has
+    /// suspended as an experiment would not handle a gentler signal.
     async fn kill(mut self) {
         // It fails only for a process that is gone already.
         let _ = self.process.kill().await;
@@ -470,7 +471,7 @@ fn spawn(program: &Program, port: u16, folder: &Path, log: &Path) -> io::Result<
         .spawn()
 }
 
-/// A port that was free a moment ago; whether it still is, the server will say.
+/// Returns a port that was free a moment ago. If it has been taken since, the server fails to bind it.
 fn free_port() -> io::Result<u16> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
@@ -497,7 +498,8 @@ fn ended(program: PathBuf, port: u16, status: io::Result<ExitStatus>, log: &Path
     }
 }
 
-/// Redis and Valkey: `bind: Address already in use`; Dragonfly: the system's text for it, too.
+/// Returns whether a server's output reports that its port is in use. Redis, Valkey and Dragonfly all print the
+/// system's text, `Address already in use`.
 fn says_port_is_taken(output: &str) -> bool {
     output.to_lowercase().contains("address already in use")
 }
@@ -508,15 +510,10 @@ fn end_of(log: &Path) -> String {
     String::from_utf8_lossy(shown).trim().to_owned()
 }
 
-// Which server program `dev` runs: where it is found, what it is, and how it is started.
-//
-// A file's name proves little (distributions link `redis-server` to Valkey), so the kind is read off what the program
-// says of itself. Everything but the one call of `--version` is pure.
-
-/// The names looked for on `PATH`, the preferred one first.
+/// The program names to search for on `PATH`, in order of preference.
 const NAMES: [&str; 3] = ["dragonfly", "valkey-server", "redis-server"];
 
-/// A program that has not printed its version by then is no server of ours.
+/// Maximum time for `--version`. A program that takes longer is not a supported server.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which of the three servers a program is.
@@ -528,9 +525,11 @@ enum ServerKind {
 }
 
 impl ServerKind {
-    /// Reads the kind off the program's `--version` output.
+    /// Detects the kind from the program's `--version` output. The file name is unreliable, because some distributions
+    /// link `redis-server` to Valkey.
     fn of(version_output: &str) -> Option<Self> {
-        // The word itself, colour codes in front of it aside: a licence notice speaks of redistribution.
+        // Match the end of a word: a colour code may precede the name, and "redistribute" in a licence notice must not
+        // match.
         let is_said = |name: &str| {
             let first_line = version_output.lines().next().unwrap_or_default().to_lowercase();
             first_line.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word.ends_with(name))
@@ -551,10 +550,10 @@ impl fmt::Display for ServerKind {
     }
 }
 
-/// Why there is no program to run.
+/// Why no usable server program was found.
 #[derive(Debug, thiserror::Error)]
 enum ProgramError {
-    /// Nothing on `PATH`, and nothing named.
+    /// No server is on `PATH`, and `--server` was not given.
     #[error(
         "no server to run: none of {} is on PATH; install one of them or name one with --server PATH",
         NAMES.join(", ")
@@ -565,10 +564,10 @@ enum ProgramError {
     CannotRun {
         /// The program.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It ran, but is none of the three.
+    /// The program ran, but is not Dragonfly, Valkey or Redis.
     #[error("{} is not a Dragonfly, Valkey or Redis server; --version printed: {output:?}", path.display())]
     Unrecognised {
         /// The program.
@@ -578,7 +577,7 @@ enum ProgramError {
     },
 }
 
-/// A server program that can be run, and what it is.
+/// A server executable, with its detected kind and version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Program {
     path: PathBuf,
@@ -588,7 +587,7 @@ struct Program {
 }
 
 impl Program {
-    /// The program `named`, or the first of the known ones in the directories of `search_path` (what `PATH` holds).
+    /// Identifies the program `named`, or else the preferred server found in `search_path` (the value of `PATH`).
     async fn find(named: Option<&Path>, search_path: &OsStr) -> Result<Self, ProgramError> {
         let path = match named {
             Some(path) => path.to_owned(),
@@ -602,14 +601,14 @@ impl Program {
         }
     }
 
-    /// The arguments that make it listen on this loopback port and keep nothing on disk.
+    /// Returns the arguments that make the server listen on this loopback port, with persistence disabled.
     fn arguments(&self, port: u16, folder: &Path) -> Vec<OsString> {
         let port = port.to_string();
         let mut arguments: Vec<OsString> = Vec::new();
         match self.kind {
             ServerKind::Dragonfly => {
-                // One thread and its least memory: the servers share this machine with each other and their user. And no
-                // question to its makers' server whether there is a newer version.
+                // Use one thread and the minimum of memory, because the servers share this machine with each other and
+                // the user. Also disable the online check for a newer version.
                 let fixed = [
                     "--bind=127.0.0.1",
                     "--proactor_threads=1",
@@ -634,8 +633,8 @@ impl Program {
     }
 }
 
-/// The first of [`NAMES`] that is an executable file; a preferred name in a late directory beats a lesser one in an
-/// early directory.
+/// Returns the first of [`NAMES`] that is an executable file in `search_path`. The order of the names takes precedence
+/// over the order of the directories.
 fn first_on_path(search_path: &OsStr) -> Option<PathBuf> {
     NAMES.iter().find_map(|name| {
         std::env::split_paths(search_path).map(|directory| directory.join(name)).find(|path| is_executable(path))
@@ -684,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn the_description_says_what_is_where_and_what_to_try() {
+    fn description_lists_addresses_and_a_command_to_try() {
         let program =
             Program { path: "/usr/bin/valkey-server".into(), kind: ServerKind::Valkey, version: "9.1.2".into() };
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -704,14 +703,14 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_may_ask_for_more_to_be_logged() {
+    fn environment_overrides_the_log_level() {
         let keys = |settings: Vec<(String, String)>| settings.into_iter().map(|(key, _)| key).collect::<Vec<_>>();
         assert_eq!(keys(settings(|_| false)), ["log.level", "limits.connections", "new_set"]);
         assert_eq!(keys(settings(|variable| variable.ends_with("LOG__LEVEL"))), ["limits.connections", "new_set"]);
     }
 
     #[test]
-    fn a_taken_port_is_passed_over() {
+    fn a_taken_port_is_skipped() {
         let is_chosen_once_closed = |_| {
             let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
             let port = taken.local_addr().expect("its address").port();
@@ -720,7 +719,8 @@ mod tests {
             drop(taken);
             first_free(port) == Some(port)
         };
-        // A closed port may be another test's at once, or live on in a child that is being started.
+        // Retry, because another test may take the closed port immediately, or a child being spawned may still hold it
+        // open.
         assert!((0..100).any(is_chosen_once_closed));
     }
 }
@@ -730,7 +730,7 @@ mod local_primary_tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_told_from_other_failures() {
+    fn port_in_use_is_distinguished_from_other_failures() {
         assert!(says_port_is_taken(
             "# Warning: Could not create server TCP listening socket 127.0.0.1:7001: bind: Address already in use\n\
              # Failed listening on port 7001 (tcp), aborting."
@@ -774,7 +774,7 @@ mod program_tests {
     const DRAGONFLY: &str = "dragonfly v1.40.1-0db36d3c10aa85b2\nbuild time: 2026-08-03 07:01:22\n";
 
     #[test]
-    fn the_kind_and_version_are_read_off_what_the_program_says() {
+    fn kind_and_version_are_parsed_from_version_output() {
         for (output, kind, version) in [
             (REDIS, ServerKind::Redis, "7.0.15"),
             (VALKEY, ServerKind::Valkey, "9.1.2"),
@@ -786,13 +786,13 @@ mod program_tests {
     }
 
     #[test]
-    fn coloured_output_is_read_all_the_same() {
+    fn coloured_version_output_is_parsed() {
         let output = "\u{1b}[1;32mdragonfly\u{1b}[0m \u{1b}[1mv1.40.1\u{1b}[0m-0db36d3";
         assert_eq!((ServerKind::of(output), version_number(output)), (Some(ServerKind::Dragonfly), Some("1.40.1")));
     }
 
     #[test]
-    fn another_program_is_no_server() {
+    fn other_programs_are_not_recognised_as_servers() {
         assert_eq!(ServerKind::of("nginx version: nginx/1.22.1"), None);
         assert_eq!(ServerKind::of("true 1.0: free software, free to redistribute"), None);
         assert_eq!(ServerKind::of("cat 9.1\nredis and dragonfly are mentioned below"), None);
@@ -810,7 +810,7 @@ mod program_tests {
     }
 
     #[test]
-    fn dragonfly_is_preferred_wherever_on_path_it_stands() {
+    fn dragonfly_is_preferred_regardless_of_path_order() {
         let early = folder_with(&[("redis-server", 0o755), ("valkey-server", 0o755)]);
         let late = folder_with(&[("dragonfly", 0o755)]);
         let both = std::env::join_paths([early.path(), late.path()]).expect("paths without a colon");
@@ -819,14 +819,14 @@ mod program_tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_run_is_passed_over() {
+    fn non_executable_files_are_skipped() {
         let folder = folder_with(&[("dragonfly", 0o644), ("redis-server", 0o755)]);
         std::fs::create_dir(folder.path().join("valkey-server")).expect("a directory of that name");
         assert_eq!(first_on_path(folder.path().as_os_str()), Some(folder.path().join("redis-server")));
     }
 
     #[tokio::test]
-    async fn without_any_server_the_error_names_what_would_do() {
+    async fn not_found_error_lists_the_supported_servers() {
         let empty = folder_with(&[]);
         let error = Program::find(None, empty.path().as_os_str()).await.expect_err("nothing is there");
         let text = error.to_string();
@@ -834,14 +834,14 @@ mod program_tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_is_no_server_is_refused_with_what_it_printed() {
+    async fn unrecognised_program_is_rejected() {
         let error = Program::find(Some(Path::new("/bin/echo")), OsStr::new("")).await.expect_err("echo is no server");
         let text = error.to_string();
         assert!(text.starts_with("/bin/echo is not a Dragonfly, Valkey or Redis server"), "{text}");
     }
 
     #[tokio::test]
-    async fn a_program_that_is_not_there_is_named() {
+    async fn error_names_a_missing_program() {
         let error = Program::find(Some(Path::new("/nowhere/redis-server")), OsStr::new("")).await.expect_err("no file");
         assert!(error.to_string().starts_with("cannot run /nowhere/redis-server --version: "), "{error}");
     }

@@ -1,10 +1,11 @@
-//! Programs that end with the one that started them, also when that is killed.
+//! Starts child programs that are killed when their parent dies, even if it dies from SIGKILL.
 //!
-//! Linux can promise this: a process may ask for a signal at its parent's death, and the request survives exec. So each
-//! program is started through a hidden subcommand of this very binary, which asks and then becomes the program; that
-//! needs no unsafe code between fork and exec. Other systems have no such request.
+//! On Linux a process can request a signal on its parent's death (`PR_SET_PDEATHSIG`), and the request survives `exec`.
+//! So each program is started through a hidden subcommand of this binary, which makes the request and then executes the
+//! program. That avoids unsafe code between `fork` and `exec`. On other systems the program is started without this
+//! guarantee.
 //!
-//! What Linux calls the parent's death is the death of the *thread* that started the child: start them on the main one.
+//! Linux sends the signal when the *thread* that started the child exits, so start children on the main thread.
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
@@ -13,7 +14,7 @@ use std::process::Command;
 
 use super::args::ExecArgs;
 
-/// What such a program is.
+/// The role of the child program, which selects the hidden subcommand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A server of `dev`.
@@ -22,7 +23,7 @@ pub(super) enum Purpose {
     Command,
 }
 
-/// This very program, also when a package manager has put another version in its place.
+/// Returns a command that runs this executable, even if a package manager has since replaced the file.
 pub(super) fn this_program() -> io::Result<Command> {
     let path = std::env::current_exe()?;
     let running = Path::new("/proc/self/exe");
@@ -31,7 +32,8 @@ pub(super) fn this_program() -> io::Result<Command> {
     Ok(command)
 }
 
-/// A command line that still lacks the program and its arguments.
+/// Returns a wrapper command whose program is killed when this process dies. The caller appends the program and its
+/// arguments.
 pub(super) fn following_this_process(purpose: Purpose) -> io::Result<Command> {
     let mut command = this_program()?;
     command.arg(match purpose {
@@ -43,7 +45,7 @@ pub(super) fn following_this_process(purpose: Purpose) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Asks to be killed when the parent dies, then becomes the program. Returns only when it cannot, with the reason.
+/// Requests SIGKILL on the parent's death, then replaces this process with the program. Returns only on failure.
 pub(super) fn exec(args: &ExecArgs) -> io::Error {
     if let Err(error) = die_with_parent(args.parent) {
         return error;
@@ -56,7 +58,7 @@ fn die_with_parent(parent: u32) -> io::Result<()> {
     use rustix::process::{Signal, set_parent_process_death_signal};
 
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // A parent that died before that line sends nothing any more, and somebody else has adopted this process.
+    // If the parent died before that call, no signal will come, and this process has been reparented.
     if std::os::unix::process::parent_id() != parent {
         return Err(io::Error::other("the program that asked for it has ended"));
     }

@@ -1,4 +1,4 @@
-//! `redlock-proxy locks`: who holds what, over all proxies. `redlock-proxy break KEY`: ends what somebody does not release.
+//! `redlock-proxy locks` lists the locks held through any proxy. `redlock-proxy break KEY` forcibly releases one.
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -13,14 +13,14 @@ use super::{Exit, print};
 use crate::config::Endpoint;
 use crate::protocol::Answer;
 
-/// How long the proxy may take to read the names of many locks.
+/// Timeout for listing locks, of which there may be many.
 const LISTING: Duration = Duration::from_secs(60);
-/// How long it may take for one.
+/// Timeout for inspecting or breaking one lock.
 const LOOKING: Duration = Duration::from_secs(10);
-/// To the top left of a terminal, which is cleared.
+/// ANSI sequence that moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// Prints the locks that are held, once or again and again.
+/// Prints the held locks, once or, with `--watch`, repeatedly.
 pub(super) fn list(args: &LocksArgs) -> Exit {
     talk_to(&args.proxies, async |endpoint| {
         let mut proxy = Proxy::connect(&endpoint).await?;
@@ -67,7 +67,7 @@ fn line(lock: Fields<'_>) -> [String; 6] {
     ]
 }
 
-/// One line, also where it is watched: a program reads it.
+/// Formats the locks as a single line of JSON, so that a program can read `--watch` output line by line.
 fn as_json(locks: &[Fields<'_>]) -> String {
     let text = |lock: Fields<'_>, name: &str| lock.bytes(name).map(|text| String::from_utf8_lossy(text).into_owned());
     let lock = |lock: &Fields<'_>| {
@@ -84,7 +84,7 @@ fn as_json(locks: &[Fields<'_>]) -> String {
     format!("{}\n", Value::Array(locks.iter().map(lock).collect()))
 }
 
-/// Shows who holds a lock, asks, and ends it.
+/// Shows the holder of a lock, asks for confirmation, and breaks the lock.
 pub(super) fn break_lock(args: &BreakArgs) -> Exit {
     talk_to(&args.proxies, async |endpoint: Endpoint| {
         let mut proxy = Proxy::connect(&endpoint).await?;
@@ -100,7 +100,7 @@ pub(super) fn break_lock(args: &BreakArgs) -> Exit {
         if !args.yes && !is_wanted()? {
             return Ok(Exit::NotYet);
         }
-        // The connection may have been closed for its silence while somebody made up their mind.
+        // Reconnect: the first connection may have hit an idle timeout during the prompt.
         let mut proxy = Proxy::connect(&endpoint).await?;
         match proxy.ask(&[b"RBREAK", key, holder.as_bytes()], LOOKING).await? {
             Answer::Integer(1) => {
@@ -144,7 +144,7 @@ fn described(key: &[u8], found: Fields<'_>) -> String {
     lines.iter().fold(String::new(), |text, [name, value]| text + &format!("{name:8}  {value}\n"))
 }
 
-/// Asks on the terminal.
+/// Prompts for confirmation. Returns `false` if standard input is not a terminal.
 fn is_wanted() -> io::Result<bool> {
     if !io::stdin().is_terminal() {
         eprintln!("not broken: nobody is there to ask; --yes breaks it unasked");

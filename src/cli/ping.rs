@@ -1,8 +1,8 @@
-//! `redlock-proxy ping`: is there a proxy, and can it grant a lock? Made for health checks.
+//! `redlock-proxy ping`: a health check for whether a proxy is alive and, optionally, able to grant locks.
 //!
-//! The proxy is asked for what it knows itself, `INFO redlock`: PING is the upstream's to answer, and restarting a proxy
-//! mends no upstream. Any answer is a sign of life, an error as well: a proxy that wants a password is up. `--ready` and
-//! `--upstream` ask further.
+//! It sends `INFO redlock`, which the proxy answers itself. `PING` would be relayed to the upstream, and restarting a
+//! proxy does not fix a failed upstream. Any reply shows liveness, even an error: a proxy that demands a password is
+//! up. `--ready` and `--upstream` add further checks.
 
 use std::fmt::{self, Write as _};
 use std::io;
@@ -18,7 +18,7 @@ use crate::limits::{LINE_BYTES, PING_TIMEOUT, PRIMARY_REPLY_BYTES};
 use crate::net::{Conversation, auth_command, connect};
 use crate::protocol::parse_integer;
 
-/// Prints `PONG`, or the error that was the answer. Of several proxies one has to be well.
+/// Prints `PONG`, or the error that the proxy replied with. Succeeds if any of the given proxies is healthy.
 pub(super) fn run(args: &PingArgs) -> Exit {
     let proxies = match args.proxies.endpoints() {
         Ok(proxies) if proxies.iter().all(|proxy| proxy.database == 0) => proxies,
@@ -49,7 +49,7 @@ pub(super) fn run(args: &PingArgs) -> Exit {
         }
         Err(why_not)
     });
-    // A name may still be being resolved, which knows no time limit: the process does not wait for it.
+    // Do not wait for a DNS lookup that may still be running, since it has no timeout.
     runtime.shutdown_background();
     match well {
         Ok(text) => {
@@ -65,7 +65,7 @@ pub(super) fn run(args: &PingArgs) -> Exit {
     }
 }
 
-/// What it says, or why it is not well.
+/// Checks one proxy. Returns the text to print if it is healthy, and otherwise the reason why not.
 async fn ping(proxy: &Endpoint, wanted: Wanted) -> Result<String, String> {
     let address = &proxy.address;
     match timeout(PING_TIMEOUT, ask(proxy, wanted)).await {
@@ -76,24 +76,24 @@ async fn ping(proxy: &Endpoint, wanted: Wanted) -> Result<String, String> {
     }
 }
 
-/// What the proxy said.
+/// The result of checking a proxy that replied.
 #[derive(Debug, PartialEq, Eq)]
 enum PingAnswer {
-    /// It is there.
+    /// The proxy passed all requested checks.
     Alive(String),
-    /// It is there, and not all of what was wanted.
+    /// The proxy is alive, but failed a requested check for this reason.
     NotReady(String),
 }
 
-/// What has to be well besides the proxy.
+/// The checks requested in addition to liveness.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
-    /// A quorum of primaries.
+    /// Whether a quorum of primaries must be voting.
     ready: bool,
     upstream: bool,
 }
 
-/// AUTH where there is a password, INFO, and PING where the upstream has to answer.
+/// Sends `AUTH` if there is a password, then `INFO`, then `PING` if the upstream is to be checked.
 async fn ask(endpoint: &Endpoint, wanted: Wanted) -> io::Result<PingAnswer> {
     let socket = connect(endpoint, None, PING_TIMEOUT).await?;
     let mut proxy = Conversation::new(socket, PRIMARY_REPLY_BYTES, 1);
@@ -125,7 +125,7 @@ async fn ask(endpoint: &Endpoint, wanted: Wanted) -> io::Result<PingAnswer> {
         Some("none") => return not_ready("it has no upstream"),
         Some("down") => return not_ready("INFO redlock says upstream:down"),
         _ => match proxy.ask_with(&[b"PING"], take_reply).await {
-            // Any other answer is one of the upstream.
+            // Any other reply comes from the upstream, which is therefore reachable.
             Ok(said) if !said.text.starts_with("UPSTREAMDOWN") => {}
             Ok(said) => return not_ready(&said.to_string()),
             Err(error) => return not_ready(&format!("the upstream does not answer: {error}")),
@@ -134,7 +134,7 @@ async fn ask(endpoint: &Endpoint, wanted: Wanted) -> io::Result<PingAnswer> {
     Ok(PingAnswer::Alive("PONG".to_owned()))
 }
 
-/// One reply of those that can come here: a simple string, an error, or a bulk string.
+/// A reply of one of the types expected here: simple string, error or bulk string.
 #[derive(Debug)]
 struct Said {
     text: String,
@@ -142,13 +142,13 @@ struct Said {
 }
 
 impl fmt::Display for Said {
-    /// Without what could play tricks on a terminal.
+    /// Omits control characters, which could manipulate the terminal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.text.chars().filter(|c| !c.is_control()).try_for_each(|c| f.write_char(c))
     }
 }
 
-/// Takes a reply off the front of what has been read, if it is whole.
+/// Removes one reply from the front of `input`, or returns `None` if it is incomplete.
 fn take_reply(input: &mut BytesMut) -> io::Result<Option<Said>> {
     let Some(end) = input.iter().position(|&byte| byte == b'\n') else {
         return if input.len() < LINE_BYTES { Ok(None) } else { Err(not_redis()) };

@@ -1,15 +1,16 @@
-//! `redlock-proxy primaries`: how the primaries are, and whether the next one may be restarted.
+//! `redlock-proxy primaries`: shows the state of the primaries, and whether it is safe to restart another one.
 //!
-//! Made for a loop: restart one empty, `redlock-proxy primaries --wait 5m`, restart the next. A primary that was restarted does not
-//! vote until it is refilled, or its locks have ended. Another one that goes before that takes the quorum with it.
+//! It is meant for rolling restarts: restart one primary without its data, run `redlock-proxy primaries --wait 5m`,
+//! restart the next. A restarted primary does not vote until it has been refilled or its locks have expired, and
+//! restarting another one before then can lose the quorum.
 //!
-//! A loss is noticed with the proxy's next look at that primary, every `probe_interval_ms`. So all must have been well for a while
-//! before `--wait` believes it.
+//! The proxy notices a failure only at its next probe, every `probe_interval_ms`. So `--wait` succeeds only after the
+//! set has been healthy for a while.
 //!
-//! `redlock-proxy primaries apply`: asks the proxy for one step after the other, until the configured primaries are the
-//! members of the set. `redlock-proxy primaries begin`: shows the proxy's plan for a set that cannot go on, and confirms it.
-//!
-//! Nothing is lost when it is interrupted: what has been done lies on the primaries, and who runs it again goes on from there.
+//! `redlock-proxy primaries apply` has the proxy change the membership step by step, until the members of the set are
+//! the configured primaries. `redlock-proxy primaries begin` shows the proxy's plan for starting a set that is stuck,
+//! and confirms it. Both are safe to interrupt: progress is stored on the primaries, and the next run resumes from
+//! there.
 
 use std::fmt;
 use std::io;
@@ -24,16 +25,19 @@ use crate::config::{Address, Endpoint};
 use crate::limits::PING_TIMEOUT;
 use crate::protocol::Answer;
 
-/// How long all must have been well: longer than the proxy takes to notice a loss, unless it is configured to look less often.
+/// How long the set must stay healthy for `--wait` to succeed. This is longer than the proxy takes to notice a failure,
+/// unless its probe interval has been raised.
 const WELL_FOR: Duration = Duration::from_secs(3);
-/// How often the proxy is asked meanwhile.
+/// Interval at which the proxy is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long the proxy may say that it cannot go on before that is believed: a change has just been made, or a link was lost.
+/// How long `apply` retries while the proxy reports that it is blocked. That can be transient, just after a membership
+/// change or a lost link.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
-/// How long the proxy may take for one step: it asks the members several times.
+/// Timeout for one step of `apply` or `begin`, which takes several round trips to the members.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Prints the primaries. Exit code 0 when the next one may be restarted, 1 when not.
+/// Runs the subcommand. Without an action it prints the primaries, and exits with 0 if another may be restarted and 1
+/// if not.
 pub(super) fn run(args: &PrimariesArgs) -> Exit {
     match &args.action {
         Some(PrimariesAction::Apply { proxies, without }) => {
@@ -44,7 +48,7 @@ pub(super) fn run(args: &PrimariesArgs) -> Exit {
     }
 }
 
-/// Looks, again and again where it is waited for something.
+/// Queries the primaries once or, with `--wait`, until the set is healthy or the time is up.
 async fn watch(args: &PrimariesArgs, proxy: &Endpoint) -> Exit {
     let began = Instant::now();
     let mut next_line = began;
@@ -61,7 +65,7 @@ async fn watch(args: &PrimariesArgs, proxy: &Endpoint) -> Exit {
             for primary in found.iter().flat_map(|(_, set)| &set.primaries).filter(|primary| !primary.refill.is_empty())
             {
                 eprintln!("{}: {}", primary.address, primary.refill);
-                // Ever more seldom: a wait may take a day.
+                // Print progress less and less often, because a wait can last a day.
                 next_line = Instant::now() + (began.elapsed() / 10).max(Duration::from_secs(1));
             }
         }
@@ -69,7 +73,7 @@ async fn watch(args: &PrimariesArgs, proxy: &Endpoint) -> Exit {
     }
 }
 
-/// Prints what was found at last, and what follows from it.
+/// Prints the last result, and whether another primary may be restarted.
 fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_well: bool) -> Exit {
     let (next_restart, set) = match found {
         Ok(found) => found,
@@ -95,10 +99,10 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_we
 struct ListedPrimary {
     address: String,
     state: String,
-    /// For how long it will not vote yet, where that is known.
+    /// The remaining quarantine, or zero if there is none or it is unknown.
     quarantine: Duration,
     why: String,
-    /// How its refill goes; empty where there is none.
+    /// The progress of its refill, or empty if none is running.
     refill: String,
 }
 
@@ -114,12 +118,12 @@ impl ListedPrimary {
         self.state == "up"
     }
 
-    /// Whether it is there and waits for its vote.
+    /// Returns whether the primary is connecting or quarantined, and so is expected to vote later.
     fn is_coming(&self) -> bool {
         matches!(self.state.as_str(), "quarantined" | "connecting")
     }
 
-    /// The fields of one map of RPRIMARIES' reply.
+    /// Parses one entry of the `RPRIMARIES` reply.
     fn of(fields: &Answer) -> Option<Self> {
         let Answer::Array(fields) = fields else { return None };
         let field = |name: &[u8]| {
@@ -127,7 +131,7 @@ impl ListedPrimary {
             pairs.find_map(|pair| matches!(&pair[0], Answer::Bulk(key) if key.as_ref() == name).then_some(&pair[1]))
         };
         let text = |name| match field(name) {
-            // It ends up on a terminal.
+            // Strip control characters, because the text is printed to a terminal.
             Some(Answer::Bulk(text)) => String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).collect(),
             _ => String::new(),
         };
@@ -148,7 +152,7 @@ impl ListedPrimary {
 }
 
 impl Set {
-    /// Whether a quorum goes on voting while any one of them is away; else why not.
+    /// Checks that a quorum keeps voting if any one primary is restarted. The error says why not.
     fn next_restart(&self) -> Result<(), String> {
         if let Some(coming) = self.primaries.iter().find(|primary| primary.is_coming()) {
             return Err(format!("{} does not vote yet", coming.address));
@@ -178,7 +182,7 @@ impl fmt::Display for Set {
     }
 }
 
-/// Asks the proxy.
+/// Fetches the state of the primaries and the quorum size from the proxy.
 async fn look(proxy: &Endpoint) -> io::Result<Set> {
     let looked = timeout(PING_TIMEOUT, async {
         let mut proxy = Proxy::connect(proxy).await?;
@@ -198,7 +202,8 @@ async fn look(proxy: &Endpoint) -> io::Result<Set> {
     })
 }
 
-/// Exit code 0 when the configured primaries are the members, 1 when that cannot be.
+/// Runs `primaries apply`. Exits with 0 once the configured primaries are the members, and with 1 if the change is
+/// blocked.
 async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
     let mut words = vec!["APPLY"];
     words.extend(without.first().map(|_| "WITHOUT").into_iter().chain(without.iter().map(String::as_str)));
@@ -217,7 +222,7 @@ async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
             }
         } else {
             blocked_since = None;
-            // How long it still takes changes with every step, and is shown once.
+            // The remaining time changes with every step, so ignore it when deciding whether the message is new.
             let news = sentence.split(": in ").next().unwrap_or_default();
             if news != shown {
                 print(&format!("{sentence}\n"));
@@ -228,7 +233,8 @@ async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
     }
 }
 
-/// Exit code 0 when the set has begun again, 1 when it need not, cannot, or the operator says no.
+/// Runs `primaries begin`. Exits with 0 if the set was started, and with 1 if that is unnecessary, impossible or
+/// declined.
 async fn begin(proxy: &Endpoint, is_confirmed: bool) -> io::Result<Exit> {
     let [mut state, mut sentence, confirmation] = step(&mut Proxy::connect(proxy).await?, &["BEGIN"]).await?;
     if state == "planned" {
@@ -237,7 +243,7 @@ async fn begin(proxy: &Endpoint, is_confirmed: bool) -> io::Result<Exit> {
             eprintln!("nothing was done: answer `yes`, or say --yes");
             return Ok(Exit::NotYet);
         }
-        // A new connection, since thinking may take longer than an idle one is kept.
+        // Reconnect: the first connection could have hit an idle timeout during the prompt.
         [state, sentence, _] = step(&mut Proxy::connect(proxy).await?, &["BEGIN", &confirmation]).await?;
     }
     if state != "begun" {
@@ -254,13 +260,14 @@ fn says_yes() -> bool {
     io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// What the proxy has done, in a word and in a sentence, and behind a plan the word that confirms it.
+/// Sends `RPRIMARIES` with `words`. Returns the state, a message for the user and, for a plan, the code that confirms
+/// it.
 async fn step(proxy: &mut Proxy, words: &[&str]) -> io::Result<[String; 3]> {
     let command: Vec<&[u8]> = ["RPRIMARIES"].iter().chain(words).map(|word| word.as_bytes()).collect();
     let Answer::Array(parts) = proxy.ask(&command, STEP_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let [Answer::Bulk(_), Answer::Bulk(_), ..] = parts.as_slice() else { return Err(not_a_proxy()) };
     Ok(std::array::from_fn(|place| match parts.get(place) {
-        // It ends up on a terminal.
+        // Strip control characters, because the text is printed to a terminal.
         Some(Answer::Bulk(text)) => String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).collect(),
         _ => String::new(),
     }))
@@ -282,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_one_waits_until_all_vote_that_are_there() {
+    fn restart_needs_a_spare_voter_and_no_recovering_primary() {
         for (states, quorum, may) in [
             (&["up", "up", "up"][..], 2, true),
             (&["up", "up", "quarantined"], 2, false),

@@ -1,4 +1,4 @@
-//! A conversation with a running proxy, for the subcommands that ask one.
+//! A client connection to a running proxy, and output helpers, for the subcommands that query one.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,15 +16,15 @@ use crate::limits::{LISTED_LOCKS_BYTES, PING_TIMEOUT};
 use crate::net::{Conversation, connect};
 use crate::protocol::{Answer, ReplyError};
 
-/// Levels of a reply that are read.
+/// Maximum nesting depth of a reply.
 const DEEPEST: usize = 8;
-/// Longest reply that is read, in bytes: one that lists locks, with what frames them.
+/// Maximum size of a reply in bytes: enough for a full lock listing and its framing.
 const LONGEST: usize = 2 * LISTED_LOCKS_BYTES;
 
 /// One connection to a proxy.
 pub(super) struct Proxy(Conversation);
 
-/// Runs a subcommand that talks to one of these proxies, whichever answers; says what went wrong with that.
+/// Runs `talk` against the first of `proxies` that responds, and prints any error.
 pub(super) fn talk_to<F: Future<Output = io::Result<Exit>>>(
     proxies: &ProxiesArgs,
     talk: impl FnOnce(Endpoint) -> F,
@@ -48,7 +48,7 @@ pub(super) fn talk_to<F: Future<Output = io::Result<Exit>>>(
         let address = proxy.address.clone();
         talk(proxy).await.map_err(|error| format!("{address}: {error}"))
     });
-    // A name may still be being resolved, which knows no time limit: the process does not wait for it.
+    // Do not wait for a DNS lookup that may still be running, since it has no timeout.
     runtime.shutdown_background();
     ended.unwrap_or_else(|error| {
         eprintln!("{error}");
@@ -56,13 +56,13 @@ pub(super) fn talk_to<F: Future<Output = io::Result<Exit>>>(
     })
 }
 
-/// The first that answers anything; the last one when none does, whose trouble is then told.
+/// Returns the first proxy that responds. If none does, returns the last one, so that its error gets reported.
 async fn whichever_answers(mut proxies: Vec<Endpoint>) -> Option<Endpoint> {
     while let [proxy, _, ..] = proxies.as_slice() {
         let answer = async { Proxy::connect(proxy).await?.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await };
         match timeout(PING_TIMEOUT, answer).await {
             Ok(Ok(_)) => break,
-            // An error reply is an answer.
+            // An error reply counts as a response.
             Ok(Err(error)) if error.kind() == io::ErrorKind::Other => break,
             _ => _ = proxies.remove(0),
         }
@@ -77,14 +77,15 @@ impl Proxy {
         if let Some(error) = within(PING_TIMEOUT, proxy.0.log_in(endpoint)).await? {
             return Err(io::Error::other(printable(&error)));
         }
-        // What is asked for may take long. Whether anybody is there does not: the proxy answers this by itself.
+        // The real request may have a long timeout, so first check liveness with a command that the proxy answers
+        // itself.
         match proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
             _ => Ok(proxy),
         }
     }
 
-    /// The answer to a command, for which it is waited so long. An error reply is an error.
+    /// Sends a command and waits up to `patience` for the reply. An error reply is returned as `Err`.
     pub(super) async fn ask(&mut self, words: &[&[u8]], patience: Duration) -> io::Result<Answer> {
         match within(patience, self.0.ask(words)).await? {
             Answer::Error(error) => Err(io::Error::other(printable(&error))),
@@ -93,7 +94,7 @@ impl Proxy {
     }
 }
 
-/// Waits for a proxy's answer; an error says what an operator needs to know.
+/// Waits up to `patience` for a reply, and turns timeouts and protocol errors into messages for the operator.
 async fn within<T>(patience: Duration, answer: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     match timeout(patience, answer).await {
         Ok(answer) => {
@@ -123,7 +124,7 @@ impl<'a> Fields<'a> {
         if let Some(Answer::Bulk(text)) = self.field(name) { Some(text) } else { None }
     }
 
-    /// Text, for a terminal; empty where there is none.
+    /// Returns a string field, escaped for a terminal, or an empty string if it is missing.
     pub(super) fn text(self, name: &str) -> String {
         self.bytes(name).map(|text| printable(text)).unwrap_or_default()
     }
@@ -137,7 +138,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Somebody's bytes, without what could play tricks on a terminal.
+/// Converts untrusted bytes to text, escaping control characters that could manipulate the terminal.
 pub(super) fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes)
         .chars()
@@ -148,7 +149,7 @@ pub(super) fn printable(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// A name from the command line, as the bytes that it is.
+/// Returns the raw bytes of a command-line argument.
 pub(super) fn name(argument: &OsStr) -> &[u8] {
     argument.as_bytes()
 }
@@ -157,7 +158,7 @@ pub(super) fn not_a_proxy() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "it does not answer as a redlock-proxy does")
 }
 
-/// Columns under their heads, two spaces apart.
+/// Formats a table with a header row and left-aligned columns, two spaces apart.
 pub(super) fn table<const N: usize>(head: [&str; N], lines: &[[String; N]]) -> String {
     let head = head.map(str::to_owned);
     let width =
@@ -172,7 +173,7 @@ pub(super) fn table<const N: usize>(head: [&str; N], lines: &[[String; N]]) -> S
     text
 }
 
-/// Milliseconds in a few characters: `850 ms`, `29.7 s`, `12 min`.
+/// Formats milliseconds compactly: `850 ms`, `29.7 s`, `12 min`.
 pub(super) fn duration(millis: u64) -> String {
     match millis {
         0..1_000 => format!("{millis} ms"),
@@ -192,12 +193,12 @@ mod tests {
     }
 
     #[test]
-    fn a_name_cannot_steer_the_terminal() {
+    fn control_characters_are_escaped() {
         assert_eq!(printable("j\u{f6}b\x1b[2J\n".as_bytes()), "j\u{f6}b\\u{1b}[2J\\n");
     }
 
     #[test]
-    fn a_duration_takes_few_characters() {
+    fn durations_are_formatted_compactly() {
         assert_eq!([0, 999, 1_000, 29_650, 120_000].map(duration), ["0 ms", "999 ms", "1.0 s", "29.6 s", "2 min"]);
     }
 }

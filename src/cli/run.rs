@@ -1,13 +1,13 @@
-//! `redlock-proxy run KEY -- COMMAND`: a command that runs while its lock is held, and on one host at a time.
+//! `redlock-proxy run KEY -- COMMAND`: runs a command while holding a lock, so that it runs on one host at a time.
 //!
-//! Two processes share the work. This one is who was started: it passes signals on, stops when the command stops, and
-//! ends with its status. Beside it the [`keeper`] holds the lock and is the parent of the command, and by that of
-//! everything that the command starts ([`command`]). So neither renewing nor ending the command depends on who is
-//! stopped at a terminal, or killed.
+//! Two processes share the work. `run` is the one that the user started: it forwards signals, stops when the command
+//! stops, and exits with the command's status. Its child, the [`keeper`], holds the lock and is the parent of the
+//! command and the subreaper of all its descendants ([`command`]). So the lock is renewed, and the command is
+//! terminated on time, even if `run` is suspended at a terminal or killed.
 //!
-//! Each can end the command without the other: the keeper does it in time, and this one when the keeper has died or
-//! stands still. So a command never runs on past the validity of its lock, except where both are stopped and it is not;
-//! storage that must be safe from that as well asks for a fencing token.
+//! Either process can kill the command without the other. Normally the keeper does; `run` does if the keeper has died
+//! or stalled. So the command never runs past the lock's validity, unless both processes are suspended and the command
+//! is not. Storage that must be safe even then needs a fencing token.
 
 mod client;
 mod command;
@@ -49,13 +49,13 @@ use crate::lock::Moment;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunEnd {
     Status(u8),
-    /// As the command did, or would have.
+    /// `run` ends by this signal, as the command did or would have.
     Signal(i32),
 }
 
-/// The lock was lost, and the command was ended for that (`EX_SOFTWARE`).
+/// The exit status when the command was terminated because the lock was lost (`EX_SOFTWARE`).
 const LOST: RunEnd = RunEnd::Status(70);
-/// The command was ended since its time was over, as by `timeout`.
+/// The exit status when the command was terminated because it timed out, the same as that of `timeout`.
 const TIMED_OUT: RunEnd = RunEnd::Status(124);
 
 impl From<Exit> for RunEnd {
@@ -64,7 +64,7 @@ impl From<Exit> for RunEnd {
     }
 }
 
-/// Runs the command under its lock. On the main thread: see [`super::exec`].
+/// Runs the command under its lock. Must be called on the main thread: see [`super::exec`].
 pub(super) fn run(run: &RunArgs) -> ExitCode {
     let line: Vec<_> = std::env::args_os().collect();
     if let Err(why) = run.check_key(&line).and_then(|()| run.times()) {
@@ -89,7 +89,8 @@ pub(super) fn run(run: &RunArgs) -> ExitCode {
     }
 }
 
-/// Says what becomes of the lock to who reads along. A job that finds the lock taken is nothing that cron should mail.
+/// Prints a status message, but only with `--verbose` or on a terminal: cron should not send mail because a lock was
+/// taken.
 fn say(run: &RunArgs, text: &str) {
     if run.verbose || io::stderr().is_terminal() {
         complain(run, text);
@@ -97,7 +98,7 @@ fn say(run: &RunArgs, text: &str) {
 }
 
 fn complain(run: &RunArgs, text: &str) {
-    // Names and answers stay on their line, whatever is in them.
+    // Strip control characters, so that a key or a reply cannot break the line.
     let line: String = format!("{}: {text}", run.key).chars().filter(|c| !c.is_control()).collect();
     eprintln!("redlock-proxy run: {line}");
 }
@@ -141,7 +142,7 @@ async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
     };
     drop(waiting);
     let held_since = Clock::System.now();
-    // The controlling terminal counts, whatever the standard streams are.
+    // Check for a controlling terminal, since the standard streams may be redirected.
     let has_terminal = File::open("/dev/tty").is_ok();
     keeper.send(Order::Start { group: has_terminal.then(getpgrp) }).await;
 
@@ -158,7 +159,7 @@ async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
     Ok(end)
 }
 
-/// Exists as long as this does.
+/// The file named by `--waiting-file`, which is removed on drop.
 struct WaitingFile<'a>(&'a Path);
 
 impl<'a> WaitingFile<'a> {
@@ -170,12 +171,12 @@ impl<'a> WaitingFile<'a> {
 
 impl Drop for WaitingFile<'_> {
     fn drop(&mut self) {
-        // Somebody else may have removed it.
+        // Another process may have removed it already.
         let _ = std::fs::remove_file(self.0);
     }
 }
 
-/// A command that runs, as seen from beside it.
+/// The state with which `run` supervises a running command through the keeper.
 struct Supervision<'a> {
     run: &'a RunArgs,
     has_terminal: bool,
@@ -184,20 +185,21 @@ struct Supervision<'a> {
     keeper: KeeperProcess,
     signals: CommandSignals,
     history: SignalHistory,
-    /// Others go on that it has started.
+    /// Whether the command has exited while some of its descendants are still running.
     has_command_ended: bool,
-    /// Somebody has said why the command has to end.
+    /// Whether a notice has been printed, such as the reason why the command is being terminated.
     has_notice: bool,
 }
 
 impl Supervision<'_> {
-    /// Until everything that was started has ended.
+    /// Forwards signals and handles the keeper's reports until the command and all its descendants have exited.
     async fn follow(&mut self) -> RunEnd {
-        // This process may have been stopped, and the lock renewed long since: so reports come first.
+        // This process may have been suspended while the lock was renewed, so allow time to read reports before killing
+        // anything.
         let (mut pause, mut kill_at) = (RUN_CATCH_UP, None);
         loop {
             let now = Clock::System.now();
-            // The keeper ends the command before.
+            // This deadline is only a fallback: the keeper kills the command earlier.
             let left = before(self.until, margin(self.run.ttl) / 2).since(now);
             let mut wake = now.after(left.min(RUN_LOOK_EVERY));
             if left.is_zero() || self.keeper.has_ended {
@@ -209,7 +211,7 @@ impl Supervision<'_> {
                     if !self.kill_what_is_left() {
                         return LOST;
                     }
-                    // Less and less often: somebody may be nobody's to end, or hang in the system.
+                    // Back off: a process may belong to another user, or be stuck in the kernel.
                     pause = (pause * 2).min(RUN_LOOK_EVERY);
                     wake = now.after(pause);
                     kill_at = Some(wake);
@@ -238,13 +240,13 @@ impl Supervision<'_> {
         let Heard::Signal { signal, from_terminal } = heard else { return reap() };
         self.history.record(signal);
         if self.has_command_ended && signal == Signal::TSTP {
-            // Nobody is left who could stop this process by stopping.
+            // `run` normally stops when the command does, but the command has already exited.
             return stop_this_process();
         }
         self.keeper.send(Order::Signal { signal, from_terminal }).await;
     }
 
-    /// How it has ended, if it has.
+    /// Handles a report from the keeper. Returns how `run` must exit if the job is over.
     fn note(&mut self, report: Report) -> Option<RunEnd> {
         match report {
             Report::Renewed { until } => self.until = self.until.max(until),
@@ -254,7 +256,7 @@ impl Supervision<'_> {
                 complain(self.run, &text);
             }
             Report::Left => self.has_command_ended = true,
-            // A shell that has this process in the foreground gets its prompt back.
+            // Stop as well, so that the shell that runs this process in the foreground shows its prompt.
             Report::Stopped if self.has_terminal => stop_this_process(),
             Report::Ended(end) => return Some(end),
             Report::Unavailable { why } => {
@@ -266,37 +268,39 @@ impl Supervision<'_> {
         None
     }
 
-    /// Kills everything that the command has started, for a keeper who does not; whether there was anything.
+    /// Kills the command and its descendants in place of a dead or stalled keeper. Returns whether any were still
+    /// running.
     fn kill_what_is_left(&self) -> bool {
         reap();
-        // What a keeper leaves behind who has died is adopted by this process.
+        // If the keeper has died, its children have been reparented to this process.
         let keeper = self.keeper.process;
         let mut left = descendants(&processes(), getpid(), |process| self.keeper.elders.contains(&process.id));
         left.retain(|process| process.id != keeper && !process.has_ended);
         for process in &left {
-            // It fails for what has ended.
+            // This fails if the process has exited meanwhile.
             let _ = kill_process(process.id, Signal::KILL);
         }
         !left.is_empty()
     }
 }
 
-/// Takes leave of children that have ended: the keeper, and as the first process of a container everybody's orphans.
+/// Reaps exited children: the keeper and, when `run` is PID 1 of a container, any orphans.
 fn reap() {
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
 }
 
 fn stop_this_process() {
-    // Returns when the shell says so.
+    // Returns when the shell sends SIGCONT.
     let _ = kill_process(getpid(), Signal::STOP);
 }
 
-/// The process that keeps the lock, as its parent sees it.
+/// The handle through which `run` talks to the keeper process.
 struct KeeperProcess {
     process: Pid,
     orders: OwnedWriteHalf,
     reports: Lines<BufReader<OwnedReadHalf>>,
-    /// Children that this process had before: a shell may have become it by `exec`.
+    /// Descendants that predate the keeper and must not be killed. A shell that starts `run` with `exec` passes on its
+    /// children.
     elders: Vec<Pid>,
     has_lost_lock: bool,
     has_ended: bool,
@@ -304,13 +308,13 @@ struct KeeperProcess {
 
 impl KeeperProcess {
     async fn start() -> io::Result<Self> {
-        // For one who dies, and leaves the command behind.
+        // Become a subreaper, to inherit the command's descendants if the keeper dies.
         command::adopt_orphans()?;
         let has_children = !matches!(wait(WaitOptions::NOHANG), Err(rustix::io::Errno::CHILD));
         let elders = if has_children { descendants(&processes(), getpid(), |_| false) } else { Vec::new() };
         let (own, its) = UnixStream::pair()?;
-        // Of this process's own streams it has none open for longer than the command, so that a reader of our output sees
-        // its end.
+        // The keeper does not inherit our standard streams. It receives them over the socket and closes them with the
+        // command, so that a reader of our output sees EOF.
         let mut command = exec::this_program()?;
         command
             .args(keeper::arguments())
@@ -335,7 +339,7 @@ impl KeeperProcess {
         })
     }
 
-    /// The next report; `None` when there will be none. Safe to cancel.
+    /// Returns the next report, or `None` once the keeper has closed the socket. Cancel safe.
     async fn next(&mut self) -> Option<Report> {
         while let Ok(Some(line)) = self.reports.next_line().await {
             if let Some(report) = Report::decode(&line) {
@@ -348,11 +352,12 @@ impl KeeperProcess {
     }
 
     async fn send(&mut self, order: Order) {
-        // A keeper that has ended is noticed by its silence.
+        // A dead keeper is detected when reading its reports.
         let _ = self.orders.write_all(order.encode().as_bytes()).await;
     }
 
-    /// Keeps the lock until then, unless it is lost, or somebody wants an end.
+    /// Waits until `end` while the keeper holds the lock. Returns early if the lock is lost, the keeper exits, or a
+    /// terminating signal arrives.
     async fn hold_until(&mut self, end: Moment, signals: &mut CommandSignals) {
         while !self.has_ended && !self.has_lost_lock {
             let left = end.since(Clock::System.now());
@@ -372,7 +377,8 @@ impl KeeperProcess {
         }
     }
 
-    /// Waits briefly until the lock is released, or left for the rest of the hold. A keeper that needs longer carries on alone.
+    /// Waits briefly until the lock is released, or left for the rest of the hold. A keeper that needs longer carries
+    /// on alone.
     async fn release(mut self) {
         self.send(Order::Release).await;
         let released = async { while !matches!(self.next().await, None | Some(Report::Released)) {} };
@@ -380,9 +386,9 @@ impl KeeperProcess {
     }
 }
 
-/// Ends this process as a signal would have: a shell script that is interrupted by Ctrl-C looks for that.
+/// Ends this process by `signal`, which a calling shell script checks for to detect Ctrl-C.
 ///
-/// The handlers of this process are in the way, and go with a new program in its place: `end-by-signal`.
+/// The installed handlers would catch the signal, so they are reset by executing the hidden `end-by-signal` subcommand.
 fn end_by(signal: i32) -> ExitCode {
     if let Ok(mut program) = exec::this_program() {
         // Returns only when it fails.
@@ -391,26 +397,27 @@ fn end_by(signal: i32) -> ExitCode {
     status_of(signal)
 }
 
-/// What a shell shows for a program that a signal has ended.
+/// Returns the exit status that a shell reports for a program killed by `signal`.
 fn status_of(signal: i32) -> ExitCode {
     ExitCode::from(u8::try_from(128 + signal).unwrap_or(u8::MAX))
 }
 
-/// `end-by-signal`
+/// The hidden `end-by-signal` subcommand: sends `signal` to this process.
 pub(super) fn end_by_signal(signal: i32) -> ExitCode {
     use rustix::process::{Resource, Rlimit, setrlimit};
 
-    // The command may have left a core; this program has nothing to add to it.
+    // The command may have dumped core; a second dump from this process would be useless.
     let _ = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
     if let Some(signal) = Signal::from_named_raw(signal) {
         let _ = kill_process(getpid(), signal);
-        // It may be delivered a moment later.
+        // The signal may be delivered slightly later.
         std::thread::sleep(Duration::from_millis(100));
     }
     status_of(signal)
 }
 
-/// `exec-command`: becomes the command. Returns only when it cannot, with the status that a shell would give.
+/// The hidden `exec-command` subcommand: replaces this process with the command. Returns only on failure, with the
+/// status that a shell would give.
 pub(super) fn exec_command(command: &ExecArgs) -> ExitCode {
     let error = exec::exec(command);
     eprintln!("redlock-proxy run: {}: {error}", command.program().display());

@@ -1,4 +1,4 @@
-//! Asks a proxy for the lock: any of several, over a connection that is made again when it breaks.
+//! The client with which `run` sends lock commands. It reconnects as needed, and fails over between several proxies.
 
 use std::env;
 use std::path::PathBuf;
@@ -20,26 +20,26 @@ use crate::net::Inherited;
 use crate::primary::connect_multiplexed;
 use crate::server::Server;
 
-/// What became of a command.
+/// The outcome of a request to a proxy.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum ProxyAnswer {
     Value(Value),
-    /// An error of the proxy's, in its words.
+    /// The text of an error reply.
     Error(String),
-    /// There was no answer.
+    /// No reply arrived, for this reason.
     Silence(String),
 }
 
-/// What an error of the proxy means for a client that wants a lock.
+/// How a client that wants a lock should react to an error reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// It may go away.
+    /// The error may be transient: retry.
     TryAgain,
-    /// The proxy lets nobody wait for longer than so many milliseconds.
+    /// The proxy limits `WAIT` to this many milliseconds.
     WaitAtMost(u64),
-    /// The request is wrong, and stays so.
+    /// The request is invalid, so retrying cannot help.
     Wrong(String),
-    /// Nobody here will ever answer it.
+    /// The server will never serve the request: access is denied, or it is not a redlock-proxy.
     Hopeless(String),
 }
 
@@ -51,17 +51,17 @@ pub(super) struct Granted {
     pub(super) fence: Option<u64>,
 }
 
-/// Asks whichever of several proxies answers.
+/// A client that sends commands to one of several proxies, and fails over when that one does not reply.
 pub(super) struct LockClient {
     proxies: Vec<Endpoint>,
-    /// The one that is asked next.
+    /// The index, modulo their number, of the proxy to use next.
     turn: usize,
     connection: Option<MultiplexedConnection>,
     clock: Clock,
 }
 
 impl LockClient {
-    /// Of the proxies at these addresses; an error names the one that is none.
+    /// Creates a client for the proxies at `addresses`. Fails if an address is invalid or selects a database.
     pub(super) fn new(addresses: &[String], clock: Clock) -> Result<Self, String> {
         let proxies = addresses.iter().map(|text| {
             let endpoint: Endpoint = text.parse().map_err(|error| format!("{error}"))?;
@@ -81,7 +81,8 @@ impl LockClient {
         self.clock.now()
     }
 
-    /// Asks one proxy, at most for so long. Behind a silence the next one has its turn.
+    /// Sends `command` to the current proxy and waits up to `patience`. If no reply arrives, the next call uses the
+    /// next proxy.
     pub(super) async fn ask(&mut self, command: &Cmd, patience: Duration) -> ProxyAnswer {
         let Some(proxy) = self.proxies.get(self.turn % self.proxies.len().max(1)) else {
             return ProxyAnswer::Silence("no proxy is named".to_owned());
@@ -89,7 +90,7 @@ impl LockClient {
         let conversation = async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
-                // An answer is waited for by who asks.
+                // No response timeout is needed: the `timeout` below covers the whole request.
                 None => connect_multiplexed(proxy, None, RUN_CONNECT_TIMEOUT.min(patience), None).await?,
             };
             let value = command.query_async::<Value>(&mut connection).await;
@@ -108,7 +109,7 @@ impl LockClient {
                 None => error.to_string(),
             },
             Ok(Err(error)) => match server_words(&error) {
-                // To AUTH.
+                // The proxy rejected `AUTH`.
                 Some(words) => return ProxyAnswer::Error(words),
                 None => error.to_string(),
             },
@@ -120,13 +121,13 @@ impl LockClient {
     }
 }
 
-/// An error that the server wrote, as it wrote it.
+/// Returns the text of the server's error reply, or `None` if `error` is not one.
 fn server_words(error: &RedisError) -> Option<String> {
     let code = error.code()?;
     Some(format!("{code} {}", error.detail().unwrap_or_default()).trim_end().to_owned())
 }
 
-/// `RLOCK`; `wait`: wait for it for so long.
+/// Builds an `RLOCK` command, with `WAIT` unless `wait` is zero.
 pub(super) fn rlock(key: &str, ttl: Duration, owner: &str, options: &[String], wait: Duration) -> Cmd {
     let mut command = cmd("RLOCK");
     command.arg(key).arg(millis(ttl)).arg("OWNER").arg(owner);
@@ -137,14 +138,14 @@ pub(super) fn rlock(key: &str, ttl: Duration, owner: &str, options: &[String], w
     command
 }
 
-/// `REXTEND`
+/// Builds an `REXTEND` command.
 pub(super) fn rextend(key: &str, token: &str, ttl: Duration) -> Cmd {
     let mut command = cmd("REXTEND");
     command.arg(key).arg(token).arg(millis(ttl));
     command
 }
 
-/// `RUNLOCK`
+/// Builds an `RUNLOCK` command.
 pub(super) fn runlock(key: &str, token: &str) -> Cmd {
     let mut command = cmd("RUNLOCK");
     command.arg(key).arg(token);
@@ -155,7 +156,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The lock in the answer to `RLOCK`; `None` when there is none in it.
+/// Parses the reply to `RLOCK`. Returns `None` if it is not a grant.
 pub(super) fn granted(value: &Value) -> Option<Granted> {
     let Value::Array(fields) = value else { return None };
     let (Value::BulkString(token), Value::Int(validity)) = (fields.first()?, fields.get(1)?) else { return None };
@@ -167,7 +168,7 @@ pub(super) fn granted(value: &Value) -> Option<Granted> {
     Some(Granted { token: String::from_utf8(token.clone()).ok()?, validity, fence })
 }
 
-/// What an error that the proxy answered means.
+/// Classifies the text of an error reply from the proxy.
 pub(super) fn meaning(words: &str) -> Meaning {
     let most = words.split_once("timeout is out of range: at most ").and_then(|(_, rest)| rest.split(' ').next());
     if let Some(most) = most.and_then(|digits| digits.parse().ok()).filter(|most| *most > 0) {
@@ -198,18 +199,16 @@ pub(super) fn longest_ttl(error: &str) -> Option<Duration> {
     range.rsplit(' ').next()?.parse().ok().map(Duration::from_millis)
 }
 
-// The proxy that `run --primary` brings along: the ordinary one, on a socket that only its user can reach.
-
-/// The proxy that `run --primary` brings along.
+/// The in-process proxy of `run --primary`: an ordinary proxy on a Unix socket that only the current user can access.
 pub(super) struct Embedded {
-    /// Removed at the end.
+    /// The folder that holds the socket. It is removed on drop.
     _folder: TempDir,
     socket: PathBuf,
     stop: oneshot::Sender<()>,
     server: JoinHandle<()>,
 }
 
-/// The configuration of the primaries; an error says what is wrong with it.
+/// Loads the configuration of the embedded proxy from `settings` and the environment.
 pub(super) fn config(settings: SettingsArgs) -> Result<Config, Problems> {
     Config::load(&settings.sources(env::vars_os())).map(|(config, _)| config)
 }
@@ -220,7 +219,7 @@ impl Embedded {
         let folder = tempfile::Builder::new().prefix("redlock-run-").tempdir().map_err(|error| error.to_string())?;
         let socket = folder.path().join("proxy.sock");
         config.listen = vec![Address::Unix(socket.clone()).into()];
-        // Locks only, and for nobody else: the folder is its user's.
+        // It serves only lock commands, and needs no password because the socket's folder is private to this user.
         (config.upstream, config.password) = (None, None);
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
         let (stop, stopped) = oneshot::channel();
@@ -232,9 +231,9 @@ impl Embedded {
         format!("unix:{}", self.socket.display())
     }
 
-    /// Ends it when every primary has answered the release, or its grace period is over.
+    /// Shuts the proxy down. Returns once every primary has answered the release, or the grace period is over.
     pub(super) async fn stop(self) {
-        // It may have ended of itself.
+        // The server may already have stopped.
         let _ = self.stop.send(());
         let _ = self.server.await;
     }
@@ -245,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_that_pass_are_told_from_those_that_stay() {
+    fn errors_are_classified_as_transient_or_permanent() {
         for passing in [
             "NOQUORUM 1 of 3 primaries answered, 2 needed: a:1 connection refused",
             "ERR the proxy is shutting down",
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_token_validity_and_perhaps_a_number() {
+    fn grant_has_token_validity_and_optional_fence() {
         let token = || Value::BulkString(b"w:1f".to_vec());
         let lock = |fence| Granted { token: "w:1f".to_owned(), validity: Duration::from_millis(29_697), fence };
         assert_eq!(granted(&Value::Array(vec![token(), Value::Int(29_697)])), Some(lock(None)));

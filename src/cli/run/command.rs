@@ -1,14 +1,15 @@
-//! The command, and everything that it has started: all of that works under the lock.
+//! The process tree of the command. The lock covers the command and all its descendants.
 //!
-//! Processes leave their parents, their group and their session: by `&`, `nohup`, `setsid`, `sudo`. On Linux they cannot
-//! leave their *subreaper*, which adopts whoever loses its parent. The process that starts the command is one, so all
-//! have ended when it has no children any more. Elsewhere the command's process group stands for them.
+//! A process can leave its parent, process group and session, through `&`, `nohup`, `setsid` or `sudo`. On Linux it
+//! cannot escape its *subreaper*, which adopts all orphaned descendants. The process that starts the command is a
+//! subreaper, so the whole tree has exited once it has no children left. On other systems the command's process group
+//! approximates the tree.
 //!
-//! At a terminal the command stays in the process group of `run`, so that Ctrl-C, Ctrl-Z and reading from the terminal
-//! work as without it. Elsewhere (cron, a service manager, a container) it gets a group of its own.
+//! At a terminal the command stays in the process group of `run`, so that Ctrl-C, Ctrl-Z and terminal input work as
+//! they would without `run`. Otherwise (cron, a service manager, a container) it gets its own group.
 //!
 //! A forwarded signal goes to the command alone, as `kill PID` would without `run`: a server decides itself when its
-//! workers stop. Only a lost lock or a timeout signals everything at once.
+//! workers stop. Only a lost lock or a timeout signals the whole tree at once.
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
@@ -22,37 +23,37 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kil
 use super::RunEnd;
 use crate::cli::exec;
 
-/// Whether this system leaves nobody without a parent that is known here.
+/// Whether this system supports subreapers, so that orphaned descendants are reparented to this process.
 const ADOPTS: bool = cfg!(target_os = "linux");
 
-/// What has become of the command.
+/// A change in the state of the command's own process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CommandChange {
-    /// It has ended. What it has started may go on.
+    /// The command has exited. Its descendants may still be running.
     Ended(RunEnd),
-    /// This signal has stopped it.
+    /// The command was stopped by this signal.
     Stopped(Signal),
 }
 
-/// Where the command is started.
+/// The standard streams and process group with which the command is started.
 #[derive(Debug)]
 pub(super) struct CommandPlace {
-    /// Its standard input, output and error output.
+    /// Standard input, output and error.
     pub(super) streams: [OwnedFd; 3],
-    /// The process group that it joins; else it gets one of its own.
+    /// The process group to join, or `None` to create a new one.
     pub(super) group: Option<Pid>,
 }
 
-/// The command, and everything that it has started.
+/// The command's process and all its descendants.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own, and any may go with any other")]
 pub(super) struct CommandTree {
     process: Pid,
     group: Pid,
     has_own_group: bool,
-    /// Whoever has left both the command and its group is let go.
+    /// Whether to ignore daemons: orphaned descendants that have also left the command's process group.
     lets_daemons_go: bool,
-    /// What was started beside it, for its sake.
+    /// A process started alongside the command: the `--on-lost` hook.
     companion: Option<Pid>,
     has_ended: bool,
     /// This process has no children any more.
@@ -60,8 +61,10 @@ pub(super) struct CommandTree {
 }
 
 impl CommandTree {
-    /// Starts it, with these variables on top of the environment. It is killed when this very thread ends, so that must be
-    /// the main one; and no other child of this process may be waited for.
+    /// Starts the command, with `variables` added to its environment.
+    ///
+    /// Must be called on the main thread, because the command is killed when the calling thread exits. No other code
+    /// may wait for children of this process, because the tree reaps all of them.
     pub(super) fn start(
         words: &[OsString],
         variables: &[(&str, String)],
@@ -86,7 +89,7 @@ impl CommandTree {
         })
     }
 
-    /// Starts another program beside it, which is one of those that work under the lock.
+    /// Starts another program alongside the command, and tracks it as part of the tree.
     pub(super) fn accompany(&mut self, program: &mut std::process::Command) -> io::Result<()> {
         self.companion = Some(id_of(&program.process_group(0).spawn()?)?);
         self.is_childless = false;
@@ -108,11 +111,11 @@ impl CommandTree {
         !self.has_own_group && getpgid(Some(self.process)) == Ok(self.group)
     }
 
-    /// Sends a signal to everything that is left of it.
+    /// Sends a signal to every remaining process of the tree.
     pub(super) fn signal_all(&self, signal: Signal) {
         let living = self.living();
-        // The group in one call, so that a process that is being forked is not missed. Only while it has members: the id of
-        // an empty group may have been reused.
+        // Signal the group in one call, so that a process being forked is not missed. Do so only while it has members,
+        // because the ID of an empty group may have been reused.
         let has_group = self.has_own_group && living.iter().any(|process| self.is_in_group(process));
         if has_group {
             let _ = kill_process_group(self.group, signal);
@@ -138,7 +141,7 @@ impl CommandTree {
         process.group == self.group.as_raw_nonzero().get()
     }
 
-    /// What is left of it: the command, and what it has started.
+    /// Returns the processes of the tree that have not exited.
     pub(super) fn living(&self) -> Vec<Process> {
         let (all, own) = (processes(), getpid());
         let is_daemon = |process: &Process| {
@@ -158,15 +161,15 @@ impl CommandTree {
         living
     }
 
-    /// Whether nothing is left of it, as far as [`change`](Self::change) has seen.
+    /// Returns whether the whole tree has exited, as of the last call to [`change`](Self::change).
     pub(super) fn is_over(&self) -> bool {
-        // Whom this process cannot see in a list, as another user's where those are hidden, is a child all the same.
+        // Prefer `wait` to the process list: another user's process may be hidden from the list, but is still a child.
         let is_exact = ADOPTS && !self.lets_daemons_go;
         self.has_ended && (self.is_childless || !is_exact && self.living().is_empty())
     }
 
-    /// What has become of the command since this was asked last, if anything. Asks after everybody else as well, so that
-    /// nobody remains as a zombie.
+    /// Returns the command's next state change, if any, without blocking. Also reaps all other children, so that no
+    /// zombies remain.
     pub(super) fn change(&mut self) -> Option<CommandChange> {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
@@ -178,7 +181,7 @@ impl CommandTree {
                 Ok(Some(_)) | Err(Errno::INTR) => {}
                 Ok(None) => return None,
                 Err(_) => {
-                    // Elsewhere than on Linux its group may live on.
+                    // Without a subreaper, other members of the command's group may still be running.
                     self.is_childless = ADOPTS || !self.has_own_group;
                     return None;
                 }
@@ -202,7 +205,7 @@ pub(super) fn id_of(child: &std::process::Child) -> io::Result<Pid> {
     id.ok_or_else(|| io::Error::other("no process id"))
 }
 
-/// From now on whoever loses its parent, and descends from this process, becomes its child.
+/// Makes this process a subreaper: its orphaned descendants become its children.
 #[cfg(target_os = "linux")]
 pub(super) fn adopt_orphans() -> io::Result<()> {
     Ok(rustix::process::set_child_subreaper(Some(getpid()))?)
@@ -213,13 +216,11 @@ pub(super) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
-// The processes of this machine, and who has started whom.
-
-/// What is known of one.
+/// An entry of the system's process list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) id: Pid,
-    /// Who started it, or has adopted it since; 0 for nobody.
+    /// The ID of its current parent, or 0 if it has none.
     pub(super) parent: i32,
     pub(super) group: i32,
     /// It is a zombie: all of its threads have exited.
@@ -227,24 +228,26 @@ pub(super) struct Process {
     pub(super) name: String,
 }
 
-/// All that can be seen: read off `/proc`, and where there is none, asked of `ps`.
+/// Lists all visible processes, from `/proc` or, if that is unavailable, from `ps`.
 pub(super) fn processes() -> Vec<Process> {
     let Ok(folders) = fs::read_dir("/proc") else { return asked_of_ps() };
     let is_process = |name: &std::ffi::OsStr| name.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit);
     let folders = folders.flatten().filter(|folder| is_process(&folder.file_name()));
-    // One that has gone meanwhile has no file any more. Names may be any bytes.
+    // A process that has exited meanwhile has no file. Names may contain any bytes.
     let lines = folders.filter_map(|folder| fs::read(folder.path().join("stat")).ok());
     lines.filter_map(|line| of_proc(&String::from_utf8_lossy(&line))).collect()
 }
 
-/// `4711 (a name) S 1 4711 …`: the name may have anything in it, parentheses as well.
+/// Parses a line of `/proc/PID/stat`, such as `4711 (a name) S 1 4711 …`. The name may contain anything, even
+/// parentheses.
 fn of_proc(line: &str) -> Option<Process> {
     let (id, rest) = line.split_once(" (")?;
     let (name, rest) = rest.rsplit_once(") ")?;
     let mut fields = rest.split(' ');
     let (state, parent, group) = (fields.next()?, fields.next()?, fields.next()?);
     let mut process = process(id, parent, group, state, name)?;
-    // The state is that of the main thread, which may exit before the others. `num_threads` is field 20, and still counts it.
+    // The state is that of the main thread, which may exit before the others. `num_threads` is field 20, and still
+    // counts it.
     let threads: u32 = fields.nth(14)?.parse().ok()?;
     process.has_ended &= threads <= 1;
     Some(process)
@@ -266,14 +269,14 @@ fn asked_of_ps() -> Vec<Process> {
     let Ok(ps) = ps.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn() else {
         return Vec::new();
     };
-    // It lists itself as well.
+    // Leave out the `ps` process itself.
     let own = i32::try_from(ps.id()).ok().and_then(Pid::from_raw);
     let lines = ps.wait_with_output().map(|output| output.stdout).unwrap_or_default();
     let lines = String::from_utf8_lossy(&lines);
     lines.lines().filter_map(of_ps).filter(|process| Some(process.id) != own).collect()
 }
 
-/// `4711     1  4711 Ss a name`
+/// Parses a line of `ps` output, such as `4711     1  4711 Ss a name`.
 fn of_ps(line: &str) -> Option<Process> {
     let mut rest = line;
     let mut next = || {
@@ -285,7 +288,7 @@ fn of_ps(line: &str) -> Option<Process> {
     process(id, parent, group, state, rest.trim())
 }
 
-/// Those that `root` has started, and what they have; without those that `is_left_out`, and what these have.
+/// Returns the descendants of `root`, omitting each process that matches `is_left_out` together with its subtree.
 pub(super) fn descendants(all: &[Process], root: Pid, is_left_out: impl Fn(&Process) -> bool) -> Vec<Process> {
     let mut found: Vec<Process> = Vec::new();
     let mut parents = vec![root];
@@ -293,7 +296,7 @@ pub(super) fn descendants(all: &[Process], root: Pid, is_left_out: impl Fn(&Proc
         let parent = parent.as_raw_nonzero().get();
         let children = all.iter().filter(|process| process.parent == parent && !is_left_out(process));
         for child in children {
-            // A process id that was given anew while the list was read could close a circle.
+            // A process ID that was reused while the list was read could create a cycle.
             if child.id != root && !found.iter().any(|known| known.id == child.id) {
                 parents.push(child.id);
                 found.push(child.clone());
@@ -314,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_read_whatever_the_name_is() {
+    fn process_lines_are_parsed_with_any_name() {
         let odd = Process { id: pid(7), parent: 1, group: 5, has_ended: false, name: "a) S (b".to_owned() };
         let stat =
             |state, threads| format!("7 (a) S (b) {state} 1 5 5 0 -1 4194560 0 0 0 0 0 0 0 0 20 0 {threads} 0 9");
@@ -326,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn proc_and_ps_say_the_same() {
+    fn proc_and_ps_agree() {
         let own = |all: Vec<Process>| all.into_iter().find(|process| process.id == getpid());
         let (proc, ps) = (own(processes()).expect("this test"), own(asked_of_ps()).expect("this test"));
         assert_eq!((proc.parent, proc.group, proc.has_ended), (ps.parent, ps.group, ps.has_ended));
@@ -336,7 +339,7 @@ mod tests {
     #[test]
     fn descendants_are_found_over_generations() {
         let process = |(id, parent)| Process { id: pid(id), parent, group: 1, has_ended: false, name: String::new() };
-        // 9 and 8 are each other's parents, which only a list can say that was read while ids were given anew.
+        // 8 and 9 are each other's parents, which can appear in a list that was read while IDs were reused.
         let all: Vec<Process> = [(2, 1), (3, 2), (4, 3), (5, 1), (6, 3), (9, 8), (8, 9), (9, 6)].map(process).into();
         let ids = |root, without: i32| {
             let found = descendants(&all, pid(root), |process| process.id == pid(without));

@@ -1,7 +1,7 @@
-//! The command under its lock, from its start until nothing of it is left.
+//! The job: the command and its descendants, supervised from their start until the last of them has exited.
 //!
-//! It is the keeper that starts and follows it, not `run`: so it has everything that the command has started for its
-//! children, also when `run` is killed, and is not stopped when somebody stops `run`.
+//! The job runs in the keeper rather than in `run`. So the keeper remains the subreaper of all these processes even if
+//! `run` is killed, and supervision continues while `run` is suspended.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,44 +23,44 @@ use crate::clock::Clock;
 use crate::limits::{RUN_KILL_AGAIN, RUN_LEFT_PATIENCE, RUN_LOOK_EVERY};
 use crate::lock::Moment;
 
-/// What is known of the lock.
+/// The state of the lock, as published by the renewal task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeptLock {
     pub(super) until: Moment,
-    /// It is nobody's any more, or somebody else's.
+    /// Whether a renewal found that the lock is no longer ours.
     pub(super) is_lost: bool,
-    /// What has last gone wrong with it.
+    /// The most recent renewal error.
     pub(super) why: Option<String>,
 }
 
-/// The command under its lock, until nothing of it is left.
+/// Supervises the command and its descendants while the lock is held.
 pub(super) struct Job<'a> {
     run: &'a RunArgs,
     variables: Vec<(&'static str, String)>,
     command: CommandTree,
-    /// For what is said beside the command.
+    /// A copy of the command's standard error, for the output of the `--on-lost` hook.
     errors: OwnedFd,
     deadline: Deadline,
     lock: watch::Receiver<KeptLock>,
     orders: &'a mut mpsc::Receiver<Order>,
     reports: &'a mpsc::UnboundedSender<Report>,
     children: Listener,
-    /// How the command itself has ended, and since when others are waited for.
+    /// How and when the command's own process ended. Its descendants may still be running.
     ended: Option<(RunEnd, Moment)>,
     forwarded: SignalHistory,
     /// The leftover processes that have been sent SIGTERM since the job was last asked to stop.
     terminated: Vec<Pid>,
-    /// Since when everything is killed.
+    /// When the job began to kill all its processes.
     killed: Option<Moment>,
-    /// When it is killed again, since somebody may have been started meanwhile.
+    /// The delay until SIGKILL is sent again, in case a process was forked in the meantime.
     again: Duration,
     has_complained: bool,
-    /// `run` is gone.
+    /// Whether `run` has exited.
     is_orphaned: bool,
 }
 
 impl<'a> Job<'a> {
-    /// Starts the command. On the main thread: see [`crate::cli::exec`].
+    /// Starts the command. Must be called on the main thread: see [`crate::cli::exec`].
     pub(super) fn start(
         run: &'a RunArgs,
         times: Times,
@@ -94,7 +94,7 @@ impl<'a> Job<'a> {
         })
     }
 
-    /// Until nothing is left of it.
+    /// Supervises the job until all its processes have exited, and returns how `run` must exit.
     pub(super) async fn follow(mut self) -> RunEnd {
         loop {
             self.look_at_lock();
@@ -119,12 +119,13 @@ impl<'a> Job<'a> {
             }
             self.stop_leftovers();
             self.complain_of_stragglers(now);
-            // A machine that sleeps stops timers, but not the validity: so it is looked at now and then.
+            // Timers stop during system suspend but the lock's validity keeps running out, so check the clock
+            // periodically.
             let mut pause = self.deadline.next().map_or(RUN_LOOK_EVERY, |next| next.since(now).min(RUN_LOOK_EVERY));
             if self.killed.is_some() {
                 self.command.signal_all(Signal::KILL);
                 pause = self.again;
-                // Less and less often: somebody may be nobody's to end, or hang in the system.
+                // Back off: a process may belong to another user, or be stuck in the kernel.
                 self.again = (self.again * 2).min(RUN_LEFT_PATIENCE);
             }
             tokio::select! {
@@ -145,7 +146,7 @@ impl<'a> Job<'a> {
     }
 
     fn look_at_command(&mut self) {
-        // Signals of children may be merged into one.
+        // Several SIGCHLD signals may be coalesced into one.
         while let Some(change) = self.command.change() {
             match change {
                 CommandChange::Ended(end) => {
@@ -155,7 +156,7 @@ impl<'a> Job<'a> {
                     }
                     self.report(Report::Left);
                 }
-                // A shell that has `run` in the foreground gets its prompt back when the command stops.
+                // `run` must stop too, so that the shell that runs it in the foreground shows its prompt.
                 CommandChange::Stopped(Signal::TSTP | Signal::TTIN | Signal::TTOU) => self.report(Report::Stopped),
                 CommandChange::Stopped(_) => {}
             }
@@ -163,12 +164,12 @@ impl<'a> Job<'a> {
     }
 
     fn obey(&mut self, order: Option<Order>) {
-        // It may have ended since.
+        // The command may have exited since the last check.
         self.look_at_command();
         match order {
             Some(Order::Signal { signal, from_terminal }) => self.forward(signal, from_terminal),
             Some(Order::Start { .. } | Order::Release) => {}
-            // `run` was killed. Nothing of the command must outlive the lock.
+            // `run` was killed. No process of the job may outlive the lock.
             None => {
                 self.is_orphaned = true;
                 self.kill();
@@ -220,7 +221,7 @@ impl<'a> Job<'a> {
         };
         self.report(Report::Notice { text: why });
         self.command.signal_all(Signal::TERM);
-        // One that is stopped would not hear it.
+        // A stopped process handles SIGTERM only once it is continued.
         self.command.signal_all(Signal::CONT);
         if let Some(hook) = self.run.on_lost.as_ref().filter(|_| cause == Cause::Lock)
             && let Err(error) = self.start_hook(hook)
@@ -229,7 +230,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// It ends with the command, at the latest when that is killed.
+    /// Starts the `--on-lost` hook. It counts as part of the job, so it is killed together with the command at the
+    /// latest.
     fn start_hook(&mut self, hook: &std::ffi::OsStr) -> io::Result<()> {
         let mut shell = std::process::Command::new("sh");
         // Without `--`, a hook that begins with `-` or `+` would be parsed as options of the shell.
@@ -238,7 +240,8 @@ impl<'a> Job<'a> {
         self.command.accompany(&mut shell)
     }
 
-    /// Says once whom the lock is kept for when that is no longer the command itself, and once who cannot be ended.
+    /// Reports, once each and after a delay, the processes that keep the lock held after the command has exited, and
+    /// those that survive SIGKILL.
     fn complain_of_stragglers(&mut self, now: Moment) {
         let (since, text, advice) = match (self.killed, self.ended) {
             (Some(since), _) => (since, "cannot end what runs as somebody else, or hangs in the system", ""),
@@ -260,25 +263,19 @@ impl<'a> Job<'a> {
     }
 
     fn report(&self, report: Report) {
-        // Nobody listens any more once `run` is gone.
+        // The channel is closed once `run` is gone.
         let _ = self.reports.send(report);
     }
 }
 
-// When a command has to end: because its lock cannot be kept, or because its own time is over. Pure: moments come in,
-// what is due comes out.
-//
-// The next holder may begin at the end of the lock's validity. So a command gets its signal early enough for its
-// grace to be over by then, and is killed shortly before.
-
-/// What has to be done now.
+/// The action that a `Deadline` requires now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
-    /// The command may go on.
+    /// Let the command continue.
     Nothing,
-    /// Signal the command to end.
+    /// Send SIGTERM.
     Terminate(Cause),
-    /// End it.
+    /// Send SIGKILL.
     Kill,
 }
 
@@ -287,24 +284,28 @@ pub(super) enum Due {
 pub(super) enum Cause {
     /// Its lock cannot be kept.
     Lock,
-    /// It has run for as long as it may.
+    /// It has reached its `--timeout`.
     Time,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Running,
-    /// It was signalled to end, and is killed then.
+    /// SIGTERM was sent, and SIGKILL is due at this time.
     Terminating(Cause, Moment),
     Killed(Cause),
 }
 
-/// When a command has to end.
+/// A state machine that decides when to terminate and kill the command, because its lock cannot be kept or it has timed
+/// out. It reads no clock: the time is passed in.
+///
+/// The next holder may start as soon as the lock's validity ends. So the command gets SIGTERM early enough for its
+/// grace period to be over by then, and SIGKILL shortly before the end.
 #[derive(Debug)]
 pub(super) struct Deadline {
-    /// When the lock's validity ends, less what killing takes.
+    /// The end of the lock's validity, minus the margin for killing the command.
     until: Moment,
-    /// When the command's own time is over.
+    /// When the command's `--timeout` expires.
     limit: Option<Moment>,
     grace: Duration,
     margin: Duration,
@@ -312,24 +313,24 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    /// Of a command that begins now, under a lock that is valid until then.
+    /// Creates the deadline for a command that starts at `now`, under a lock that is valid until `until`.
     pub(super) fn new(now: Moment, until: Moment, times: Times) -> Self {
         let margin = margin(times.ttl);
         let limit = times.limit.map(|limit| now.after(limit));
         Self { until: before(until, margin), limit, grace: times.grace, margin, stage: Stage::Running }
     }
 
-    /// The lock has been renewed. Too late for a command that was signalled to end.
+    /// Records a renewal of the lock. It does not cancel a termination that has already begun.
     pub(super) fn renewed(&mut self, until: Moment) {
         self.until = self.until.max(before(until, self.margin));
     }
 
-    /// The lock is somebody else's, or will be in a moment.
+    /// Records that the lock is lost: the command must be terminated now, and gets at most its grace period.
     pub(super) fn lose(&mut self, now: Moment) {
         self.until = self.until.min(now.after(self.grace));
     }
 
-    /// What is due; the same is not said twice.
+    /// Returns the action that is due at `now`. `Terminate` and `Kill` are each returned only once.
     pub(super) fn due(&mut self, now: Moment) -> Due {
         let terminate = |cause, kill_at| (Stage::Terminating(cause, kill_at), Due::Terminate(cause));
         let (stage, due) = match self.stage {
@@ -344,7 +345,7 @@ impl Deadline {
         due
     }
 
-    /// When to look again.
+    /// Returns when the next action is due, or `None` after the kill.
     pub(super) fn next(&self) -> Option<Moment> {
         match self.stage {
             Stage::Running => {
@@ -356,7 +357,7 @@ impl Deadline {
         }
     }
 
-    /// Why the command was signalled to end, or should have been by now.
+    /// Returns why the command was terminated, or should have ended by `now`. Returns `None` if it may still run.
     pub(super) fn over(&self, now: Moment) -> Option<Cause> {
         match self.stage {
             Stage::Running => (now >= self.until).then_some(Cause::Lock),
@@ -365,7 +366,8 @@ impl Deadline {
     }
 }
 
-/// How long before the end of the validity a command is killed: a busy machine takes its time for it.
+/// Returns how long before the end of the lock's validity the command is killed, since killing takes time on a busy
+/// machine.
 pub(super) fn margin(ttl: Duration) -> Duration {
     crate::limits::RUN_MARGIN.min(ttl / 10)
 }
@@ -400,13 +402,13 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_moves_the_end_and_never_back() {
+    fn renewal_only_moves_the_deadline_forward() {
         let mut deadline = Deadline::new(at(0), at(30_000), TIMES);
         deadline.renewed(at(40_000));
         deadline.renewed(at(35_000));
         assert_eq!(deadline.next(), Some(at(29_800)));
         assert_eq!((deadline.over(at(29_000)), deadline.over(at(39_800))), (None, Some(Cause::Lock)));
-        // It was signalled to end, so it must: what is known of the lock by now does not take that back.
+        // Once termination has begun, a later renewal does not cancel it.
         assert_eq!(deadline.due(at(29_900)), TERMINATE);
         deadline.renewed(at(60_000));
         assert_eq!(deadline.due(at(39_800)), Due::Kill);
@@ -418,7 +420,7 @@ mod tests {
         deadline.lose(at(5_000));
         assert_eq!(deadline.due(at(5_000)), TERMINATE);
         assert_eq!(deadline.due(at(15_000)), Due::Kill);
-        // With less left than the grace, less is given.
+        // The grace period is cut short if less validity remains.
         let mut deadline = Deadline::new(at(0), at(30_000), TIMES);
         deadline.lose(at(25_000));
         assert_eq!((deadline.due(at(25_000)), deadline.next()), (TERMINATE, Some(at(29_800))));
@@ -431,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_whose_time_is_over_gets_its_grace() {
+    fn timed_out_command_gets_its_grace_period() {
         let times = Times { limit: Some(Duration::from_secs(60)), ..TIMES };
         let mut deadline = Deadline::new(at(1_000), at(30_000), times);
         deadline.renewed(at(90_000));
@@ -440,7 +442,7 @@ mod tests {
         deadline.renewed(at(120_000));
         assert_eq!((deadline.next(), deadline.over(at(70_000))), (Some(at(71_000)), Some(Cause::Time)));
         assert_eq!(deadline.due(at(71_000)), Due::Kill);
-        // The lock's end comes first, where it is nearer.
+        // The end of the lock takes precedence if it is earlier.
         let mut deadline = Deadline::new(at(1_000), at(62_000), Times { grace: Duration::ZERO, ..times });
         assert_eq!(deadline.due(at(61_000)), Due::Terminate(Cause::Time));
         let mut deadline = Deadline::new(at(0), at(90_000), times);

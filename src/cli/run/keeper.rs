@@ -1,10 +1,13 @@
-//! The keeper: a process beside `run` that takes the lock, runs the command under it, renews it and releases it.
+//! The keeper: the child process of `run` that acquires the lock, runs the command, and renews and releases the lock.
 //!
-//! It is a process of its own, in a process group of its own, so that whatever stops `run` and its command (Ctrl-Z at a
-//! terminal, a debugger) does not stop the renewals: a command that sleeps still has its lock when it wakes. And it
-//! outlives a `run` that is killed: then it ends what is left of the command, and only then gives the lock away.
+//! It is a separate process in its own process group, so renewals continue when `run` and the command are suspended (by
+//! Ctrl-Z or a debugger): a suspended command still holds its lock when it resumes. The keeper also outlives a `run`
+//! that is killed. It then kills the command's remaining processes, and only afterwards gives up the lock. It exits
+//! once the command has ended and the lock has been given up.
 //!
-//! It speaks to `run` alone (see `wire`) and ends when both the command and the lock have ended.
+//! The two processes exchange one-line messages (`Order` and `Report`) over a socket that is the keeper's standard
+//! input and output. `run` first sends its standard streams, for the command to use, and then its own command line.
+//! That way the options are defined only once, and no password appears in the process list that was not already there.
 
 use std::ffi::OsString;
 use std::io;
@@ -43,7 +46,7 @@ use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{RUN_ORDERS, RUN_RETRY_FIRST};
 use crate::lock::Moment;
 
-/// Does what the orders on standard input say.
+/// The entry point of the keeper process: receives the streams and command line of `run`, then follows its orders.
 pub(in crate::cli) fn keep() -> Exit {
     let Ok(streams) = receive_streams(std::io::stdin()) else { return Exit::Usage };
     let mut first = String::new();
@@ -58,7 +61,7 @@ pub(in crate::cli) fn keep() -> Exit {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             runtime.block_on(Keeper::new(run, times).run(streams));
-            // A thread may still be reading orders that nobody will give.
+            // Do not wait for a thread that may still be blocked reading orders.
             runtime.shutdown_background();
             Exit::Done
         }
@@ -71,7 +74,7 @@ struct Keeper {
     times: Times,
     orders: mpsc::Receiver<Order>,
     reports: mpsc::UnboundedSender<Report>,
-    /// Ends when all has been written.
+    /// Completes when all reports have been written.
     written: oneshot::Receiver<()>,
     clock: Clock,
 }
@@ -82,19 +85,21 @@ impl Keeper {
         Self { run, times, orders: read_orders(), reports, written, clock: Clock::System }
     }
 
-    /// With the streams that the command will have.
+    /// Runs the keeper to completion. `streams` become the command's standard streams.
     async fn run(mut self, streams: [OwnedFd; 3]) {
-        // A service manager signals every process to end. This one ends when the command has.
+        // A service manager signals all processes of a service, but the keeper must keep running until the command has
+        // ended.
         let terminate = outlive();
         if let Err(report) = self.serve(streams, terminate).await {
             self.report(report);
         }
-        // What was reported is written before the process ends; a reader that does not read it has ended.
+        // Flush the reports before exiting. The write fails rather than blocks if `run` has exited.
         drop(self.reports);
         let _ = self.written.await;
     }
 
-    /// From the first attempt to the release. `Err`: there was no lock, and why.
+    /// Acquires the lock, runs the job and gives the lock up. If the lock is not acquired, returns the report that says
+    /// why.
     async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
         let source = self.run.source(std::env::var(URL_VARIABLE).ok());
         let (addresses, embedded) = match source {
@@ -107,11 +112,11 @@ impl Keeper {
         let mut client = LockClient::new(&addresses, self.clock).map_err(|why| Report::Wrong { why })?;
         let lock = tokio::select! {
             biased;
-            // It has gone before there was anything to run. A grant on its way is withdrawn with the connection.
+            // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
             _ = self.orders.recv() => return Ok(()),
             taken = take(&mut client, &self.run) => taken?,
         };
-        // Read before `run` learns of the lock, so this hold is over whenever that of `run` is.
+        // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
         let hold_until = self.clock.now().after(self.run.hold.unwrap_or_default());
         self.report(Report::Held { until: lock.until });
 
@@ -143,7 +148,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Runs the command when `run` says so, until nothing of it is left. Returns whether it was started.
+    /// Waits for the order to start, then runs the job until all its processes have exited. Returns whether it was
+    /// started.
     async fn work(
         &mut self,
         streams: [OwnedFd; 3],
@@ -172,12 +178,12 @@ impl Keeper {
     }
 
     fn report(&self, report: Report) {
-        // Nobody listens any more once `run` is gone.
+        // The channel is closed once `run` is gone.
         let _ = self.reports.send(report);
     }
 }
 
-/// A lock that is held, certainly until then.
+/// An acquired lock, guaranteed to be valid until `until`.
 #[derive(Debug, Clone)]
 struct Held {
     token: String,
@@ -185,12 +191,12 @@ struct Held {
     until: Moment,
 }
 
-/// Takes the lock, or says why not.
+/// Acquires the lock, waiting and retrying for up to `--wait`. On failure, returns the report for `run`.
 async fn take(client: &mut LockClient, run: &RunArgs) -> Result<Held, Report> {
     let wait = run.wait.unwrap_or_default();
     let deadline = client.now().after(wait);
     let owner = owner(run.owner.as_deref());
-    // The longest that this proxy lets anybody wait.
+    // The proxy's limit on `WAIT`, once an error reply has revealed it.
     let mut longest = Duration::MAX;
     let mut backoff = Backoff::new(RUN_RETRY_FIRST);
     let mut tries = 0;
@@ -231,10 +237,10 @@ async fn take(client: &mut LockClient, run: &RunArgs) -> Result<Held, Report> {
     }
 }
 
-/// Until when a lock that was granted is certainly held.
+/// Determines until when a granted lock is guaranteed to be valid. Returns `None` if it could not be confirmed.
 ///
-/// Its validity was true when the proxy wrote it. How long ago that was is not known, only that it was after the
-/// request: so behind a wait the lock is extended once, which shows it closely.
+/// The validity counts from when the proxy wrote its reply, and all we know is that this was after the request. After a
+/// long wait that bound is too weak, so the lock is extended once to get a tight one.
 async fn confirm(client: &mut LockClient, run: &RunArgs, lock: Granted, asked: Moment) -> Option<Held> {
     let Granted { token, validity, fence } = lock;
     let until = asked.after(validity);
@@ -247,19 +253,20 @@ async fn confirm(client: &mut LockClient, run: &RunArgs, lock: Granted, asked: M
         let validity = Duration::from_millis(u64::try_from(validity).unwrap_or(0));
         return Some(Held { token, fence, until: asked.after(validity) });
     }
-    // Whatever is left of it is nobody's.
+    // The lock will not be used, so release whatever remains of it.
     client.ask(&runlock(&run.key, &token), run.ttl / 2).await;
     None
 }
 
-/// A name that no other run has: two that were called the same would take the lock over from each other.
+/// Returns an owner name that is unique to this run. Two runs with the same owner would take the lock over from each
+/// other.
 fn owner(name: Option<&str>) -> String {
     let host = rustix::system::uname();
     let name = name.map_or_else(|| host.nodename().to_string_lossy(), Into::into);
     format!("{name}/{:016x}", SystemEntropy.jitter())
 }
 
-/// The orders that come on standard input; the end of it ends them.
+/// Spawns a thread that reads orders from standard input. The channel closes at EOF.
 fn read_orders() -> mpsc::Receiver<Order> {
     let (sender, orders) = mpsc::channel(RUN_ORDERS);
     std::thread::spawn(move || {
@@ -272,8 +279,8 @@ fn read_orders() -> mpsc::Receiver<Order> {
     orders
 }
 
-/// Writes what is reported. In a thread of its own: a `run` that is stopped does not read, and the lock is renewed all
-/// the same.
+/// Spawns a thread that writes reports to standard output. A suspended `run` does not read them, and a blocked write
+/// must not hold up renewals.
 fn write_reports() -> (mpsc::UnboundedSender<Report>, oneshot::Receiver<()>) {
     #[expect(
         clippy::disallowed_methods,
@@ -293,17 +300,12 @@ fn write_reports() -> (mpsc::UnboundedSender<Report>, oneshot::Receiver<()>) {
     (reports, all_written)
 }
 
-/// The command line by which `run` starts its keeper.
+/// Returns the arguments with which `run` starts its keeper.
 pub(super) fn arguments() -> [OsString; 1] {
     ["keep-lock".into()]
 }
 
-// The messages between `run` and its keeper: one line each, over a socket that is the keeper's standard input and output.
-//
-// First come the standard streams of `run`, which the command will have. Then the command line of `run` itself, so that
-// nothing is written down twice, and no password shows in a list of processes that did not show there before.
-
-/// To the keeper.
+/// A message from `run` to the keeper.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     /// Start the command: in this process group, or in one of its own.
@@ -314,30 +316,30 @@ pub(super) enum Order {
     Release,
 }
 
-/// From the keeper.
+/// A message from the keeper to `run`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Report {
-    /// The lock is held, certainly until then.
+    /// The lock was acquired, and is guaranteed to be valid until this time.
     Held { until: Moment },
-    /// It was renewed.
+    /// The lock was renewed.
     Renewed { until: Moment },
-    /// It could not be renewed, which will be tried again.
+    /// A renewal failed and will be retried.
     Troubled { why: String },
-    /// Somebody else has it, or it has ended.
+    /// The lock has expired, was released, or has another holder.
     Lost,
-    /// Somebody else has it, and there is no time left to wait.
+    /// Another client holds the lock, and the time to wait for it is up.
     Refused,
-    /// It cannot be asked for, or the command cannot be started.
+    /// No proxy could serve the request for the lock, or the command could not be started.
     Unavailable { why: String },
-    /// It cannot be had like this: the proxy refuses the name or the times.
+    /// The request is invalid: a proxy address is malformed, or the proxy rejects the key or the durations.
     Wrong { why: String },
-    /// Something that whoever has started `run` must know.
+    /// A message that `run` must show to the user.
     Notice { text: String },
-    /// The command was stopped by a signal of the terminal.
+    /// The command was stopped by a job control signal.
     Stopped,
-    /// The command has ended, and what it has started has not.
+    /// The command has exited, but some of its descendants are still running.
     Left,
-    /// All of it has ended; the lock is still held.
+    /// The command and all its descendants have exited. The lock has not been released yet.
     Ended(RunEnd),
     /// `run` may exit: the lock has been released, or left for the rest of the hold or to its ttl.
     Released,
@@ -411,7 +413,7 @@ impl Report {
     }
 }
 
-/// Hands this process's standard input, output and error output over.
+/// Sends this process's standard input, output and error over a Unix socket (`SCM_RIGHTS`).
 pub(super) fn send_streams(socket: impl AsFd) -> io::Result<()> {
     let (input, output, errors) = (io::stdin(), io::stdout(), io::stderr());
     let streams = [input.as_fd(), output.as_fd(), errors.as_fd()];
@@ -422,7 +424,8 @@ pub(super) fn send_streams(socket: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes over what [`send_streams`] hands over. Programs that are started do not get them unasked.
+/// Receives the descriptors sent by [`send_streams`], and marks them close-on-exec so that children do not inherit them
+/// by accident.
 pub(super) fn receive_streams(socket: impl AsFd) -> io::Result<[OwnedFd; 3]> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -439,13 +442,13 @@ pub(super) fn receive_streams(socket: impl AsFd) -> io::Result<[OwnedFd; 3]> {
     streams.try_into().map_err(|_| io::Error::other("three streams were expected"))
 }
 
-/// A command line as one line.
+/// Encodes a command line as a single line of text.
 pub(super) fn encode_arguments(arguments: impl IntoIterator<Item = OsString>) -> String {
     let words: Vec<String> = arguments.into_iter().map(|word| format!("={}", escaped(word.as_bytes()))).collect();
     words.join(" ") + "\n"
 }
 
-/// The command line that was one line.
+/// Decodes a line produced by `encode_arguments`.
 pub(super) fn decode_arguments(line: &str) -> Vec<OsString> {
     line.split(' ').map(|word| OsString::from_vec(unescaped(word.strip_prefix('=').unwrap_or(word)))).collect()
 }
@@ -463,7 +466,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_out_as_they_went_in() {
+    fn messages_round_trip() {
         let until = Moment::from_micros(12_345_678);
         for order in [
             Order::Start { group: Pid::from_raw(4_321) },
@@ -498,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_line_survives_in_one_line() {
+    fn command_line_round_trips_as_one_line() {
         let arguments = [b"redlock-proxy".to_vec(), Vec::new(), b"a b\n\xff%20".to_vec()].map(OsString::from_vec);
         let line = encode_arguments(arguments.clone());
         assert_eq!(decode_arguments(line.trim_end_matches('\n')), arguments);

@@ -20,7 +20,7 @@ use crate::lock::Moment;
 pub(super) enum LockPurpose {
     /// The command, which is running or about to start.
     Job,
-    /// The command has ended, and other hosts are kept out until then.
+    /// The command has ended, and `--hold` keeps other hosts out until this time.
     Hold { until: Moment },
 }
 
@@ -35,7 +35,8 @@ pub(super) struct Renewer {
 }
 
 impl Renewer {
-    /// Renews the lock until the sender of `purpose` is dropped, then gives it up. `terminate` receives this process's SIGTERM.
+    /// Renews the lock until the sender of `purpose` is dropped, then releases it or leaves it for the rest of the
+    /// hold. `terminate` receives this process's SIGTERM.
     pub(super) async fn run(mut self, mut purpose: watch::Receiver<LockPurpose>, terminate: Option<Listener>) {
         let current = purpose.clone();
         tokio::select! {
@@ -51,7 +52,7 @@ impl Renewer {
         }
     }
 
-    /// Never returns.
+    /// Extends the lock periodically, retrying failures with backoff. Never returns, even after the lock is lost.
     async fn renew(&mut self, purpose: &watch::Receiver<LockPurpose>) {
         let mut backoff = Backoff::new(RUN_RETRY_FIRST);
         let mut pause = self.ttl / RENEWAL_FRACTION;
@@ -105,8 +106,8 @@ impl Renewer {
             }
             return;
         }
-        // The lock would outlast the hold and make the next run skip its job, so this process stays to release it. A service
-        // manager that has sent it SIGTERM is waiting for it, though.
+        // The lock would outlast the hold and make the next run skip its job, so this process stays to release it. A
+        // service manager that has sent it SIGTERM is waiting for it, though.
         self.report(Report::Released);
         tokio::select! {
             () = sleep(rest) => self.release().await,

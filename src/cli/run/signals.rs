@@ -1,4 +1,4 @@
-//! The signals that `run` receives on behalf of its command: who sent them, and which of them ask it to stop.
+//! The signals that `run` receives on behalf of its command: where they came from, and which of them request a stop.
 
 use std::collections::VecDeque;
 use std::io;
@@ -39,7 +39,8 @@ pub(super) enum Heard {
 }
 
 impl CommandSignals {
-    /// Listens to all but those that this process ignores, as under `nohup`: the command ignores them, too.
+    /// Installs handlers, except for signals that this process ignores, as under `nohup`. The command inherits those as
+    /// ignored.
     pub(super) fn listen() -> io::Result<Self> {
         let (read, write) = std::os::unix::net::UnixStream::pair()?;
         read.set_nonblocking(true)?;
@@ -48,7 +49,7 @@ impl CommandSignals {
         Ok(Self { delivery, received: VecDeque::new() })
     }
 
-    /// The next one. Safe to cancel.
+    /// Waits for the next signal. Cancel safe.
     pub(super) async fn next(&mut self) -> Heard {
         loop {
             if let Some(heard) = self.received.pop_front() {
@@ -98,8 +99,8 @@ pub(super) fn is_shutdown(signal: Signal) -> bool {
     SHUTDOWN.contains(&signal)
 }
 
-/// Keeps the terminating signals from ending this process, and returns the listener for SIGTERM. Its children ignore the
-/// signals that it was started to ignore, as under `nohup`, and no others.
+/// Keeps the terminating signals from ending this process, and returns the listener for SIGTERM. It uses handlers, so
+/// that children ignore only the signals that were already ignored at startup, as under `nohup`.
 pub(super) fn outlive() -> Option<Listener> {
     let mut terminate = None;
     for one in not_ignored(ENDING) {
@@ -112,7 +113,7 @@ pub(super) fn outlive() -> Option<Listener> {
     terminate
 }
 
-/// Those of `signals` that this process does not ignore; all of them where the system does not say.
+/// Returns those of `signals` that this process does not ignore, or all of them if `/proc` is unavailable.
 fn not_ignored(signals: impl IntoIterator<Item = Signal>) -> impl Iterator<Item = Signal> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
