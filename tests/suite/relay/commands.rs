@@ -1,4 +1,5 @@
-//! COMMAND through the proxy: the upstream's commands and the proxy's own, whatever the upstream makes of the question.
+//! COMMAND through the proxy reports the upstream's commands plus the proxy's own, even where the upstream does not
+//! support the subcommand.
 
 use support::{ByteClient, Kind, ScriptedDragonfly, Value};
 
@@ -9,7 +10,7 @@ const OWN: [&str; 10] =
     ["rlock", "runlock", "rextend", "rmlock", "rmunlock", "rmextend", "rinspect", "rprimaries", "rlocks", "rbreak"];
 
 #[tokio::test]
-async fn commands_of_both_are_listed() {
+async fn command_lists_upstream_and_proxy_commands() {
     // Dragonfly answers few of these.
     for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
         let front = Front::start(kind).await;
@@ -72,7 +73,7 @@ async fn command_docs_by_name_has_lock_commands_without_upstream() {
         }
         let keys = Value::Array(vec![Value::bulk("a")]);
         assert_eq!(ask(&mut client, "COMMAND GETKEYS RUNLOCK a t").await, keys);
-        // A list of all commands that has the proxy's alone would say that there are no others.
+        // Returning only the proxy's commands as the full list would imply that there are no others.
         for line in ["COMMAND DOCS", "COMMAND LIST", "COMMAND INFO", "COMMAND GETKEYS get a", "COMMAND INFO get set"] {
             assert_eq!(ask(&mut client, line).await, Value::error("ERR syntax error"), "{line}");
         }

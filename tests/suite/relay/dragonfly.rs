@@ -1,4 +1,4 @@
-//! A Dragonfly as the upstream, where it answers otherwise than Redis does. The server is a scripted one.
+//! Dragonfly as the upstream, in the cases where it replies differently from Redis. The server is a scripted mock.
 
 use support::servers::shared;
 use support::{Action, Kind, Proxy, ScriptedDragonfly, Value, eventually, redis_cli, unique_key};
@@ -44,7 +44,7 @@ async fn a_hello_without_a_version_goes_back_to_resp2() {
     client.call(&["HELLO"]).await;
     let in_resp2 = client.call(&refused).await;
     assert!(matches!(in_resp2, Value::NullArray | Value::NullBulk), "{in_resp2:?}");
-    // In a transaction with its EXEC.
+    // Inside a transaction, HELLO takes effect at EXEC.
     client.call(&["HELLO", "3"]).await;
     client.send_raw(pipeline(&[&["MULTI"], &["HELLO"], &["EXEC"]])).await;
     client.read_replies(3).await;
@@ -52,7 +52,7 @@ async fn a_hello_without_a_version_goes_back_to_resp2() {
 }
 
 #[tokio::test]
-async fn writes_behind_a_refused_client_reply_are_run_before_the_end() {
+async fn writes_after_a_refused_client_reply_run_before_close() {
     let (upstream, proxy) = front().await;
     for mode in ["OFF", "SKIP"] {
         let (half_closed, closed) = (unique_key("data"), unique_key("data"));
@@ -86,7 +86,7 @@ async fn writes_after_exec_with_client_reply_run_before_disconnect() {
 }
 
 #[tokio::test]
-async fn lock_commands_are_answered_behind_a_refused_client_reply() {
+async fn lock_commands_are_answered_after_a_refused_client_reply() {
     let (_upstream, proxy) = front().await;
     let mut client = proxy.connect().await;
     for mode in ["OFF", "SKIP"] {
@@ -103,7 +103,7 @@ async fn lock_commands_are_answered_behind_a_refused_client_reply() {
 }
 
 #[tokio::test]
-async fn a_scripts_select_reaches_nobody_who_shares() {
+async fn select_in_a_script_does_not_leak_to_sharing_clients() {
     let upstream = ScriptedDragonfly::start();
     let options = options(shared(Kind::any(), 3).await.addresses(), &upstream.address());
     let proxy = Proxy::start(PROXY, options.set("upstream_sharing", true)).await;
@@ -115,7 +115,7 @@ async fn a_scripts_select_reaches_nobody_who_shares() {
 }
 
 #[tokio::test]
-async fn a_shutdown_without_client_unblock_closes_who_blocks_and_says_what_that_risks() {
+async fn shutdown_without_unblock_closes_blocked_clients_and_warns() {
     let upstream = ScriptedDragonfly::start();
     let options = options(shared(Kind::any(), 3).await.addresses(), &upstream.address());
     let proxy = Proxy::start(PROXY, options.set("shutdown_grace_ms", 6_000)).await;
@@ -129,7 +129,7 @@ async fn a_shutdown_without_client_unblock_closes_who_blocks_and_says_what_that_
 }
 
 #[tokio::test]
-async fn a_noperm_without_the_command_gets_its_name() {
+async fn noperm_error_is_logged_with_the_command_name() {
     let nodes = ["SELECT", "SET", "DEL", "INFO"].map(|command| {
         let node = scripted();
         node.on(command, Action::error("NOPERM app has no ACL permissions"));

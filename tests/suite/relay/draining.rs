@@ -1,5 +1,5 @@
-//! The end of a proxy whose clients are in the middle of something: what they wait for still comes, nothing comes in
-//! half, and then they are closed.
+//! Graceful shutdown with active clients: pending replies are still delivered, no reply is truncated, and then the
+//! connections are closed.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::{LONG, PROXY, every_primary_holds, granted, options, pipeline, voting};
 use crate::common::{draining, ended};
 
-/// A server, and a proxy that takes at most so long to end.
+/// Starts a server and a proxy with the given shutdown grace period.
 async fn upstream_and_proxy(kind: Kind, grace_ms: u64) -> (Server, Proxy) {
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let options = options(shared(kind, 3).await.addresses(), &upstream.address());
@@ -19,7 +19,7 @@ async fn upstream_and_proxy(kind: Kind, grace_ms: u64) -> (Server, Proxy) {
     (upstream, proxy)
 }
 
-/// A client that waits for a list in which there is nothing.
+/// Returns a client that is blocked in BLPOP on the empty list `list`.
 async fn blocked(proxy: &Proxy, upstream: &Server, list: &str) -> ByteClient {
     let mut client = proxy.connect().await;
     client.send(&["BLPOP", list, "0"]).await;
@@ -29,7 +29,7 @@ async fn blocked(proxy: &Proxy, upstream: &Server, list: &str) -> ByteClient {
 }
 
 #[tokio::test]
-async fn replies_under_way_are_delivered_before_clients_are_closed() {
+async fn in_flight_replies_are_delivered_before_clients_are_closed() {
     for &kind in Kind::all() {
         let primaries = shared(kind, 3).await;
         let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -100,7 +100,7 @@ async fn drain_closes_clients_between_replies_within_the_grace() {
     };
     assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
     busy.expect_eof().await;
-    // It gets the answer that nothing came.
+    // The blocked client gets the reply of a BLPOP that timed out.
     assert_eq!(blocked.read_reply().await, Value::NullArray);
     blocked.expect_eof().await;
     drop([busy, blocked]);
@@ -108,9 +108,10 @@ async fn drain_closes_clients_between_replies_within_the_grace() {
     assert!(!proxy.log().contains("the grace period is over"), "{}", proxy.log());
 }
 
-/// Were they asked for one after the other, each would take a round trip, and time would be up for most.
+/// Unblocking the clients one at a time would take a round trip each, and the grace period would expire for most of
+/// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_clients_that_block_are_all_answered_at_the_end() {
+async fn many_blocked_clients_are_all_answered_at_shutdown() {
     const CLIENTS: usize = 200;
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -136,7 +137,8 @@ async fn many_clients_that_block_are_all_answered_at_the_end() {
     ended(&proxy).await;
 }
 
-/// Messages come unasked: no reply is expected, and is closed when none has come for a while, as others who are silent.
+/// Messages are unsolicited, so a subscriber has no reply pending. It is closed after a quiet period, like any other
+/// idle client.
 #[tokio::test]
 async fn drain_closes_subscribers_before_clients_with_replies_due() {
     for protocol in ["2", "3"] {
@@ -159,10 +161,10 @@ async fn drain_closes_subscribers_before_clients_with_replies_due() {
     }
 }
 
-/// Client libraries look whether a connection has ended before they send: one that asks all the time finds it so behind
-/// a reply, and loses no request.
+/// Client libraries check for EOF before they send. A client that sends continuously sees the EOF right after a reply,
+/// and so loses no request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn busy_client_finds_the_end_before_it_asks_again() {
+async fn busy_client_sees_eof_before_its_next_request() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 16_000).await;
     let mut clients = JoinSet::new();
     for _ in 0..20 {
@@ -185,10 +187,10 @@ async fn busy_client_finds_the_end_before_it_asks_again() {
     ended(&proxy).await;
 }
 
-/// Libraries open a second connection when the first has ended, and no third: the last ones that this proxy accepts get as far as
-/// the command for which they were opened.
+/// Libraries reconnect once when a connection is closed, but not twice. So the last connections that the proxy accepts
+/// must get to run the command for which they were opened.
 #[tokio::test]
-async fn drain_closes_no_client_between_greeting_and_command() {
+async fn drain_closes_no_client_between_handshake_and_command() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 40_000).await;
     let mut client = proxy.connect().await;
     proxy.terminate();
@@ -202,9 +204,10 @@ async fn drain_closes_no_client_between_greeting_and_command() {
     ended(&proxy).await;
 }
 
-/// What is run is answered, up to the last request, however busy the clients are when they are closed.
+/// Every command that is executed is answered, including the last one, however busy the clients are when they are
+/// closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_command_is_run_and_not_answered_by_a_proxy_that_ends() {
+async fn shutdown_leaves_no_executed_command_unanswered() {
     for &kind in Kind::all() {
         let (upstream, proxy) = upstream_and_proxy(kind, 4_000).await;
         let mut clients = JoinSet::new();
@@ -232,7 +235,7 @@ async fn no_command_is_run_and_not_answered_by_a_proxy_that_ends() {
     }
 }
 
-/// A worker that keeps its dead socket open, as many do until they use it again.
+/// The worker keeps its dead socket open, as many do until they next use it.
 #[tokio::test]
 async fn no_element_goes_to_a_client_that_has_been_closed() {
     for &kind in Kind::all() {
@@ -241,7 +244,7 @@ async fn no_element_goes_to_a_client_that_has_been_closed() {
         let mut pushed = 0;
         proxy.terminate();
         let mut received = 0;
-        // Pushed all the time, one behind the other, until the worker's connection has ended and for a while after.
+        // Elements are pushed continuously, until the worker's connection is closed and for a while after.
         let worker = async {
             while let Ok(reply) = blocked.try_read_reply().await {
                 received += usize::from(matches!(reply, Value::Array(_)));
@@ -264,7 +267,7 @@ async fn no_element_goes_to_a_client_that_has_been_closed() {
 }
 
 #[tokio::test]
-async fn who_is_still_owed_a_reply_when_the_grace_is_over_is_counted() {
+async fn clients_unanswered_at_the_end_of_the_grace_are_counted() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let relay = Relay::start(upstream.address());
@@ -282,9 +285,9 @@ async fn who_is_still_owed_a_reply_when_the_grace_is_over_is_counted() {
     assert!(log.contains("the grace period is over") && log.contains("unanswered=1"), "{log}");
 }
 
-/// A library that finds the connection open behind it would send its next command there.
+/// A library that found the connection still open after the reply would send its next command on it.
 #[tokio::test]
-async fn the_end_comes_with_the_reply_to_quit() {
+async fn eof_arrives_with_the_reply_to_quit() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 10_000).await;
     for _ in 0..200 {
         let mut client = proxy.connect().await;

@@ -1,4 +1,4 @@
-//! Clients that hold or wait for locks, and an upstream that ends their connections to it.
+//! Clients that hold or wait for locks when the upstream closes their connections to it.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use support::{
 
 use super::{Front, LONG, granted, proxy_before, sharing, voting};
 
-/// A server that ends connections on which nothing was said for two seconds.
+/// Starts a proxy whose upstream closes connections that have been idle for two seconds.
 async fn impatient(kind: Kind) -> Front {
     let arguments =
         if kind == Kind::Dragonfly { vec!["--timeout=2".into()] } else { vec!["--timeout".into(), "2".into()] };
@@ -19,13 +19,13 @@ async fn impatient(kind: Kind) -> Front {
     Front { primaries, upstream, proxy }
 }
 
-/// A client that has said to the upstream who it is, and which database it wants.
+/// Returns a client that has sent HELLO, set its name and, if `database` is given, selected it.
 async fn connected(front: &Front, database: Option<&str>) -> ByteClient {
     let mut client = front.proxy.connect().await;
     for command in [&["HELLO", "3"][..], &["CLIENT", "SETNAME", "holder"]] {
         assert!(!client.call(command).await.is_error(), "{command:?}");
     }
-    // As several libraries do; no server here knows it.
+    // Several libraries send this; none of the test servers supports it.
     assert!(client.call(&["CLIENT", "MAINT_NOTIFICATIONS", "ON"]).await.is_error());
     if let Some(database) = database {
         assert_eq!(client.call(&["SELECT", database]).await, Value::ok());
@@ -49,12 +49,12 @@ async fn upstream_idle_timeout_keeps_clients_that_hold_or_wait() {
         let mut idle = front.proxy.connect().await;
         idle.call(&["HELLO", "3"]).await;
         if !sharing() {
-            // One that neither holds nor waits is ended, as on a direct connection.
+            // A client that neither holds nor waits for a lock is closed, as on a direct connection.
             idle.expect_eof().await;
         }
         tokio::time::sleep(Duration::from_secs(4)).await;
         if sharing() {
-            // It had no connection that could have been idle.
+            // With sharing, the client has no upstream connection of its own that could time out.
             assert!(idle.call(&["GET", "nothing"]).await.is_null());
         }
         for (mut holder, mut waiter, database) in holders {
@@ -70,7 +70,7 @@ async fn upstream_idle_timeout_keeps_clients_that_hold_or_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_whose_upstream_is_lost_is_never_told_null() {
+async fn a_waiter_whose_upstream_is_lost_never_gets_null() {
     for &kind in Kind::all() {
         let mut front = Front::start(kind).await;
         let job = unique_key("job");
@@ -86,7 +86,7 @@ async fn a_waiter_whose_upstream_is_lost_is_never_told_null() {
         eventually(wait, "both to wait").await;
         front.upstream.kill();
         if sharing() {
-            // Its database can be said again.
+            // With sharing, the proxy can replay the SELECT.
             assert!(selected.is_quiet_for(Duration::from_millis(500)).await);
             drop(selected);
         } else {
@@ -97,7 +97,7 @@ async fn a_waiter_whose_upstream_is_lost_is_never_told_null() {
     }
 }
 
-/// The upstream is asked for a sign of life while one half of a message is there.
+/// The proxy sends a liveness probe to the upstream while only part of a message has arrived.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_push_that_comes_slowly_arrives_whole() {
     let kind = Kind::any();
@@ -114,15 +114,15 @@ async fn a_large_push_that_comes_slowly_arrives_whole() {
     let message = "m".repeat(400_000);
     upstream.command(&["PUBLISH", "news", &message]).await;
     tokio::time::sleep(Duration::from_millis(1_300)).await;
-    // The rest comes at once.
+    // Deliver the rest without delay.
     relay.heal();
     assert_eq!(client.read_reply().await.items()[2], Value::bulk(&message));
     assert!(client.call(&["GET", "nothing"]).await.is_null());
 }
 
-/// The upstream's consent and the end of the client's connection are found in the same moment.
+/// The proxy sees the upstream's authorization of the release and the client's disconnect in the same wake-up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_release_is_done_although_its_client_breaks_off() {
+async fn a_release_completes_although_its_client_disconnects() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let relay = Relay::start(upstream.address());
@@ -142,7 +142,7 @@ async fn a_release_is_done_although_its_client_breaks_off() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         client.reset();
         proxy.resume();
-        // The holder, and who asks.
+        // The holder, and the connection that queries the counter.
         eventually(async || proxy.counter("connected_clients").await == 2, "the client to be gone").await;
         eventually(async || primaries.holding(&job).await == 0, "the lock to be released").await;
     }

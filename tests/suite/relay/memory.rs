@@ -1,4 +1,4 @@
-//! Bytes pass through the proxy; they do not gather in it.
+//! The proxy streams relayed bytes: its memory use does not grow with their volume.
 
 use std::fs;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::{Front, LONG, PROXY, granted, options, proxy_before, sharing, voting}
 
 const MEGABYTE: u64 = 1024 * 1024;
 
-/// What a large value may add to the proxy's memory: buffers, and what an allocator keeps of them.
+/// Maximum memory growth allowed for a large value: buffers, plus what the allocator retains of them.
 const FEW: u64 = 8 * MEGABYTE;
 
-/// The most memory the proxy has ever had, in bytes.
+/// Returns the proxy's peak resident memory, in bytes.
 fn peak(proxy: &Proxy) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", proxy.id())).expect("the proxy runs");
     let peak =
@@ -23,12 +23,13 @@ fn peak(proxy: &Proxy) -> u64 {
     peak.map(|kilobytes: u64| kilobytes * 1024).expect("the kernel shows the peak")
 }
 
-/// By how much the peak has risen. The kernel counts pages roughly, so a later reading may be a little lower.
+/// Returns the growth of the peak since `before`. The kernel's page accounting is approximate, so a later reading may
+/// be slightly lower.
 fn growth(proxy: &Proxy, before: u64) -> u64 {
     peak(proxy).saturating_sub(before)
 }
 
-/// Sets a value of so many bytes and gets it back; only its length and its ends are looked at.
+/// Sets a value of `length` bytes and reads it back. Only its length and framing are checked.
 async fn set_and_get(proxy: &Proxy, key: &str, length: u64) {
     let mut stream = TcpStream::connect(proxy.address()).await.expect("the proxy accepts");
     let head = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${length}\r\n", key.len());
@@ -70,7 +71,8 @@ async fn huge_value_adds_little_to_the_proxys_memory() {
     }
 }
 
-/// A server with a value, a relay before it, and the proxy before that.
+/// Starts a server with a key `large` of `value` bytes, a relay in front of the server, and a proxy in front of the
+/// relay.
 async fn far(value: u64) -> (Server, Relay, Proxy) {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -82,7 +84,7 @@ async fn far(value: u64) -> (Server, Relay, Proxy) {
     (upstream, relay, proxy)
 }
 
-/// Asks for the value and reads nothing, with as small a buffer of the kernel's as it gives.
+/// Requests the large value without reading the reply, on a socket with a minimal receive buffer.
 async fn ask_and_not_read(proxy: &Proxy) -> TcpStream {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_recv_buffer_size(4096).expect("a socket takes the option");
@@ -91,7 +93,8 @@ async fn ask_and_not_read(proxy: &Proxy) -> TcpStream {
     stream
 }
 
-/// Waits until the upstream has sent more than `so_far` and nothing more comes, and says how much it has sent since.
+/// Waits until the upstream has sent more than `so_far` bytes and the flow has stopped. Returns the bytes sent beyond
+/// `so_far`.
 async fn at_rest(relay: &Relay, so_far: u64) -> u64 {
     let (mut last, mut looks) = (0, 0);
     let rests = async || {
@@ -111,11 +114,11 @@ async fn slow_client_pauses_reading_from_the_upstream() {
     set_and_get(&proxy, "warm", MEGABYTE).await;
     let (before, so_far) = (peak(&proxy), relay.bytes(Direction::ToClient));
     let mut slow = ask_and_not_read(&proxy).await;
-    // What has come lies in the kernel's buffers, which grow to some megabytes each.
+    // The bytes sent so far sit in kernel socket buffers, which grow to a few megabytes each.
     let came = at_rest(&relay, so_far).await;
     assert!(came < VALUE / 4, "{came} bytes have been read from the upstream for a client that reads nothing");
     assert!(growth(&proxy, before) < FEW, "{} bytes more", growth(&proxy, before));
-    // Others are served meanwhile.
+    // Other clients are served in the meantime.
     let mut other = ByteClient::connect(proxy.address()).await;
     assert_eq!(other.call(&["STRLEN", "large"]).await, Value::Integer(VALUE.cast_signed()));
 
@@ -126,9 +129,9 @@ async fn slow_client_pauses_reading_from_the_upstream() {
     discard(&mut slow, VALUE).await;
 }
 
-/// To the system a window that stays closed is bytes that stay unacknowledged.
+/// The kernel treats a persistent zero window like unacknowledged data, so the TCP timeouts could drop a slow reader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn client_that_stops_reading_for_long_gets_all_of_it_later() {
+async fn client_that_pauses_reading_still_gets_the_whole_reply() {
     const VALUE: u64 = 64 * MEGABYTE;
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let last = (VALUE - 1).to_string();
@@ -150,14 +153,15 @@ async fn client_that_stops_reading_for_long_gets_all_of_it_later() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_clients_that_do_not_read_cost_a_buffer_each() {
     const CLIENTS: u64 = 60;
-    // Twice the default of `limits.buffer_bytes`, one for each direction, and as much again for all else.
+    // One buffer of the default `limits.buffer_bytes` per direction, doubled to allow for everything else.
     const EACH: u64 = 4 * 65_536;
     let (_upstream, relay, proxy) = far(8 * MEGABYTE).await;
     let (before, so_far) = (peak(&proxy), relay.bytes(Direction::ToClient));
     let slow = join_all((0..CLIENTS).map(|_| ask_and_not_read(&proxy))).await;
     at_rest(&relay, so_far).await;
     let grown = growth(&proxy, before);
-    // Who shares a connection does not wait for others to read; what they have not read lies here, up to the limit and what the allocator keeps.
+    // A shared connection does not wait for slow readers. The proxy buffers their unread replies, up to the limit plus
+    // allocator overhead.
     let unread = if sharing() { 64 * MEGABYTE } else { 0 };
     assert!(grown < CLIENTS * EACH + FEW + unread, "{grown} bytes for {CLIENTS} clients");
     drop(slow);
@@ -165,7 +169,7 @@ async fn many_clients_that_do_not_read_cost_a_buffer_each() {
     eventually(gone, "the proxy to notice that they have left").await;
 }
 
-/// A client that sends much for an upstream that does not read is not read either.
+/// Back-pressure: while the upstream does not read, the proxy stops reading from the client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_upstream_pauses_reading_from_the_client() {
     const VALUE: u64 = 128 * MEGABYTE;
@@ -212,7 +216,7 @@ async fn large_push_message_passes_when_a_lock_command_ends() {
     client.call(&["HELLO", "3"]).await;
     client.call(&["SUBSCRIBE", "news"]).await;
     assert!(!client.call(&["RLOCK", "message", "60000"]).await.is_error());
-    // As many lock commands as messages, so that some message comes while one is under way.
+    // Pair each message with lock commands, so that some message arrives while a lock command is in flight.
     let message = "m".repeat(150_000);
     for _ in 0..20 {
         client.send_raw("RUNLOCK message none\r\n".repeat(8)).await;
@@ -257,9 +261,9 @@ async fn a_deep_pipeline_whose_replies_are_read_late_passes_whole() {
     }
 }
 
-/// A server can be configured to take more than the protocol's 512 MiB.
+/// A server can be configured to accept more than the protocol's 512 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_is_taken_behind_a_value_beyond_the_protocol_limit() {
+async fn lock_is_granted_after_a_value_beyond_the_protocol_limit() {
     const LENGTH: u64 = 513 * MEGABYTE;
     let arguments = vec!["--proto-max-bulk-len".into(), "600mb".into()];
     let kind = Kind::any();
@@ -278,13 +282,13 @@ async fn lock_is_taken_behind_a_value_beyond_the_protocol_limit() {
 }
 
 #[tokio::test]
-async fn what_is_longer_than_allowed_is_refused_at_any_length() {
+async fn bulk_over_the_limit_is_refused_at_any_length() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let limited = options(shared(kind, 3).await.addresses(), &upstream.address());
     let limited = Proxy::start(PROXY, limited.set("limits.relayed_bulk_bytes", 16_384)).await;
     let unlimited = proxy_before(kind, &upstream.address()).await;
-    // Without a limit of ours it is the server that refuses what is too long for it, in the same words.
+    // Without a limit in the proxy, the server rejects the oversized value itself, with the same error.
     for (proxy, length) in [(&limited, 16_385_u64), (&limited, 513 * MEGABYTE), (&unlimited, 513 * MEGABYTE)] {
         let mut client = proxy.connect().await;
         client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${length}\r\n")).await;

@@ -1,5 +1,5 @@
-//! The transparent proxy, from outside: ordinary commands go to the upstream and its replies come back, and lock commands keep their
-//! place among them.
+//! The transparent proxy, from outside: ordinary commands go to the upstream and its replies come back, and lock
+//! commands keep their place among them.
 
 use std::time::Duration;
 
@@ -24,30 +24,31 @@ mod sharing;
 mod unneeded;
 mod unresponsive;
 
-/// The ttl of locks that must not expire while a test runs.
+/// TTL of locks that must not expire while a test runs.
 const LONG: &str = "60000";
 
-/// A slow way, and never the same twice: long against what the proxy does meanwhile, short enough for a thousand rounds.
+/// Latency with jitter: long relative to the proxy's processing time, but short enough for a thousand iterations.
 const SLOW: support::Fault =
     support::Fault::Delay { latency: Duration::from_millis(1), jitter: Duration::from_millis(3) };
 
-/// `REDLOCK_SHARING=1`: all of it where clients share their way to the upstream.
+/// Whether `REDLOCK_SHARING=1` is set, which runs these tests with `upstream_sharing` enabled.
 fn sharing() -> bool {
     from_environment("REDLOCK_SHARING").is_some_and(|sharing| sharing > 0)
 }
 
-/// A proxy that passes on to `upstream`, and is patient with slow primaries: a busy machine must not make one miss a time-out.
+/// Options for a proxy that relays to `upstream`. The timeouts for primaries are long, so that a busy machine does not
+/// trigger them.
 fn options<A: Into<String>>(primaries: impl IntoIterator<Item = A>, upstream: &str) -> ProxyOptions {
     let options = ProxyOptions::new(primaries).argument("--upstream").argument(upstream);
     options.set("node_timeout_ms", 6_000).set("silence_timeout_ms", 60_000).set("upstream_sharing", sharing())
 }
 
-/// A proxy in front of the shared primaries of that kind.
+/// Starts a proxy in front of `upstream` and the shared primaries of the given kind.
 async fn proxy_before(kind: Kind, upstream: &str) -> Proxy {
     Proxy::start(PROXY, options(shared(kind, 3).await.addresses(), upstream)).await
 }
 
-/// Shared primaries, a server of the test's own, and a proxy in front of both.
+/// The shared primaries, a dedicated upstream server, and a proxy in front of both.
 struct Front {
     primaries: &'static Fleet,
     upstream: Server,
@@ -69,7 +70,7 @@ async fn voting(proxy: &Proxy, primaries: &Fleet) {
     voters(proxy, primaries.len()).await;
 }
 
-/// The token in a grant; panics on any other reply.
+/// Returns the token of a grant; panics on any other reply.
 #[track_caller]
 fn granted(reply: &Value) -> String {
     match reply {
@@ -81,7 +82,7 @@ fn granted(reply: &Value) -> String {
     }
 }
 
-/// The bytes of a pipeline.
+/// Encodes `commands` as one pipeline.
 fn pipeline(commands: &[&[&str]]) -> Vec<u8> {
     commands.iter().flat_map(|command| support::resp::encode_command(command)).collect()
 }

@@ -1,4 +1,5 @@
-//! Lock commands where they make no sense: refused, or not run at all, and never a lock that nobody knows of.
+//! Lock commands in connection modes that do not allow them. They are rejected or not executed, and never acquire a
+//! lock that the client does not learn about.
 
 use support::{ByteClient, Kind, Value, unique_key};
 
@@ -21,7 +22,7 @@ async fn in_both_protocols(test: impl AsyncFn(&Front, ByteClient, bool)) {
     }
 }
 
-/// Takes and releases a lock: the connection is in its ordinary state, whatever was before.
+/// Acquires and releases a lock, to check that the connection is back in its normal mode.
 async fn locks_work(client: &mut ByteClient) {
     let job = unique_key("ordinary");
     let token = granted(&client.call(&["RLOCK", &job, LONG]).await);
@@ -33,7 +34,7 @@ fn errors(replies: &[Value]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_lock_command_poisons_the_transaction_it_stands_in() {
+async fn a_lock_command_inside_multi_aborts_the_transaction() {
     in_both_protocols(async |front, mut client, _| {
         let [job, before, behind] = ["job", "before", "behind"].map(unique_key);
         for lock in [&["RLOCK", &job, LONG][..], &["RUNLOCK", &job, "t"], &["REXTEND", &job, "t", LONG]] {
@@ -53,7 +54,7 @@ async fn a_lock_command_poisons_the_transaction_it_stands_in() {
 }
 
 #[tokio::test]
-async fn a_wrong_lock_command_poisons_a_transaction_too() {
+async fn an_invalid_lock_command_also_aborts_the_transaction() {
     in_both_protocols(async |front, mut client, _| {
         let data = unique_key("data");
         client
@@ -92,17 +93,17 @@ async fn after_a_poisoned_transaction_the_next_one_runs() {
     .await;
 }
 
-/// What a client says is not what the server makes of it.
+/// The transaction state follows the server's replies, not the commands that the client sent.
 #[tokio::test]
 async fn upstream_decides_whether_a_transaction_is_open() {
     in_both_protocols(async |front, mut client, is_resp3| {
         let watched = unique_key("watched");
-        // Refused: no transaction begins.
+        // The command is rejected, so no transaction begins.
         assert!(client.call(&["MULTI", "x"]).await.is_error());
         locks_work(&mut client).await;
         assert!(client.call(&["EXEC"]).await.is_error());
         locks_work(&mut client).await;
-        // A conflict ends it with a null.
+        // A WATCH conflict ends the transaction with a null reply.
         assert_eq!(client.call(&["WATCH", &watched]).await, Value::ok());
         locks_work(&mut client).await;
         assert_eq!(front.upstream.command(&["SET", &watched, "v"]).await, Value::ok());
@@ -111,11 +112,11 @@ async fn upstream_decides_whether_a_transaction_is_open() {
         assert!(conflict.is_null(), "{conflict:?}");
         assert_eq!(conflict == Value::Null, is_resp3);
         locks_work(&mut client).await;
-        // So does RESET, and QUEUED commands that look like ends do not.
+        // RESET ends it too. A queued command that only looks like EXEC does not.
         client.send_raw(pipeline(&[&["MULTI"], &["ECHO", "EXEC"], &["RESET"]])).await;
         assert_eq!(client.read_replies(3).await.pop(), Some(Value::simple("RESET")));
         locks_work(&mut client).await;
-        // MULTI in a transaction is an error, and the transaction goes on.
+        // A nested MULTI is an error, but the transaction stays open.
         client.send_raw(pipeline(&[&["MULTI"], &["MULTI"], &["RLOCK", "k", LONG], &["DISCARD"]])).await;
         assert_eq!(errors(&client.read_replies(4).await)[2], IN_TRANSACTION);
         locks_work(&mut client).await;
@@ -169,10 +170,10 @@ async fn a_resp3_subscription_and_locks_do_not_disturb_each_other() {
 }
 
 #[tokio::test]
-async fn a_subscription_behind_a_reply_that_is_skipped_is_one() {
+async fn subscribe_after_a_skipped_reply_is_tracked() {
     in_both_protocols(async |front, mut client, is_resp3| {
         if front.upstream.kind() == Kind::Dragonfly {
-            // It does not switch replies off.
+            // Dragonfly does not support CLIENT REPLY.
             return;
         }
         let [job, channel] = ["job", "channel"].map(unique_key);
@@ -195,7 +196,7 @@ async fn a_subscription_behind_a_reply_that_is_skipped_is_one() {
 async fn without_replies_a_lock_command_is_neither_run_nor_answered() {
     in_both_protocols(async |front, mut client, _| {
         if front.upstream.kind() == Kind::Dragonfly {
-            // It does not switch replies off.
+            // Dragonfly does not support CLIENT REPLY.
             return;
         }
         let [job, other] = ["job", "other"].map(unique_key);
@@ -238,7 +239,7 @@ async fn a_monitoring_connection_is_raw() {
         let job = unique_key("job");
         assert_eq!(client.call(&["MONITOR"]).await, Value::ok());
         client.send(&["RLOCK", &job, LONG]).await;
-        // What others do is seen meanwhile.
+        // Skip the MONITOR lines for other clients' commands.
         let answer = loop {
             let reply = client.read_reply().await;
             if reply.is_error() {
@@ -252,7 +253,7 @@ async fn a_monitoring_connection_is_raw() {
 }
 
 #[tokio::test]
-async fn behind_bytes_that_are_no_command_nothing_is_run() {
+async fn nothing_is_run_after_a_protocol_error() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
         let job = unique_key("job");
@@ -267,7 +268,7 @@ async fn behind_bytes_that_are_no_command_nothing_is_run() {
 }
 
 #[tokio::test]
-async fn quit_ends_a_connection_with_lock_commands_behind_it() {
+async fn quit_discards_the_lock_commands_after_it() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
         let [first, second] = ["first", "second"].map(unique_key);
@@ -277,7 +278,7 @@ async fn quit_ends_a_connection_with_lock_commands_behind_it() {
         assert_eq!(client.read_reply().await, Value::ok());
         client.expect_eof().await;
         assert_eq!(front.primaries.holding(&second).await, 0, "{kind}");
-        // The one before it stands.
+        // The lock acquired before QUIT is still held.
         assert_eq!(front.proxy.command(&["RUNLOCK", &first, &token]).await, Value::Integer(1));
     }
 }

@@ -1,4 +1,5 @@
-//! Clients that share connections notice nothing of each other, and of the server what they would notice directly.
+//! Isolation under `upstream_sharing`: clients do not affect each other, and see the server behave as on a direct
+//! connection.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ async fn sharing_before(upstream: &str) -> ProxyOptions {
     options.set("upstream_sharing", true).set("connect_timeout_ms", 10_000)
 }
 
-/// A client that has said this in one piece, and has shared since.
+/// Returns a client that has sent `greeting` as one pipeline, and then a command over a shared connection.
 async fn client_after(proxy: &Proxy, greeting: &[&[&str]]) -> ByteClient {
     let mut client = ByteClient::connect(proxy.address()).await;
     client.send_raw(pipeline(greeting)).await;
@@ -29,7 +30,8 @@ async fn client_after(proxy: &Proxy, greeting: &[&[&str]]) -> ByteClient {
     client
 }
 
-/// Four clients that have asked for 30 MB each and read nothing, when another one behind each has its reply.
+/// Returns a proxy and four clients that have each requested 30 MB and read nothing. Checks that another client, queued
+/// after each of them, still gets its reply.
 async fn slow_readers(upstream: &mut Server, options: ProxyOptions) -> (Proxy, Vec<ByteClient>) {
     upstream.command(&["SET", "large", &"x".repeat(MEGABYTE)]).await;
     let (proxy, mut all) = (Proxy::start(PROXY, options).await, Vec::new());
@@ -47,7 +49,7 @@ async fn slow_readers(upstream: &mut Server, options: ProxyOptions) -> (Proxy, V
 }
 
 #[tokio::test]
-async fn what_is_not_read_is_kept_and_stops_nobody() {
+async fn unread_replies_are_buffered_and_block_no_other_client() {
     let mut upstream = server().await;
     let options = sharing_before(&upstream.address()).await;
     let (_proxy, slow) = slow_readers(&mut upstream, options).await;
@@ -58,7 +60,7 @@ async fn what_is_not_read_is_kept_and_stops_nobody() {
 }
 
 #[tokio::test]
-async fn who_leaves_too_much_unread_is_closed() {
+async fn client_over_the_unread_limit_is_closed() {
     for limit in ["limits.unread_bytes", "limits.unread_bytes_per_connection"] {
         let mut upstream = server().await;
         let options = sharing_before(&upstream.address()).await.set(limit, 8 * MEGABYTE);
@@ -69,9 +71,9 @@ async fn who_leaves_too_much_unread_is_closed() {
     }
 }
 
-/// As redis-py sends a pipeline: more than the sockets hold, in both directions.
+/// This is how redis-py sends a pipeline. It exceeds the socket buffers in both directions.
 #[tokio::test]
-async fn who_writes_all_before_it_reads_is_served() {
+async fn client_that_writes_everything_before_reading_is_served() {
     let (upstream, proxy) = front(Kind::any()).await;
     upstream.command(&["SET", "large", &"x".repeat(30 * MEGABYTE)]).await;
     let (mut client, key) = (proxy.connect().await, "k".repeat(30_000));
@@ -80,7 +82,7 @@ async fn who_writes_all_before_it_reads_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn greetings_are_followed_in_whatever_pieces_they_come() {
+async fn handshakes_are_tracked_however_they_are_fragmented() {
     let upstream =
         Server::start(Kind::any(), ServerOptions { max_clients: Some(150), ..ServerOptions::default() }).await;
     upstream.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]).await;
@@ -111,7 +113,7 @@ async fn greetings_are_followed_in_whatever_pieces_they_come() {
 }
 
 #[tokio::test]
-async fn a_connection_can_be_named_by_the_number_that_was_just_told() {
+async fn client_id_just_returned_works_with_client_kill() {
     let (upstream, proxy) = front(Kind::any()).await;
     let mut client = proxy.connect().await;
     let id = client.call(&["CLIENT", "ID"]).await.integer().to_string();
@@ -121,7 +123,7 @@ async fn a_connection_can_be_named_by_the_number_that_was_just_told() {
 }
 
 #[tokio::test]
-async fn another_server_behind_the_address_is_used_and_its_predecessors_clients_are_told() {
+async fn new_server_at_the_address_is_used_and_old_clients_closed() {
     for password in [None, Some("secret")] {
         let guarded =
             || Server::start(Kind::any(), ServerOptions { password: password.map(Into::into), ..Default::default() });
@@ -137,9 +139,10 @@ async fn another_server_behind_the_address_is_used_and_its_predecessors_clients_
     }
 }
 
-/// Else its library takes its scripts for loaded, and half of a transaction runs.
+/// Otherwise the client library would assume that its scripts are still loaded, and only part of a transaction would
+/// run.
 #[tokio::test]
-async fn a_restart_ends_idle_clients_also_where_nobody_may_ask_info() {
+async fn restart_closes_idle_clients_even_if_info_is_denied() {
     for rights in ["+info", "-info"] {
         let (mut upstream, proxy) = {
             let upstream = server().await;
@@ -161,7 +164,7 @@ async fn a_restart_ends_idle_clients_also_where_nobody_may_ask_info() {
 }
 
 #[tokio::test]
-async fn beside_an_endless_script_others_hear_busy_and_can_kill_it() {
+async fn others_get_busy_from_an_endless_script_and_can_kill_it() {
     for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
         let (mut upstream, proxy) = front(kind).await;
         upstream.config_set("lua-time-limit", "3000").await;
@@ -177,7 +180,7 @@ async fn beside_an_endless_script_others_hear_busy_and_can_kill_it() {
 }
 
 #[tokio::test]
-async fn every_client_that_is_let_in_has_a_descriptor_for_a_name_of_its_own() {
+async fn every_accepted_client_has_a_descriptor_for_its_own_name() {
     let (upstream, (_folder, program)) = (server().await, with_descriptors(900));
     let proxy = Proxy::start(&program, sharing_before(&upstream.address()).await).await;
     let mut served = Vec::new();
@@ -193,7 +196,7 @@ async fn every_client_that_is_let_in_has_a_descriptor_for_a_name_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_password_ends_no_client_and_client_kill_does() {
+async fn password_change_closes_no_client_but_client_kill_does() {
     for count in [1, 50] {
         let (upstream, proxy) = front(Kind::any()).await;
         upstream.command(&["ACL", "SETUSER", "app", "on", ">old", "~*", "+@all"]).await;
@@ -221,7 +224,7 @@ async fn a_changed_password_ends_no_client_and_client_kill_does() {
 }
 
 #[tokio::test]
-async fn a_client_can_show_the_first_password_that_its_server_gets() {
+async fn client_can_auth_after_the_server_first_gets_a_password() {
     let (upstream, proxy) = front(Kind::any()).await;
     let mut client = client_after(&proxy, &[&["HELLO", "3"], &["SELECT", "2"], &["SET", "where", "2"]]).await;
     assert_eq!(upstream.command(&["CONFIG", "SET", "requirepass", "first"]).await, Value::ok());
@@ -230,11 +233,11 @@ async fn a_client_can_show_the_first_password_that_its_server_gets() {
 }
 
 #[tokio::test]
-async fn the_proxys_questions_are_not_logged_against_a_user() {
+async fn proxy_probes_leave_no_entries_in_the_acl_log() {
     let (upstream, proxy) = front(Kind::any()).await;
     upstream.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+exists"]).await;
     let _client = client_after(&proxy, &[&["AUTH", "app", "secret"]]).await;
-    // The proxy looks at the upstream several times.
+    // Wait for several of the proxy's probes of the upstream.
     let enough = upstream.calls("echo").await + 3;
     eventually(async || upstream.calls("echo").await >= enough, "the proxy's looks").await;
     assert_eq!(upstream.command(&["ACL", "LOG"]).await.items(), []);

@@ -1,9 +1,10 @@
-//! The order of effects: what stands before a lock command has happened when the lock changes hands, and what stands
-//! behind it has not begun before the verdict.
+//! Ordering of effects: commands sent before a lock command have completed when the lock changes hands, and commands
+//! sent after it do not start before its verdict.
 //!
-//! Two clients take turns under one lock, each at a proxy of its own: one has a slow way to the upstream or to the
-//! primaries, the other has none to speak of, and would overtake if anything let it. Each pipelines `RLOCK job | GET
-//! data` and, granted, `SET data | RUNLOCK job`. Who holds the lock must read what the last holder wrote.
+//! Two clients take turns under one lock, each through its own proxy. One proxy has a slow path to the upstream or to
+//! the primaries; the other has negligible latency, and would overtake if it could. Each client pipelines
+//! `RLOCK job | GET data` and, once granted, `SET data | RUNLOCK job`. The holder must read what the previous holder
+//! wrote.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 use super::{Front, LONG, PROXY, SLOW, every_primary_holds, granted, options, pipeline, voting};
 use crate::common::Random;
 
-/// Turns in a test, and the keys over which they are spread.
+/// Number of turns in a test, and number of keys over which they are spread.
 const TURNS: u64 = 1000;
 const KEYS: u64 = 4;
 
@@ -32,7 +33,7 @@ struct Ways {
 }
 
 impl Ways {
-    /// The slow proxy's way to the upstream is slow, or else its way to the primaries.
+    /// The slow proxy has added latency to the upstream if `is_upstream_slow`, and to the primaries otherwise.
     async fn start(kind: Kind, is_upstream_slow: bool) -> Self {
         let primaries = shared(kind, 3).await;
         let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -56,12 +57,12 @@ impl Ways {
     }
 }
 
-/// What two clients contend for.
+/// The lock and the data key that two clients contend for.
 struct Contended {
     job: String,
     data: String,
-    /// The last value that a holder has begun to write. It is written before the lock is released, so the next holder
-    /// finds it.
+    /// The last value that a holder started to write. The write precedes the release, so the next holder must read this
+    /// value.
     written: AtomicU64,
 }
 
@@ -71,16 +72,16 @@ impl Contended {
     }
 }
 
-/// One of the two: it moves the value on when that is even, or when it is odd.
+/// One of the two clients. It increments the value when the value's parity equals `parity`.
 struct Player {
     client: ByteClient,
-    /// Where SET goes; a careless player sends it on a connection of its own, and does not wait for its reply.
+    /// If set, SET is sent on this separate connection, and the lock is released without waiting for its reply.
     aside: Option<ByteClient>,
     parity: u64,
     random: Random,
 }
 
-/// A holder read this instead of that.
+/// A stale read: the value that a holder found, and the value last written.
 #[derive(Debug)]
 struct Stale {
     _found: u64,
@@ -93,7 +94,7 @@ impl Player {
             self.client.send_raw(pipeline(&[&["RLOCK", &at.job, LONG], &["GET", &at.data]])).await;
             let (verdict, data) = (self.client.read_reply().await, self.client.read_reply().await);
             if verdict.is_null() {
-                // Somewhere else each time, or the two would stay in step.
+                // Random delay, so that the two clients do not stay in lockstep.
                 tokio::time::sleep(Duration::from_millis(1 + self.random.below(4) as u64)).await;
                 continue;
             }
@@ -129,7 +130,7 @@ fn number(reply: &Value) -> u64 {
     if reply.is_null() { 0 } else { reply.text().parse().expect("only numbers are written") }
 }
 
-/// Plays all turns; the first stale reading ends it.
+/// Plays all turns. Returns an error if a holder reads a stale value.
 async fn take_turns(ways: &Ways, turns: u64, is_careless: bool) -> Result<(), Stale> {
     let games = (0..KEYS).map(|key| async move {
         let at = Contended::new();
@@ -141,7 +142,7 @@ async fn take_turns(ways: &Ways, turns: u64, is_careless: bool) -> Result<(), St
         let (mut slow, mut fast) = (player(&ways.slow, 0).await, player(&ways.fast, 1).await);
         tokio::try_join!(slow.play(&at, turns / KEYS), fast.play(&at, turns / KEYS)).map(|_| ())
     });
-    // A lock that is never free again would be waited for without an end.
+    // Without a timeout, a lock that is never released would hang the test.
     let ended = timeout(2 * PATIENCE, join_all(games)).await;
     ended.expect("every turn comes").into_iter().collect()
 }
@@ -153,23 +154,23 @@ async fn a_slow_upstream_has_written_before_the_lock_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn behind_slow_primaries_nothing_is_read_before_the_verdict() {
+async fn slow_primaries_let_nothing_be_read_before_the_verdict() {
     let ways = Ways::start(Kind::all()[Kind::all().len() - 1], false).await;
     take_turns(&ways, TURNS, false).await.expect("every holder reads what was written");
 }
 
-/// The canary: were effects out of order, the turns would show it.
+/// Canary: checks that the turns do detect effects that are out of order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unanswered_write_delays_the_release_of_the_lock() {
+async fn turns_detect_a_release_that_overtakes_a_write() {
     let ways = Ways::start(Kind::any(), true).await;
-    // Long against a release and a grant, also on a busy machine.
+    // Much longer than a release plus a grant, even on a busy machine.
     for relay in &ways.relays {
         relay.set(Direction::ToServer, Fault::latency(Duration::from_secs(1)));
     }
     take_turns(&ways, TURNS, true).await.expect_err("a write that is overtaken by its release");
 }
 
-/// A proxy of its own, each primary and the upstream behind a relay.
+/// A dedicated proxy that reaches each primary and the upstream through a fault-injecting relay.
 struct Held {
     primaries: &'static Fleet,
     upstream: Server,
@@ -192,19 +193,19 @@ impl Held {
 }
 
 #[tokio::test]
-async fn nothing_behind_a_lock_command_is_sent_before_its_verdict() {
+async fn nothing_after_a_lock_command_is_sent_before_its_verdict() {
     for &kind in Kind::all() {
         let held = Held::start(kind).await;
         let mut client = held.proxy.connect().await;
         let [job, data] = ["job", "data"].map(unique_key);
-        // The upstream has been asked what it demands, so that nothing else goes there.
+        // Get the proxy's authorization check with the upstream done first, so that it adds no traffic later.
         assert_eq!(client.call(&["RUNLOCK", &job, "nobody"]).await, Value::Integer(0));
         assert_eq!(client.call(&["SET", &data, "old"]).await, Value::ok());
         let forwarded = held.to_upstream.bytes_read(Direction::ToServer);
 
         held.to_primaries.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
         client.send_raw(pipeline(&[&["RLOCK", &job, LONG], &["SET", &data, "new"]])).await;
-        // The whole pipeline came in one piece: when the primaries have the lock, the proxy has the SET.
+        // The pipeline was sent in one write, so once the primaries hold the lock, the proxy has also read the SET.
         let asked = async || held.primaries.holding(&job).await == held.primaries.len();
         eventually(asked, "every primary to be asked for the lock").await;
         assert_eq!(held.upstream.get(&data).await.as_deref(), Some("old"), "{kind}");
@@ -231,7 +232,7 @@ async fn lock_command_waits_for_replies_to_earlier_commands() {
         client.send_raw(pipeline(&[&["SET", &data, "v"], &["RUNLOCK", &job, &token]])).await;
         let written = async || held.upstream.exists(&data).await;
         eventually(written, "the upstream to have written").await;
-        // Its reply is on the way: until it has come the lock is held.
+        // The lock stays held until the reply to SET arrives.
         assert!(client.is_quiet_for(Duration::from_millis(100)).await);
         eventually(async || held.primaries.holding(&job).await == 3, "every primary to hold it still").await;
 
@@ -241,7 +242,7 @@ async fn lock_command_waits_for_replies_to_earlier_commands() {
 }
 
 #[tokio::test]
-async fn a_lock_command_behind_a_blocking_one_waits_for_it() {
+async fn a_lock_command_after_a_blocking_one_waits_for_it() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
         let [job, queue] = ["job", "queue"].map(unique_key);
@@ -258,7 +259,7 @@ async fn a_lock_command_behind_a_blocking_one_waits_for_it() {
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_stream_ended_is_done_and_answered() {
+async fn commands_sent_before_a_half_close_are_run_and_answered() {
     for &kind in Kind::all() {
         let held = Held::start(kind).await;
         let relays = held.to_primaries.iter().chain([&held.to_upstream]);
@@ -279,7 +280,7 @@ async fn what_was_sent_before_the_stream_ended_is_done_and_answered() {
 }
 
 #[tokio::test]
-async fn commands_behind_a_refused_lock_command_still_run() {
+async fn commands_after_a_refused_lock_command_still_run() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
         let mut client = front.proxy.connect().await;
@@ -312,7 +313,7 @@ async fn upstream_lost_with_an_unanswered_write_keeps_the_lock() {
             held.to_upstream.set(lost, Fault::BlackHole);
             let before = held.to_upstream.bytes_read(lost);
             client.send_raw(pipeline(&[&["SET", &data, "v"], &["RUNLOCK", &job, &token], &["SET", &data, "w"]])).await;
-            // The proxy's own looks at the upstream go the same way.
+            // The proxy's probes of the upstream use the same relay, so the byte count alone is not enough.
             let is_lost = async || {
                 held.to_upstream.bytes_read(lost) > before && (!loses_reply_only || held.upstream.exists(&data).await)
             };
@@ -325,15 +326,15 @@ async fn upstream_lost_with_an_unanswered_write_keeps_the_lock() {
             assert_eq!(held.upstream.get(&data).await.as_deref(), written, "what stood behind has not run");
             every_primary_holds(held.primaries, &job, &token).await;
             assert_eq!(held.proxy.counter("runlock_released").await, released);
-            // Held, and any client that has the token may release it.
+            // The lock is still held, and any client with the token can release it.
             assert_eq!(held.proxy.command(&["RUNLOCK", &job, &token]).await, Value::Integer(1));
         }
     }
 }
 
-/// One client's SET is under way when another sends APPEND.
+/// One client's SET is in flight when another sends APPEND.
 #[tokio::test]
-async fn commands_of_two_clients_run_as_they_came() {
+async fn commands_of_two_clients_run_in_arrival_order() {
     const TRIES: usize = 1_000;
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let primaries = shared(Kind::any(), 3).await.addresses();
@@ -348,6 +349,6 @@ async fn commands_of_two_clients_run_as_they_came() {
         second.read_reply().await;
         overtaken += usize::from(upstream.get(&key).await.as_deref() != Some("ab"));
     }
-    // The proxy passes both on in order; the upstream may read the second connection first.
+    // The proxy forwards both in order, but the upstream may read the second connection first.
     assert!(overtaken < TRIES / 100, "{overtaken} of {TRIES}");
 }

@@ -1,4 +1,4 @@
-//! An upstream that is away, or that goes.
+//! Behaviour when the upstream is unreachable or fails.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -16,7 +16,7 @@ use super::passwords::{PASSWORD, guarded, may_lock, may_not_lock};
 use super::{LONG, PROXY, every_primary_holds, granted, options, pipeline, proxy_before, voting};
 use crate::common::{admin_address, get_until, timed};
 
-/// An upstream that can be taken away and given back, and a proxy that knows it.
+/// An upstream whose network path can be cut and restored, and a proxy that has already reached it.
 struct Away {
     upstream: Server,
     relay: Relay,
@@ -34,7 +34,7 @@ impl Away {
         let options = options(shared(kind, 3).await.addresses(), &relay.address());
         let proxy = Proxy::start(PROXY, options.set("upstream_down", upstream_down)).await;
         voting(&proxy, shared(kind, 3).await).await;
-        // That it demands nothing has been seen.
+        // Let the proxy learn that the upstream requires no password.
         may_lock(&mut proxy.connect().await).await;
         Self { upstream, relay, proxy }
     }
@@ -45,7 +45,7 @@ impl Away {
     }
 }
 
-/// What clients say on connecting, in RESP3.
+/// Sends a typical RESP3 client handshake.
 async fn greet(client: &mut ByteClient) {
     assert!(matches!(client.call(&["HELLO", "3"]).await, Value::Map(_)));
     for hello in [&["CLIENT", "SETNAME", "worker"][..], &["CLIENT", "SETINFO", "LIB-NAME", "lib"], &["SELECT", "0"]] {
@@ -55,12 +55,12 @@ async fn greet(client: &mut ByteClient) {
     assert!(client.call(&["CLIENT", "ID"]).await.integer() > 0);
 }
 
-/// The upstream knows what was said while it was away.
+/// Asserts that the handshake sent during the outage has been replayed to the upstream.
 async fn is_known(client: &mut ByteClient, upstream: &Server, kind: Kind) {
     assert_eq!(client.call(&["GET", "none"]).await, Value::Null, "in RESP3");
     let clients = upstream.command(&["CLIENT", "LIST"]).await.text();
     assert!(clients.contains(" name=worker "), "{clients}");
-    // Redis 7.0 does not know of libraries.
+    // Redis 7.0 does not support CLIENT SETINFO.
     assert!(kind != Kind::Valkey || clients.contains(" lib-name=lib "), "{clients}");
 }
 
@@ -96,7 +96,7 @@ async fn upstream_outage_keeps_locks_and_closes_on_other_commands() {
     }
 }
 
-/// As every client library does: connect, select, go on; and again when the connection has ended.
+/// Acts like a client library: connects, selects a database, and does both again after a disconnect.
 #[tokio::test]
 async fn nothing_runs_in_another_database_after_an_outage() {
     for &kind in Kind::all() {
@@ -114,7 +114,7 @@ async fn nothing_runs_in_another_database_after_an_outage() {
 }
 
 #[tokio::test]
-async fn who_wants_an_error_from_an_upstream_that_is_away_gets_it() {
+async fn upstream_down_error_mode_replies_with_an_error() {
     for &kind in Kind::all() {
         let away = Away::start_with(kind, "error").await;
         away.take();
@@ -130,7 +130,7 @@ async fn who_wants_an_error_from_an_upstream_that_is_away_gets_it() {
         let replies = client.read_replies(3).await;
         assert_eq!((&replies[0], &replies[2]), (&down, &down));
         granted(&replies[1]);
-        // Where a state would have been left, the connection ends behind the error.
+        // A command that would have changed connection state gets the error, and then the connection is closed.
         for command in
             [&["SELECT", "1"][..], &["MULTI"], &["WATCH", "k"], &["SUBSCRIBE", "c"], &["CLIENT", "TRACKING", "ON"]]
         {
@@ -149,7 +149,7 @@ async fn who_wants_an_error_from_an_upstream_that_is_away_gets_it() {
 }
 
 #[tokio::test]
-async fn before_the_upstream_was_ever_seen_nobody_may_lock() {
+async fn no_client_may_lock_before_the_upstream_was_first_reached() {
     for &kind in Kind::all() {
         let upstream = guarded(kind).await;
         let relay = Relay::start(upstream.address());
@@ -164,7 +164,7 @@ async fn before_the_upstream_was_ever_seen_nobody_may_lock() {
         may_not_lock(&mut client, kind, "NOAUTH").await;
         assert_eq!(client.call(&["AUTH", PASSWORD]).await, Value::ok());
         may_lock(&mut client).await;
-        // Now it is known to demand something: a client that has not said it does not lock while it is away.
+        // The proxy now knows that a password is required, so an unauthenticated client cannot lock during an outage.
         relay.refuse();
         relay.cut();
         client.expect_closed().await;
@@ -190,7 +190,7 @@ async fn lost_upstream_closes_the_client_connection() {
 }
 
 #[tokio::test]
-async fn the_upstreams_end_closes_the_client_behind_what_had_come() {
+async fn upstream_exit_closes_the_client_after_received_replies() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
         let proxy = proxy_before(kind, &upstream.address()).await;
@@ -203,14 +203,14 @@ async fn the_upstreams_end_closes_the_client_behind_what_had_come() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_accepts_and_says_nothing_holds_no_lock_up() {
+async fn an_upstream_that_accepts_but_is_silent_delays_no_lock() {
     for &kind in Kind::all() {
         let mut away = Away::start(kind).await;
         away.upstream.pause();
         let mut client = away.proxy.connect().await;
         may_lock(&mut client).await;
-        // It is slow, not away: what needs it waits for it, as on a direct connection, longer than any time-out of
-        // ours.
+        // The upstream is slow, not down. Relayed commands wait for it, as on a direct connection, beyond any of the
+        // proxy's timeouts.
         client.send(&["SET", "k", "v"]).await;
         assert!(client.is_quiet_for(Duration::from_millis(1_500)).await);
         may_lock(&mut away.proxy.connect().await).await;
@@ -219,9 +219,9 @@ async fn an_upstream_that_accepts_and_says_nothing_holds_no_lock_up() {
     }
 }
 
-/// As long as all is well, and nobody uses it, the proxy looks for it every ten seconds.
+/// While the upstream is healthy and unused, the proxy probes it only every ten seconds.
 #[tokio::test]
-async fn an_upstream_that_goes_is_down_before_the_next_look() {
+async fn dead_upstream_is_reported_down_before_the_next_probe() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
         let options = options(shared(kind, 3).await.addresses(), &upstream.address());
@@ -277,7 +277,7 @@ async fn an_upstream_behind_a_unix_socket_serves_as_well() {
     }
 }
 
-/// redis-py says HELLO and names itself before all else.
+/// redis-py sends HELLO and sets its name before any other command.
 #[tokio::test]
 async fn redis_py_locks_while_the_upstream_is_down() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/clients/outage.py");

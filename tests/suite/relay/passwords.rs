@@ -1,4 +1,4 @@
-//! An upstream that wants to know who asks.
+//! An upstream that requires authentication.
 
 use support::servers::shared;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
@@ -11,7 +11,7 @@ pub(super) async fn guarded(kind: Kind) -> Server {
     Server::start(kind, ServerOptions { password: Some(PASSWORD.into()), ..ServerOptions::default() }).await
 }
 
-/// Takes a lock, as soon as the primaries vote, and releases it.
+/// Acquires a lock, retrying until a quorum of primaries votes, and releases it.
 pub(super) async fn may_lock(client: &mut ByteClient) {
     let job = unique_key("job");
     let mut reply = Value::Null;
@@ -24,7 +24,7 @@ pub(super) async fn may_lock(client: &mut ByteClient) {
     assert_eq!(client.call(&["RUNLOCK", &job, &token]).await, Value::Integer(1));
 }
 
-/// Asks for a lock and expects this error, and nothing on any primary.
+/// Asserts that RLOCK fails with `error` and leaves no record on any primary.
 pub(super) async fn may_not_lock(client: &mut ByteClient, kind: Kind, error: &str) {
     let job = unique_key("job");
     let reply = client.call(&["RLOCK", &job, LONG]).await;
@@ -38,7 +38,7 @@ async fn no_lock_without_the_password_that_the_upstream_demands() {
         let upstream = guarded(kind).await;
         let proxy = proxy_before(kind, &upstream.address()).await;
         let mut client = proxy.connect().await;
-        // The first thing said on a connection.
+        // RLOCK is the first command on this connection.
         may_not_lock(&mut client, kind, "NOAUTH").await;
         for command in [&["GET", "k"][..], &["INFO", "redlock"], &["RUNLOCK", "k", "t"], &["COMMAND", "DOCS"]] {
             let reply = client.call(command).await;
@@ -52,14 +52,14 @@ async fn no_lock_without_the_password_that_the_upstream_demands() {
         may_not_lock(&mut client, kind, "NOAUTH").await;
         client.call(&["HELLO", "3", "AUTH", "default", PASSWORD]).await;
         may_lock(&mut client).await;
-        // Who was somebody remains somebody when another password is wrong.
+        // A failed AUTH keeps the previous authentication.
         assert!(client.call(&["AUTH", "wrong"]).await.is_error_with("WRONGPASS"));
         may_lock(&mut client).await;
     }
 }
 
 #[tokio::test]
-async fn a_password_counts_for_what_stands_behind_it_in_the_pipeline() {
+async fn auth_applies_to_later_commands_in_the_pipeline() {
     for &kind in Kind::all() {
         let upstream = guarded(kind).await;
         let proxy = proxy_before(kind, &upstream.address()).await;
@@ -126,7 +126,8 @@ async fn proxy_and_upstream_each_have_their_own_password() {
         client.call(&["HELLO", "3", "AUTH", "default", "front", "SETNAME", "worker"]).await;
         assert_eq!(client.call(&["CLIENT", "GETNAME"]).await, Value::bulk("worker"));
 
-        // In one piece: the upstream hears of the protocol before it is asked in it, and RESET takes one password away only.
+        // Pipelined: the upstream switches protocol before it gets the next command, and RESET clears only the client's
+        // authentication with the proxy, not the proxy's with the upstream.
         let mut client = ByteClient::connect(proxy.address()).await;
         client.send_raw("AUTH front\r\nRESET\r\nGET k\r\nAUTH front\r\nGET k\r\n").await;
         client.expect_bytes("+OK\r\n+RESET\r\n-NOAUTH Authentication required.\r\n+OK\r\n$1\r\nv\r\n").await;

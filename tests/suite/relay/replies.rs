@@ -1,8 +1,8 @@
-//! The order of replies: whatever makes them, they come in the order of the requests.
+//! Replies arrive in request order, whether the upstream or the proxy produces them.
 //!
-//! Pipelines are drawn from a seed: ordinary commands, lock commands that are granted, refused, wrong, and changes of
-//! the protocol, cut anywhere. Each reply differs from its neighbours, and the ways to the upstream and to the
-//! primaries differ in speed all the time.
+//! Pipelines are generated from a seed and split at random offsets. They mix ordinary commands, protocol switches, and
+//! lock commands that are granted, refused or invalid. Each reply differs from its neighbours, and the latencies to the
+//! upstream and to the primaries vary constantly.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ use support::{ByteClient, Kind, Proxy, Relay, Server, ServerOptions, Value, uniq
 use super::{LONG, PROXY, SLOW, options, voting};
 use crate::common::Random;
 
-/// Clients side by side, the pipelines of each, and the commands in each.
+/// Number of concurrent clients, of pipelines per client, and of commands per pipeline.
 const CLIENTS: u64 = 6;
 const PIPELINES: usize = 12;
 const COMMANDS: usize = 25;
@@ -22,15 +22,15 @@ const COMMANDS: usize = 25;
 enum Expected {
     This(Value),
     Error(&'static str),
-    /// A grant of the lock of this name.
+    /// A grant of the lock with this name.
     Grant(String),
-    /// A validity.
+    /// The validity returned by a successful REXTEND.
     Validity,
-    /// The map or the flat array of HELLO.
+    /// The reply to HELLO: a map or a flat array.
     Greeting,
 }
 
-/// One client, and what it must know to foretell replies.
+/// A client, with the state needed to predict its replies.
 struct Client {
     wire: ByteClient,
     random: Random,
@@ -38,9 +38,9 @@ struct Client {
     is_resp3: bool,
     numbers: i64,
     counter: i64,
-    /// Locks that a pipeline before this one has taken, with their tokens.
+    /// Locks acquired by earlier pipelines, with their tokens.
     held: HashMap<String, String>,
-    /// Locks that this pipeline takes.
+    /// Locks that the current pipeline acquires.
     taken: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ impl Client {
         assert!(is_right, "reply {place} is {reply:?} to the pipeline \"{}\"", bytes.escape_ascii());
     }
 
-    /// Draws a command, or a few that belong together.
+    /// Appends a random command, or a few related ones, and the expected replies.
     fn draw(&mut self, bytes: &mut Vec<u8>, expected: &mut Vec<Expected>) {
         self.numbers += 1;
         let number = self.numbers.to_string();
@@ -151,7 +151,7 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replies_come_in_the_order_of_the_requests_whoever_makes_them() {
+async fn local_and_relayed_replies_arrive_in_request_order() {
     let tests = Kind::all().iter().map(|&kind| async move {
         let primaries = shared(kind, 3).await;
         let upstream = Server::start(kind, ServerOptions::default()).await;

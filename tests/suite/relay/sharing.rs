@@ -1,4 +1,5 @@
-//! `upstream_sharing`: plain commands of many clients go over few connections, and nobody notices it but the upstream.
+//! `upstream_sharing`: plain commands of many clients are multiplexed over a few connections, transparently to the
+//! clients.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use support::{ByteClient, Direction, Fault, Kind, Proxy, Relay, Server, ServerOp
 
 use super::{PROXY, options, pipeline};
 
-/// An upstream and a proxy whose clients share their way to it.
+/// Starts an upstream and a proxy with `upstream_sharing` enabled.
 pub(super) async fn front(kind: Kind) -> (Server, Proxy) {
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let options = options(shared(kind, 3).await.addresses(), &upstream.address()).set("upstream_sharing", true);
@@ -17,7 +18,7 @@ pub(super) async fn front(kind: Kind) -> (Server, Proxy) {
     (upstream, proxy)
 }
 
-/// How many connections the upstream has, but for the one that asks.
+/// Returns the number of connections to the upstream, excluding the one used for this query.
 pub(super) async fn connections(upstream: &Server) -> usize {
     let clients: usize = upstream.info("connected_clients").await.expect("a field").parse().expect("a number");
     clients - 1
@@ -45,9 +46,9 @@ async fn many_clients_need_few_connections() {
     }
 }
 
-/// As libraries do, each in its own words, and all at once.
+/// All clients connect concurrently, with the differing handshakes that client libraries send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_say_who_they_are_need_few_connections() {
+async fn clients_with_handshakes_need_few_connections() {
     for &kind in Kind::all() {
         let upstream = Server::start(kind, ServerOptions { max_clients: Some(50), ..ServerOptions::default() }).await;
         let options = options(shared(kind, 3).await.addresses(), &upstream.address()).set("upstream_sharing", true);
@@ -60,7 +61,7 @@ async fn clients_that_say_who_they_are_need_few_connections() {
         let clients = clients(&proxy, 300).await.into_iter().zip(greetings.iter().cycle());
         let work = clients.enumerate().map(async |(number, (mut client, greeting))| {
             for command in *greeting {
-                // Not every server knows SETINFO.
+                // Not every server supports SETINFO.
                 let reply = client.call(command).await;
                 assert!(!reply.is_error_with("ERR max") && !reply.is_error_with("UPSTREAMDOWN"), "{reply:?}");
             }
@@ -78,7 +79,7 @@ async fn clients_that_say_who_they_are_need_few_connections() {
 }
 
 #[tokio::test]
-async fn a_client_has_its_own_connection_as_long_as_something_lives_there() {
+async fn client_has_its_own_connection_only_while_it_has_state() {
     let (upstream, proxy) = front(Kind::any()).await;
     let (mut one, mut other) = (proxy.connect().await, proxy.connect().await);
     for client in [&mut one, &mut other] {
@@ -91,16 +92,17 @@ async fn a_client_has_its_own_connection_as_long_as_something_lives_there() {
     assert_eq!(connections(&upstream).await, before + 1);
     one.call(&["EXEC"]).await;
     assert_eq!(other.call(&["GET", "counter"]).await, Value::bulk("2"));
-    // Also when it says nothing more.
+    // The dedicated connection is closed even if the client sends nothing more.
     eventually(async || connections(&upstream).await == before, "it to share again").await;
     assert_eq!(one.call(&["GET", "counter"]).await, Value::bulk("2"));
 }
 
-/// A newer server's commands, and those that a server calls by other names.
+/// Covers the commands of newer servers, and renamed commands.
 #[tokio::test]
-async fn what_a_command_is_that_the_proxy_does_not_know_says_the_upstream() {
+async fn unknown_commands_are_classified_by_asking_the_upstream() {
     for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
-        // Names that the table lacks, one of them with a known module's prefix, and a module's command that blocks.
+        // Names missing from the proxy's table, one of them with a known module's prefix, and a blocking module
+        // command.
         let renamed = [["GET", "FETCH"], ["BLPOP", "TAKE"], ["BRPOP", "JSON.TAKE"], ["BZPOPMIN", "TS.READ"]];
         let arguments = renamed.iter().flat_map(|[old, new]| ["--rename-command", old, new]);
         let arguments = arguments.map(str::to_owned).collect();
@@ -128,7 +130,7 @@ async fn what_a_command_is_that_the_proxy_does_not_know_says_the_upstream() {
 }
 
 #[tokio::test]
-async fn what_a_client_has_said_of_itself_holds_wherever_its_commands_go() {
+async fn database_and_user_follow_a_client_across_connections() {
     let (upstream, proxy) = front(Kind::any()).await;
     let (mut one, mut other) = (proxy.connect().await, proxy.connect().await);
     one.call(&["SET", "where", "0"]).await;
@@ -137,15 +139,15 @@ async fn what_a_client_has_said_of_itself_holds_wherever_its_commands_go() {
     for _ in 0..3 {
         assert_eq!(one.call(&["GET", "where"]).await, Value::bulk("0"));
         assert_eq!(other.call(&["GET", "where"]).await, Value::bulk("3"));
-        // Through a connection of its own, and back.
+        // Moves to a dedicated connection and back.
         other.call(&["MULTI"]).await;
         other.call(&["GET", "where"]).await;
         assert_eq!(other.call(&["EXEC"]).await, Value::Array(vec![Value::bulk("3")]));
     }
-    // A database that there is not changes nothing.
+    // Selecting a nonexistent database changes nothing.
     assert!(matches!(other.call(&["SELECT", "999999"]).await, Value::Error(_)));
     assert_eq!(other.call(&["GET", "where"]).await, Value::bulk("3"));
-    // In a transaction that is discarded it changes nothing either.
+    // Neither does a SELECT in a discarded transaction.
     one.call(&["MULTI"]).await;
     one.call(&["SELECT", "3"]).await;
     one.call(&["DISCARD"]).await;
@@ -161,9 +163,9 @@ async fn what_a_client_has_said_of_itself_holds_wherever_its_commands_go() {
     assert_eq!(other.call(&["GET", "where"]).await, Value::bulk("3"));
 }
 
-/// The first of two has come only in part when it is passed on, and is refused when the second is on its way.
+/// The first AUTH is forwarded while still incomplete, and is rejected while the second is in flight.
 #[tokio::test]
-async fn who_authenticates_twice_is_who_was_let_in() {
+async fn pipelined_auths_leave_the_client_as_the_accepted_user() {
     let (upstream, proxy) = front(Kind::any()).await;
     upstream.command(&["ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read", "+@connection"]).await;
     let (wrong, right) = (pipeline(&[&["AUTH", "reader", "wrong"]]), pipeline(&[&["AUTH", "reader", "secret"]]));
@@ -179,7 +181,7 @@ async fn who_authenticates_twice_is_who_was_let_in() {
 }
 
 #[tokio::test]
-async fn one_clients_commands_run_in_their_order_whatever_they_need() {
+async fn a_clients_commands_run_in_order_across_connections() {
     let (_upstream, proxy) = front(Kind::any()).await;
     let key = unique_key("order");
     let mut client = proxy.connect().await;
@@ -199,7 +201,7 @@ async fn one_clients_commands_run_in_their_order_whatever_they_need() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_large_value_or_for_who_does_not_read() {
+async fn large_values_and_slow_readers_block_no_other_client() {
     let (_upstream, proxy) = front(Kind::any()).await;
     let large = "x".repeat(8 * 1024 * 1024);
     let (mut slow, mut quick) = (proxy.connect().await, proxy.connect().await);
@@ -213,13 +215,13 @@ async fn nobody_waits_for_a_large_value_or_for_who_does_not_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_streams_has_a_connection_of_its_own() {
+async fn streaming_client_gets_a_dedicated_connection() {
     let (upstream, proxy) = front(Kind::any()).await;
     let (mut busy, mut other) = (proxy.connect().await, proxy.connect().await);
     for client in [&mut busy, &mut other] {
         client.call(&["SET", "counter", "0"]).await;
     }
-    // Not those by which the proxy looks at the upstream, which come and go.
+    // Excludes the proxy's probe connections, which come and go.
     let at_work = async || {
         let list = upstream.command(&["CLIENT", "LIST"]).await.text();
         list.split_whitespace().filter(|field| ["cmd=set", "cmd=incr"].contains(field)).count()
@@ -234,7 +236,7 @@ async fn who_streams_has_a_connection_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_lost_connection_ends_who_waits_for_a_reply_and_nobody_else() {
+async fn lost_connection_closes_only_clients_with_pending_replies() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let relay = Relay::start(upstream.address());
@@ -244,7 +246,7 @@ async fn a_lost_connection_ends_who_waits_for_a_reply_and_nobody_else() {
     for client in &mut clients {
         client.call(&["SET", "a", "1"]).await;
     }
-    // Held, not swallowed: the proxy may connect again before the relay is healed.
+    // Hold the replies instead of dropping them: the proxy may reconnect before the relay is healed.
     relay.set(Direction::ToClient, Fault::Hold);
     clients[0].send(&["INCR", "arrived"]).await;
     eventually(async || upstream.exists("arrived").await, "the request to be carried out").await;
@@ -256,9 +258,9 @@ async fn a_lost_connection_ends_who_waits_for_a_reply_and_nobody_else() {
     }
 }
 
-/// As servers do with connections that are idle for too long, and with those of a user who is deleted.
+/// Servers close connections that have been idle for too long, and those of a deleted user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_ended_while_it_was_idle_is_used_by_nobody() {
+async fn connection_closed_while_idle_is_not_reused() {
     let (upstream, proxy) = front(Kind::any()).await;
     let mut clients = clients(&proxy, 3).await;
     let mut control = ByteClient::connect(upstream.address()).await;
@@ -276,13 +278,13 @@ async fn a_connection_that_ended_while_it_was_idle_is_used_by_nobody() {
         let killed = control.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
         assert!(matches!(killed, Value::Integer(0..)), "{killed:?}");
     }
-    // A command that crosses the end on its way is lost with it, as it is without a proxy.
+    // A command that races with the close is lost, as it would be without a proxy.
     assert!(ended <= 10, "{ended} of 300 commands went where nobody was");
 }
 
-/// Some servers end the connection at what others do not mind.
+/// Some servers close the connection on malformed input that others tolerate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_is_written_carelessly_ends_no_other_client() {
+async fn malformed_request_closes_no_other_client() {
     for kind in Kind::all() {
         let (_upstream, proxy) = front(*kind).await;
         let mut other = proxy.connect().await;
@@ -298,7 +300,7 @@ async fn a_request_that_is_written_carelessly_ends_no_other_client() {
     }
 }
 
-/// `WAIT` looks at its own connection, and the client has written over another.
+/// `WAIT` only covers writes made on its own connection, but the client has written over a different one.
 #[tokio::test]
 async fn wait_covers_what_was_written_over_any_connection() {
     for kind in Kind::all() {
@@ -331,7 +333,7 @@ async fn wait_never_counts_a_replica_that_lacks_the_write() {
         let (upstream, proxy) = front(kind).await;
         let mut replica = Server::start(kind, ServerOptions::default()).await;
         replica.replicate(&upstream).await;
-        // Each of them writes over a shared connection, and then moves to one that has written nothing.
+        // Each client writes over a shared connection, and then moves to one that has written nothing.
         let mut clients = clients(&proxy, 4).await;
         replica.pause();
         for client in &mut clients {
@@ -355,7 +357,7 @@ async fn wait_never_counts_a_replica_that_lacks_the_write() {
         let reply = clients[3].read_reply().await;
         assert!(reply.is_error_with("ERR with upstream_sharing, WAIT"), "{reply:?}");
 
-        // A client that has only ever had one connection needs no mark.
+        // A client that has only ever used one connection needs no extra write from the proxy to mark its offset.
         let mut client = proxy.connect().await;
         client.send_raw(pipeline(&[&["WATCH", "b"], &["SET", "a", "1"], &["MULTI"], wait, &["EXEC"]])).await;
         assert_eq!(client.read_replies(5).await[4], Value::Array(vec![Value::Integer(0)]));
@@ -374,7 +376,7 @@ async fn waitaof_covers_what_was_written_over_any_connection() {
         let synced = |count| Value::Array(vec![Value::Integer(count), Value::Integer(0)]);
         let mut client = proxy.connect().await;
         client.call(&["SET", "a", "1"]).await;
-        // The mark that is enough for WAIT is not enough for WAITAOF.
+        // The write with which the proxy marks the offset for WAIT is not sufficient for WAITAOF.
         assert_eq!(client.call(&["WAIT", "0", "0"]).await, Value::Integer(0));
         assert_eq!(client.call(&["WAITAOF", "1", "0", "10"]).await, synced(0), "the server never syncs");
         upstream.command(&["CONFIG", "SET", "appendfsync", "everysec"]).await;
@@ -392,7 +394,8 @@ async fn waitaof_covers_what_was_written_over_any_connection() {
     }
 }
 
-/// On a busy machine connecting may take longer than others wait for it. Then they have waited, which shows as well.
+/// On a busy machine, connecting may take longer than `MOVE_PATIENCE`, the time for which other clients are held back.
+/// The test therefore also passes if the other client was delayed that long.
 #[tokio::test]
 async fn a_client_that_has_to_connect_first_is_not_overtaken() {
     type Words<'a> = &'a [&'a str];
@@ -420,7 +423,7 @@ async fn a_client_that_has_to_connect_first_is_not_overtaken() {
     }
 }
 
-/// The commands that `monitor` shows, without quotes, up to the first for which `is_last` holds.
+/// Returns the commands that `monitor` shows, without quotes, up to and including the first that matches `is_last`.
 async fn shown(monitor: &mut ByteClient, mut is_last: impl FnMut(&str) -> bool) -> Vec<String> {
     let mut commands = Vec::new();
     loop {
@@ -442,7 +445,7 @@ async fn monitor_shows_the_commands_of_clients_and_no_others() {
         let (mut direct, mut monitor) = (ByteClient::connect(upstream.address()).await, proxy.connect().await);
         assert_eq!(direct.call(&["MONITOR"]).await, Value::ok());
         assert_eq!(monitor.call(&["MONITOR"]).await, Value::ok());
-        // Among them the very words that the proxy uses.
+        // Includes commands identical to those that the proxy itself sends.
         let sent = [
             "AUTH app secret",
             "HELLO 3",
@@ -463,7 +466,7 @@ async fn monitor_shows_the_commands_of_clients_and_no_others() {
         }
         let all = shown(&mut direct, |command| command == "GET a").await;
         assert!(all.iter().any(|command| command == "CLIENT ID"), "the server itself hides nothing: {all:?}");
-        // The looks for a restart, which come by the clock.
+        // Wait for the proxy's periodic restart probes.
         shown(&mut direct, |command| command == "INFO server").await;
         shown(&mut direct, |command| command == "ECHO redlock-proxy").await;
         client.call(&["GET", "last"]).await;

@@ -1,4 +1,4 @@
-//! What the proxy answers itself does not wait for the upstream: neither for one that has no room, nor for one that says nothing.
+//! Commands that the proxy answers itself do not wait for the upstream, whether that is at its client limit or silent.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ async fn known(proxy: &Proxy) {
     eventually(async || proxy.info("upstream").await.as_deref() == Some("up"), "the upstream to be known").await;
 }
 
-/// The proxy's own answers, on a connection that is new, and on one that has said who it is.
+/// Asserts that the proxy answers its own commands, on a new connection with and without a handshake.
 async fn answers_by_itself(proxy: &Proxy) {
     for greeting in [&[][..], &[&["HELLO", "3"][..], &["CLIENT", "SETNAME", "worker"], &["SELECT", "0"]]] {
         let mut client = proxy.connect().await;
@@ -28,7 +28,7 @@ async fn answers_by_itself(proxy: &Proxy) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_upstream_holds_no_lock_up() {
+async fn a_full_upstream_delays_no_lock() {
     for &kind in Kind::all() {
         let upstream = Server::start(kind, ServerOptions::default()).await;
         let proxy = proxy_before(kind, &upstream.address()).await;
@@ -36,12 +36,12 @@ async fn a_full_upstream_holds_no_lock_up() {
         known(&proxy).await;
         let mut operator = upstream.connect().await;
         assert_eq!(operator.call(&["CONFIG", "SET", "maxclients", "1"]).await, Value::ok());
-        // Before the proxy has found out, and behind that.
+        // Check both before and after the proxy notices.
         answers_by_itself(&proxy).await;
         operator.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
         eventually(async || proxy.info("upstream").await.as_deref() == Some("down"), "the proxy to find out").await;
         answers_by_itself(&proxy).await;
-        // Who needs the upstream is served as soon as that has room.
+        // Relayed commands are served as soon as the upstream accepts connections again.
         assert!(!is_served(&proxy).await, "{kind}");
         assert_eq!(operator.call(&["CONFIG", "SET", "maxclients", "100"]).await, Value::ok());
         eventually(async || is_served(&proxy).await, "the upstream to have room again").await;
@@ -54,9 +54,9 @@ async fn is_served(proxy: &Proxy) -> bool {
     matches!(client.try_read_reply().await, Ok(Value::NullBulk))
 }
 
-/// An answer that the proxy waited for would come after a minute, which no test waits for.
+/// If the proxy waited for the upstream, its reply would take a minute, which exceeds the test's timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_upstream_holds_no_lock_up() {
+async fn a_silent_upstream_delays_no_lock() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
         let primaries = shared(kind, 3).await;
@@ -80,9 +80,9 @@ async fn a_silent_upstream_holds_no_lock_up() {
     }
 }
 
-/// As every client library does, which says who it is before all else.
+/// Includes the handshake that every client library sends first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_connects_to_a_silent_upstream_may_lock() {
+async fn new_client_may_lock_while_the_upstream_is_silent() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
         let proxy = proxy_before(kind, &upstream.address()).await;
@@ -94,9 +94,10 @@ async fn who_connects_to_a_silent_upstream_may_lock() {
     }
 }
 
-/// The first client finds out that the upstream is silent; the second comes when that is known.
+/// The first client makes the proxy discover that the upstream is silent; the later ones connect when that is already
+/// known.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_behind_one_that_did_not_wait_for_the_upstream_waits() {
+async fn relayed_command_after_a_local_reply_awaits_the_upstream() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
         let proxy = proxy_before(kind, &upstream.address()).await;
@@ -118,9 +119,9 @@ async fn a_command_behind_one_that_did_not_wait_for_the_upstream_waits() {
     }
 }
 
-/// It answers the first question on each connection with an error of its own, and ends the connection at the second.
+/// On each connection, the upstream answers the first probe with a nonstandard error and closes at the second.
 #[tokio::test]
-async fn who_may_lock_is_not_asked_for_ever() {
+async fn authorization_probe_is_not_retried_forever() {
     let upstream = ScriptedNode::start();
     let mut asked = HashSet::new();
     upstream.on_call("ECHO", move |question| {

@@ -1,4 +1,5 @@
-//! Nothing waits for ever: neither for a client that is gone, nor for an upstream that does not say what it should.
+//! The proxy never waits indefinitely, neither for a client that is gone nor for an upstream that does not reply as
+//! expected.
 
 use std::fs;
 
@@ -8,14 +9,15 @@ use tokio::net::TcpListener;
 
 use super::{Front, LONG, PROXY, granted, pipeline, sharing};
 
-/// How many descriptors the proxy holds.
+/// Returns the number of file descriptors that the proxy has open.
 fn descriptors(proxy: &Proxy) -> usize {
     fs::read_dir(format!("/proc/{}/fd", proxy.id())).expect("the proxy runs").count()
 }
 
-/// Clients that send this and go, one way or the other, leave nothing behind in the proxy.
+/// Asserts that clients that send `sent` and then disconnect (with a reset if `resets`) leak no descriptors in the
+/// proxy.
 async fn leaves_nothing_behind(front: &Front, sent: &[u8], resets: bool) {
-    // Whoever asks is one.
+    // The connection that queries the counter counts as one.
     eventually(async || front.proxy.counter("connected_clients").await == 1, "the harness' connections to be closed")
         .await;
     let before = descriptors(&front.proxy);
@@ -25,7 +27,8 @@ async fn leaves_nothing_behind(front: &Front, sent: &[u8], resets: bool) {
         client.send_raw(sent).await;
         clients.push(client);
     }
-    // Two for each, the client's connection and, unless that is shared, the upstream's; that of who asked may have gone.
+    // Two per client: its own connection and, unless shared, one to the upstream. The threshold is lower because the
+    // connection that queried the counter may have closed since.
     let taken = if sharing() { 15 } else { 30 };
     eventually(async || descriptors(&front.proxy) >= before + taken, "the proxy to have taken them in").await;
     for client in clients {
@@ -36,7 +39,7 @@ async fn leaves_nothing_behind(front: &Front, sent: &[u8], resets: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_ends_in_the_middle_of_a_request_is_not_kept() {
+async fn client_that_disconnects_mid_request_is_freed() {
     let front = Front::start(Kind::any()).await;
     for resets in [false, true] {
         leaves_nothing_behind(&front, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000\r\nabc", resets).await;
@@ -44,10 +47,10 @@ async fn a_client_that_ends_in_the_middle_of_a_request_is_not_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disconnect_behind_a_blocked_command_frees_the_client() {
+async fn disconnect_after_a_blocked_command_frees_the_client() {
     let front = Front::start(Kind::any()).await;
     let few = pipeline(&[&["BLPOP", "nothing", "0"], &["RLOCK", "behind", LONG]]);
-    // More than is read while nothing of it can be run.
+    // More than the proxy reads ahead while it cannot execute anything.
     let many = [few.clone(), b"PING\r\n".repeat(40_000)].concat();
     for resets in [false, true] {
         leaves_nothing_behind(&front, &few, resets).await;
@@ -57,7 +60,7 @@ async fn disconnect_behind_a_blocked_command_frees_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_waited_and_is_gone_takes_nothing() {
+async fn disconnected_blpop_client_consumes_no_element() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
         let mut waiting = front.proxy.connect().await;
@@ -84,7 +87,7 @@ async fn refused_reset_does_not_bypass_the_password() {
     assert!(client.read_reply().await.is_error());
     granted(&client.read_reply().await);
     upstream.kill();
-    // A holder that shares goes on: its password can be said again.
+    // With sharing, a lock holder stays connected, because the proxy can replay its AUTH.
     if !sharing() {
         client.expect_eof().await;
     }
@@ -121,11 +124,12 @@ async fn silent_upstream_delays_the_first_lock_only_briefly() {
     let mut front = Front::start(Kind::any()).await;
     eventually(async || front.proxy.info("upstream").await.as_deref() == Some("up"), "it to be known").await;
     let mut client = front.proxy.connect().await;
-    // A connection that no lock command has opened: nothing is known of it but that it answers.
+    // A relayed command opens the upstream connection, so the proxy has not yet checked its authorization for locks.
     assert_eq!(client.call(&["SET", "a", "1"]).await, Value::ok());
     front.upstream.pause();
     let token = granted(&client.call(&["RLOCK", "stops", LONG]).await);
-    // It is slow, not away: the connection goes on, and what was asked for the lock's sake is heard of by nobody.
+    // The upstream is slow, not down: the connection stays open, and the reply to the proxy's probe never reaches the
+    // client.
     assert_eq!(client.call(&["RUNLOCK", "stops", &token]).await, Value::Integer(1));
     client.send_raw("GET a\r\nECHO on\r\n").await;
     front.upstream.resume();
@@ -135,7 +139,7 @@ async fn silent_upstream_delays_the_first_lock_only_briefly() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_reply_skip_neither_delays_nor_shifts_replies() {
-    // Dragonfly does not switch replies off.
+    // Dragonfly does not support CLIENT REPLY.
     for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
         let front = Front::start(kind).await;
         let mut client = front.proxy.connect().await;
@@ -155,7 +159,8 @@ async fn client_reply_skip_neither_delays_nor_shifts_replies() {
         assert!(client.read_reply().await.is_error());
         granted(&client.read_reply().await);
 
-        // Whether EXEC switches replies off, or nothing does, is the server's matter; nobody sees a barrier.
+        // It depends on the server whether EXEC switches replies off. Either way, the client never sees the reply to
+        // the proxy's barrier command.
         let mut client = front.proxy.connect().await;
         client.send_raw("MULTI\r\nCLIENT REPLY OFF\r\nEXEC\r\nRLOCK off 60000\r\n").await;
         client.shutdown_write().await;

@@ -1,8 +1,7 @@
-//! Scripts of what clients do: each data type, each mode of a connection, each way of waiting.
+//! Scripts of typical client traffic: every data type, every connection mode, and the blocking commands.
 //!
-//! Nothing in here may answer differently the second time: no times, no ids, no order that a hash decides. Where
-//! servers differ from each other, in what they know or how they say no, a script needs no care: each is compared with
-//! itself.
+//! Replies must be deterministic: no timestamps, no ids, no hash-dependent ordering. Differences between server kinds
+//! (supported commands, error texts) do not matter, because each kind is only compared with itself.
 
 use super::script::{A, B, C, Script};
 
@@ -165,7 +164,7 @@ fn messages() -> Vec<Script> {
             .on(A, "UNSUBSCRIBE; GET k; UNSUBSCRIBE; PUNSUBSCRIBE"),
         Script::new("a subscription to patterns")
             .expecting(3, A, "PSUBSCRIBE a* *z; SUBSCRIBE q")
-            // One pattern for each: which of two is first, a hash decides.
+            // Each message matches one pattern: with two matches, the delivery order would depend on a hash.
             .on(B, "PUBLISH ax one; PUBLISH bz two; PUBLISH q three")
             .hear(3, A)
             .on(A, "PUNSUBSCRIBE a*; PUNSUBSCRIBE none; PUNSUBSCRIBE *z; UNSUBSCRIBE q; SET k v"),
@@ -204,7 +203,8 @@ fn messages() -> Vec<Script> {
     ]
 }
 
-/// A client that waits is seen to wait before it gets what it waits for: two connections have no order of their own.
+/// Blocking commands. Two connections are not ordered relative to each other, so each script waits until the client is
+/// blocked before it sends the command that unblocks it.
 fn waiting() -> Vec<Script> {
     vec![
         Script::new("BLPOP that is served at once").on(B, "RPUSH l a b").on(A, "BLPOP none l 0; BRPOP l 0"),
@@ -344,7 +344,7 @@ fn protocols() -> Vec<Script> {
 }
 
 fn scripting() -> Vec<Script> {
-    // LIBRARY is one word: its lines are parted by what Lua takes for a space.
+    // The quotes make `LIBRARY` a single argument, including its line break.
     const LIBRARY: &str = "'#!lua name=lib\nredis.register_function(\"add\", function(keys, args) return redis.call(\"INCRBY\", keys[1], args[1]) end)'";
     let nested = "local t = {1} for i = 1, tonumber(ARGV[1]) do t = {t, i} end return t";
     vec![

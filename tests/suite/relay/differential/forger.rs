@@ -1,5 +1,5 @@
-//! A relay between two connections that changes what it passes on, which the differ must notice; or only how it comes, which the
-//! proxy must not.
+//! A TCP relay that tampers with replies. It either corrupts them, which the differential test must detect, or only
+//! fragments them, which must not affect the proxy.
 
 use std::io;
 
@@ -8,26 +8,26 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
-/// What it does to the replies of a connection.
+/// How the relay alters the replies of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Forgery {
-    /// Nothing.
+    /// Forwards unchanged.
     None,
-    /// Nothing; but each byte is written by itself.
+    /// Forwards unchanged, one byte per write.
     Singly,
-    /// One bit of the byte at this place is another.
+    /// Flips one bit of the byte at this offset.
     Flip(usize),
-    /// The byte at this place is missing.
+    /// Drops the byte at this offset.
     Drop(usize),
-    /// A byte more behind that place.
+    /// Inserts an extra byte at this offset.
     Insert(usize),
-    /// The stream ends there.
+    /// Truncates the stream at this offset.
     EndAt(usize),
-    /// The connection is reset where it should end.
+    /// Resets the connection instead of closing it cleanly.
     Reset,
 }
 
-/// A running forger; dropping it ends it.
+/// A running tampering relay. It stops accepting connections when dropped.
 pub(super) struct Forger {
     address: String,
     accepting: AbortHandle,

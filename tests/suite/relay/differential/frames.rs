@@ -1,22 +1,22 @@
-//! Counts the replies in a stream that comes in pieces.
+//! Incremental counter of the RESP replies in a byte stream.
 //!
-//! The differ must know when a server has answered, in streams of any size; what was answered it compares as bytes. So
-//! this counts and keeps nothing. A line that is no RESP counts as a reply of its own: its sender has lost the thread,
-//! and waiting for more would hide that.
+//! The differential test needs to know when a server has replied, for streams of any size. It compares the content as
+//! raw bytes, so the counter stores no values. A line that is not valid RESP counts as one reply: the sender is out of
+//! sync, and waiting for more bytes would hide that.
 
 #[derive(Debug, Default)]
 pub(super) struct Frames {
     complete: usize,
-    /// The line that has begun.
+    /// The incomplete current line.
     line: Vec<u8>,
-    /// Bytes left of a body, its line end among them.
+    /// Remaining bytes of the current bulk body, including its CRLF.
     body: usize,
-    /// How many values each open aggregate still lacks.
+    /// Number of elements still missing from each open aggregate.
     open: Vec<usize>,
 }
 
 impl Frames {
-    /// Takes the next bytes; says how many replies there have been.
+    /// Consumes the next bytes and returns the total number of complete replies so far.
     pub(super) fn push(&mut self, mut bytes: &[u8]) -> usize {
         while let Some(&byte) = bytes.first() {
             if self.body > 0 {
@@ -44,7 +44,7 @@ impl Frames {
             (b'$' | b'!' | b'=', Some(length)) => self.body = length + 2,
             (b'*' | b'~' | b'>', Some(length @ 1..)) => self.open.push(length),
             (b'%', Some(length @ 1..)) => self.open.push(2 * length),
-            // The value that the attributes belong to comes behind them.
+            // Attributes are followed by the value that they annotate.
             (b'|', Some(length)) => self.open.push(2 * length + 1),
             _ => self.value_ends(),
         }

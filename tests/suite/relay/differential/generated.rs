@@ -1,15 +1,15 @@
-//! Scripts that nobody thought of: one pipeline drawn from a seed, the stream ended right behind it.
+//! Randomly generated scripts: one pipeline derived from a seed, followed immediately by a half-close.
 //!
-//! What is drawn mixes modes on purpose (transactions, subscriptions, protocols, replies switched off, resets) with commands that are
-//! right, wrong and unknown, as arrays and inline. Only what would answer differently the second time, or wait for somebody, is
-//! left out; and what is said stays small, since a server drops what it has not yet written when it sees the stream end.
+//! The generator deliberately mixes connection modes (transactions, subscriptions, protocol versions, `CLIENT REPLY`,
+//! resets) with valid, invalid and unknown commands, both as arrays and inline. It omits only commands that are
+//! nondeterministic or that block. Payloads stay small, because a server discards unwritten replies when it reads EOF.
 
 use support::resp::encode_command;
 
 use super::script::{A, Script};
 use crate::common::Random;
 
-/// Commands in one pipeline.
+/// Number of commands in one pipeline.
 const LENGTH: usize = 120;
 
 pub(super) fn script(seed: u64) -> Script {
@@ -37,7 +37,7 @@ fn command(random: &mut Random) -> Vec<u8> {
 }
 
 fn ordinary(random: &mut Random) -> Vec<Vec<u8>> {
-    // A key each for most types, so that commands often find what they expect and now and then something else.
+    // Few keys, about one per type, so that commands often find the type they expect and sometimes another.
     let key = random.pick(&[&b"s"[..], b"n", b"l", b"h", b"z", b"", b"\r\n"]).to_vec();
     let value = value(random);
     let words: &[&[u8]] = match random.below(24) {

@@ -1,7 +1,7 @@
-//! Bytes that are no commands. The server says what is wrong and closes; the proxy adds nothing and takes nothing away.
+//! Malformed requests. The server replies with an error and closes; the proxy must relay exactly that.
 //!
-//! The byte at fault is the last one sent, so that the server has read everything when it closes: then its close is an orderly one
-//! in every run. Where more follows it is said to ([`Script::behind_the_end`]).
+//! The offending byte is the last one sent, so the server has read all input when it closes, and the close is clean in
+//! every run. Scripts that send more are marked with [`Script::behind_the_end`].
 
 use super::script::{A, B, Script};
 
@@ -35,7 +35,7 @@ pub(super) fn all() -> Vec<Script> {
             .on(B, "PUBLISH c x"),
     );
     scripts.push(Script::new("what is wrong in RESP3").masked().on(A, "HELLO 3").raw(A, *b"*x\r\n", 1).closed(A));
-    // Not wrong to every server: quotes that end inside of a word, and what stands where an argument's line end belongs.
+    // Only some servers reject these: a closing quote inside a word, and other bytes in place of an argument's CRLF.
     scripts.push(Script::new("quotes that end inside of a word").raw(A, *b"SET k 'abc'd\r\n", 1));
     scripts.push(
         Script::new("no line end behind an argument")
@@ -71,7 +71,7 @@ fn wrong() -> Vec<(&'static str, Vec<u8>)> {
     wrong.iter().map(|(name, bytes)| (*name, bytes.to_vec())).collect()
 }
 
-/// Lines without an end: each is refused at the byte that makes it too long.
+/// Unterminated lines: each is rejected at the byte that exceeds the length limit.
 fn long() -> Vec<Script> {
     const LONGEST: usize = 64 * 1024;
     let line = |begin: &[u8], length: usize| [begin, &vec![b'1'; length - begin.len()]].concat();

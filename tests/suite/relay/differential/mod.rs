@@ -1,12 +1,13 @@
-//! Byte for byte: a client gets through the proxy what the server would have sent it directly.
+//! Differential test: through the proxy, a client receives byte for byte what the server would have sent it directly.
 //!
-//! The same [`script`]s are [`player`]ed to a server and, through the proxy, to a second one that was started in the
-//! same way; then the streams are compared, every byte of every connection, and how each ended. Scripts are of four
-//! kinds: what clients do ([`corpus`]), what some in fact did ([`recorded`]), what none should do ([`malformed`]) and
-//! what nobody thought of ([`generated`]). They are sent whole, one byte at a time and in pieces drawn from a seed; and
-//! once with the server's replies coming in single bytes.
+//! The [`player`] runs each [`script`] against a server, and through the proxy against a second, identically started
+//! server. Every byte of every connection is then compared, as is the way each connection ended. There are four kinds
+//! of scripts: typical traffic ([`corpus`]), traffic captured from real clients ([`recorded`]), invalid input
+//! ([`malformed`]) and random pipelines ([`generated`]). They are sent whole, one byte at a time, and in random chunks;
+//! one more run delivers the server's replies one byte at a time.
 //!
-//! The differ is itself tested: a [`forger`] that changes one bit is noticed, and a plain relay of bytes is not.
+//! The comparison is itself tested: it detects a [`forger`] that flips one bit, and finds no difference for a plain
+//! relay.
 
 use futures_util::future::join_all;
 use support::{Kind, Proxy, ProxyOptions, Server, ServerOptions};
@@ -26,14 +27,15 @@ use script::{A, B, Script};
 
 use super::{PROXY, options, shared};
 
-/// Longer scripts are not sent one byte at a time.
+/// Maximum size in bytes of a script that is also sent one byte at a time.
 const SHORT: usize = 1500;
 
-/// The megabytes that a value of a server's own making has.
+/// Size in bytes of the large test values.
 const LARGE: usize = 64 * 1024 * 1024;
 
-/// The proxy answers a greeting itself when the server is slow, and a busy machine must not make it seem so.
-/// Less than `PATIENCE`, since a client whose replies cannot be counted is let go only after this time.
+/// Options with a long connect timeout. The proxy answers the handshake itself when the server is slow, and a busy
+/// machine must not trigger that. The timeout is below `PATIENCE`, because a client whose replies cannot be counted is
+/// only closed once it has elapsed.
 async fn patient(kind: Kind, upstream: &str) -> ProxyOptions {
     options(shared(kind, 3).await.addresses(), upstream).set("connect_timeout_ms", 10_000)
 }
@@ -42,7 +44,7 @@ async fn proxy_before(kind: Kind, upstream: &str) -> Proxy {
     Proxy::start(PROXY, patient(kind, upstream).await).await
 }
 
-/// Two servers started alike, and the proxy in front of the second.
+/// Two identically started servers, with the proxy in front of the second.
 struct Twins {
     direct: Server,
     behind: Server,
@@ -65,7 +67,7 @@ impl Twins {
         play(script, &self.direct.address(), &self.direct, Cut::Whole).await.unwrap_or_else(|hung| panic!("{hung}"))
     }
 
-    /// Notes it when the script is answered otherwise through the proxy.
+    /// Runs `script` through the proxy and appends to `differences` if the result differs from `reference`.
     async fn compare(&self, script: &Script, reference: &Transcript, cut: Cut, differences: &mut Vec<String>) {
         let found = play(script, &self.proxy.address(), &self.behind, cut).await;
         differences
@@ -82,13 +84,13 @@ fn compared(script: &Script, reference: &Transcript, found: Result<Transcript, S
     Some(format!("\"{}\", {cut:?}: {what}", script.name))
 }
 
-/// All of them are shown: what they have in common is often the cause.
+/// Asserts that there are no differences. Prints all of them, since what they have in common often reveals the cause.
 #[track_caller]
 fn none(differences: &[String]) {
     assert!(differences.is_empty(), "{} differences:\n{}", differences.len(), differences.join("\n"));
 }
 
-/// A server that also shows the types of RESP3 which no ordinary command makes.
+/// Server options that enable DEBUG, which can produce the RESP3 types that no ordinary command returns.
 fn talkative(kind: Kind) -> ServerOptions {
     let arguments = match kind {
         Kind::Dragonfly => Vec::new(),
@@ -97,7 +99,7 @@ fn talkative(kind: Kind) -> ServerOptions {
     ServerOptions { arguments, ..ServerOptions::default() }
 }
 
-/// Kinds side by side: most of the time is spent waiting.
+/// Runs `test` for all server kinds concurrently, since most of the time is spent waiting.
 async fn every_kind<F: Future<Output = ()>>(test: impl Fn(Kind) -> F) {
     join_all(Kind::all().iter().map(|&kind| test(kind))).await;
 }
@@ -127,12 +129,12 @@ async fn compare_all(kind: Kind, scripts: &[Script], seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_do_is_answered_as_by_the_server_itself() {
+async fn typical_traffic_is_answered_as_by_the_server() {
     every_kind(|kind| async move { compare_all(kind, &[corpus::all(), recorded::all()].concat(), 11).await }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_requests_get_the_servers_own_errors_and_its_end() {
+async fn malformed_requests_get_the_servers_error_and_close() {
     every_kind(|kind| async move { compare_all(kind, &malformed::all(), 12).await }).await;
 }
 
@@ -153,9 +155,9 @@ async fn generated_pipelines_are_answered_as_by_the_server() {
     .await;
 }
 
-/// The proxy then looks at the keys of every request.
+/// With `adopt` set, the proxy inspects the keys of every request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_some_keys_are_adopted_all_others_pass_unchanged() {
+async fn keys_that_are_not_adopted_pass_unchanged() {
     let adopting = async |kind: Kind, upstream: &str| {
         Proxy::start(PROXY, patient(kind, upstream).await.set("adopt", "adopted:*")).await
     };
@@ -174,12 +176,12 @@ async fn where_some_keys_are_adopted_all_others_pass_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_with_a_password_asks_for_it_through_the_proxy() {
+async fn password_authentication_behaves_as_on_the_server() {
     let scripts = [
         Script::new("no password").masked().on(A, "GET k; PING; HELLO; HELLO 3; NONSENSE; GET; MULTI; RESET; SUBSCRIBE c; AUTH; QUIT").closed(A),
         Script::new("passwords, right and wrong").masked().on(A, "AUTH wrong; AUTH nobody secret; AUTH secret; SET k v; AUTH wrong; GET k; RESET; GET k; AUTH default secret; GET k"),
         Script::new("a password in HELLO").masked().on(A, "HELLO 3 AUTH default wrong; HELLO 3 AUTH default secret SETNAME me; GET none; CLIENT GETNAME; RESET; GET k"),
-        // Whose a request is, its name says: until that has come the proxy keeps what there is.
+        // Requests are routed by command name, so the proxy buffers a request until its name has arrived.
         Script::new("too many arguments before it").behind_the_end().raw(A, *b"*11\r\n$3\r\nDEL\r\n", 1).closed(A),
         Script::new("too long an argument before it").raw(A, *b"*2\r\n$4\r\nECHO\r\n$16385\r\n", 1).closed(A),
         Script::new("many arguments behind it").on(A, "AUTH secret; DEL 1 2 3 4 5 6 7 8 9 10 11 12"),
@@ -200,7 +202,7 @@ async fn a_server_with_a_password_asks_for_it_through_the_proxy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_of_64_megabytes_pass_unchanged() {
-    // Bytes that look like replies and commands, at no regular distance.
+    // Bytes that look like replies and commands, with a period that is not aligned to buffer sizes.
     let value: Vec<u8> = b"*1\r\n$4\r\nPING\r\n+OK\r\n-ERR \0\xff".iter().copied().cycle().take(LARGE).collect();
     let scripts = [
         Script::new("SET and GET").call(A, &[b"SET", b"k", &value[..]]).on(A, "STRLEN k; GET k; PING"),
@@ -228,7 +230,7 @@ async fn the_differ_notices_what_a_relay_changes() {
     let options = talkative(Kind::any());
     let (direct, behind) =
         (Server::start(Kind::any(), options.clone()).await, Server::start(Kind::any(), options).await);
-    // Nothing is waited for, so that what a relay keeps back shows at the end of the stream.
+    // Wait for no replies, so that bytes withheld by the relay show up as a difference and not as a timeout.
     let script = Script::new("a few commands").expecting(0, A, "SET k v; GET k; MULTI; GET k; EXEC; PING");
     let reference = play(&script, &direct.address(), &direct, Cut::Whole).await.expect("every reply comes");
     let last = reference.0[0].bytes.len() - 1;
@@ -252,10 +254,9 @@ async fn the_differ_notices_what_a_relay_changes() {
     assert_eq!(compared(&script, &reference, found, Cut::Whole), None);
 }
 
-/// So that a difference is the proxy's: no script answers differently the second time, whatever the pieces it is sent
-/// in.
+/// Checks that the scripts are deterministic however they are chunked, so that any difference is caused by the proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_differ_finds_nothing_where_bytes_are_only_passed_on() {
+async fn the_differ_finds_no_difference_for_a_plain_relay() {
     every_kind(|kind| async move {
         let (direct, behind) = (Server::start(kind, talkative(kind)).await, Server::start(kind, talkative(kind)).await);
         let relay = Forger::start(behind.address(), Forgery::None).await;

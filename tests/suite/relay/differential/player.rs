@@ -1,4 +1,4 @@
-//! Plays a script and keeps every byte that comes back, connection by connection, and how each stream ended.
+//! Runs a script and records, for each connection, every byte received and how the stream ended.
 
 use std::fmt;
 use std::io;
@@ -17,14 +17,14 @@ use super::frames::Frames;
 use super::script::{Script, Step};
 use crate::common::Random;
 
-/// How what is sent is cut into writes.
+/// How outgoing bytes are split into writes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Cut {
-    /// Each step in one piece.
+    /// One write per step.
     Whole,
     /// One byte at a time.
     Bytes,
-    /// Pieces whose lengths are drawn from this seed.
+    /// Chunks of random length, generated from this seed.
     Random(u64),
 }
 
@@ -35,21 +35,20 @@ pub(super) enum End {
     Reset,
 }
 
-/// All that one connection received.
+/// Everything that one connection received.
 #[derive(PartialEq, Eq)]
 pub(super) struct Heard {
     pub(super) bytes: Vec<u8>,
     pub(super) end: End,
 }
 
-/// All that a script received, by connection.
+/// Everything that a script received, by connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Transcript(pub(super) Vec<Heard>);
 
-/// Plays `script` to `address`, behind which is `server`; a server that has not to be fresh is emptied before.
+/// Clears `server`, then runs `script` against `address`, which is that server or a proxy in front of it.
 ///
-/// At the end every connection half-closes and is read to its end. It is an error when a reply or the end does not come
-/// at all.
+/// Afterwards every connection is half-closed and read to EOF. Returns an error if a reply or the EOF never arrives.
 pub(super) async fn play(script: &Script, address: &str, server: &Server, cut: Cut) -> Result<Transcript, String> {
     empty(server).await;
     let mut connections = Vec::new();
@@ -82,7 +81,8 @@ pub(super) async fn play(script: &Script, address: &str, server: &Server, cut: C
     Ok(Transcript(heard))
 }
 
-/// As if it had just been started, as far as a script can see. What a server does not know it refuses, and has none of.
+/// Resets the server state that scripts can observe. Errors are ignored: a server that rejects one of these commands
+/// has no such state.
 async fn empty(server: &Server) {
     let mut client = server.connect().await;
     for command in [&["FLUSHALL"][..], &["SCRIPT", "FLUSH"], &["FUNCTION", "FLUSH"], &["CONFIG", "RESETSTAT"]] {
@@ -90,7 +90,7 @@ async fn empty(server: &Server) {
     }
 }
 
-/// Where `other` departs from `reference`; `None` when it does not.
+/// Describes the first difference between `other` and `reference`, or returns `None` if there is none.
 pub(super) fn difference(reference: &Transcript, other: &Transcript, compare_ends: bool) -> Option<String> {
     let pairs = reference.0.iter().zip(&other.0).enumerate();
     for (connection, (expected, found)) in pairs {
@@ -118,7 +118,7 @@ struct Connection {
     progress: watch::Receiver<Progress>,
     heard: Arc<Mutex<Vec<u8>>>,
     listener: JoinHandle<End>,
-    /// Replies that have been waited for.
+    /// Number of replies waited for so far.
     awaited: usize,
 }
 
@@ -131,7 +131,7 @@ struct Progress {
 impl Connection {
     async fn open(address: &str) -> Self {
         let stream = TcpStream::connect(address).await.expect("it accepts connections");
-        // Without this the kernel would join the pieces again.
+        // Otherwise the kernel would coalesce the chunks.
         stream.set_nodelay(true).expect("a socket takes the option");
         let (source, sink) = stream.into_split();
         let (report, progress) = watch::channel(Progress::default());
@@ -144,7 +144,7 @@ impl Connection {
         let Some(sink) = &mut self.sink else { panic!("a script sends nothing behind its half-close") };
         for piece in pieces(bytes, cut) {
             let writing = timeout(PATIENCE, sink.write_all(piece)).await;
-            // A server that has closed takes no more. What it said is what counts.
+            // Writes fail once the server has closed. Only what it sent is compared.
             if writing.expect("what is sent is read").is_err() {
                 return;
             }
@@ -154,7 +154,7 @@ impl Connection {
         }
     }
 
-    /// Waits for so many further replies, or the end.
+    /// Waits for `replies` more replies, or for the end of the stream.
     async fn hear(&mut self, replies: usize, place: impl FnOnce() -> String) -> Result<(), String> {
         let wanted = self.awaited.saturating_add(replies);
         let come = self.progress.wait_for(|progress| progress.has_ended || progress.replies >= wanted);
@@ -168,7 +168,7 @@ impl Connection {
         Err(format!("waited {PATIENCE:?} in vain at {}; last heard: \"{}\"", place(), tail.escape_ascii()))
     }
 
-    /// Dropping a stream's writing half ends that direction.
+    /// Dropping the write half shuts down that direction.
     fn half_close(&mut self) {
         self.sink = None;
     }
@@ -180,7 +180,7 @@ impl Connection {
     }
 }
 
-/// How MONITOR shows the proxy's own looks at the upstream.
+/// The proxy's own probes of the upstream, as MONITOR prints them.
 const LOOKS: [&[u8]; 3] = [b" \"ECHO\" \"redlock-proxy\"\r\n", b" \"ROLE\"\r\n", b" \"INFO\" \"server\"\r\n"];
 
 fn looks_in(bytes: &[u8]) -> usize {
@@ -210,8 +210,8 @@ async fn listen(mut source: OwnedReadHalf, heard: Arc<Mutex<Vec<u8>>>, report: w
     }
 }
 
-/// Long enough for the other side to read a piece before the next one comes, most of the time; shorter than any timer
-/// of tokio's.
+/// Sleeps just long enough that the peer usually reads one chunk before the next arrives. tokio's timers are too coarse
+/// for this.
 pub(super) fn let_it_be_read() {
     std::thread::sleep(Duration::from_micros(10));
 }
@@ -224,8 +224,7 @@ fn pieces(bytes: &[u8], cut: Cut) -> Vec<&[u8]> {
         let length = match cut {
             Cut::Whole => rest.len(),
             Cut::Bytes => 1,
-            // Small against what is sent, so that there are many boundaries, and never so small that there are too
-            // many.
+            // Small relative to the input, to get many boundaries, but scaled with it so that there are never too many.
             Cut::Random(_) => 1 + random.below(16.max(bytes.len() / 50)),
         };
         let (piece, behind) = rest.split_at(length.min(rest.len()));
@@ -235,12 +234,12 @@ fn pieces(bytes: &[u8], cut: Cut) -> Vec<&[u8]> {
     pieces
 }
 
-/// The stream with what cannot be the same twice made alike, and nothing else:
+/// Returns the stream with only its nondeterministic parts normalized:
 ///
-/// * the connection's id in the answer to HELLO: `id` and the number behind it;
-/// * the time and the client's address at the beginning of MONITOR's lines: `+1700000000.123456 [0 127.0.0.1:50000]`;
-/// * the lines that show the proxy's own look at its upstream: there the proxy is one more client, whom MONITOR shows
-///   as it should.
+/// * the connection id in the reply to HELLO: the number that follows `id`;
+/// * the time and client address at the start of MONITOR lines: `+1700000000.123456 [0 127.0.0.1:50000]`;
+/// * the MONITOR lines for the proxy's probes of its upstream, which are removed: to the server the proxy is just
+///   another client, so MONITOR is right to show them.
 fn masked(bytes: &[u8]) -> Vec<u8> {
     const ID: &[u8] = b"$2\r\nid\r\n:";
     let mut masked = Vec::with_capacity(bytes.len());
@@ -267,7 +266,7 @@ fn masked(bytes: &[u8]) -> Vec<u8> {
     masked
 }
 
-/// The database in the head of a line of MONITOR, and what follows that head.
+/// Parses the prefix of a MONITOR line. Returns the database number and the bytes after the prefix.
 fn monitored(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let time = bytes.strip_prefix(b"+")?;
     let digits = time.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
@@ -285,7 +284,7 @@ impl fmt::Debug for Heard {
 }
 
 #[test]
-fn only_ids_and_the_heads_of_monitored_lines_are_masked() {
+fn only_ids_and_monitor_line_prefixes_are_masked() {
     let look = b"+OK\r\n+1.5 [0 127.0.0.1:5] \"ECHO\" \"redlock-proxy\"\r\n+1.5 [0 127.0.0.1:5] \"ROLE\"\r\n+1.5 [0 ";
     assert_eq!(masked(look).escape_ascii().to_string(), b"+OK\r\n+1.5 [0 ".escape_ascii().to_string());
     let heard = b"$2\r\nid\r\n:123\r\n$2\r\nix\r\n:1\r\n+1700.25 [9 127.0.0.1:5]\r\n+17 [0\r\n+12.5\r\n";
@@ -294,7 +293,7 @@ fn only_ids_and_the_heads_of_monitored_lines_are_masked() {
 }
 
 #[test]
-fn pieces_joined_are_what_was_cut() {
+fn pieces_concatenate_to_the_input() {
     let bytes: Vec<u8> = (0..=255).cycle().take(5000).collect();
     for cut in [Cut::Whole, Cut::Bytes, Cut::Random(1), Cut::Random(2)] {
         assert_eq!(pieces(&bytes, cut).concat(), bytes, "{cut:?}");

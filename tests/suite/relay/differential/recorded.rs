@@ -1,8 +1,8 @@
-//! What real clients sent, taken down between them and a server; replayed in one pipeline, with the end of the stream right behind it.
+//! Traffic captured from real clients, replayed as one pipeline that is followed immediately by a half-close.
 //!
-//! Each file is the bytes of one connection as they were: redis-py 8 (its greeting, pipelines with and without MULTI, scripts by digest,
-//! its own lock), ioredis 6, redis-cli 7.0 reading from a pipe (without the COMMAND DOCS it begins with: that answer is the proxy's), and
-//! redis-benchmark with eight commands in a pipeline.
+//! Each file holds the unmodified bytes of one connection: redis-py 8 (handshake, pipelines with and without MULTI,
+//! EVALSHA, its own lock), ioredis 6, redis-cli 7.0 reading from a pipe (without its initial COMMAND DOCS, whose reply
+//! the proxy changes), and redis-benchmark with a pipeline depth of eight.
 
 use super::script::{A, Script};
 

@@ -1,7 +1,7 @@
-//! What is said to a server: bytes on some connections, and what is waited for in between.
+//! Test scripts: bytes to send on one or more connections, and the events to wait for in between.
 //!
-//! A script says when to wait, because two connections of one server have no order but the one that their replies give them. It
-//! waits for *how many* replies have come, never for what they say: what they say is the question.
+//! A script has explicit waits because only replies can order two connections to the same server. It waits for a
+//! *number* of replies, never for their content, since the content is what is under test.
 
 use support::resp::encode_command;
 
@@ -12,15 +12,15 @@ pub(super) const C: usize = 2;
 
 #[derive(Debug, Clone)]
 pub(super) enum Step {
-    /// Bytes, and how many replies to wait for before the next step.
+    /// Sends `bytes`, then waits for `replies` replies.
     Send { connection: usize, bytes: Vec<u8>, replies: usize },
-    /// Further replies, or pushes, for which this connection sends nothing.
+    /// Waits for more replies or pushes without sending anything.
     Hear { connection: usize, replies: usize },
-    /// The server holds so many clients blocked.
+    /// Waits until the server reports this many blocked clients.
     Blocked(usize),
-    /// Ends this direction of the stream.
+    /// Shuts down the write side of the connection.
     HalfClose(usize),
-    /// The server ends the connection.
+    /// Waits until the server closes the connection.
     Closed(usize),
 }
 
@@ -29,10 +29,11 @@ pub(super) struct Script {
     pub(super) name: String,
     pub(super) steps: Vec<Step>,
     pub(super) connections: usize,
-    /// Whether connection ids and MONITOR's times and addresses are made alike (see `player::masked`).
+    /// Whether connection ids and MONITOR's times and addresses are normalized (see `player::masked`).
     pub(super) is_masked: bool,
-    /// Whether bytes stand behind what makes the server close. In one piece they are read with it; in several they may reach a
-    /// closed socket, which answers with a reset: then how the stream ends is the network's luck, and is not compared.
+    /// Whether more bytes follow the request that makes the server close. Sent in one write, they are read along with
+    /// it. Sent in several, they may reach a closed socket and cause a reset, so the way the stream ends depends on
+    /// timing and is not compared.
     pub(super) goes_on_behind_the_end: bool,
 }
 
@@ -41,25 +42,25 @@ impl Script {
         Self { name: name.into(), steps: Vec::new(), connections: 1, is_masked: false, goes_on_behind_the_end: false }
     }
 
-    /// Sends commands in one write and waits for a reply to each. They are written as in redis-cli, with `;` between two of them
-    /// and `'…'` around words that hold spaces.
+    /// Sends commands in one write and waits for a reply to each. The syntax is that of redis-cli, with `;` between
+    /// commands and `'…'` around arguments that contain spaces.
     pub(super) fn on(self, connection: usize, commands: &str) -> Self {
         let commands = parse(commands);
         let replies = commands.len();
         self.raw(connection, encoded(&commands), replies)
     }
 
-    /// The same where there are more replies, or fewer, than commands.
+    /// Like `on`, for commands that do not get exactly one reply each.
     pub(super) fn expecting(self, replies: usize, connection: usize, commands: &str) -> Self {
         self.raw(connection, encoded(&parse(commands)), replies)
     }
 
-    /// One command whose arguments are any bytes.
+    /// Sends one command with binary arguments and waits for its reply.
     pub(super) fn call(self, connection: usize, arguments: &[&[u8]]) -> Self {
         self.raw(connection, encode_command(arguments), 1)
     }
 
-    /// Sends these bytes.
+    /// Sends raw bytes and waits for `replies` replies.
     pub(super) fn raw(self, connection: usize, bytes: impl Into<Vec<u8>>, replies: usize) -> Self {
         self.step(connection, Step::Send { connection, bytes: bytes.into(), replies })
     }
@@ -90,7 +91,7 @@ impl Script {
         self
     }
 
-    /// The bytes of all connections together.
+    /// Returns the total number of bytes sent on all connections.
     pub(super) fn bytes(&self) -> usize {
         let sent = self.steps.iter().map(|step| if let Step::Send { bytes, .. } = step { bytes.len() } else { 0 });
         sent.sum()
