@@ -1,5 +1,5 @@
-//! A balancer between client and proxy: it ends connections in good order while their clients work on, and what it has held
-//! back arrives when its client has gone on elsewhere.
+//! A load balancer between client and proxy. It may close connections cleanly while their clients keep working, and it
+//! may deliver a delayed request after the client has retried elsewhere.
 
 use support::{ByteClient, Direction, Fault, Kind, Proxy, Relay, eventually, unique_key};
 
@@ -8,7 +8,7 @@ use crate::common::{
     releasing_on_close, start,
 };
 
-/// As balancers do with idle connections: nobody may have the lock while its holder counts on it.
+/// Balancers close idle connections. No other client may get the lock while its holder still relies on it.
 #[tokio::test]
 async fn holder_cut_off_by_a_balancer_keeps_its_lock() {
     for &kind in Kind::all() {
@@ -22,14 +22,15 @@ async fn holder_cut_off_by_a_balancer_keeps_its_lock() {
         none_bound(&rig.proxy).await;
         every_primary_holds(&rig.fleet, &key, &lock.token).await;
         assert!(rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await.is_null());
-        // It is back, with its token.
+        // The holder reconnects and uses its token.
         assert!(rig.proxy.command(&["REXTEND", &key, &lock.token, SESSION_TTL]).await.integer() > 0);
         outlive(&rig.fleet[0], SESSION_TTL).await;
         no_primary_holds(&rig.fleet, &key).await;
     }
 }
 
-/// What a client had sent before it gave up and asked elsewhere.
+/// Delays an RLOCK, followed by the commands in `last`, until the client has retried through `other`. Asserts that
+/// delivering them late does not free the lock.
 async fn retried(rig: &Rig, other: &Proxy, last: &[&[&str]]) {
     let balancer = Relay::start(rig.proxy.address());
     for round in 0..10 {
@@ -49,7 +50,7 @@ async fn retried(rig: &Rig, other: &Proxy, last: &[&[&str]]) {
         balancer.set(Direction::ToServer, Fault::Forward);
         eventually(async || balancer.open() == 0, "all of it to be run").await;
         none_bound(&rig.proxy).await;
-        // Whichever grant the records name: their owner counts on one.
+        // Whichever grant the records now carry, the owner relies on the lock.
         for proxy in [&rig.proxy, other] {
             let asked = proxy.command(&["RLOCK", &key, LONGEST_TTL]).await;
             assert!(asked.is_null(), "{asked:?} behind {last:?}, round {round}");

@@ -1,4 +1,4 @@
-//! The end of the connection: a goodbye releases its locks at once, and any other end leaves them to their ttl.
+//! How a session ends: QUIT and RESET release its locks immediately, and any other disconnect leaves them to expire.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::common::{
     outlive, quit, releasing_on_close, start,
 };
 
-/// A client program that waits for what it is to send.
+/// Spawns a redis-cli that reads commands from its stdin.
 fn redis_cli(port: u16) -> Child {
     let mut command = Command::new("redis-cli");
     command.args(["-p", &port.to_string()]).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
     command.spawn().expect("redis-cli is installed: run `make setup`")
 }
 
-/// `session.release_on_close`
+/// Covers `session.release_on_close`.
 #[tokio::test]
 async fn release_on_close_releases_all_locks_at_eof() {
     for &kind in Kind::all() {
@@ -91,14 +91,14 @@ async fn quit_and_reset_release() {
     assert_eq!(client.call(&["RESET"]).await, Value::simple("RESET"));
     no_primary_holds(&rig.fleet, &key).await;
     assert_eq!(rig.proxy.counter("session_released_on_close").await, 2);
-    // The connection goes on, and may hold another.
+    // The connection stays open and can acquire another lock.
     bind(&mut client, &rig.fleet, &key, LONGEST_TTL, &[]).await;
     bound(&rig.proxy, 1).await;
 }
 
-/// RESET comes behind the RLOCKs that were sent before it, however long they take.
+/// RESET takes effect after the RLOCKs sent before it, however long they take.
 #[tokio::test]
-async fn a_reset_releases_what_is_still_being_taken() {
+async fn reset_releases_locks_that_are_still_being_acquired() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let keys: Vec<String> = (0..20).map(|_| unique_key("pipelined")).collect();
     let mut client = rig.proxy.connect().await;
@@ -120,7 +120,7 @@ async fn a_reset_releases_what_is_still_being_taken() {
     bound(&rig.proxy, 1).await;
 }
 
-/// The client has closed before the proxy can write its answer.
+/// The client closes the connection before the proxy can write its reply.
 #[tokio::test]
 async fn a_quit_that_cannot_be_answered_releases_too() {
     for &kind in Kind::all() {
@@ -140,7 +140,7 @@ async fn a_quit_that_cannot_be_answered_releases_too() {
 }
 
 #[tokio::test]
-async fn a_quit_behind_an_rlock_releases_what_that_takes() {
+async fn quit_pipelined_after_rlock_releases_that_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("behind");
     let mut client = rig.proxy.connect().await;
@@ -152,7 +152,7 @@ async fn a_quit_behind_an_rlock_releases_what_that_takes() {
     no_primary_holds(&rig.fleet, &key).await;
 }
 
-/// The client may be alive and count on its validity: renewing stops, and the lock is over with its ttl.
+/// The client may still be alive and rely on its validity, so the proxy only stops renewing and lets the lock expire.
 #[tokio::test]
 async fn broken_connection_leaves_session_locks_to_their_ttl() {
     for &kind in Kind::all() {
@@ -162,12 +162,12 @@ async fn broken_connection_leaves_session_locks_to_their_ttl() {
                 client.reset();
                 None
             },
-            // In good order. Who did that cannot be known.
+            // A clean close. The proxy cannot know whether it came from the client or from a middlebox.
             |client| {
                 drop(client);
                 None
             },
-            // Closed by the proxy: this is no request.
+            // Closed by the proxy, after the malformed request sent below.
             Some,
         ];
         for end in broken {
@@ -188,7 +188,8 @@ async fn broken_connection_leaves_session_locks_to_their_ttl() {
     }
 }
 
-/// Only the use of its token shows that the client knows of it: another grant of its owner may rest on the records.
+/// Only a use of the new token proves that the client received it. Until then, another grant to the same owner may
+/// depend on the records.
 #[tokio::test]
 async fn quit_releases_a_taken_over_lock_whose_token_was_used() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
@@ -205,7 +206,7 @@ async fn quit_releases_a_taken_over_lock_whose_token_was_used() {
         quit(client).await;
         none_bound(&rig.proxy).await;
         if knows {
-            // Records that the take-over did not need keep the former token.
+            // Records that the take-over did not need still carry the previous token.
             eventually(async || rig.fleet.holding(&key).await <= 1, "a quorum to have no record").await;
         } else {
             assert!(rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await.is_null());
@@ -250,9 +251,9 @@ async fn drain_leaves_session_locks_to_their_ttl() {
     granted(&successor.command(&["RLOCK", &stays, LONGEST_TTL, "OWNER", "me"]).await);
 }
 
-/// `limits.idle_timeout_ms`
+/// Covers `limits.idle_timeout_ms`.
 #[tokio::test]
-async fn a_client_that_holds_a_lock_of_its_session_is_not_idle() {
+async fn client_that_holds_a_session_lock_is_not_idle() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.idle_timeout_ms", 1_000)]).await;
     let key = unique_key("idle");
     let mut holder = rig.proxy.connect().await;

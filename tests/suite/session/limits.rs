@@ -1,4 +1,4 @@
-//! How many locks may be bound, and for how long.
+//! Limits on the number and the lifetime of session locks.
 
 use support::resp::encode_command;
 use support::{Kind, Value, eventually, unique_key};
@@ -10,7 +10,7 @@ use crate::common::{
 const FULL: &str = "ERR max number of session locks reached";
 
 #[tokio::test]
-async fn limits_session_locks_bounds_those_of_all_connections() {
+async fn session_locks_are_limited_across_all_connections() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.session_locks", 3)]).await;
     let mut first = rig.proxy.connect().await;
     let mut second = rig.proxy.connect().await;
@@ -28,7 +28,7 @@ async fn limits_session_locks_bounds_those_of_all_connections() {
     granted(&first.call(&["RLOCK", &keys[4], LONGEST_TTL]).await);
     assert_eq!(first.call(&["RUNLOCK", &keys[0], &lock.token]).await, Value::Integer(1));
     bind(&mut first, &rig.fleet, &keys[3], LONGEST_TTL, &[]).await;
-    // What is not granted takes no room.
+    // A refused request takes no slot.
     quit(first).await;
     quit(second).await;
     none_bound(&rig.proxy).await;
@@ -43,7 +43,7 @@ async fn limits_session_locks_bounds_those_of_all_connections() {
 }
 
 #[tokio::test]
-async fn limits_session_locks_per_connection_bounds_those_of_each() {
+async fn session_locks_are_limited_per_connection() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.session_locks_per_connection", 2)]).await;
     for _ in 0..2 {
         let mut client = rig.proxy.connect().await;
@@ -51,7 +51,7 @@ async fn limits_session_locks_per_connection_bounds_those_of_each() {
             bind(&mut client, &rig.fleet, &unique_key("bound"), LONGEST_TTL, &[]).await;
         }
         assert_eq!(client.call(&["RLOCK", &unique_key("bound"), LONGEST_TTL, "SESSION"]).await, Value::error(FULL));
-        // In one pipeline as well.
+        // The limit also holds within one pipeline.
         assert_eq!(client.call(&["RESET"]).await, Value::simple("RESET"));
         let keys: Vec<String> = (0..4).map(|_| unique_key("bound")).collect();
         for key in &keys {
@@ -79,9 +79,9 @@ async fn runlock_frees_a_session_slot_for_the_next_rlock() {
     }
 }
 
-/// `session.max_lifetime_ms`
+/// Covers `session.max_lifetime_ms`.
 #[tokio::test]
-async fn a_lock_is_renewed_for_as_long_as_it_may_be() {
+async fn a_lock_is_renewed_until_its_max_lifetime() {
     let rig = Rig::direct(Kind::any(), 3, &[("session.max_lifetime_ms", 4_000)]).await;
     let key = unique_key("lifetime");
     let mut client = resp3(&rig.proxy).await;
@@ -95,9 +95,9 @@ async fn a_lock_is_renewed_for_as_long_as_it_may_be() {
     assert!(client.call(&["REXTEND", &key, &lock.token, SESSION_TTL]).await.is_null());
 }
 
-/// `session.client_silence_ms`
+/// Covers `session.client_silence_ms`.
 #[tokio::test]
-async fn a_silent_clients_locks_are_renewed_no_more() {
+async fn a_silent_clients_locks_are_no_longer_renewed() {
     let rig = Rig::direct(Kind::any(), 3, &[("session.client_silence_ms", 1_500)]).await;
     let (silent_key, talkative_key) = (unique_key("silent"), unique_key("talkative"));
     let mut silent = rig.proxy.connect().await;
@@ -120,7 +120,7 @@ async fn renewal_resumes_when_a_silent_client_speaks_again() {
     let key = unique_key("paused");
     let mut client = rig.proxy.connect().await;
     bind(&mut client, &rig.fleet, &key, "12000", &[]).await;
-    // Past the first renewal's time, which is put off.
+    // Wait until the first renewal is overdue. It is deferred while the client is silent.
     outlive(&rig.fleet[0], "5000").await;
     assert_eq!(rig.proxy.counter("session_renewals").await, 0);
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));

@@ -1,4 +1,4 @@
-//! A lock that is lost is withdrawn everywhere, and reported in the log without its token. That it stays lost: trap 30.
+//! A lost lock is withdrawn from all primaries and logged without its token. Trap 30 checks that it stays lost.
 
 use support::{Kind, eventually, unique_key};
 

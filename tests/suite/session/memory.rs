@@ -1,4 +1,4 @@
-//! What a held lock takes of the proxy's memory, and that it gives it back.
+//! The proxy's memory use per session lock, and the removal of the locks when their connections end.
 
 use support::resp::encode_command;
 use support::{ByteClient, Kind, Value};
@@ -7,14 +7,13 @@ use crate::common::{LONGEST_TTL, Rig, bound, granted};
 
 const CLIENTS: usize = 20;
 const LOCKS_EACH: usize = 2_000;
-/// As many as a client has under way.
+/// Number of commands that a client has in flight.
 const PIPELINE: usize = 1_000;
 
-/// The most that one may take, in bytes: the name, the token, the lease, its places in the registry and among the timers, and
-/// what an allocator adds to each.
+/// Maximum bytes per lock: name, token, lease, registry and timer entries, and the allocator's overhead for each.
 const MOST: usize = 512;
 
-/// Takes locks by pipelines, for the session or not, and gives their tokens.
+/// Acquires `keys` in pipelines, with the given RLOCK options, and returns the tokens.
 async fn take(client: &mut ByteClient, keys: &[String], options: &[&str]) -> Vec<String> {
     let mut tokens = Vec::new();
     for keys in keys.chunks(PIPELINE) {
@@ -33,7 +32,7 @@ async fn a_held_lock_takes_at_most_half_a_kilobyte() {
         let keys: Vec<String> = (0..LOCKS_EACH).map(|index| format!("memory:{number:04}:{index:08}")).collect();
         clients.push((rig.proxy.connect().await, keys));
     }
-    // Everything but the leases has been there once.
+    // Warm up, so that everything except the leases has been allocated once.
     for (client, keys) in &mut clients {
         let tokens = take(client, keys, &[]).await;
         for (keys, tokens) in keys.chunks(PIPELINE).zip(tokens.chunks(PIPELINE)) {
@@ -54,7 +53,7 @@ async fn a_held_lock_takes_at_most_half_a_kilobyte() {
     println!("{each} bytes for each of {locks} locks");
     assert!(each <= MOST, "{each} bytes for each of {locks} locks");
 
-    // They end with their connections.
+    // The leases end with their connections.
     drop(clients);
     bound(&rig.proxy, 0).await;
 }

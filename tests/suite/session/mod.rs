@@ -1,5 +1,5 @@
-//! Locks that are bound to their client's connection: renewed as long as it lives, released when the client says goodbye, left
-//! to their ttl when the connection ends otherwise.
+//! Locks that are bound to their client's connection: renewed as long as it lives, released when the client says
+//! goodbye, left to their ttl when the connection ends otherwise.
 
 mod balancer;
 mod disconnect;

@@ -1,4 +1,4 @@
-//! SESSION with what else RLOCK and RMLOCK can do: waiting in the queue, several locks, being looked at.
+//! SESSION combined with other features: WAIT, RMLOCK and RINSPECT.
 
 use support::{Kind, Value, eventually, unique_key};
 
@@ -21,7 +21,7 @@ async fn waiter_gets_a_session_lock_when_its_holder_quits() {
     bound(&rig.proxy, 1).await;
     outlive(&rig.fleet[0], SESSION_TTL).await;
     every_primary_holds(&rig.fleet, &key, &lock.token).await;
-    // Nor does a slot stay taken by a client that waited in vain.
+    // A wait that times out does not leak a session slot.
     let mut other = rig.proxy.connect().await;
     assert!(other.call(&["RLOCK", &key, SESSION_TTL, "WAIT", "10", "SESSION"]).await.is_null());
     drop((waiter, other));

@@ -1,7 +1,7 @@
-//! A network that drops every packet: neither end of the connection hears of it, until the proxy's kernel finds that nobody is
-//! there. Then renewing stops, and the lock ends with its ttl.
+//! A network that drops every packet. Neither side notices until the proxy's kernel times the connection out. Renewal
+//! then stops, and the lock expires with its TTL.
 //!
-//! The client lives in a network namespace of its own, at the other end of a virtual cable that can be cut.
+//! The client runs in its own network namespace, behind a veth pair that the test can take down.
 
 use std::process::{Command, Stdio};
 
@@ -14,12 +14,12 @@ use crate::common::{
     Rig, SESSION_TTL, bound, counted, every_primary_holds, no_primary_holds, none_bound, outlive, patient, start,
 };
 
-/// A namespace behind a cable; dropped, it is gone.
+/// A network namespace connected by a veth pair. It is deleted on drop.
 struct Namespace {
     name: String,
-    /// Of our end of the cable, and of the other.
+    /// Interface names of the veth pair: the host's end, then the namespace's.
     cable: [String; 2],
-    /// The first three numbers of both addresses.
+    /// The first three octets of both addresses.
     network: String,
 }
 
@@ -40,12 +40,12 @@ fn as_root(program: &str) -> Command {
 }
 
 impl Namespace {
-    /// With a network of its own: `number` tells it from those of other tests.
+    /// Creates a namespace with its own subnet. `number` distinguishes it from those of other tests.
     fn new(number: u32) -> Self {
         let id = std::process::id();
         let name = format!("redlock-{id}-{number}");
         let cable = [format!("rl{id}n{number}a"), format!("rl{id}n{number}b")];
-        // 198.18.0.0/15 is for tests of networks: nobody has a route there.
+        // 198.18.0.0/15 is reserved for network testing, so it conflicts with no real route.
         let network = format!("198.{}.{}", 18 + number % 2, id % 250);
         let namespace = Self { name, cable, network };
         let Self { name, cable: [ours, theirs], network } = &namespace;
@@ -62,13 +62,13 @@ impl Namespace {
         namespace
     }
 
-    /// From now on every packet is lost.
+    /// Takes the link down, so that all further packets are dropped.
     fn cut(&self) {
         let Self { name, cable: [_, theirs], .. } = self;
         assert!(ip(&format!("-netns {name} link set {theirs} down")));
     }
 
-    /// A proxy that listens at our end of the cable as well, and its port there.
+    /// Starts a proxy that also listens on the host's end of the veth pair. Returns it and its port on that address.
     async fn proxy(&self, options: ProxyOptions) -> (Proxy, u16) {
         let address = format!("{}.1:", self.network);
         let proxy = start(options.argument("--listen").argument(format!("{address}0"))).await;
@@ -77,7 +77,7 @@ impl Namespace {
         (proxy, port.unwrap_or_else(|| panic!("no port in {line}")))
     }
 
-    /// A client at the other end, that sends what it is told to.
+    /// Spawns a redis-cli inside the namespace. Returns it and its stdin, from which it reads commands.
     fn client(&self, port: u16) -> (Child, ChildStdin) {
         let mut command = tokio::process::Command::from(as_root("ip"));
         command.args(["netns", "exec", &self.name, "redis-cli", "-3", "-h", &format!("{}.1", self.network)]);
@@ -90,12 +90,12 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // The cable goes with it.
+        // This also deletes the veth pair.
         ip(&format!("netns delete {}", self.name));
     }
 }
 
-/// Takes a lock at the other end of the cable.
+/// Acquires a session lock through the client in the namespace and returns its token.
 async fn bind_at(rig: &Rig, proxy: &Proxy, input: &mut ChildStdin, key: &str) -> String {
     let locks = proxy.counter("session_locks").await;
     let command = format!("RLOCK {key} {SESSION_TTL} SESSION NOTIFY\n");
@@ -106,7 +106,7 @@ async fn bind_at(rig: &Rig, proxy: &Proxy, input: &mut ChildStdin, key: &str) ->
 }
 
 async fn ends_with_its_ttl(rig: &Rig, proxy: &Proxy, key: &str, token: &str) {
-    // For as long as nobody knows, it is renewed.
+    // The lock is renewed until the proxy detects the dead connection.
     none_bound(proxy).await;
     every_primary_holds(&rig.fleet, key, token).await;
     outlive(&rig.fleet[0], SESSION_TTL).await;
@@ -114,7 +114,7 @@ async fn ends_with_its_ttl(rig: &Rig, proxy: &Proxy, key: &str, token: &str) {
     assert_eq!(proxy.counter("session_released_on_close").await, 0);
 }
 
-/// `tcp.keepalive_idle_ms`, `tcp.keepalive_interval_ms`, `tcp.keepalive_probes`
+/// Covers `tcp.keepalive_idle_ms`, `tcp.keepalive_interval_ms` and `tcp.keepalive_probes`.
 #[tokio::test]
 async fn keep_alive_finds_out_that_an_idle_client_has_vanished() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
@@ -125,7 +125,7 @@ async fn keep_alive_finds_out_that_an_idle_client_has_vanished() {
     let (_client, mut input) = namespace.client(port);
     let key = unique_key("vanished");
     let token = bind_at(&rig, &proxy, &mut input, &key).await;
-    // It is looked for, and answers.
+    // While the link is up, the client answers the keep-alive probes.
     outlive(&rig.fleet[0], "6000").await;
     bound(&proxy, 1).await;
     namespace.cut();
@@ -133,9 +133,9 @@ async fn keep_alive_finds_out_that_an_idle_client_has_vanished() {
     assert_eq!(proxy.counter("session_lost").await, 0);
 }
 
-/// `tcp.user_timeout_ms`
+/// Covers `tcp.user_timeout_ms`.
 #[tokio::test]
-async fn what_is_not_acknowledged_in_time_ends_the_connection() {
+async fn unacknowledged_data_times_the_connection_out() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let namespace = Namespace::new(2);
     let settings = [("tcp.keepalive_idle_ms", 600_000), ("tcp.user_timeout_ms", 2_000)];
@@ -145,7 +145,7 @@ async fn what_is_not_acknowledged_in_time_ends_the_connection() {
     let token = bind_at(&rig, &proxy, &mut input, &key).await;
     bind_at(&rig, &proxy, &mut input, &other).await;
     namespace.cut();
-    // The push that tells of this loss arrives nowhere.
+    // Losing the other lock makes the proxy send a push that is never acknowledged.
     for server in &rig.fleet[..2] {
         assert!(server.del(&other).await);
     }

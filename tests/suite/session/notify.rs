@@ -1,15 +1,16 @@
-//! NOTIFY: a push where a client is between two replies, to a client that asked for it, as long as it can be sent.
+//! NOTIFY: the loss of a lock is pushed between two replies, only to a client that requested it, and only while its
+//! connection supports pushes.
 
 use support::{ByteClient, Kind, Server, ServerOptions, Value, unique_key};
 
 use crate::common::{LONGEST_TTL, Rig, SESSION_TTL, bind, counted, granted, patient, resp3, start};
 
-/// The push of a loss.
+/// Returns the push message for a lost lock.
 fn push(key: &str, token: &str) -> Value {
     Value::Push(vec![Value::bulk("rlock-lost"), Value::bulk(key), Value::bulk(token)])
 }
 
-/// Makes a lock lost that is bound somewhere.
+/// Deletes the lock's records on a majority of primaries, so that its session loses it.
 async fn lose(rig: &Rig, key: &str) {
     for server in &rig.fleet[..2] {
         assert!(server.del(key).await);
@@ -36,7 +37,7 @@ async fn loss_push_comes_before_a_pending_lock_reply() {
     let (key, slow) = (unique_key("lost"), unique_key("slow"));
     let mut client = resp3(&rig.proxy).await;
     let lock = bind(&mut client, &rig.fleet, &key, SESSION_TTL, &["NOTIFY"]).await;
-    // No primary answers, neither the command nor a renewal.
+    // No primary replies, either to the command or to a renewal.
     for relay in &rig.relays {
         relay.set(support::Direction::ToClient, support::Fault::Hold);
     }
@@ -65,7 +66,7 @@ async fn client_back_in_resp2_gets_no_loss_push() {
 }
 
 #[tokio::test]
-async fn resp2_has_no_pushes_to_ask_for() {
+async fn notify_is_refused_in_resp2() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let mut client = rig.proxy.connect().await;
     let key = unique_key("resp2");
@@ -75,7 +76,7 @@ async fn resp2_has_no_pushes_to_ask_for() {
     bind(&mut client, &rig.fleet, &key, SESSION_TTL, &[]).await;
 }
 
-/// A lock that is given back, or left to its ttl, is not lost.
+/// A released lock is not reported as lost, even after its TTL has passed.
 #[tokio::test]
 async fn released_session_lock_is_not_pushed_as_lost() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
@@ -92,7 +93,8 @@ async fn released_session_lock_is_not_pushed_as_lost() {
     assert_eq!(rig.proxy.counter("session_lost").await, 0);
 }
 
-/// Reads replies until the push has come; says how many came before it.
+/// Reads until the push `expected` arrives, and returns the number of replies before it. Each of them must equal
+/// `reply`.
 async fn until_pushed(client: &mut ByteClient, expected: &Value, reply: &Value) -> usize {
     for before in 0.. {
         match client.read_reply().await {
@@ -103,7 +105,7 @@ async fn until_pushed(client: &mut ByteClient, expected: &Value, reply: &Value) 
     unreachable!("it comes, or reading fails")
 }
 
-/// Large replies of an upstream are passed on in pieces, and pushes stand between them, never inside one.
+/// Large upstream replies are relayed in chunks. A push must go between two replies, never inside one.
 #[tokio::test]
 async fn loss_push_never_splits_an_upstream_reply() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
@@ -111,7 +113,7 @@ async fn loss_push_never_splits_an_upstream_reply() {
     let options = patient(rig.fleet.addresses()).argument("--upstream").argument(upstream.address());
     let proxy = start(options).await;
     let mut client = resp3(&proxy).await;
-    // Far longer than any buffer, and shorter than one.
+    // Replies far larger than any buffer, and replies smaller than one.
     for (length, count) in [(3_000_000, 12), (700, 20_000)] {
         let key = unique_key("between");
         let value = Value::bulk("v".repeat(length));
@@ -119,7 +121,7 @@ async fn loss_push_never_splits_an_upstream_reply() {
         let lock = bind(&mut client, &rig.fleet, &key, SESSION_TTL, &["NOTIFY"]).await;
         let gets = support::resp::encode_command(&["GET", "large"]).repeat(count);
         client.send_raw(gets).await;
-        // What is not read stays in the proxy, in the middle of a reply.
+        // The client is not reading, so the proxy is stalled in the middle of a reply.
         lose(&rig, &key).await;
         counted(&proxy, "session_lost", 1).await;
         let expected = push(&key, &lock.token);
@@ -129,7 +131,7 @@ async fn loss_push_never_splits_an_upstream_reply() {
             assert!(reply == value, "torn");
         }
         assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
-        // And to one that is idle, or waits for the upstream.
+        // The push also reaches a client that is blocked on the upstream.
         let lock = bind(&mut client, &rig.fleet, &key, SESSION_TTL, &["NOTIFY"]).await;
         client.send(&["BLPOP", "nothing", "0"]).await;
         lose(&rig, &key).await;
@@ -139,7 +141,7 @@ async fn loss_push_never_splits_an_upstream_reply() {
     }
 }
 
-/// The next renewal would show it as well, far later than anybody waits here.
+/// The next renewal would also detect the loss, but only long after this test's timeout.
 #[tokio::test]
 async fn a_lock_broken_through_another_proxy_is_pushed_at_once() {
     for &kind in Kind::all() {

@@ -1,5 +1,5 @@
-//! Any client that knows the token may extend and release, from another connection and through another proxy; and one
-//! that has the owner's name goes on where a proxy has died.
+//! Any client that knows the token can extend and release a session lock, from another connection or through another
+//! proxy. A client with the same owner name can take the lock over after a proxy has died.
 
 use support::{Kind, Proxy, Value, eventually, unique_key};
 
@@ -48,7 +48,7 @@ async fn taken_over(former: &Proxy, proxy: &Proxy, rig: &Rig, key: &str) {
     let lock = bind(&mut client, &rig.fleet, key, LONGEST_TTL, &["OWNER", "me"]).await;
     former.kill();
     client.expect_closed().await;
-    // Nobody else gets it, and its owner does at once: without a gap.
+    // Other owners are refused. The same owner gets the lock immediately, without it ever being free.
     assert!(proxy.command(&["RLOCK", key, LONGEST_TTL, "OWNER", "another"]).await.is_null());
     let mut client = proxy.connect().await;
     let newer = granted(&client.call(&["RLOCK", key, SESSION_TTL, "SESSION", "OWNER", "me"]).await);
@@ -67,9 +67,9 @@ async fn session_lock_moves_to_another_proxy_after_a_kill() {
     }
 }
 
-/// The old connection may live on half-dead: what was bound to it is lost by the take-over, and frees nothing.
+/// The old connection may linger half-dead. It loses its lock through the take-over, and closing it releases nothing.
 #[tokio::test]
-async fn take_over_ends_the_former_session_lock() {
+async fn take_over_ends_the_previous_session_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("former");
     let mut former = rig.proxy.connect().await;
@@ -98,7 +98,7 @@ async fn a_lock_is_held_while_its_token_is_handed_to_another_process() {
     let lock = bind(&mut client, &rig.fleet, &key, LONGEST_TTL, &[]).await;
     let mut heir = rig.proxy.connect().await;
     assert!(heir.call(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await.integer() > 50_000);
-    // Without it the lock would be released with the connection.
+    // Disconnect with a reset, which stops renewal but does not release the lock.
     client.reset();
     none_bound(&rig.proxy).await;
     every_primary_holds(&rig.fleet, &key, &lock.token).await;

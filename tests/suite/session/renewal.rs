@@ -1,4 +1,4 @@
-//! Renewals: a lock lives as long as its connection, whatever a minority of the primaries does.
+//! Renewal: a session lock lives as long as its connection, despite any failure of a minority of the primaries.
 
 use std::time::Duration;
 
@@ -31,14 +31,15 @@ async fn a_lock_lives_beyond_its_ttl_until_it_is_released() {
     }
 }
 
-/// What a renewal asks for is what the holder asked for last.
+/// Renewals use the TTL that the holder requested most recently.
 #[tokio::test]
 async fn an_extension_changes_the_ttl_of_the_session() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("ttl");
     let mut client = rig.proxy.connect().await;
     let lock = bind(&mut client, &rig.fleet, &key, LONGEST_TTL, &[]).await;
-    // From another connection, and much shorter: renewed far more often from then on, and never shortened.
+    // Extend from another connection with a much shorter TTL. Renewals become far more frequent, but never shorten the
+    // records.
     let validity = rig.proxy.command(&["REXTEND", &key, &lock.token, "3000"]).await.integer();
     assert!(validity < 3_000, "{validity}");
     counted(&rig.proxy, "session_renewals", 3).await;
@@ -52,7 +53,7 @@ async fn an_extension_changes_the_ttl_of_the_session() {
 }
 
 #[tokio::test]
-async fn a_primary_that_is_down_costs_a_session_nothing() {
+async fn session_lock_survives_one_primary_being_down() {
     for &kind in Kind::all() {
         let mut rig = Rig::direct(kind, 3, &[]).await;
         let key = unique_key("down");
@@ -71,7 +72,7 @@ async fn a_primary_that_is_down_costs_a_session_nothing() {
 }
 
 #[tokio::test]
-async fn a_majority_that_is_back_within_the_validity_loses_nothing() {
+async fn session_lock_survives_an_outage_within_its_validity() {
     let settings = [("connect_timeout_ms", 1_000)];
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &settings).await;
@@ -105,9 +106,9 @@ async fn renewal_puts_the_record_on_a_primary_that_never_had_it() {
         rig.relays[2].heal();
         every_primary_holds(&rig.fleet, &key, &lock.token).await;
         assert!(rig.fleet[2].pttl(&key).await <= SESSION_TTL.parse().expect("a number"), "for what remains");
-        // The record is seen before the answer that shows it.
+        // The record is visible on the primary before the proxy has read the reply.
         eventually(async || rig.proxy.counter("rextend_records_restored").await == 1, "it to be counted").await;
-        // From here on it is one of three: another may go.
+        // The restored record now counts toward the quorum, so another primary can fail.
         rig.relays[0].refuse();
         rig.relays[0].cut();
         outlive(&rig.fleet[1], SESSION_TTL).await;
@@ -120,9 +121,9 @@ async fn renewal_puts_the_record_on_a_primary_that_never_had_it() {
     }
 }
 
-/// It may have been deleted by a release.
+/// A release may have deleted the record.
 #[tokio::test]
-async fn a_record_is_not_set_anew_on_a_primary_that_had_it() {
+async fn a_record_is_not_restored_on_a_primary_that_had_it() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("had");
     let mut client = rig.proxy.connect().await;
@@ -134,7 +135,7 @@ async fn a_record_is_not_set_anew_on_a_primary_that_had_it() {
     assert_eq!(rig.proxy.counter("session_lost").await, 0);
 }
 
-/// Four thousand locks of twenty clients, with a ttl of six seconds.
+/// Acquires 4,000 session locks on 20 clients, with a TTL of six seconds.
 async fn hold_many(rig: &Rig) -> Vec<(ByteClient, Vec<String>)> {
     let mut clients = Vec::new();
     for number in 0..20 {
@@ -152,7 +153,7 @@ async fn hold_many(rig: &Rig) -> Vec<(ByteClient, Vec<String>)> {
     clients
 }
 
-/// Thousands are renewed in step with each other.
+/// Thousands of renewals are due at the same time.
 #[tokio::test]
 async fn many_locks_of_many_clients_are_kept() {
     let _alone = HEAVY.lock().await;
@@ -174,9 +175,9 @@ async fn many_locks_of_many_clients_are_kept() {
     eventually(gone, "all of them to be released").await;
 }
 
-/// A renewal that a majority has confirmed makes room for the next, whenever the last primary answers.
+/// A renewal frees its slot as soon as a majority confirms it, without waiting for the slowest primary.
 #[tokio::test]
-async fn a_slow_primary_costs_none_of_many_locks() {
+async fn many_locks_survive_a_slow_primary() {
     let _alone = HEAVY.lock().await;
     let rig = Rig::relayed(Kind::any(), 3, &[]).await;
     let clients = hold_many(&rig).await;
@@ -189,9 +190,9 @@ async fn a_slow_primary_costs_none_of_many_locks() {
     drop(clients);
 }
 
-/// What is left of a lost lock is withdrawn a while later, and no other lock waits for that.
+/// The remaining records of a lost lock are withdrawn after a delay, which must not hold up the renewal of other locks.
 #[tokio::test]
-async fn many_lost_locks_cost_no_other_its_renewal() {
+async fn many_lost_locks_do_not_delay_other_renewals() {
     let _alone = HEAVY.lock().await;
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let clients = hold_many(&rig).await;

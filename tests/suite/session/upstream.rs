@@ -1,5 +1,5 @@
-//! Where there is an upstream, a lock is released when what its client had sent has been run, and by nothing that may
-//! leave that open.
+//! With an upstream, a session lock is released only after the commands that its client sent have been executed, and
+//! not at all if their outcome is unknown.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::common::{
     LONGEST_TTL, SESSION_TTL, bind, every_primary_holds, no_primary_holds, none_bound, outlive, patient, start,
 };
 
-/// Shared primaries, an upstream of the test's own behind a relay, and the proxy before both, which takes the end of a
-/// client's stream for its goodbye.
+/// The shared primaries, a dedicated upstream behind a relay, and a proxy in front of both. `start` enables
+/// `session.release_on_close`.
 struct Front {
     fleet: &'static Fleet,
     upstream: Server,
@@ -35,7 +35,7 @@ impl Front {
         Self { fleet, upstream, relay, proxy }
     }
 
-    /// A client with a lock of its session and a connection to the upstream.
+    /// Returns a client that holds a session lock and has a connection to the upstream.
     async fn client(&self, key: &str, ttl: &str) -> ByteClient {
         let mut client = self.proxy.connect().await;
         assert_eq!(client.call(&["ECHO", "open"]).await, Value::bulk("open"));
@@ -44,26 +44,26 @@ impl Front {
     }
 }
 
-/// What a client sends last, with the end of its stream; it may stay for the answers, or be gone when they come.
+/// Sends `commands` and half-closes. Returns the client if `stays`; otherwise closes it before the replies arrive.
 async fn send_and_end(mut client: ByteClient, commands: &[&[&str]], stays: bool) -> Option<ByteClient> {
     let bytes: Vec<u8> = commands.iter().flat_map(|command| support::resp::encode_command(command)).collect();
     client.send_raw(bytes).await;
-    // Closed with answers unread it would be reset before its stream has ended.
+    // Closing with unread replies would reset the connection before the proxy sees EOF.
     client.shutdown_write().await;
     stays.then_some(client)
 }
 
 #[tokio::test]
-async fn next_holder_waits_for_the_former_holders_commands() {
+async fn next_holder_waits_for_the_previous_holders_commands() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
-        // The proxy's own answer meets a closed connection, which resets it while SET is still on its way.
+        // A local reply hits the closed socket and causes a reset while the SET is still in flight.
         let pipelines: [&[&[&str]]; 3] = [
             &[&["SET", "data", "v"]],
             &[&["INFO", "redlock"], &["SET", "data", "v"]],
             &[&["CLIENT", "REPLY", "OFF"], &["SET", "data", "v"]],
         ];
-        // It need not ask the upstream any more whether it may.
+        // Get this client's authorization check done now, so that its later RLOCKs do not wait for the upstream.
         let mut other = front.proxy.connect().await;
         assert!(!other.call(&["RLOCK", &unique_key("first"), LONGEST_TTL]).await.is_error());
         for (round, pipeline) in pipelines.into_iter().cycle().take(6).enumerate() {
@@ -88,7 +88,6 @@ async fn next_holder_waits_for_the_former_holders_commands() {
     }
 }
 
-/// The lock is there as long as the upstream has not answered.
 #[tokio::test]
 async fn a_lock_is_kept_while_the_upstream_has_not_answered() {
     let front = Front::start(Kind::any()).await;
@@ -106,7 +105,7 @@ async fn a_lock_is_kept_while_the_upstream_has_not_answered() {
     assert_eq!(front.proxy.counter("session_released_on_close").await, 1);
 }
 
-/// Nobody knows what became of the command that was under way.
+/// The outcome of the command in flight is unknown.
 #[tokio::test]
 async fn an_upstream_that_is_lost_leaves_the_lock_to_its_ttl() {
     for closes in [false, true] {
@@ -157,7 +156,7 @@ async fn reset_and_quit_release_through_an_upstream() {
     }
 }
 
-/// Its client has closed before the upstream's answer can be written.
+/// The client closes the connection before the upstream's reply can be written.
 #[tokio::test]
 async fn unanswerable_quit_releases_after_the_upstream_ran_it() {
     let front = Front::with(Kind::any(), false).await;
@@ -181,7 +180,7 @@ async fn a_client_that_never_used_the_upstream_releases_at_once_too() {
     bind(&mut client, front.fleet, &key, LONGEST_TTL, &[]).await;
     drop(client);
     no_primary_holds(front.fleet, &key).await;
-    // And while the upstream is away.
+    // The same holds while the upstream is down.
     front.relay.refuse();
     front.relay.cut();
     let mut client = front.proxy.connect().await;
