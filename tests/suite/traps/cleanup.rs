@@ -1,4 +1,4 @@
-//! What was not granted is taken back, from every primary that may have it, whatever was lost on the way.
+//! A failed acquisition is withdrawn from every primary that may hold its record, whichever messages were lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use crate::common::{
     LONGEST_TTL, Rig, no_primary_holds, on_acquire, patient, primary_field, reasons, scripted, start, take_at_last,
 };
 
-/// Short waits, so that a failing link is soon replaced.
+/// Short timeouts, so that a failing link is replaced quickly.
 const HASTY: [(&str, u64); 3] =
     [("node_timeout_ms", 300), ("silence_timeout_ms", 1_000), ("connect_timeout_ms", 1_000)];
 
@@ -23,7 +23,7 @@ async fn a_record_whose_answer_was_lost_is_deleted_too() {
         let mut client = set_without_an_answer(&rig, &key).await;
         let (_, reasons) = reasons(&client.read_reply().await);
         assert!(reasons.iter().all(|(_, reason)| reason == "timed out after 300 ms"), "{reasons:?}");
-        // Only the way back is lost: the withdrawals arrive.
+        // Only the replies are dropped, so the withdrawals arrive.
         no_primary_holds(&rig.fleet, &key).await;
         heal(&rig).await;
         assert_eq!(rig.fleet.holding(&key).await, 0, "nothing comes back");
@@ -47,8 +47,8 @@ async fn lost_withdrawal_is_repeated_after_the_network_heals() {
     }
 }
 
-/// Asks for a lock whose answers are lost on the way from two of three primaries, and waits until all have its record.
-/// The reply is still to be read.
+/// Sends RLOCK while the replies of two of the three primaries are dropped, and waits until all three hold the record.
+/// Returns the client with its reply unread.
 async fn set_without_an_answer(rig: &Rig, key: &str) -> ByteClient {
     rig.relays[..2].iter().for_each(|relay| relay.set(Direction::ToClient, Fault::BlackHole));
     let mut client = rig.proxy.connect().await;
@@ -59,7 +59,7 @@ async fn set_without_an_answer(rig: &Rig, key: &str) -> ByteClient {
 
 /// Trap 27.
 #[tokio::test]
-async fn late_set_is_undone_by_the_withdrawal_behind_it() {
+async fn late_set_is_undone_by_the_withdrawal_after_it() {
     for &kind in Kind::all() {
         let settings = [("node_timeout_ms", 300), ("silence_timeout_ms", 30_000)];
         let rig = Rig::relayed(kind, 3, &settings).await;
@@ -77,7 +77,8 @@ async fn late_set_is_undone_by_the_withdrawal_behind_it() {
     }
 }
 
-/// The connection that carries locks: of those that are open the one that was sent most. The other waits for notices.
+/// Returns the id of the connection that carries lock operations: the open one that has sent the most bytes. The other
+/// one only receives notices.
 fn link(relay: &Relay) -> u64 {
     let open = relay.connections().into_iter().filter(|connection| connection.is_open);
     open.max_by_key(|connection| connection.bytes_to_server).expect("the primary votes").id
@@ -86,7 +87,7 @@ fn link(relay: &Relay) -> u64 {
 /// Trap 27.
 #[tokio::test]
 async fn set_in_flight_on_a_replaced_link_never_lands() {
-    // Much longer than it takes to give the link up, open another and withdraw over that.
+    // Much longer than it takes to abandon the link, open another, and withdraw over it.
     const LATE: Duration = Duration::from_secs(4);
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &HASTY).await;
@@ -100,10 +101,10 @@ async fn set_in_flight_on_a_replaced_link_never_lands() {
         let before = read();
         let mut client = rig.proxy.connect().await;
         client.send(&["RLOCK", &key, LONGEST_TTL]).await;
-        // Longer than two probes: it is the SET.
+        // More bytes than two probes have, so this includes the SET.
         let under_way = async || read().iter().zip(&before).all(|(read, before)| *read >= before + 150);
         eventually(under_way, "the lock to be asked for").await;
-        // What is under way stays late; what comes from now on goes through at once.
+        // Bytes in flight stay delayed; new bytes pass immediately.
         rig.relays[..2].iter().for_each(|relay| relay.set(Direction::ToServer, Fault::Forward));
         reasons(&client.read_reply().await);
         rig.settled().await;
@@ -127,14 +128,14 @@ async fn stale_connection_is_killed_after_any_reconnects() {
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set_all(&HASTY)).await;
     let key = unique_key("trap27");
     let node = &nodes[0];
-    // The answers to the first kills get lost, and the connection with them.
+    // The first CLIENT KILL commands get a connection reset instead of a reply.
     let killed = Arc::new(AtomicUsize::new(0));
     let lose = Arc::clone(&killed);
     node.on_call("CLIENT", move |command| {
         let kill = command.argument(1).eq_ignore_ascii_case("KILL");
         if kill && lose.fetch_add(1, Ordering::Relaxed) < LOST { Action::Reset } else { Action::Execute }
     });
-    // The SET is asked for and never answered; nor is anything behind it.
+    // Neither the SET nor any later command on its connection is answered.
     on_acquire(node, Action::Silence);
     let token = take_at_last(&proxy, &key, LONGEST_TTL).await.token;
     let former = node.wait_for("SET", 2).await.last().map(|set| set.connection).expect("the trial and the lock");
@@ -146,7 +147,7 @@ async fn stale_connection_is_killed_after_any_reconnects() {
     assert!(kills.len() > LOST, "{LOST} kills were lost: {kills:?}");
     assert!(kills.iter().all(|kill| kill.argument(3) == former.to_string()), "{former} only: {kills:?}");
     let last = kills.last().expect("there are some").at;
-    // The set-up of a link tries EVALSHA out as well, on a key of its own.
+    // A link's handshake also tests EVALSHA, on a key of its own.
     let scripts = commands.iter().filter(|command| command.name() == "EVALSHA" && command.argument(3) == key);
     let releases = scripts.filter(|command| command.connection != former);
     let releases: Vec<_> = releases.collect();
@@ -156,13 +157,13 @@ async fn stale_connection_is_killed_after_any_reconnects() {
 
 /// Trap 28.
 #[tokio::test]
-async fn a_client_that_resets_while_it_acquires_leaves_nothing_behind() {
+async fn client_reset_during_an_acquire_leaves_no_record() {
     a_client_leaves(ByteClient::reset).await;
 }
 
 /// Trap 28.
 #[tokio::test]
-async fn a_client_that_closes_while_it_acquires_leaves_nothing_behind() {
+async fn client_close_during_an_acquire_leaves_no_record() {
     a_client_leaves(drop).await;
 }
 
@@ -191,14 +192,14 @@ async fn a_client_leaves(leave: fn(ByteClient)) {
     }
 }
 
-/// The network is well again; a stream with a hole in it cannot go on.
+/// Restores the network. The connections are reset first, because a stream that has lost bytes cannot continue.
 async fn heal(rig: &Rig) {
     rig.relays[..2].iter().for_each(Relay::reset);
     rig.relays[..2].iter().for_each(Relay::heal);
     rig.settled().await;
 }
 
-/// How often the server was asked to end a client.
+/// Returns the number of CLIENT KILL calls that the server has received.
 async fn kills(server: &Server) -> u64 {
     server.calls("client|kill").await
 }

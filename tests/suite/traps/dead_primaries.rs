@@ -1,4 +1,4 @@
-//! Dead and slow primaries delay nobody, and their errors are no votes.
+//! Dead and slow primaries delay no command, and their errors do not count as votes.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ async fn an_error_of_any_one_primary_ends_no_round() {
         }
         assert_eq!(proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
 
-        // A second one fails: the verdict is theirs, and what the third granted is taken back.
+        // With a second failing primary there is no quorum, and the third primary's grant is withdrawn.
         let second = (failing + 1) % 3;
         on_acquire(&nodes[second], Action::error("ERR no luck here either"));
         let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
@@ -138,9 +138,9 @@ async fn primary_out_of_memory_is_no_holder() {
     }
 }
 
-/// Trap 25. A shared lock's record grows when a holder's end is written anew, and is to be extended all the same.
+/// Trap 25. A shared lock's record grows when a holder's expiry is rewritten, but extending it must still succeed.
 #[tokio::test]
-async fn shared_locks_live_on_where_memory_is_exhausted() {
+async fn shared_locks_are_extended_on_primaries_out_of_memory() {
     for &kind in Kind::all() {
         let mut rig = Rig::direct(kind, 3, &[]).await;
         let (mut client, mut bound) = (rig.proxy.connect().await, rig.proxy.connect().await);
@@ -171,7 +171,7 @@ async fn locks_are_released_on_primaries_out_of_memory() {
             server.command(&["SET", &key, "token", "PX", LONGEST_TTL]).await;
             server.config_set("maxmemory", "1").await;
         }
-        // Nothing can be written there, not even a marker.
+        // No write succeeds on these primaries, not even that of a marker.
         let proxy = start(patient(servers.addresses()).set("quarantine", "off")).await;
         assert!(proxy.command(&["REXTEND", &key, "token", LONGEST_TTL]).await.integer() > 50_000);
         assert_eq!(proxy.command(&["RUNLOCK", &key, "token"]).await, Value::Integer(1));
@@ -193,7 +193,7 @@ async fn primary_with_too_many_clients_is_no_holder() {
         voters(&proxy, 2).await;
         let key = unique_key("trap25");
         let expected = (full.address(), "too many clients".to_owned());
-        // A server that closes at once may reset the connection before its words have been read.
+        // A server that closes immediately may reset the connection before the proxy has read its error.
         let is_named = async || {
             let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
             head == "NOQUORUM 2 of 3 primaries answered, 3 needed" && reasons[0] == expected

@@ -1,4 +1,5 @@
-//! What primaries do on their own: forget scripts, hold other types, become replicas, answer under two names, evict.
+//! Hazards on the primaries: flushed scripts, keys of other types, demotion to a replica, one server under two
+//! addresses, and eviction.
 
 use support::{ByteClient, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
 
@@ -17,7 +18,7 @@ async fn script_flush_during_operation_fails_nothing() {
             for server in rig.fleet.iter() {
                 assert_eq!(server.command(&["SCRIPT", "FLUSH"]).await, Value::ok());
             }
-            // Side by side, so that what was forgotten is asked for several times in one batch.
+            // Pipelined, so that one batch calls a flushed script several times.
             let keys: Vec<String> = (0..8).map(|_| unique_key("trap40")).collect();
             let take = async |client: &mut ByteClient| -> Vec<String> {
                 for key in &keys {
@@ -26,7 +27,7 @@ async fn script_flush_during_operation_fails_nothing() {
                 client.read_replies(keys.len()).await.iter().map(|reply| granted(reply).token).collect()
             };
             let mut tokens = take(&mut client).await;
-            // Extending, taking over and releasing: each is the first to need its script in some round.
+            // Extend, take-over and release take turns at being the first to need their script.
             if round % 3 == 0 {
                 for (key, token) in keys.iter().zip(&tokens) {
                     client.send(&["REXTEND", key, token, LONGEST_TTL]).await;
@@ -50,7 +51,7 @@ async fn script_flush_during_operation_fails_nothing() {
 
 /// Trap 40.
 #[tokio::test]
-async fn nothing_fails_when_one_primary_restarts_without_its_scripts() {
+async fn nothing_fails_when_a_primary_restarts_without_scripts() {
     for &kind in Kind::all() {
         let mut rig = Rig::restarting(kind, 3, &[]).await;
         let mut client = rig.proxy.connect().await;
@@ -61,7 +62,7 @@ async fn nothing_fails_when_one_primary_restarts_without_its_scripts() {
             assert!(client.call(&["REXTEND", &key, &token, LONGEST_TTL]).await.integer() > 50_000);
             assert_eq!(client.call(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
             rig.settled().await;
-            // Now the restarted one is needed.
+            // Make the quorum depend on the restarted primary.
             let other = (restarting + 1) % 3;
             rig.fleet[other].kill();
             let token = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await).token;
@@ -87,7 +88,7 @@ async fn key_of_another_type_is_refused_and_left_untouched() {
         assert!(proxy.command(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me"]).await.is_null());
         assert!(proxy.command(&["REXTEND", &key, "token", LONGEST_TTL]).await.is_null());
         assert_eq!(proxy.command(&["RUNLOCK", &key, "token"]).await, Value::Integer(0));
-        // On a minority it is outvoted, and still not touched.
+        // On a minority of primaries, the key is outvoted and still left untouched.
         servers[0].del(&key).await;
         servers[1].del(&key).await;
         let token = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await).token;
@@ -114,7 +115,7 @@ async fn replica_does_not_vote_until_it_is_a_primary_again() {
                 assert_eq!(rig.proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
             }
         }
-        // One server has the votes of none but itself, however many copies there are.
+        // A server has only one vote, however many replicas it has.
         for command in
             [&["RLOCK", &key, LONGEST_TTL][..], &["REXTEND", &key, "token", LONGEST_TTL], &["RUNLOCK", &key, "token"]]
         {
@@ -175,7 +176,7 @@ async fn server_under_two_addresses_votes_once() {
         let token = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await).token;
         assert_eq!(proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
 
-        // Without the third server one is left, and it is no majority of three.
+        // Without the third primary, only one distinct server remains, which is not a majority of three.
         relays[2].refuse();
         relays[2].reset();
         eventually(async || state(2).await == "down", "the third to be away").await;

@@ -1,4 +1,5 @@
-//! How many primaries decide: a majority of those configured, not of those at hand, and never one alone.
+//! The quorum is a majority of the configured primaries, not of the reachable ones, and no single primary decides
+//! alone.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -12,7 +13,7 @@ use crate::common::{
     patient, start, take, voters,
 };
 
-/// Trap 15: with an even number of primaries the votes split in halves, and nobody ever settled it.
+/// Trap 15: with an even number of primaries, a tied vote was never resolved.
 #[tokio::test]
 async fn an_even_number_of_primaries_refuses_a_split_vote_promptly() {
     for &kind in Kind::all() {
@@ -39,7 +40,7 @@ async fn an_even_number_of_primaries_refuses_a_split_vote_promptly() {
     }
 }
 
-/// Trap 15: two who ask at the same moment, again and again, and split the votes.
+/// Trap 15: two clients repeatedly request the lock at the same moment and split the votes.
 #[tokio::test]
 async fn even_number_of_primaries_grants_to_one_client_at_most() {
     for &kind in Kind::all() {
@@ -53,7 +54,8 @@ async fn even_number_of_primaries_grants_to_one_client_at_most() {
                 let command = &["RLOCK", key, LONGEST_TTL];
                 let replies = tokio::join!(one.call(command), other.call(command));
                 assert!(replies.0.is_null() || replies.1.is_null(), "{replies:?}");
-                // Through the winner's proxy: another one's release may reach the last primary before the record does.
+                // Release through the winner's proxy: another proxy's release could reach the last primary before the
+                // record does.
                 let (winner, reply) = if replies.0.is_null() { (&mut other, replies.1) } else { (&mut one, replies.0) };
                 if !reply.is_null() {
                     assert_eq!(winner.call(&["RUNLOCK", key, &granted(&reply).token]).await, Value::Integer(1));
@@ -66,7 +68,7 @@ async fn even_number_of_primaries_grants_to_one_client_at_most() {
     }
 }
 
-/// Trap 15: the half that is against decides, without waiting for the other half.
+/// Trap 15: negative votes from half of the primaries decide the round, without waiting for the other half.
 #[tokio::test]
 async fn lock_is_lost_once_too_many_primaries_lack_it() {
     for &kind in Kind::all() {
@@ -75,7 +77,7 @@ async fn lock_is_lost_once_too_many_primaries_lack_it() {
             let key = &unique_key("trap15");
             let mut client = rig.proxy.connect().await;
             let lock = take(&mut client, rig.fleet, key, LONGEST_TTL).await;
-            // Half of them (N - quorum + 1) lack it, and the other half says nothing.
+            // Half of the primaries (N - quorum + 1) lack the record, and the other half is silent.
             for server in &rig.fleet[..count / 2] {
                 assert!(server.del(key).await);
             }
@@ -94,7 +96,7 @@ async fn lock_is_lost_once_too_many_primaries_lack_it() {
     }
 }
 
-/// Trap 15: an attempt that can neither win nor show one holder ends, though a primary is still silent.
+/// Trap 15: an attempt that can neither win nor identify a single holder ends, even though one primary has not replied.
 #[tokio::test]
 async fn silent_primary_that_cannot_decide_is_not_awaited() {
     for &kind in Kind::all() {
@@ -115,7 +117,8 @@ async fn silent_primary_that_cannot_decide_is_not_awaited() {
     }
 }
 
-/// What RLOCK answers while another holds the key on so many primaries; whatever it was, nothing is left.
+/// Returns the reply to RLOCK while a rival holds the key on `taken` primaries. Cleans up, and asserts that no record
+/// remains.
 async fn rlock_against(proxy: &Proxy, fleet: &Fleet, taken: usize) -> Value {
     let key = &unique_key("trap16");
     for server in &fleet[..taken] {
@@ -146,7 +149,7 @@ async fn exactly_the_majority_is_needed_and_enough() {
     }
 }
 
-/// Trap 16: a larger quorum that is configured is the one that counts.
+/// Trap 16: a configured quorum above the majority is honoured.
 #[tokio::test]
 async fn exactly_the_configured_quorum_is_needed_and_enough() {
     for (&kind, (all, quorum)) in Kind::all().iter().cycle().zip([(3, 3), (5, 4), (5, 5), (4, 4)]) {
@@ -159,17 +162,17 @@ async fn exactly_the_configured_quorum_is_needed_and_enough() {
     }
 }
 
-/// Trap 16: the table.
+/// Trap 16: the default quorum for each number of primaries.
 #[tokio::test]
 async fn the_quorum_of_one_to_nine_primaries_is_their_majority() {
     for (all, quorum) in (1..).zip([1, 2, 2, 3, 3, 4, 4, 5, 5]) {
-        // Nobody listens there.
+        // Nothing listens on these ports.
         let proxy = Proxy::start(PROXY, ProxyOptions::new((1..=all).map(|port| format!("127.0.0.1:{port}")))).await;
         assert_eq!((proxy.counter("primaries").await, proxy.counter("quorum").await), (all, quorum));
     }
 }
 
-/// Trap 17: the quorum of those that can be reached.
+/// Trap 17: a quorum computed from the reachable primaries only.
 #[tokio::test]
 async fn two_of_five_are_no_quorum_however_long_the_others_are_gone() {
     for &kind in Kind::all() {
@@ -212,7 +215,7 @@ async fn two_of_five_are_no_quorum_however_long_the_others_are_gone() {
     }
 }
 
-/// Trap 17: the same for primaries that were never there.
+/// Trap 17: the same for primaries that were never reachable.
 #[tokio::test]
 async fn two_of_five_are_no_quorum_when_the_others_never_came() {
     for &kind in Kind::all() {
@@ -228,7 +231,7 @@ async fn two_of_five_are_no_quorum_when_the_others_never_came() {
     }
 }
 
-/// Trap 18: a quorum below the majority, because somebody configured it.
+/// Trap 18: a configured quorum below the majority.
 #[test]
 fn a_quorum_below_the_majority_or_above_all_is_refused_at_start() {
     for (all, quorum) in [(2, 1), (3, 0), (3, 1), (3, 4), (4, 2), (5, 2), (5, 6), (9, 4)] {
@@ -242,7 +245,7 @@ fn a_quorum_below_the_majority_or_above_all_is_refused_at_start() {
     }
 }
 
-/// Runs the program without any environment but the given; it must end by itself.
+/// Runs the proxy with only `PATH` and `variable` in its environment. It is expected to exit by itself.
 fn program(arguments: &[&str], variable: Option<(&str, &str)>) -> Output {
     let listen = ["--listen", "127.0.0.1:0"];
     let mut command = Command::new("timeout");
@@ -269,7 +272,8 @@ fn by_file(primaries: &[String], quorum: u64) -> Output {
     program(&["--config", &file.display().to_string()], None)
 }
 
-/// Trap 19: a majority granted, one primary answered with an error, and the user got the error and the primaries the lock.
+/// Trap 19: a majority granted the lock but one primary returned an error, so the caller got the error while the
+/// primaries kept the lock.
 #[tokio::test]
 async fn a_quorum_of_grants_is_a_lock_whatever_the_others_answer() {
     for &kind in Kind::all() {
@@ -277,10 +281,10 @@ async fn a_quorum_of_grants_is_a_lock_whatever_the_others_answer() {
             let fleet = Rig::shared(kind, count).await.fleet;
             let majority = &fleet[..=count / 2];
             let broken: Vec<ScriptedNode> = (majority.len()..count).map(|_| ScriptedNode::start()).collect();
-            // In front: who asks one after the other meets the error first.
+            // Listed first, so that an implementation that queries sequentially would hit the error first.
             let addresses =
                 broken.iter().map(ScriptedNode::address).chain(fleet.addresses().into_iter().take(majority.len()));
-            // Some of them have met another proxy, others none.
+            // Some of these primaries have been used by another proxy, and some have not.
             let proxy = start(patient(addresses).set("quarantine", "off")).await;
             let mut client = proxy.connect().await;
             for error in [
@@ -310,7 +314,7 @@ async fn a_quorum_of_grants_is_a_lock_whatever_the_others_answer() {
     }
 }
 
-/// Does to one primary, or to all but one, what the proxies do not know of.
+/// Deletes the record directly on the primaries at `places`, and replaces it with that of `rival` if given.
 async fn disturb(rig: &SharedRig, key: &str, places: impl Iterator<Item = usize>, rival: Option<&str>) {
     for place in places {
         assert!(rig.fleet[place].del(key).await);
@@ -320,7 +324,7 @@ async fn disturb(rig: &SharedRig, key: &str, places: impl Iterator<Item = usize>
     }
 }
 
-/// Trap 20: the state asked of one primary only, which knew it no longer.
+/// Trap 20: lock state was read from a single primary, which no longer had the record.
 #[tokio::test]
 async fn a_lock_stays_held_whichever_primary_denies_it() {
     for rig in every_rig().await {
@@ -344,7 +348,7 @@ async fn a_lock_stays_held_whichever_primary_denies_it() {
     }
 }
 
-/// Trap 20: the state asked of one primary only, the only one that still knew it.
+/// Trap 20: lock state was read from a single primary, the only one that still had the record.
 #[tokio::test]
 async fn a_lock_is_free_whichever_primary_still_shows_it() {
     for rig in every_rig().await {
@@ -364,9 +368,9 @@ async fn a_lock_is_free_whichever_primary_still_shows_it() {
     }
 }
 
-/// Trap 20: primaries whose records end some milliseconds apart still agree on who holds the lock.
+/// Trap 20: primaries whose records expire a few milliseconds apart still agree on the holder.
 #[tokio::test]
-async fn primaries_whose_records_end_milliseconds_apart_agree() {
+async fn primaries_whose_records_expire_milliseconds_apart_agree() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let key = &unique_key("trap20");

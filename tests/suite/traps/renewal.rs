@@ -1,4 +1,4 @@
-//! Extending, by the holder or by the proxy that renews: it never harms the lock it is about, and ends with it.
+//! Extension by the holder and renewal by the proxy never harm the lock, and stop when the lock ends.
 
 use futures_util::future::join_all;
 use support::{Action, ByteClient, Direction, Fault, Kind, Proxy, Relay, ScriptedNode, Value, eventually, unique_key};
@@ -8,7 +8,7 @@ use crate::common::{
     outlive, patient, reasons, resp3, scripted, start, take_at_last, voters,
 };
 
-/// From here on nothing reaches these primaries.
+/// Cuts the proxy off from the primaries behind `relays`.
 fn lose(relays: &[Relay]) {
     relays.iter().for_each(Relay::refuse);
     relays.iter().for_each(Relay::cut);
@@ -16,15 +16,15 @@ fn lose(relays: &[Relay]) {
 
 /// Trap 30.
 ///
-/// Behind a partition the records may outlive the validity: then nothing is left to report.
+/// During a partition the records may outlive the validity. The lock must stay lost even so.
 #[tokio::test]
-async fn a_lock_that_was_lost_is_never_held_again_and_told_once() {
+async fn lost_lock_is_reported_once_and_never_held_again() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("connect_timeout_ms", 1_000)]).await;
         let key = unique_key("trap30");
         let mut client = resp3(&rig.proxy).await;
         let lock = bind(&mut client, &rig.fleet, &key, SESSION_TTL, &["NOTIFY"]).await;
-        // Somebody has let the records live much longer.
+        // Make the records outlive the lock by a wide margin.
         for server in rig.fleet.iter() {
             assert_eq!(server.command(&["PEXPIRE", &key, LONGEST_TTL]).await, Value::Integer(1));
         }
@@ -52,7 +52,8 @@ async fn a_lock_that_was_lost_is_never_held_again_and_told_once() {
     }
 }
 
-/// Releases locks one after the other at random moments, through either proxy; says how many were held, through each.
+/// Releases the locks one by one, at random times and through a random proxy. Returns the number of successful releases
+/// per proxy.
 async fn release_all(locks: Vec<(String, String)>, proxies: [&Proxy; 2], seed: u64) -> [usize; 2] {
     let mut random = Random::new(seed);
     let mut clients: [ByteClient; 2] = [proxies[0].connect().await, proxies[1].connect().await];
@@ -68,7 +69,7 @@ async fn release_all(locks: Vec<(String, String)>, proxies: [&Proxy; 2], seed: u
 
 /// Trap 31.
 ///
-/// One primary gets its record by a renewal only, which is what a release may race with.
+/// One primary receives its record only through a renewal, which can race with a release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_unlocks_during_renewals_leave_no_key() {
     const CLIENTS: u64 = 10;
@@ -98,14 +99,14 @@ async fn thousands_of_unlocks_during_renewals_leave_no_key() {
         for [own, others] in join_all(releases).await {
             held = [held[0] + own, held[1] + others];
         }
-        // What was released through the other proxy is found out.
+        // The proxy eventually detects the releases that went through the other proxy.
         none_bound(&rig.proxy).await;
     }
     let restored = rig.proxy.counter("rextend_records_restored").await;
     assert!(restored > 100, "only {restored} were set again");
-    // On a busy machine some may have been lost before.
+    // On a busy machine, some locks may have been lost before their release.
     assert!(held[0] + held[1] + 300 > keys.len(), "only {held:?} of {} were held", keys.len());
-    // What was released through the same proxy was never looked for again.
+    // Locks released through the same proxy were never renewed again, so they do not count as lost.
     let lost = rig.proxy.counter("session_lost").await;
     assert!(lost <= (keys.len() - held[0]) as u64, "{lost} were lost, {held:?} of {} released", keys.len());
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
@@ -178,7 +179,7 @@ async fn an_extension_without_a_quorum_leaves_the_lock_as_it_was() {
         every_primary_holds(&rig.fleet, &key, &token).await;
         let records = rig.fleet.get(&key).await;
 
-        // First the answers are lost, then the questions.
+        // Drop the replies first, then the requests.
         for direction in [Direction::ToClient, Direction::ToServer] {
             rig.relays[..2].iter().for_each(|relay| relay.set(direction, Fault::BlackHole));
             for ttl in ["1000", LONGEST_TTL] {
@@ -192,7 +193,7 @@ async fn an_extension_without_a_quorum_leaves_the_lock_as_it_was() {
                 assert!(server.pttl(&key).await > 30_000, "none was shortened");
             }
         }
-        // However often the machine is too busy for these time-outs.
+        // Retry, because a busy machine may exceed these short timeouts.
         let mut reply = Value::NullBulk;
         let is_told = async || {
             reply = client.call(&["REXTEND", &key, &token, LONGEST_TTL]).await;
@@ -242,7 +243,7 @@ async fn an_extension_never_shortens_a_record() {
             assert!(server.pttl(&key).await > 30_000, "the record lives for the longer of both");
         }
 
-        // Reaching a minority it settles nothing, so the validity granted first must still be true.
+        // An extension that reaches only a minority is inconclusive, so the original validity must still hold.
         rig.relays[..2].iter().for_each(|relay| relay.set(Direction::ToServer, Fault::Hold));
         let calls = rig.fleet[2].calls("evalsha").await;
         reasons(&client.call(&["REXTEND", &key, &token, "20000"]).await);
@@ -267,7 +268,7 @@ async fn no_loss_push_without_notify() {
     }
     counted(&rig.proxy, "session_lost", 1).await;
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
-    // The one that was asked for is the first that comes.
+    // The first push to arrive is the one for the lock with NOTIFY.
     let lock = bind(&mut client, &rig.fleet, &notified, SESSION_TTL, &["NOTIFY"]).await;
     for server in &rig.fleet[..2] {
         assert!(server.del(&notified).await);

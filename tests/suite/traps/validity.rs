@@ -1,7 +1,8 @@
-//! How long a lock may be counted on: never longer than the primaries keep it, whatever was slow on the way.
+//! The reported validity never exceeds the time for which the primaries keep the lock, whatever delays occur.
 //!
-//! Two kinds of slowness. A slow *network* keeps the primaries' answers away for longer than the ttl ([`Fault`]). A
-//! slow *reply* was decided in time and stands behind another one of the same connection that was not ([`Contested`]).
+//! There are two kinds of delay. A slow *network* holds the primaries' replies back for longer than the TTL
+//! ([`Fault`]). A slow *reply* is decided in time, but is queued on its connection behind one that is not
+//! ([`Contested`]).
 
 use std::time::{Duration, Instant};
 
@@ -12,15 +13,15 @@ use crate::common::{
     outlive, patient, reasons, settled, start, take, three_and_five,
 };
 
-/// A lock that nobody has, because every primary knows another holder. An RLOCK of it goes on trying for many seconds,
-/// or until the test ends that; and so does everything whose reply stands behind it.
+/// A lock without a holder, because each primary has a record of a different rival. RLOCK on it keeps retrying for many
+/// seconds or until `give_up` is called, which blocks all later replies on that connection.
 struct Contested {
     key: String,
     fleet: &'static Fleet,
 }
 
 impl Contested {
-    /// The lock, and a proxy that tries often enough.
+    /// Creates the contested lock and starts a proxy with enough retry attempts.
     async fn start(kind: Kind, count: usize) -> (Self, Proxy) {
         let fleet = Rig::shared(kind, count).await.fleet;
         let contested = Self { key: unique_key("contested"), fleet };
@@ -31,7 +32,7 @@ impl Contested {
         (contested, start(options).await)
     }
 
-    /// From here on it can be had.
+    /// Deletes the rivals' records, so that the lock can be acquired.
     async fn give_up(&self) {
         for server in self.fleet.iter() {
             server.del(&self.key).await;
@@ -39,7 +40,7 @@ impl Contested {
     }
 }
 
-/// Trap 8: a lock handed out when it had expired, its reply stuck behind others.
+/// Trap 8: an expired lock was granted because its reply was queued behind others.
 #[tokio::test]
 async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
     for (kind, count) in three_and_five() {
@@ -51,7 +52,7 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
         client.send(&["RLOCK", key, "3000"]).await;
         eventually(async || fleet.holding(key).await == count, "the lock to be won").await;
         for server in fleet.iter() {
-            // Now only a withdrawal can end it.
+            // Remove the expiry, so that only a withdrawal can delete the record.
             assert_eq!(server.command(&["PERSIST", key]).await, Value::Integer(1));
         }
         outlive(&fleet[0], "3000").await;
@@ -65,8 +66,8 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
     }
 }
 
-/// Answers that came in time and are read too late. How long a quarantine must last depends on what a release may still
-/// count.
+/// Replies that arrive in time but are read too late do not count. This matters because the required quarantine
+/// duration depends on how old a reply a release may still count.
 #[tokio::test]
 async fn replies_read_after_a_suspend_are_too_late() {
     for (kind, count) in three_and_five() {
@@ -89,7 +90,7 @@ async fn replies_read_after_a_suspend_are_too_late() {
     }
 }
 
-/// Trap 8: a lock handed out when it had expired, the primaries' replies being slow.
+/// Trap 8: an expired lock was granted because the primaries' replies were slow.
 #[tokio::test]
 async fn grants_that_arrive_after_the_ttl_are_no_lock() {
     for (kind, count) in three_and_five() {
@@ -102,7 +103,7 @@ async fn grants_that_arrive_after_the_ttl_are_no_lock() {
         let late = client.call(&["RLOCK", key, "500"]).await;
         assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 50 ms"), "{late:?}");
 
-        // The grants come, and change nothing: the client gets nothing more, and can have the lock when it asks again.
+        // The late grants change nothing: the client gets no further reply, and can acquire the lock by asking again.
         rig.settled().await;
         assert_eq!(rig.fleet.holding(key).await, 0);
         assert_eq!(rig.proxy.counter("late_grants_undone").await, count as u64);
@@ -135,7 +136,7 @@ async fn a_lock_won_on_a_late_retry_has_its_full_validity() {
     }
 }
 
-/// Trap 10: an extension that was not looked at for what is left of it, its reply stuck behind others.
+/// Trap 10: the remaining validity of an extension was not checked when its reply was queued behind others.
 #[tokio::test]
 async fn extension_stuck_for_longer_than_its_ttl_is_noquorum() {
     for (kind, count) in three_and_five() {
@@ -153,14 +154,14 @@ async fn extension_stuck_for_longer_than_its_ttl_is_noquorum() {
         client.read_reply().await;
         let late = client.read_reply().await;
         assert!(late.is_error_with("NOQUORUM") && late.text().contains("answered too late"), "{late:?}");
-        // The validity told before stands.
+        // The previously reported validity still holds.
         settled(&proxy).await;
         every_primary_holds(fleet, key, &lock.token).await;
         assert_eq!(client.call(&["RUNLOCK", key, &lock.token]).await, Value::Integer(1));
     }
 }
 
-/// Trap 10: an extension that was not looked at for what is left of it, the primaries' replies being slow.
+/// Trap 10: the remaining validity of an extension was not checked when the primaries' replies were slow.
 #[tokio::test]
 async fn extension_slower_than_its_ttl_is_noquorum_and_harmless() {
     for (kind, count) in three_and_five() {
@@ -185,7 +186,7 @@ async fn extension_slower_than_its_ttl_is_noquorum_and_harmless() {
     }
 }
 
-/// Trap 11: a tiny ttl, from which more was taken than it had.
+/// Trap 11: a TTL so small that the drift allowance exceeded it.
 #[tokio::test]
 async fn ttl_without_validity_after_drift_is_refused() {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
@@ -210,7 +211,7 @@ async fn ttl_without_validity_after_drift_is_refused() {
     }
 }
 
-/// Trap 11: a tiny ttl whose validity fell below zero and came out as a huge one.
+/// Trap 11: the validity of a tiny TTL underflowed to a huge value.
 #[tokio::test]
 async fn no_tiny_ttl_ever_has_a_validity_beyond_itself() {
     for rig in every_rig().await {
@@ -234,7 +235,7 @@ async fn no_tiny_ttl_ever_has_a_validity_beyond_itself() {
     }
 }
 
-/// Panics unless each of them keeps the record for `ttl`, counted from some moment since `asked`.
+/// Asserts that each server keeps the record for `ttl` milliseconds, counted from some time between `asked` and now.
 async fn all_keep(servers: impl IntoIterator<Item = &Server>, key: &str, ttl: i64, asked: Instant) {
     for server in servers {
         let left = server.pttl(key).await;
@@ -270,7 +271,7 @@ async fn every_primary_keeps_the_record_for_the_requested_ttl() {
             all_keep(rig.fleet.iter(), key, kept, extended_at).await;
         }
 
-        // A take-over keeps the longer life too.
+        // A take-over also keeps the later expiry.
         let shorter = granted(&client.call(&rlock("5000")).await);
         all_keep(a_quorum_holds(rig.fleet, key, &shorter.token).await, key, 30_000, extended_at).await;
         assert!((1..=5_000 - drift(5_000)).contains(&shorter.validity), "{shorter:?}");
@@ -282,7 +283,7 @@ async fn every_primary_keeps_the_record_for_the_requested_ttl() {
     }
 }
 
-/// Trap 14: the way out for "took too long" left the lock behind.
+/// Trap 14: the "took too long" error path left the lock behind.
 #[tokio::test]
 async fn lock_given_up_as_too_slow_is_withdrawn_at_once() {
     for &kind in Kind::all() {
@@ -295,7 +296,7 @@ async fn lock_given_up_as_too_slow_is_withdrawn_at_once() {
             let mut client = rig.proxy.connect().await;
             let late = client.call(&["RLOCK", key, LONGEST_TTL]).await;
             assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 100 ms"), "{late:?}");
-            // It waits for no answer to be withdrawn.
+            // The withdrawal does not wait for the primaries' replies.
             no_primary_holds(rig.fleet, key).await;
             for relay in &rig.relays {
                 relay.heal();

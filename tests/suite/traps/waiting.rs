@@ -1,4 +1,4 @@
-//! Contenders get on, and nobody waits for nothing.
+//! Contending clients make progress, and no client waits needlessly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +11,8 @@ use crate::common::{
     LONGEST_TTL, Rig, granted, no_primary_holds, patient, relays, scripted, settled, start, take_at_last, timed,
 };
 
-/// Two proxies with a client each in front of two primaries. Each is late at the other's first: begun together, their
-/// attempts always split the votes.
+/// Starts two proxies, each with one client, in front of two primaries. Each proxy has added latency to a different
+/// primary, so simultaneous attempts always split the votes.
 async fn rivals(kind: Kind, settings: &[(&str, u64)]) -> ([Proxy; 2], [ByteClient; 2], Vec<Relay>) {
     let servers = shared(kind, 2).await;
     let late = relays(servers);
@@ -59,7 +59,7 @@ async fn clients_that_split_the_votes_retry_at_random() {
 /// Trap 35.
 #[tokio::test]
 async fn refusal_is_answered_at_once_after_the_last_attempt() {
-    // A client that slept would sleep for half of this, by and large.
+    // A backoff, if there were one, would last about half of this delay on average.
     let settings = [("retry_delay_ms", 10_000), ("attempts", 1)];
     for &kind in Kind::all() {
         let servers = shared(kind, 3).await;
@@ -95,7 +95,7 @@ async fn queues_of_two_proxies_that_split_votes_are_both_served() {
             for client in &mut clients {
                 client.send(&["RLOCK", &key, LONGEST_TTL, "WAIT", "600000"]).await;
             }
-            // One is first by chance, the other is next.
+            // Either client may be served first; the other follows.
             let (mut one, mut other) = (false, false);
             while !(one && other) {
                 for (client, served) in clients.iter_mut().zip([&mut one, &mut other]) {
@@ -133,13 +133,14 @@ async fn woken_waiter_checks_the_lock_and_a_dead_one_is_skipped() {
         let mut second = proxy.connect().await;
         second.send(&["RLOCK", &key, LONGEST_TTL, "WAIT", "600000"]).await;
         waiters(2).await;
-        // Each of these wakes the first in the queue, and releases nothing.
+        // Each of these wakes the head of the queue but releases nothing.
         for _ in 0..20 {
             assert_eq!(holder.call(&["RUNLOCK", &key, "no such token"]).await, Value::Integer(0));
         }
         assert!(first.is_quiet_for(Duration::from_millis(50)).await, "it was granted what another holds");
         assert!(fleet.get(&key).await.iter().all(|value| value.as_deref() == Some(lock.token.as_str())));
-        // (One that dies when its grant has been written keeps the lock until its ttl ends: nobody can know.)
+        // The waiter dies before its grant. Had it died after the grant was written, the proxy could not tell, and the
+        // lock would be held until it expired.
         first.reset();
         waiters(1).await;
         assert_eq!(holder.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
@@ -169,7 +170,7 @@ async fn no_newcomer_gets_the_lock_before_the_queue() {
             eventually(in_line, "the next in the queue").await;
             line.push(client);
         }
-        // They ask without a pause, and would take it in any moment in which it is free.
+        // The newcomers retry in a tight loop, so they would get the lock if it were available even for a moment.
         let over = Arc::new(AtomicBool::new(false));
         let mut newcomers = JoinSet::new();
         for _ in 0..NEWCOMERS {
@@ -188,7 +189,7 @@ async fn no_newcomer_gets_the_lock_before_the_queue() {
         assert_eq!(holder.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
         for (number, client) in line.iter_mut().enumerate() {
             let lock = granted(&client.read_reply().await);
-            // When the last is served the line is over.
+            // The queue is empty once the last waiter is served.
             over.store(number + 1 == LINE, Ordering::SeqCst);
             assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
         }
@@ -202,7 +203,7 @@ async fn no_newcomer_gets_the_lock_before_the_queue() {
 
 /// Trap 38.
 #[tokio::test]
-async fn releasing_what_is_not_held_answers_0_in_one_round_trip() {
+async fn releasing_an_unheld_lock_returns_0_in_one_round_trip() {
     const DELAY: Duration = Duration::from_millis(800);
     let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000)];
     for &kind in Kind::all() {
@@ -210,7 +211,7 @@ async fn releasing_what_is_not_held_answers_0_in_one_round_trip() {
         let (never, expired) = (unique_key("trap38"), unique_key("trap38"));
         let token = take_at_last(&rig.proxy, &expired, "1000").await.token;
         no_primary_holds(&rig.fleet, &expired).await;
-        // One does not answer at all, which is nobody's reason to try again.
+        // One primary never replies, which must not cause a retry.
         rig.relays[0].set_both(Fault::BlackHole);
         rig.relays.iter().skip(1).for_each(|relay| relay.set(Direction::ToServer, Fault::latency(DELAY)));
         for (key, token) in [(&never, "no such token"), (&expired, token.as_str())] {
@@ -223,7 +224,7 @@ async fn releasing_what_is_not_held_answers_0_in_one_round_trip() {
 
 /// Trap 38.
 #[tokio::test]
-async fn releasing_what_is_not_held_asks_each_primary_once() {
+async fn releasing_an_unheld_lock_queries_each_primary_once() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let (proxy, key) = (start(patient(nodes.iter().map(ScriptedNode::address))).await, unique_key("trap38"));
     assert_eq!(proxy.command(&["RUNLOCK", &key, "no such token"]).await, Value::Integer(0));

@@ -1,4 +1,4 @@
-//! The time of day steps: by hand, by a time server, after a suspended machine has woken. Locks must not notice.
+//! Wall-clock steps (manual, by NTP, or after resuming from suspend) must not affect locks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,14 @@ use crate::common::{
     LONGEST_TTL, Rig, drift, every_primary_holds, granted, no_primary_holds, outlive, patient, relays, settled, start,
 };
 
-/// The year in which a line of the log was written.
+/// Returns the year in a log line's timestamp.
 fn year_of(line: &str) -> i32 {
     line.get(..4).and_then(|year| year.parse().ok()).unwrap_or_else(|| panic!("no year in {line}"))
 }
 
-/// Sends a command whose answers are held back while the clock steps, and checks that its validity counts from when it
-/// was sent by a clock that did not step. Gives the reply, and where in it the validity is.
+/// Sends `command` and holds back the primaries' replies while `step` steps the wall clock. Asserts that the validity,
+/// which `validity_in` extracts from the reply, was measured from the send time on a monotonic clock. Returns the
+/// reply.
 async fn ask_while_it_steps(
     proxy: &Proxy,
     relays: &[Relay],
@@ -54,13 +55,13 @@ fn milliseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).expect("less than an age")
 }
 
-/// Trap 12: a lock's life measured by the time of day.
+/// Trap 12: a lock's lifetime measured with the wall clock.
 #[tokio::test]
 async fn stepping_the_system_clock_changes_nothing() {
     let clock = WallClock::new();
     let fleet = Rig::shared(Kind::any(), 3).await.fleet;
     let relays = relays(fleet);
-    // Without probes in between, what leaves is what was asked.
+    // Probe rarely, so that any bytes sent to the primaries belong to the command.
     let options = patient(relays.iter().map(Relay::address)).set("probe_interval_ms", 60_000);
     let proxy = start(options.shown(&clock)).await;
     let year = year_of(&proxy.wait_for_log("connected").await);
@@ -71,7 +72,7 @@ async fn stepping_the_system_clock_changes_nothing() {
             outlive(&fleet[0], "300").await;
             clock.shift(offset);
             proxy.hang_up();
-            // Its years have 365 days: near the turn of a year it is the next one.
+            // The offset uses years of 365 days, so near the turn of a year the result may be off by one.
             let stepped =
                 async || proxy.log().lines().any(|line| (expected - 1..=expected + 1).contains(&year_of(line)));
             eventually(stepped, format_args!("the log to be written in {expected}")).await;
@@ -88,14 +89,14 @@ async fn stepping_the_system_clock_changes_nothing() {
         assert_eq!(proxy.command(&["RUNLOCK", key, &lock.token]).await, Value::Integer(1));
         no_primary_holds(fleet, key).await;
     }
-    // Nor did a link take the step for a silence.
+    // No link mistook the step for a silence timeout.
     for place in 0..fleet.len() {
         let shown = proxy.info(&format!("primary{place}")).await.expect("a primary");
         assert!(shown.contains("state=up") && shown.contains("reconnects=0"), "{shown}");
     }
 }
 
-/// Trap 12: no source of the program names the clock that can step.
+/// Trap 12: no source file refers to the wall clock.
 #[test]
 fn only_the_monotonic_clock_is_read() {
     fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
@@ -115,7 +116,7 @@ fn only_the_monotonic_clock_is_read() {
     assert!(found.contains(&root.join("clock.rs")), "{found:?}");
     for path in found {
         let text = fs::read_to_string(&path).expect("text");
-        // What tests forbid by name they have to name.
+        // Tests that forbid these names have to mention them.
         let is_test = path.to_string_lossy().ends_with("_tests.rs");
         for word in ["SystemTime", "UNIX_EPOCH", "Realtime", "REALTIME", "gettimeofday"] {
             assert!(is_test || !text.contains(word), "{word} in {}", path.display());
