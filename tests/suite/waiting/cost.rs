@@ -1,4 +1,4 @@
-//! What waiting costs: the primaries, the next in the queue, and the proxy's memory.
+//! The cost of waiting: load on the primaries, hand-over latency, and the proxy's memory.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use support::{ByteClient, Fleet, Kind, Proxy, unique_key};
 use super::{LONG, Pair, Watch, granted_in_turn, queued, release};
 use crate::common::{LONGEST_TTL, Rig, granted, patient, settled, start};
 
-/// What each server has been asked, added up.
+/// Command counts, summed over all primaries.
 #[derive(Debug, Clone, Copy)]
 struct Asked {
     set: u64,
@@ -26,13 +26,14 @@ async fn asked(fleet: &Fleet) -> Asked {
         sum.pttl += pttl;
         sum.delete += delifeq + delex + evalsha;
         sum.publish += publish;
-        // Beside those at the ends of batches, which have a TIME before them.
+        // Exclude the GETs at the ends of batches, each of which follows a TIME.
         sum.get += get.saturating_sub(time);
     }
     sum
 }
 
-/// A line of so many that is served to its end: what the primaries were asked meanwhile, and how long that took.
+/// Queues `waiters` clients and serves them all. Returns the commands that the primaries received meanwhile, and the
+/// elapsed time.
 async fn serve(rig: &Rig, waiters: u64) -> (Asked, Duration) {
     let mut watch = Watch::on(&rig.proxy).await;
     let key = unique_key("cost");
@@ -62,14 +63,14 @@ async fn serve(rig: &Rig, waiters: u64) -> (Asked, Duration) {
 }
 
 #[tokio::test]
-async fn a_grant_costs_the_primaries_the_same_whoever_else_waits() {
+async fn primary_load_per_grant_is_independent_of_queue_length() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
         for waiters in [10, 500] {
             let (asked, took) = serve(&rig, waiters).await;
             println!("{kind}, {waiters} waiters, three primaries, in {took:?}: {asked:?}");
-            // Each grant is one SET with one PTTL, and one release. Beyond that there are looks at a lock that is held,
-            // which come no more often than every 50 ms, and each is one SET, one PTTL, one withdrawal and one notice.
+            // Each grant costs one SET, one PTTL and one release. In addition, a held lock is polled at most every 50
+            // ms, and each poll costs one SET, one PTTL, one withdrawal and one notice.
             let looks = u64::try_from(took.as_millis()).expect("short") / 50 + 2;
             let most = |each: u64| 3 * (each + looks);
             assert!(asked.set >= 3 * waiters && asked.set <= most(waiters), "{asked:?} in {took:?}");
@@ -86,18 +87,17 @@ async fn a_grant_costs_the_primaries_the_same_whoever_else_waits() {
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The middle of so many durations.
 fn median(mut durations: Vec<Duration>) -> Duration {
     durations.sort_unstable();
     durations[durations.len() / 2]
 }
 
-/// How long an uncontended RLOCK takes.
+/// Returns the median latency of an uncontended RLOCK.
 async fn uncontended(client: &mut ByteClient) -> Duration {
     let mut took = Vec::new();
     for _ in 0..200 {
         let key = unique_key("alone");
-        // As between two hand-overs: a task that has just run is quicker than one that has to be woken.
+        // Pause as between hand-overs, since a task that has just run responds faster than one that must be woken.
         tokio::time::sleep(PAUSE).await;
         let began = Instant::now();
         let lock = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
@@ -107,14 +107,15 @@ async fn uncontended(client: &mut ByteClient) -> Duration {
     median(took)
 }
 
-/// A lock goes from one to the next of these again and again: from the sending of the release to the grant.
+/// Passes a lock back and forth between two clients. Returns the median time from sending the release to receiving the
+/// grant.
 async fn hand_overs(clients: &mut [ByteClient; 2], key: &str) -> Duration {
     let mut took = Vec::new();
     let mut lock = granted(&clients[0].call(&["RLOCK", key, LONGEST_TTL]).await);
     for turn in 0..300_usize {
         let [from, to] = if turn.is_multiple_of(2) { [0, 1] } else { [1, 0] };
         clients[to].send(&["RLOCK", key, LONGEST_TTL, "WAIT", LONG]).await;
-        // In the queue by then, refused and asleep.
+        // Give the waiter time to be queued, refused once and put to sleep.
         tokio::time::sleep(PAUSE).await;
         let began = Instant::now();
         clients[from].send(&["RUNLOCK", key, &lock.token]).await;
@@ -126,7 +127,7 @@ async fn hand_overs(clients: &mut [ByteClient; 2], key: &str) -> Duration {
     median(took)
 }
 
-/// Measured and shown, not judged: a busy machine is no fault of the proxy.
+/// The timings are printed but not asserted, because they depend on the machine's load.
 #[tokio::test]
 async fn a_hand_over_takes_about_as_long_as_an_uncontended_lock() {
     for &kind in Kind::all() {
@@ -141,13 +142,13 @@ async fn a_hand_over_takes_about_as_long_as_an_uncontended_lock() {
     }
 }
 
-/// What one more waiting client adds to the memory of a proxy that it is connected to already.
+/// Returns the bytes that an already connected client adds to the proxy's memory by waiting.
 async fn memory_per_waiter(proxy: &Proxy, clients: usize, key: &str) -> u64 {
     let mut watch = Watch::on(proxy).await;
     let mut connected = Vec::new();
     for number in 0..clients {
         let mut client = proxy.connect().await;
-        // Once through the whole of it, so that what a connection takes for good is not taken for the wait's.
+        // Warm up with one complete wait, so that permanent per-connection allocations are not attributed to waiting.
         client.call(&["RLOCK", &format!("{key}:{number}"), "4", "WAIT", "1"]).await;
         connected.push(client);
     }
@@ -166,12 +167,12 @@ async fn waiter_takes_little_memory() {
     let fleet = support::shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses())).await;
     let key = unique_key("memory");
-    // Renewed: a busy machine takes its time to queue thousands.
+    // A session lock, so that it is renewed: queuing thousands of clients is slow on a busy machine.
     let mut holder = proxy.connect().await;
     let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL, "SESSION"]).await);
     let each = memory_per_waiter(&proxy, CLIENTS, &key).await;
     println!("{each} bytes for each of {CLIENTS} waiters, besides its connection");
-    // Some of it is what the allocator keeps; a read buffer or a task for each would be far beyond this.
+    // The bound includes memory that the allocator retains. A read buffer or a task per waiter would far exceed it.
     assert!(each < 3 * 1024, "{each} bytes each");
     release(&mut holder, &key, &lock).await;
 }

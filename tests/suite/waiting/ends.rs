@@ -1,4 +1,5 @@
-//! How waiting ends without a lock: the client leaves, its time is up, there is no room, or the proxy ends.
+//! Waits that end without a grant: the client disconnects, the wait times out, the queue is full, or the proxy shuts
+//! down.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,13 +15,13 @@ async fn disconnected_waiter_leaves_the_queue_at_once() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
         let Held { mut watch, key, mut holder, lock } = pair.held("leaves").await;
-        // The first in the queue, and one behind it.
+        // The head of the queue, and one waiter after it.
         let first = queued(&pair.proxies[0], &mut watch, 0, &key, &[]).await;
         let second = queued(&pair.proxies[0], &mut watch, 1, &key, &[]).await;
         for (left, mut client) in [(1, second), (2, first)] {
             client.send(&["PING"]).await;
             client.shutdown_write().await;
-            // Whether it would have had the lock in its time nobody knows.
+            // The reply is an error and not null, since the lock might still have been granted before the timeout.
             let shown = client.read_reply().await;
             assert_eq!(shown, Value::error("ERR nobody waits for a client whose stream has ended"));
             assert_eq!(client.read_reply().await, Value::simple("PONG"));
@@ -32,7 +33,7 @@ async fn disconnected_waiter_leaves_the_queue_at_once() {
     }
 }
 
-/// The first waiter dies: by a reset, by a closed connection, or as a process. The next one gets the lock.
+/// The waiters ahead die: one is killed, one resets and one closes its connection. The next waiter gets the lock.
 #[tokio::test]
 async fn waiter_behind_a_dead_client_is_served() {
     for &kind in Kind::all() {
@@ -61,7 +62,7 @@ async fn waiter_behind_a_dead_client_is_served() {
     }
 }
 
-/// What is behind a WAIT is read as far as the buffer goes, whatever may not be taken on yet: so its end is seen.
+/// During a WAIT the proxy keeps reading until its buffer is full, even beyond the pipeline depth, so it sees the EOF.
 #[tokio::test]
 async fn disconnect_is_seen_behind_a_full_pipeline() {
     let fleet = shared(Kind::any(), 3).await;
@@ -113,7 +114,7 @@ async fn expired_wait_is_answered_null() {
     }
 }
 
-/// Validity counts from the attempt that won, not from the beginning of the wait.
+/// Validity is measured from the successful attempt, not from the start of the wait.
 #[tokio::test]
 async fn lock_granted_after_a_wait_has_its_full_validity() {
     let pair = Pair::start(Kind::any()).await;
@@ -127,7 +128,7 @@ async fn lock_granted_after_a_wait_has_its_full_validity() {
 }
 
 #[tokio::test]
-async fn there_is_room_for_as_many_waiters_as_configured() {
+async fn waiter_limits_are_enforced() {
     let fleet = shared(Kind::any(), 3).await;
     let limits = [("limits.waiters", 3), ("limits.waiters_per_key", 2)];
     let proxy = start(patient(fleet.addresses()).set_all(&limits)).await;
@@ -145,7 +146,7 @@ async fn there_is_room_for_as_many_waiters_as_configured() {
     let _third = queued(&proxy, &mut watch, 2, &other, &[]).await;
     assert_eq!(client.call(&["RLOCK", &other, LONGEST_TTL, "WAIT", LONG]).await, full);
     assert_eq!(watch.counter("errors_limit").await, 2);
-    // An owner needs no room, nor does who does not wait.
+    // Neither a take-over by the owner nor a request without WAIT needs a queue slot.
     assert!(Lock::of(&client.call(&["RLOCK", &one, LONGEST_TTL, "WAIT", LONG, "OWNER", "me"]).await).is_some());
     assert!(client.call(&["RLOCK", &one, LONGEST_TTL]).await.is_null());
     assert_eq!(client.call(&["RUNLOCK", &one, &held.token]).await, Value::Integer(0));
@@ -186,7 +187,7 @@ async fn waiting_client_is_not_idle() {
     let lock = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
     let mut waiter = proxy.connect().await;
     waiter.send(&["RLOCK", &key, LONGEST_TTL, "WAIT", LONG]).await;
-    // Two that say nothing, one after the other, are closed meanwhile.
+    // Meanwhile two idle clients are closed, one after the other.
     for mut idle in [witness, proxy.connect().await] {
         idle.expect_eof().await;
     }

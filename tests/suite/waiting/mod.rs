@@ -1,15 +1,15 @@
 //! Waiting in the queue: RLOCK … WAIT.
 //!
-//! * `order`: everybody is served once, in the order of arrival, through two proxies.
-//! * `newcomers`: those who do not wait, and owners, who need not.
-//! * `sharing`: those who share a lock, and those who want it alone.
-//! * `wakes`: how the first in the queue learns that the lock is free, through whichever proxy, or without any notice.
+//! * `order`: each waiter is served once, in arrival order, across two proxies.
+//! * `newcomers`: requests without WAIT, and owners, which need not wait.
+//! * `sharing`: shared and exclusive waiters for the same lock.
+//! * `wakes`: how the head of the queue learns that the lock is free, through any proxy or without a notice.
 //! * `multi_lock`: waiting for several locks at once.
-//! * `ends`: clients that leave, time that is up, a proxy that ends.
-//! * `outages`: primaries that are away, with a line at the proxy.
-//! * `returning`: clients that give up a read, close, and ask again.
-//! * `upstream`: with an upstream.
-//! * `cost`: what the primaries are asked, how long a hand-over takes, what a waiter weighs.
+//! * `ends`: disconnects, timeouts and shutdown.
+//! * `outages`: primaries that fail while clients are queued.
+//! * `returning`: clients that time out on a read, reconnect and retry.
+//! * `upstream`: waiting on a proxy that has an upstream.
+//! * `cost`: load on the primaries, hand-over latency, and memory per waiter.
 
 mod cost;
 mod ends;
@@ -28,10 +28,10 @@ use support::{ByteClient, Fleet, Kind, PATIENCE, Proxy, Value, shared, unique_ke
 
 use crate::common::{LONGEST_TTL, Lock, granted, patient, start};
 
-/// Longer than any test takes.
+/// A WAIT timeout that is longer than any test takes.
 const LONG: &str = "600000";
 
-/// A connection on which a proxy is asked what it counts, as often as need be.
+/// A persistent connection for polling a proxy's INFO counters.
 struct Watch(ByteClient);
 
 impl Watch {
@@ -45,7 +45,7 @@ impl Watch {
         line.unwrap_or_else(|| panic!("no {field} in {info}")).parse().expect("a number")
     }
 
-    /// Waits until the counter says so, however long that takes as long as it moves.
+    /// Waits until the counter equals `value`. Times out only if the counter stops changing.
     async fn until(&mut self, field: &str, value: u64) {
         self.until_it(field, |now| now == value).await;
     }
@@ -82,7 +82,7 @@ impl Pair {
         Self { fleet, proxies }
     }
 
-    /// A lock that is taken, with the first proxy watched.
+    /// Acquires a lock through the first proxy, and opens a `Watch` on that proxy.
     async fn held(&self, name: &str) -> Held {
         let (watch, key) = (Watch::on(&self.proxies[0]).await, unique_key(name));
         let mut holder = self.proxies[0].connect().await;
@@ -95,7 +95,7 @@ impl Pair {
     }
 }
 
-/// A lock that somebody holds through the first proxy of a pair, and who watches that.
+/// A lock held through the first proxy of a `Pair`, and a `Watch` on that proxy.
 struct Held {
     watch: Watch,
     key: String,
@@ -103,7 +103,7 @@ struct Held {
     lock: Lock,
 }
 
-/// A client that waits in the queue, behind so many others of its proxy.
+/// Returns a client that is waiting for `key`. `behind` is the number of waiters that the proxy already has.
 async fn queued(proxy: &Proxy, watch: &mut Watch, behind: u64, key: &str, options: &[&str]) -> ByteClient {
     let mut client = proxy.connect().await;
     client.send(&[&["RLOCK", key, LONGEST_TTL, "WAIT", LONG], options].concat()).await;
@@ -111,7 +111,7 @@ async fn queued(proxy: &Proxy, watch: &mut Watch, behind: u64, key: &str, option
     client
 }
 
-/// The grant of a client that waits, however long that takes as long as others get theirs.
+/// Waits for the client's grant. Times out only if `served`, the number of grants so far, stops growing.
 async fn granted_in_turn(client: &mut ByteClient, served: impl Fn() -> usize) -> Lock {
     loop {
         let before = served();

@@ -1,4 +1,4 @@
-//! Several locks as one, in the queues of all of them; and what else an RLOCK may ask for besides.
+//! RMLOCK with WAIT, which queues on all of its keys, and WAIT combined with other options.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ async fn rmlock_wait_is_granted_when_all_locks_are_free() {
         client.send(&["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "WAIT", LONG]).await;
         watches[0].until("waiters", 1).await;
         assert_eq!(watches[0].counter("lines").await, 2);
-        // A client that comes later for one of them waits behind, although that one is free before.
+        // A later client for one of the keys waits its turn, even though that key becomes free first.
         let mut behind = queued(&pair.proxies[0], &mut watches[0], 1, &keys[0], &[]).await;
         release(&mut holders[0], &keys[0], &held[0]).await;
         let newcomer = pair.proxies[0].command(&["RLOCK", &keys[0], LONGEST_TTL]).await;
@@ -39,7 +39,7 @@ async fn rmlock_wait_is_granted_when_all_locks_are_free() {
     }
 }
 
-/// Named in any order, through two proxies: nobody holds one while it waits for another.
+/// Keys are requested in any order, through two proxies. No client holds one lock while it waits for another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_waits_never_deadlock() {
     const CLIENTS: usize = 6;
@@ -105,8 +105,8 @@ async fn waiter_gets_its_fence_number() {
     assert!(first.items()[2].integer() < second.items()[2].integer(), "{first:?} {second:?}");
 }
 
-/// A lock that was waited for is bound to its connection like any other, and goes to the next in the queue with its
-/// end.
+/// A session lock granted after a wait is bound to its connection like any other, and passes to the next waiter on
+/// QUIT.
 #[tokio::test]
 async fn session_lock_goes_to_the_next_waiter_on_quit() {
     for &kind in Kind::all() {

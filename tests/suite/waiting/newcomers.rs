@@ -1,4 +1,4 @@
-//! Those who come to a line and do not wait, and owners, who need not.
+//! Requests without WAIT for a lock that has a queue, and owners, which need not wait.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use support::{Action, Direction, Fault, Kind, Proxy, ScriptedNode, Value, eventu
 use super::{LONG, Pair, Watch, queued, release};
 use crate::common::{LONGEST_TTL, Lock, Rig, granted, on_acquire, patient, reasons, scripted, start};
 
-/// Three primaries with scripted answers, each holding `key` for somebody else, and a proxy.
+/// Starts a proxy and three scripted primaries on which another client holds `key`.
 async fn occupied(key: &str) -> ([ScriptedNode; 3], Proxy) {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
@@ -34,7 +34,7 @@ async fn rlock_without_wait_is_answered_by_the_queue() {
     let replies = client.read_replies(NEWCOMERS).await;
     assert!(replies.iter().all(Value::is_null), "{replies:?}");
     for node in &nodes {
-        // The first in the queue has a look now and then.
+        // The head of the queue polls occasionally.
         let asked = node.commands_named("SET").len();
         assert!(asked < NEWCOMERS / 2, "{asked} attempts: the newcomers made their own");
     }
@@ -86,7 +86,7 @@ async fn owner_takes_over_its_lock_past_the_queue() {
         let third = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "WAIT", LONG, "OWNER", "me"]).await);
         assert!(first.token != second.token && second.token != third.token);
         assert_eq!(watch.counter("rlock_taken_over").await, 2);
-        // Somebody else's name is one of many, waiting or not.
+        // A different owner name gets no priority, with or without WAIT.
         let other = pair.proxies[0].command(&["RLOCK", &key, LONGEST_TTL, "OWNER", "you"]).await;
         assert!(other.is_null(), "{other:?}");
         let other = pair.proxies[0].command(&["RLOCK", &key, LONGEST_TTL, "WAIT", "50", "OWNER", "you"]).await;
@@ -107,7 +107,7 @@ async fn owner_that_is_no_holder_does_not_jump_the_queue() {
     for _ in 0..5 {
         assert!(client.call(&["RLOCK", "job", LONGEST_TTL, "OWNER", "me"]).await.is_null());
     }
-    // Two of three are enough to know, each time.
+    // Each of the five checks needs replies from only two of the three primaries.
     let looks = async || nodes.iter().map(|node| node.commands_named("GET").len()).sum::<usize>() >= 10;
     eventually(looks, "five questions").await;
     for node in &nodes {
@@ -141,8 +141,8 @@ async fn wait_0_does_not_wait() {
     }
 }
 
-/// Who waits for several locks can lose its turn before its first attempt, to a client that comes back to its place in the
-/// queue of one of them. Who has asked for another of them meanwhile is not kept waiting for that attempt.
+/// An RMLOCK waiter can lose its turn before its first attempt, when a client returns to its position in the queue of
+/// one of the keys. An RLOCK that was waiting for that attempt on another of the keys must still be answered.
 #[tokio::test]
 async fn rlock_is_answered_when_the_head_loses_its_turn() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
@@ -153,7 +153,7 @@ async fn rlock_is_answered_when_the_head_loses_its_turn() {
     let head = queued(&rig.proxy, &mut watch, 1, &taken, &[]).await;
     drop(away);
     watch.until("waiters", 1).await;
-    // From here on nobody learns whether he holds a lock already, which comes before the first attempt.
+    // Hold the replies, so that the ownership check that precedes the RMLOCK's first attempt cannot complete.
     rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
     let mut several = rig.proxy.connect().await;
     several.send(&["RMLOCK", "2", &free, &taken, LONGEST_TTL, "WAIT", LONG, "OWNER", "several"]).await;

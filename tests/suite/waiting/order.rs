@@ -1,4 +1,4 @@
-//! Everybody in the queue is served, once, and in order.
+//! Every waiter is served exactly once, in arrival order.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::{LONG, Pair, Watch, granted_in_turn, queued, release};
 use crate::common::{LONGEST_TTL, Lock, Rig, granted, no_primary_holds};
 
-/// In front of each of two proxies.
+/// Number of waiters on each of the two proxies.
 const CLIENTS: usize = 500;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,7 +19,7 @@ async fn thousand_waiters_of_two_proxies_are_served_in_order() {
         let mut watches = pair.watches().await;
         let key = unique_key("order");
         let mut holder = pair.proxies[0].connect().await;
-        // Renewed: a busy machine takes its time to queue a thousand.
+        // A session lock, so that it is renewed: queuing a thousand clients is slow on a busy machine.
         let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL, "SESSION"]).await);
 
         let (held, served) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
@@ -31,7 +31,7 @@ async fn thousand_waiters_of_two_proxies_are_served_in_order() {
             }
         }
         release(&mut holder, &key, &lock).await;
-        // Only from now on can anybody be served, and be missed when nobody is.
+        // Start the tasks only now: their timeout for lack of progress must not run before grants are possible.
         let mut clients = JoinSet::new();
         for (number, proxy, mut client) in waiting {
             let (held, served, order, key) = (Arc::clone(&held), Arc::clone(&served), Arc::clone(&order), key.clone());
@@ -58,7 +58,7 @@ async fn thousand_waiters_of_two_proxies_are_served_in_order() {
     }
 }
 
-/// Clients that release and want it again at once, at both proxies: neither line is kept from the lock by the other.
+/// Clients on both proxies release the lock and immediately request it again. Neither proxy's queue starves the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_queue_yields_to_the_other_proxys_queue() {
     const EACH: usize = 3;
@@ -102,9 +102,9 @@ async fn queues_for_different_locks_are_independent() {
     assert!(Lock::of(&waiting.read_reply().await).is_some());
 }
 
-/// Everything that a client sends behind a WAIT waits for its end; what it sent before does not.
+/// Commands sent after a WAIT do not run until it ends; commands sent before it are not delayed.
 #[tokio::test]
-async fn commands_behind_a_wait_run_when_it_has_ended() {
+async fn commands_after_a_wait_run_when_it_has_ended() {
     let pair = Pair::start(Kind::any()).await;
     let [mut watch, _] = pair.watches().await;
     let (key, other) = (unique_key("behind"), unique_key("behind"));
@@ -113,7 +113,7 @@ async fn commands_behind_a_wait_run_when_it_has_ended() {
     let mut client = queued(&pair.proxies[0], &mut watch, 0, &key, &[]).await;
     client.send(&["RLOCK", &other, LONGEST_TTL]).await;
     client.send(&["PING"]).await;
-    // A client that comes later on another connection gets what the one behind the wait has not asked for yet.
+    // A later client gets the other lock, because the RLOCK pipelined after the WAIT has not run yet.
     let mut quick = pair.proxies[0].connect().await;
     let taken = granted(&quick.call(&["RLOCK", &other, LONGEST_TTL]).await);
     assert_eq!(Watch::on(&pair.proxies[0]).await.counter("waiting_clients").await, 1);

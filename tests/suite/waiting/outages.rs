@@ -1,12 +1,12 @@
-//! Primaries that are away while clients wait in the queue.
+//! Primaries that fail while clients wait in the queue.
 
 use support::{Action, Kind, Proxy, ScriptedNode, unique_key};
 
 use super::{Watch, queued, release};
 use crate::common::{LONGEST_TTL, PROXY, Rig, granted, on_acquire, patient, reasons, scripted, start, voters};
 
-/// A line goes on without a quorum, and is served when there is one again; also when what was held is gone with its
-/// servers.
+/// A queue survives the loss of the quorum and is served when the quorum returns, even if the restarted servers have
+/// lost the held lock.
 #[tokio::test]
 async fn queue_is_served_when_lost_primaries_return() {
     for &kind in Kind::all() {
@@ -20,7 +20,7 @@ async fn queue_is_served_when_lost_primaries_return() {
             rig.fleet[index].kill();
         }
         voters(&rig.proxy, 1).await;
-        // A client that does not wait hears of it when the first in the queue has had another look.
+        // A client without WAIT sees NOQUORUM once the head of the queue has polled again.
         loop {
             let newcomer = rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await;
             if newcomer.is_error() {
@@ -32,7 +32,7 @@ async fn queue_is_served_when_lost_primaries_return() {
         for index in 0..2 {
             rig.fleet[index].restart().await;
         }
-        // They have forgotten the lock, and two are enough.
+        // The two restarted primaries have lost the record, and they form a quorum.
         let lock = granted(&first.read_reply().await);
         release(&mut first, &key, &lock).await;
         let lock = granted(&second.read_reply().await);
@@ -62,7 +62,7 @@ async fn expired_wait_is_answered_by_the_last_attempt() {
     assert_eq!((watch.counter("wait_expired").await, watch.counter("rlock_noquorum").await), (2, 2));
 }
 
-/// A primary that says nothing does not keep the line from the others' answers.
+/// The queue proceeds on the replies of the other primaries.
 #[tokio::test]
 async fn silent_primary_does_not_delay_the_queue() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
@@ -81,14 +81,14 @@ async fn silent_primary_does_not_delay_the_queue() {
         lock = granted(&client.read_reply().await);
         release(client, &key, &lock).await;
     }
-    // This proxy waits six seconds for a primary: nobody of eleven may have done so.
+    // The timeout for a primary is six seconds: none of the eleven clients may have waited for it.
     assert!(began.elapsed() < crate::common::PROMPT, "{:?}", began.elapsed());
 }
 
-/// One primary is away, and one does not get the record of the set's members written. That may take for ever, and the head
-/// of a queue does not ask without pause meanwhile.
+/// One primary is down, and another fails to store the membership record. This can last indefinitely, so the head of
+/// the queue must not retry in a tight loop.
 #[tokio::test]
-async fn queue_without_a_quorum_asks_now_and_then() {
+async fn queue_without_a_quorum_does_not_busy_loop() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     drop(start(patient(nodes.iter().map(ScriptedNode::address))).await);
     nodes[1].put("redlock-proxy:members", "", Some(1));

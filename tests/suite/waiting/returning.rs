@@ -1,4 +1,4 @@
-//! Clients that give up a read after some seconds, close, and ask again: with OWNER they stand where they stood.
+//! Clients that hit a read timeout, reconnect and retry. With OWNER they keep their position in the queue.
 
 use support::{ByteClient, Kind, Value, shared, unique_key};
 
@@ -15,7 +15,7 @@ async fn the_order_is_kept_over_reconnects() {
         for (behind, owner) in (0..).zip(owners) {
             clients.push(queued(&pair.proxies[0], &mut watch, behind, &key, &["OWNER", owner]).await);
         }
-        // Who has no name stands behind all of them, whatever they do.
+        // A waiter without OWNER stays behind all of them, however often they reconnect.
         let mut nameless = queued(&pair.proxies[0], &mut watch, 3, &key, &[]).await;
         for (client, owner) in [(2, "three"), (0, "one"), (1, "two"), (0, "one")] {
             clients.remove(client);
@@ -32,7 +32,7 @@ async fn the_order_is_kept_over_reconnects() {
 }
 
 #[tokio::test]
-async fn the_next_one_is_served_while_a_client_is_away() {
+async fn next_waiter_is_served_while_a_client_is_disconnected() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
         let Held { mut watch, key, mut holder, lock } = pair.held("away").await;
@@ -46,14 +46,14 @@ async fn the_next_one_is_served_while_a_client_is_away() {
         let mut back = queued(&pair.proxies[0], &mut watch, 1, &key, &["OWNER", "me"]).await;
         release(&mut second, &key, &lock).await;
         let lock = granted(&back.read_reply().await);
-        // Served once, it begins at the end of the queue.
+        // Once served, the owner has no saved position, and would start at the back of the queue.
         release(&mut back, &key, &lock).await;
         granted(&third.read_reply().await);
     }
 }
 
 #[tokio::test]
-async fn a_place_for_several_locks_is_kept_too() {
+async fn rmlock_waiter_keeps_its_position_too() {
     let pair = Pair::start(Kind::any()).await;
     let Held { mut watch, key, mut holder, lock } = pair.held("several").await;
     let other = unique_key("several");
@@ -73,9 +73,9 @@ async fn a_place_for_several_locks_is_kept_too() {
     granted(&behind.read_reply().await);
 }
 
-/// A client that is away takes no room, and has none for certain when it comes back.
+/// A disconnected waiter does not occupy a slot, and is not guaranteed one when it returns.
 #[tokio::test]
-async fn there_is_no_more_room_for_who_comes_back() {
+async fn returning_waiter_is_subject_to_the_waiter_limit() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("limits.waiters", 2)).await;
     let mut watch = Watch::on(&proxy).await;

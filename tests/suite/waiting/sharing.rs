@@ -1,4 +1,4 @@
-//! Those who share a lock and those who want it alone, in one queue and in the queues of several proxies.
+//! Shared and exclusive waiters (readers and writers), in one queue and across the queues of several proxies.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use super::{LONG, Pair, Watch, queued, release};
 use crate::common::{LONGEST_TTL, granted, patient, start};
 
 #[tokio::test]
-async fn neighbours_that_share_go_in_together_and_overtake_nobody() {
+async fn adjacent_readers_are_granted_together_without_overtaking() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
         let mut held = pair.held("sharing").await;
@@ -26,7 +26,7 @@ async fn neighbours_that_share_go_in_together_and_overtake_nobody() {
         release(&mut held.holder, key, &held.lock).await;
         let locks = [granted(&readers[0].read_reply().await), granted(&readers[1].read_reply().await)];
         held.watch.until("waiters", 2).await;
-        // Who does not wait overtakes nobody either.
+        // A reader without WAIT does not overtake the queue either.
         assert!(held.holder.call(&["RLOCK", key, LONGEST_TTL, "SHARED"]).await.is_null());
         for (reader, lock) in readers.iter_mut().zip(&locks) {
             assert!(writer.is_quiet_for(Duration::from_millis(50)).await);
@@ -36,7 +36,7 @@ async fn neighbours_that_share_go_in_together_and_overtake_nobody() {
         assert!(last.is_quiet_for(Duration::from_millis(50)).await);
         release(&mut writer, key, &lock).await;
         let lock = granted(&last.read_reply().await);
-        // Nobody waits, so whoever comes now shares it.
+        // The queue is empty, so a new reader is granted immediately.
         let newcomer = granted(&held.holder.call(&["RLOCK", key, LONGEST_TTL, "SHARED"]).await);
         release(&mut held.holder, key, &newcomer).await;
         release(&mut last, key, &lock).await;
@@ -44,7 +44,7 @@ async fn neighbours_that_share_go_in_together_and_overtake_nobody() {
 }
 
 #[tokio::test]
-async fn a_hundred_readers_go_in_before_the_first_has_left() {
+async fn a_hundred_readers_are_granted_before_the_first_releases() {
     let pair = Pair::start(Kind::any()).await;
     let mut held = pair.held("sharing").await;
     let mut readers = Vec::new();
@@ -61,16 +61,16 @@ async fn a_hundred_readers_go_in_before_the_first_has_left() {
     }
 }
 
-/// When a reader asked that was let in, and when it knew.
+/// For each shared grant, when the request was sent and when the reply was received.
 type Reads = Arc<Mutex<Vec<(Instant, Instant)>>>;
 
-/// Eight who share the lock through two proxies, so that one of them always has it, until that `is_over`.
+/// Spawns eight readers on two proxies, so that at least one always holds the lock. They run until `is_over` is set.
 fn readers(pair: &Pair, key: &str, ttl: &'static str, is_over: &Arc<AtomicBool>) -> (Reads, JoinSet<()>) {
     let (reads, mut readers) = (Reads::default(), JoinSet::new());
     for number in 0..8 {
         let (proxy, key) = (pair.proxies[number % 2].address(), key.to_owned());
         let (reads, is_over) = (Arc::clone(&reads), Arc::clone(is_over));
-        // Half of them wait, the others ask again and again; and all leave their lock to its ttl.
+        // Half of the readers use WAIT and the others poll. All of them let their locks expire.
         let options: &[&str] = if number < 4 { &["SHARED", "WAIT", LONG] } else { &["SHARED"] };
         readers.spawn(async move {
             let mut client = ByteClient::connect(&proxy).await;
@@ -86,10 +86,10 @@ fn readers(pair: &Pair, key: &str, ttl: &'static str, is_over: &Arc<AtomicBool>)
     (reads, readers)
 }
 
-/// Two proxies at which there is always a reader, and a writer at a third: it waits for the locks of those who were there when the
-/// others heard of it, and for nobody else.
+/// Readers continuously hold the lock through two proxies, and a writer waits at a third. The writer waits only for the
+/// readers that were granted before those two proxies learned of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_without_a_pause_do_not_keep_a_writer_out() {
+async fn continuous_readers_do_not_starve_a_writer() {
     const TTL: &str = "2000";
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -129,9 +129,9 @@ async fn readers_without_a_pause_do_not_keep_a_writer_out() {
     }
 }
 
-/// Writers that come one after the other at one proxy, and a reader at another.
+/// Writers follow each other continuously on one proxy while a reader waits on another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_without_a_pause_do_not_keep_a_reader_out() {
+async fn continuous_writers_do_not_starve_a_reader() {
     let pair = Pair::start(Kind::any()).await;
     let (key, is_over) = (unique_key("sharing"), Arc::new(AtomicBool::new(false)));
     let mut writers = JoinSet::new();

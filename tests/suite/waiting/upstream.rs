@@ -1,4 +1,4 @@
-//! With an upstream: waiting for a lock is like any other command that blocks.
+//! With an upstream, waiting for a lock behaves like any other blocking command.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use support::{Kind, Proxy, Server, ServerOptions, Value, eventually, shared, uni
 use super::{LONG, Watch, queued, release};
 use crate::common::{LONGEST_TTL, Lock, granted, patient, start};
 
-/// A proxy in front of the shared primaries and of a server of the test's own.
+/// Starts a dedicated upstream, and a proxy in front of it and the shared primaries.
 async fn before_an_upstream(kind: Kind) -> (Server, Proxy) {
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let fleet = shared(kind, 3).await;
@@ -16,7 +16,7 @@ async fn before_an_upstream(kind: Kind) -> (Server, Proxy) {
 }
 
 #[tokio::test]
-async fn nothing_behind_a_wait_is_passed_on_before_it_has_ended() {
+async fn nothing_after_a_wait_is_relayed_before_it_has_ended() {
     for &kind in Kind::all() {
         let (upstream, proxy) = before_an_upstream(kind).await;
         let mut watch = Watch::on(&proxy).await;
@@ -49,7 +49,7 @@ async fn disconnect_is_seen_during_a_wait() {
     half_closed.send(&["SET", &data, "behind"]).await;
     half_closed.shutdown_write().await;
     assert!(half_closed.read_reply().await.is_error_with("ERR nobody waits"));
-    // What it had sent before it ended is run, whatever became of the lock.
+    // Commands sent before the half-close still run, whatever the outcome of the RLOCK.
     assert_eq!(half_closed.read_reply().await, Value::ok());
     half_closed.expect_eof().await;
     assert_eq!(upstream.get(&data).await.as_deref(), Some("behind"));
@@ -59,8 +59,8 @@ async fn disconnect_is_seen_during_a_wait() {
     release(&mut holder, &key, &lock).await;
 }
 
-/// What lived in its connection to the upstream is lost, so the client's own is closed, without a reply: neither is its time
-/// over, nor was the lock refused. In that of the other nothing lived.
+/// A waiter that had state in its upstream connection is closed without a reply, since the wait neither timed out nor
+/// was refused. A waiter without such state keeps waiting.
 #[tokio::test]
 async fn lost_upstream_ends_the_wait_that_had_state_there() {
     let (mut upstream, proxy) = before_an_upstream(Kind::any()).await;
@@ -81,7 +81,7 @@ async fn lost_upstream_ends_the_wait_that_had_state_there() {
     watch.until("waiters", 1).await;
     assert_eq!(watch.counter("wait_abandoned").await, 1);
 
-    // Locks go on without it.
+    // Lock commands keep working without the upstream.
     let released = proxy.connect().await.call(&["RUNLOCK", &key, &lock.token]).await;
     assert_eq!(released, Value::Integer(1));
     assert!(Lock::of(&waiter.read_reply().await).is_some());

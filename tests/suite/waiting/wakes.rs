@@ -1,4 +1,5 @@
-//! How the first in the queue learns that the lock is free: through this proxy, through another, or without any notice.
+//! How the head of the queue learns that the lock is free: from a release through this proxy, from another proxy's
+//! notice, or without any notice.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ async fn release_through_one_proxy_wakes_the_others_queue() {
             let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL]).await);
             let heard = watches[holding].counter("notices_received").await;
             let mut waiter = queued(&pair.proxies[waiting], &mut watches[waiting], 0, &key, &[]).await;
-            // The holder's proxy has heard of the queue from every primary.
+            // Wait until the holder's proxy has received the "waiting" notice from every primary.
             watches[holding].until_it("notices_received", |now| now >= heard + 3).await;
             let reported = watches[waiting].counter("notices_received").await;
             release(&mut holder, &key, &lock).await;
@@ -29,7 +30,7 @@ async fn release_through_one_proxy_wakes_the_others_queue() {
     }
 }
 
-/// What nobody waits for is nobody's business.
+/// A release is published only if another proxy has waiters for the lock.
 #[tokio::test]
 async fn release_without_waiters_publishes_nothing() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
@@ -40,7 +41,7 @@ async fn release_without_waiters_publishes_nothing() {
         let lock = granted(&proxies[0].command(&["RLOCK", &key, LONGEST_TTL]).await);
         assert_eq!(proxies[1].command(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     }
-    // Nor does a line of this proxy's own need any notice of a release through it.
+    // A release needs no notice either if the only queue is on the same proxy.
     let mut watch = Watch::on(&proxies[0]).await;
     let mut holder = proxies[0].connect().await;
     let lock = granted(&holder.call(&["RLOCK", "job", LONGEST_TTL]).await);
@@ -49,13 +50,13 @@ async fn release_without_waiters_publishes_nothing() {
     granted(&waiting.read_reply().await);
     for node in &nodes {
         let published = node.commands_named("PUBLISH");
-        // An empty message only tries out whether this may be done.
+        // An empty message only tests the permission to publish.
         let is_expected = |notice: String| notice.is_empty() || notice.starts_with("1 waiting ");
         assert!(published.iter().all(|command| is_expected(command.argument(2))), "{published:?}");
     }
 }
 
-/// Notices name the lock as clients do, and their channel is the set's own.
+/// Notices carry the lock's name without the key prefix, and their channel has the prefix.
 #[tokio::test]
 async fn key_prefix_separates_the_notices_of_two_sets() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
@@ -66,7 +67,7 @@ async fn key_prefix_separates_the_notices_of_two_sets() {
     let mut watch = Watch::on(&proxy).await;
     let _waiting = queued(&proxy, &mut watch, 0, "a job", &[]).await;
     for node in &nodes {
-        // The first one only tries out whether this may be done.
+        // The first PUBLISH only tests the permission.
         let published = &node.wait_for("PUBLISH", 2).await[1];
         assert_eq!(published.argument(1), "blue:redlock-proxy:released");
         let notice = published.argument(2);
@@ -77,8 +78,8 @@ async fn key_prefix_separates_the_notices_of_two_sets() {
     }
 }
 
-/// Nobody releases: the first in the queue comes back when the records in its way have ended. That this is not left to
-/// its looks now and then is shown on the simulation's clock; here it is measured.
+/// Without a release, the head of the queue retries when the holder's records expire. The simulation shows, on its
+/// virtual clock, that this does not depend on periodic polling; here the delay is only measured.
 #[tokio::test]
 async fn waiter_gets_an_unreleased_lock_when_it_expires() {
     const TTL: &str = "2000";
@@ -98,7 +99,7 @@ async fn waiter_gets_an_unreleased_lock_when_it_expires() {
     }
 }
 
-/// When the record will be gone from a majority, by what the primaries say.
+/// Returns when the record will have expired on a majority, according to the primaries' PTTL.
 async fn majority_free_at(fleet: &Fleet, key: &str) -> Instant {
     let mut ends = Vec::new();
     for server in fleet.iter() {
@@ -109,7 +110,7 @@ async fn majority_free_at(fleet: &Fleet, key: &str) -> Instant {
     ends[ends.len() / 2]
 }
 
-/// A library takes the lock on the primaries themselves and deletes its records there: no proxy hears of it.
+/// A Redlock library takes and releases the lock directly on the primaries, so no proxy is notified.
 #[tokio::test]
 async fn release_by_a_library_is_found_by_retrying() {
     for &kind in Kind::all() {
@@ -122,7 +123,7 @@ async fn release_by_a_library_is_found_by_retrying() {
             assert_eq!(set, Value::ok());
         }
         let mut waiter = queued(&proxy, &mut watch, 0, &key, &[]).await;
-        // It has been refused by then.
+        // Once the notice is sent, the waiter's first attempt has been refused.
         watch.until_it("notices_sent", |sent| sent > 0).await;
         for server in fleet.iter() {
             assert!(server.del(&key).await);
@@ -132,7 +133,7 @@ async fn release_by_a_library_is_found_by_retrying() {
     }
 }
 
-/// One holder without an end, of which nothing can be foretold.
+/// The holder's record has no expiry, so the proxy cannot predict when the lock will be free.
 #[tokio::test]
 async fn waiter_retries_behind_a_record_without_expiry() {
     let rig = Rig::shared(Kind::any(), 3).await;
@@ -150,14 +151,15 @@ async fn waiter_retries_behind_a_record_without_expiry() {
     release(&mut waiter, &key, &lock).await;
 }
 
-/// A proxy behind relays, and the connections by which it hears of releases.
+/// Starts a proxy behind relays that drop the traffic of its notice subscriptions. Returns the relays, the proxy, and
+/// the ids of those connections.
 async fn muffled(fleet: &Fleet, settings: &[(&str, u64)]) -> (Vec<Relay>, Proxy, Vec<u64>) {
     let relays = relays(fleet);
     let proxy = start(patient(relays.iter().map(Relay::address)).set_all(settings)).await;
     for relay in &relays {
         eventually(async || relay.open() == 2, "a link and a subscription, and nothing else").await;
     }
-    // The one that carries locks is the link.
+    // Generate lock traffic, so that the link can be told from the subscription by its byte count.
     let mut client = proxy.connect().await;
     let key = unique_key("muffled");
     for _ in 0..50 {
@@ -180,7 +182,7 @@ async fn release_with_a_lost_notice_is_found_by_retrying() {
         let pair = Pair::start(kind).await;
         let (_relays, deaf, _) = muffled(pair.fleet, &[]).await;
         let mut watch = Watch::on(&deaf).await;
-        // What had left the primaries before it became deaf still arrives.
+        // Wait for the notices that were already in flight when the subscriptions were cut off.
         let mut before = watch.counter("notices_received").await;
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -223,7 +225,7 @@ async fn dead_subscription_is_replaced() {
     watch.until_it("notices_received", |now| now > 0).await;
 }
 
-/// A server on which this user may not subscribe says so; the proxy says so once, and lines go on without notices.
+/// If a server denies SUBSCRIBE, the proxy logs that once per primary, and queues keep working without notices.
 #[tokio::test]
 async fn refused_subscription_does_not_stop_waiters() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
