@@ -1,4 +1,4 @@
-//! As the first process of a container: it takes leave of everybody's orphans, and ends when it is told to.
+//! `run` as PID 1 of a container: it reaps all orphans, and exits when it is signalled.
 
 use std::process::Stdio;
 
@@ -10,7 +10,7 @@ use super::tree::{Tools, kill};
 use super::{ended, output, rig, run};
 use crate::common::PROXY;
 
-/// Listens to another signal than most.
+/// A program that stops on SIGUSR1 instead of SIGTERM.
 const OTHER: &str = r#"#!/bin/sh
 cd "${0%/*}"
 trap 'echo told 1 >> log; echo done 1 >> log; exit 5' USR1
@@ -18,7 +18,8 @@ echo begun 1 >> log
 while :; do sleep 0.02; done
 "#;
 
-/// `run` as process 1 of a container, under a program that ends as it does.
+/// Returns a command that starts `run` as PID 1 of a new PID namespace, under an `unshare` that passes on its exit
+/// status.
 fn contained(tools: &Tools, proxy: &str, key: &str, script: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--", "unshare", "--map-root-user", "--pid", "--fork", "--mount-proc"]);
@@ -29,7 +30,7 @@ fn contained(tools: &Tools, proxy: &str, key: &str, script: &str) -> Command {
     command
 }
 
-/// The process that `unshare` has started, as seen from outside.
+/// Returns the PID of the process that `unshare` started, as seen from outside the namespace.
 async fn first_process(unshare: &tokio::process::Child) -> String {
     let id = unshare.id().expect("it runs");
     let children = || std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
@@ -40,7 +41,8 @@ async fn first_process(unshare: &tokio::process::Child) -> String {
 #[tokio::test]
 async fn first_process_leaves_no_zombies() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
-    // Orphans that end while the command goes on: of the command, and of whoever has entered the container.
+    // Orphans exit while the command is still running: first the command's own, then those of a process that enters the
+    // container.
     let script = "for n in $(seq 20); do (true & true & setsid --fork true); done; tool";
     let unshare = contained(&tools, &rig.proxy.address(), &key, script).spawn().expect("setpriv and unshare");
     tools.wait_for("begun", 1).await;
@@ -71,7 +73,7 @@ async fn first_process_leaves_no_zombies() {
 #[tokio::test]
 async fn first_process_ends_with_its_command() {
     let rig = rig().await;
-    // The kernel ends no first process by a signal, so its status says which it was.
+    // PID 1 cannot kill itself with a signal, so it reports the signal in its exit status.
     for (script, signal, status) in [
         ("tool", Signal::TERM, 0),
         ("tool; exit 4", Signal::TERM, 143),
@@ -87,7 +89,7 @@ async fn first_process_ends_with_its_command() {
         tools.finish();
         let end = output(unshare).await;
         assert_eq!((end.status, tools.with("done").len()), (Some(status), 1), "{script}: {end:?}");
-        // Released, and not left to its ttl.
+        // The lock was released, not left to expire.
         assert_eq!(ended(run(&rig.proxy.address(), &[&key, "true"])).await.status, Some(0), "{script}");
     }
 }

@@ -1,6 +1,6 @@
 //! Every `run` line of the README, the recipes and `run --help` starts its tool as a shell would without `run`.
 //!
-//! The lines are read from the pages, so new ones are covered. The tools are stand-ins that record their arguments.
+//! The lines are read from the pages, so new ones are covered. The tools are stubs that record their arguments.
 
 use std::fs;
 use std::path::Path;
@@ -17,15 +17,16 @@ const RUN: &str = "redlock-proxy run ";
 
 const STAND_IN: &str = "#!/bin/sh\nprintf '[%s]' \"${0##*/}\" \"$@\" >> log; echo >> log\n";
 
-/// What real tools take as their first arguments, where the pages show none: `-h` is the host of most database clients.
+/// Leading arguments that real tools take but the pages do not show. For example, most database clients use `-h` for
+/// the host.
 const SHAPES: [&str; 3] = ["", " -h db app", " -- -file ''"];
 
-/// The shell commands in `text` that begin with `run`, including the further lines of a quoted script.
+/// Returns the shell commands in `text` that invoke `run`, including continuation lines and multi-line quoted scripts.
 fn run_lines(text: &str) -> Vec<String> {
     let mut lines = text.lines();
     let mut found = Vec::new();
     while let Some(line) = lines.next() {
-        // Prose has the name in backticks.
+        // Skip mentions in prose, which are in backticks.
         let Some(start) = line.find(RUN).filter(|start| !line[..*start].contains('`')) else { continue };
         let mut command = line[start..].split(" # ").next().expect("a first part").trim_end().to_owned();
         while command.matches('\'').count() % 2 == 1 || command.ends_with('\\') {
@@ -36,7 +37,7 @@ fn run_lines(text: &str) -> Vec<String> {
     found
 }
 
-/// Runs a script among stand-ins for the tools that `job` names. Returns its output and the calls of the tools.
+/// Runs `script` with stubs for the tools that `job` names. Returns its output and the recorded tool calls.
 async fn calls(script: &str, job: &str, proxy: &str) -> (String, String) {
     let tools = Tools::new();
     let program = job.split_whitespace().next().filter(|program| *program != "sh");

@@ -1,4 +1,5 @@
-//! examples/shell/with-lock, for hosts that have redis-cli only: it keeps its lock for the command's whole process group.
+//! examples/shell/with-lock, for hosts that only have redis-cli: it holds the lock for the command's whole process
+//! group.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! Whatever dies or stands still: never two commands at once that both believe in their lock.
+//! Whichever process dies or is suspended, two commands never run at once while both believe that they hold the lock.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use super::tree::{Tools, keeper, kill};
 use super::{Ended, another_proxy, ended, lives, output, rig, run, signal, written};
 use crate::common::{PROXY, patient, start};
 
-/// A job that writes its process id and goes on for ever.
+/// A job that writes its PID to a file and then runs forever.
 struct Job {
     _folder: TempDir,
     process: PathBuf,
@@ -48,9 +48,9 @@ async fn killed_command_frees_the_lock() {
 }
 
 #[tokio::test]
-async fn killed_run_takes_its_command_along() {
+async fn killing_run_also_kills_its_command() {
     let (rig, key, job) = (rig().await, unique_key("run"), Job::new());
-    // With the longest ttl: who comes next need not wait for its end.
+    // With the maximum TTL, to show that the next holder does not have to wait for expiry.
     let mut first = job.start(&rig.proxy.address(), &["--ttl", "60s"], &key);
     let process = job.process().await;
     first.kill().await.expect("it runs");
@@ -117,7 +117,7 @@ async fn deleted_lock_ends_the_command() {
 #[tokio::test]
 async fn primaries_are_asked_without_a_proxy() {
     let mut fleet = Fleet::start(Kind::all()[0], 3).await;
-    // Marked by a proxy, as any set is that has been in use.
+    // Let a proxy write the markers, which any set that has been in use has.
     drop(start(patient(fleet.addresses())).await);
     let (key, job) = (unique_key("run"), Job::new());
     let mut options: Vec<String> =
@@ -128,7 +128,7 @@ async fn primaries_are_asked_without_a_proxy() {
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
     let first = job.start("127.0.0.1:1", &options, &key);
     let process = job.process().await;
-    // One of three dies, and the job goes on.
+    // One of the three primaries dies, and the job keeps running.
     fleet[0].kill();
     let again = ended(run("127.0.0.1:1", &[&options[..], &["--wait", "4s", &key, "true"]].concat())).await;
     assert_eq!((again.status, lives(&process)), (Some(75), true), "{again:?}");
@@ -161,7 +161,7 @@ async fn password_shows_in_no_process_list() {
         let lines: Vec<String> = lines.map(|line| String::from_utf8_lossy(&line).into_owned()).collect();
         let ours: Vec<&String> =
             lines.iter().filter(|line| line.starts_with(PROXY) && !line.contains("--listen")).collect();
-        // `run` and its keeper at the least.
+        // At least `run` and its keeper process.
         assert!(ours.len() >= 2 && ours.iter().all(|line| !line.contains(&secret)), "{ours:?}");
         signal(&first, Signal::TERM);
         output(first).await;
@@ -169,7 +169,7 @@ async fn password_shows_in_no_process_list() {
     }
 }
 
-/// A storage that refuses who comes with a smaller number than somebody before.
+/// A fenced store: it rejects a write whose fencing number is lower than one it has already accepted.
 const STORE: &str = r#"#!/bin/sh
 cd "${0%/*}"
 exec 9>> store.lock
@@ -178,7 +178,7 @@ flock 9
 "#;
 
 #[tokio::test]
-async fn woken_host_writes_nothing_behind_the_next() {
+async fn resumed_host_writes_nothing_after_the_next_holder() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let other = another_proxy(rig).await;
     tools.add("store", STORE);
@@ -187,7 +187,7 @@ async fn woken_host_writes_nothing_behind_the_next() {
     let first = tools.run(&rig.proxy.address(), &options, &key, job).spawn().expect("it starts");
     let process = tools.wait_for("begun", 1).await.remove(0);
     let number = written(&tools.file("written")).await.lines().next().expect("a number").to_owned();
-    // The whole host stands still, and wakes with the command first.
+    // Suspend all processes of the host. The command is resumed first.
     let keeper = keeper(&first);
     signal(&first, Signal::STOP);
     kill(&keeper, Signal::STOP);

@@ -1,4 +1,4 @@
-//! What the command sees, what `run` ends with, and who runs when.
+//! The command's environment and streams, the exit status of `run`, and the scheduling of concurrent runs.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -27,12 +27,12 @@ async fn command_sees_lock_and_its_status_is_returned() {
     assert!(words[1].len() > 40, "{output}");
     let fenced = ended(run(&rig.proxy.address(), &["--fence", &key, "printenv", "REDLOCK_FENCE"])).await;
     assert!(fenced.output.trim().parse::<u64>().is_ok_and(|number| number > 1_000_000), "{fenced:?}");
-    // Released with the command, and not by its ttl.
+    // The lock was released when the command exited, not left to expire.
     granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
 }
 
 #[tokio::test]
-async fn taken_lock_ends_with_75_and_silence() {
+async fn taken_lock_exits_silently_with_75() {
     let (rig, key) = (rig().await, unique_key("run"));
     granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await);
     let refused =
@@ -62,7 +62,7 @@ async fn job_longer_than_ttl_runs_on_one_host() {
 }
 
 #[tokio::test]
-async fn permits_let_several_run_it_at_a_time() {
+async fn permits_allow_several_concurrent_runs() {
     let (rig, key) = (rig().await, unique_key("run"));
     let permits = ["--permits", "2", &key];
     let start = async || {
@@ -84,7 +84,7 @@ async fn permits_let_several_run_it_at_a_time() {
 }
 
 #[tokio::test]
-async fn shared_runs_go_side_by_side_and_another_alone() {
+async fn shared_runs_are_concurrent_and_block_an_exclusive_one() {
     let (rig, key) = (rig().await, unique_key("run"));
     let reads = ["--shared", &key, "sh", "-c", "echo; read line"];
     let mut reader = run(&rig.proxy.address(), &reads).stdin(Stdio::piped()).spawn().expect("it starts");
@@ -97,7 +97,7 @@ async fn shared_runs_go_side_by_side_and_another_alone() {
 }
 
 #[tokio::test]
-async fn hold_keeps_lock_behind_quick_command() {
+async fn hold_keeps_the_lock_after_a_quick_command() {
     let (rig, key) = (rig().await, unique_key("run"));
     let other = another_proxy(rig).await;
     let begun = Instant::now();
@@ -108,7 +108,7 @@ async fn hold_keeps_lock_behind_quick_command() {
         _ => false,
     };
     eventually(is_held, "the lock to be taken").await;
-    // Longer than the ttl, and for every host.
+    // The hold outlasts the TTL, and also applies to clients of other proxies.
     let second = ended(run(&other.address(), &["--wait", "30s", &key, "true"])).await;
     assert_eq!(second.status, Some(0));
     assert!(begun.elapsed().as_secs() >= 5);
@@ -169,7 +169,7 @@ async fn streams_and_signals_pass_through() {
     assert_eq!(lines.next_line().await.expect("a line").as_deref(), Some("heard"));
     assert_eq!(child.wait().await.expect("it ends").code(), Some(5));
 
-    // Ended by a signal, it ends by that signal, so that a shell sees the same as without it.
+    // If a signal kills the command, `run` dies of the same signal, so a shell sees the same status as without `run`.
     let killed = run(&rig.proxy.address(), &[&key, "sh", "-c", "kill -TERM $$"]).status().await.expect("it ends");
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&killed), Some(15));
 }
@@ -186,7 +186,7 @@ async fn commands_that_cannot_run_release_the_lock() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_named() {
+async fn errors_name_the_problem() {
     let rig = rig().await;
     let address = rig.proxy.address();
     for (proxy, words, status, text) in [
@@ -230,7 +230,7 @@ async fn command_that_takes_too_long_is_ended() {
 }
 
 #[tokio::test]
-async fn somebody_is_told_of_a_lost_lock() {
+async fn on_lost_hook_runs_only_when_the_lock_is_lost() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let hook = r#"echo "lost $REDLOCK_KEY $REDLOCK_TOKEN""#;
     let options = ["--ttl", "3s", "--grace", "1s", "--on-lost", hook];
@@ -241,7 +241,7 @@ async fn somebody_is_told_of_a_lost_lock() {
     for server in rig.fleet.iter() {
         server.connect().await.call(&["DEL", &key]).await;
     }
-    // On the error output: the other one is the command's.
+    // The hook's output goes to stderr, because stdout belongs to the command.
     let Ended { status, output: token, errors } = output(first.expect("it starts")).await;
     assert_eq!((status, errors.contains(&format!("lost {key} {token}"))), (Some(70), true), "{token}: {errors}");
     let quiet = tools.run(&rig.proxy.address(), &options, &key, "exit 3");

@@ -1,4 +1,5 @@
-//! A rolling update of an application that works on one pod at a time: deploy/kubernetes/leader.yaml does as it says.
+//! Rolling update of an application that runs on one pod at a time: checks that deploy/kubernetes/leader.yaml works as
+//! described.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,7 +13,7 @@ use super::tree::Tools;
 use super::{output, rig, signal};
 use crate::common::PROXY;
 
-/// Works from its start to its end, and says so on the port that it does not have: see `wget`.
+/// A stub application. Instead of serving a health port it creates the file `well`, which the `wget` stub checks.
 const SERVER: &str = r#"#!/bin/sh
 cd "${0%/*}"
 trap 'rm well; echo told $$ >> log; exit 0' TERM
@@ -22,7 +23,7 @@ touch well
 while :; do sleep 0.02; done
 "#;
 
-/// A container as the manifest describes it, with its volume in a folder of its own.
+/// A container as the manifest describes it, with a temporary directory as its volume.
 struct Pod {
     tools: Tools,
     container: Value,
@@ -43,7 +44,7 @@ impl Pod {
         Self { process: command.spawn().expect("it starts"), container: container.clone(), tools }
     }
 
-    /// What Kubernetes finds out by this probe.
+    /// Runs the named probe as Kubernetes would, and returns whether it succeeds.
     async fn is(&self, probe: &str) -> bool {
         let words = words(&self.container[probe]["exec"]["command"], &self.tools);
         let path = format!("{}:{}", self.tools.file("").display(), std::env::var("PATH").expect("there is one"));
@@ -56,7 +57,7 @@ impl Pod {
     }
 }
 
-/// A command of the manifest, in the folder of this pod.
+/// Returns a command from the manifest, with its paths mapped into this pod's directory.
 fn words(command: &Value, tools: &Tools) -> Vec<String> {
     let folder = tools.file("").display().to_string();
     let place = |word: &Value| {
@@ -75,7 +76,7 @@ async fn new_pod_is_ready_before_the_old_one_ends() {
 
     let old = Pod::start(container, &rig.proxy.address(), &key);
     old.tools.wait_for("begun", 1).await;
-    // Neither waiting nor well, while it starts.
+    // During startup the pod is neither waiting for the lock nor healthy.
     assert!(!old.is_well().await);
     std::fs::write(old.tools.file("starts"), "").expect("a file");
     eventually(async || old.is_well().await, "the old pod to be well").await;
@@ -84,7 +85,7 @@ async fn new_pod_is_ready_before_the_old_one_ends() {
     eventually(async || new.is_well().await, "the new pod to stand by").await;
     assert!(new.tools.with("begun").is_empty() && old.is_well().await, "both at work");
 
-    // So Kubernetes ends the old one, and the new one begins at once.
+    // Kubernetes now terminates the old pod, and the new one starts working immediately.
     signal(&old.process, Signal::TERM);
     new.tools.wait_for("begun", 1).await;
     assert_eq!((output(old.process).await.status, old.tools.with("told").len()), (Some(0), 1));

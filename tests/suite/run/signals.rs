@@ -1,4 +1,4 @@
-//! Which processes a signal reaches, and what becomes of the lock when `run` is stopped during `--hold`.
+//! Which processes a signal reaches, and what happens to the lock when `run` is stopped during `--hold`.
 
 use std::time::{Duration, Instant};
 
@@ -87,7 +87,7 @@ async fn process_without_its_main_thread_is_ended() {
     for event in ["lock lost", "run killed", "keeper killed"] {
         let (tools, key) = (Tools::new(), unique_key("run"));
         tools.add("threaded", THREADED);
-        // In a session of its own, where no signal to a group reaches it.
+        // It runs in its own session, where signals to the process group do not reach it.
         let mut first = tools.run(&rig.proxy.address(), &["--ttl", "3s"], &key, "setsid --fork threaded");
         let first = first.spawn().expect("it starts");
         let process = tools.wait_for("begun", 1).await.remove(0);
@@ -106,7 +106,8 @@ async fn process_without_its_main_thread_is_ended() {
     }
 }
 
-/// Starts a job under a hold, and returns when `run` has ended by this signal. The job is running at that time, or has ended.
+/// Starts a job with `options`, sends the signal `one` to `run`, and waits for `run` to exit. Unless `is_running`, the
+/// job is ended before the signal is sent.
 async fn interrupt(options: &[&str], key: &str, is_running: bool, one: Signal) {
     let (rig, tools) = (rig().await, Tools::new());
     let mut first = tools.run(&rig.proxy.address(), options, key, "exec tool").spawn().expect("it starts");

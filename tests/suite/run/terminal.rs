@@ -1,4 +1,4 @@
-//! At a terminal: Ctrl-C, Ctrl-Z and `fg` do what they do without `run`.
+//! On a terminal, Ctrl-C, Ctrl-Z and `fg` behave as they do without `run`.
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use super::tree::{Tools, kill};
 use super::{ended, lives, rig, run};
 use crate::common::PROXY;
 
-/// An interactive shell on a terminal of its own.
+/// An interactive shell on its own pseudo-terminal.
 struct Terminal {
     _script: Child,
     keys: ChildStdin,
@@ -23,7 +23,8 @@ struct Terminal {
 
 impl Terminal {
     fn open(proxy: &str) -> Self {
-        // Whoever runs the tests in the background of a script lets them ignore Ctrl-C, and everything that they start.
+        // Tests started in the background of a script ignore SIGINT and SIGQUIT, as would their children. Restore the
+        // defaults.
         let mut command = Command::new("env");
         command.args(["--default-signal=INT,QUIT", "script"]);
         command.args(["--quiet", "--command", "bash --norc --noprofile -i", "/dev/null"]);
@@ -51,7 +52,7 @@ impl Terminal {
         self.shows_behind("", text).await;
     }
 
-    /// Waits until `text` stands somewhere behind `before`.
+    /// Waits until `text` appears on the screen somewhere after `before`.
     async fn shows_behind(&self, before: &str, text: &str) {
         let screen = || self.screen.lock().expect("no panic").clone();
         let shown = timeout(PATIENCE, async {
@@ -60,7 +61,7 @@ impl Terminal {
             }
         });
         if shown.await.is_err() {
-            // Who waits for whom, and who has the terminal.
+            // For the panic message: what each process is waiting on, and which group owns the terminal.
             let processes =
                 Command::new("ps").args(["-e", "-o", "pid,ppid,pgid,tpgid,stat,wchan:20,args"]).output().await;
             let processes = processes.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
@@ -74,26 +75,26 @@ async fn control_z_suspends_and_keeps_the_lock() {
     let (rig, key) = (rig().await, unique_key("run"));
     let mut terminal = Terminal::open(&rig.proxy.address());
     terminal.shows("bash-").await;
-    // The shell itself waits at the end: it would lose a Ctrl-C that comes while it becomes another program.
+    // The job ends with a shell builtin, because a Ctrl-C could be lost while the shell execs another program.
     let job = r#"echo be""gun; read line; echo "got $line"; read another"#;
     terminal.press(&format!("{PROXY} run --ttl 3s {key} -- sh -c '{job}'\n")).await;
     terminal.shows("begun").await;
     terminal.press("\u{1a}").await;
     terminal.shows("Stopped").await;
-    // Suspended for longer than the ttl, it still has the lock.
+    // The job keeps the lock even when suspended for longer than the TTL.
     assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "5s", &key, "true"])).await.status, Some(75));
     terminal.press("fg\n").await;
     terminal.press("a line\n").await;
     terminal.shows("got a line").await;
     terminal.press("\u{3}").await;
-    // What is typed before the shell has the terminal back may be thrown away with the interrupted line.
+    // Input typed before the shell regains the terminal may be discarded with the interrupted line.
     terminal.shows_behind("^C", "bash-").await;
     terminal.press("echo sta\"\"tus $?\n").await;
     terminal.shows("status 130").await;
     assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "10s", &key, "true"])).await.status, Some(0));
 }
 
-/// Logs each signal with its sender, which is 0 for the terminal.
+/// Logs each signal, and whether it came directly from the terminal (sender PID 0) or was forwarded.
 const RECORDER: &str = r#"#!/usr/bin/env python3
 import os, signal, sys
 log = open(os.path.dirname(sys.argv[0]) + "/log", "a", buffering=1)
@@ -148,7 +149,7 @@ fn parent(process: &str) -> String {
 #[tokio::test]
 async fn terminal_comes_back_when_all_have_ended() {
     let rig = rig().await;
-    // Who is told to end: by Ctrl-C, also behind a shell that has gone, or by another process.
+    // The job is stopped by Ctrl-C (also after its shell has exited), or by `kill` from another process.
     for (script, background, end) in [
         ("TOOL; true", "", "\u{3}"),
         ("TOOL & exit 0", "", "\u{3}"),
@@ -161,7 +162,7 @@ async fn terminal_comes_back_when_all_have_ended() {
         let script = script.replace("TOOL", &tools.file("tool").display().to_string());
         terminal.press(&format!("{PROXY} run {key} -- bash -c '{script}' {background}\n")).await;
         let process = tools.wait_for("begun", 1).await.remove(0);
-        // The shell may not have ended yet that has left it behind.
+        // The shell that started the tool may not have exited yet.
         if script.ends_with("exit 0") {
             eventually(async || parent(&process).contains("keep-lock"), "the tool to be an orphan").await;
         }

@@ -1,4 +1,4 @@
-//! The lock is kept until everything that the command has started has ended, however it was started.
+//! The lock is held until every descendant of the command has exited, however it was started.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,8 +15,9 @@ use tokio::process::{Child, Command};
 use super::{Ended, another_proxy, ended, lives, output, rig, run, signal};
 use crate::common::PROXY;
 
-/// A folder with the program `tool`, which writes down what happens to it, in `log`. Told to end it finishes its step,
-/// which takes until there is a file `finish`. It outlives no test: without its log it ends.
+/// A temporary directory with the script `tool`, which appends its events (`begun`, `told`, `done`) to `log`. After
+/// SIGTERM or SIGINT it keeps running until the file `finish` exists. It also exits when `log` is deleted, so it never
+/// outlives a test.
 pub(super) struct Tools {
     folder: TempDir,
 }
@@ -32,7 +33,7 @@ echo done $$ >> log
 impl Tools {
     pub(super) fn new() -> Self {
         let folder = TempDir::new().expect("a folder");
-        // For every user.
+        // Some tests run the tool as another user.
         fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("it is ours");
         let tools = Self { folder };
         tools.add("tool", TOOL);
@@ -41,7 +42,7 @@ impl Tools {
         tools
     }
 
-    /// A program more.
+    /// Adds an executable script to the directory.
     pub(super) fn add(&self, name: &str, text: &str) {
         fs::write(self.file(name), text).expect("a file");
         fs::set_permissions(self.file(name), Permissions::from_mode(0o755)).expect("it is ours");
@@ -51,19 +52,19 @@ impl Tools {
         self.folder.path().join(name)
     }
 
-    /// `run` with a script in which the programs of the folder have their names.
+    /// Returns a `run` command for a bash script that has this directory on its `PATH`.
     pub(super) fn run(&self, proxy: &str, options: &[&str], key: &str, script: &str) -> Command {
         let mut command = run(proxy, &[options, &[key, "bash", "-c", script]].concat());
         command.env("PATH", self.path());
         command
     }
 
-    /// A search path on which the programs of the folder come first.
+    /// Returns a `PATH` that starts with this directory.
     pub(super) fn path(&self) -> String {
         format!("{}:{}", self.folder.path().display(), std::env::var("PATH").expect("there is one"))
     }
 
-    /// The processes that have written this word: once, or more often, as who is told by several.
+    /// Returns the PIDs of the processes that logged `word`. Each appears once, even if it was signalled several times.
     pub(super) fn with(&self, word: &str) -> Vec<String> {
         let log = fs::read_to_string(self.file("log")).expect("it is there");
         let ids: BTreeSet<&str> = log.lines().filter_map(|line| line.strip_prefix(word)).map(str::trim).collect();
@@ -80,7 +81,7 @@ impl Tools {
     }
 }
 
-/// Whether the lock can be had just now.
+/// Returns whether the lock can be acquired right now.
 async fn is_free(proxy: &str, key: &str) -> bool {
     match ended(run(proxy, &[key, "true"])).await.status {
         Some(0) => true,
@@ -89,7 +90,7 @@ async fn is_free(proxy: &str, key: &str) -> bool {
     }
 }
 
-/// Each with the number of its tools.
+/// Ways to start child processes: description, script, and number of `tool` processes.
 const WAYS: [(&str, &str, usize); 10] = [
     ("another command follows", "tool; true", 1),
     ("in the background", "tool & exit 0", 1),
@@ -99,7 +100,7 @@ const WAYS: [(&str, &str, usize); 10] = [
     ("pipes", "echo x | tool | cat; true", 1),
     ("workers", "for n in 1 2 3 4; do (tool; true) & done; wait", 4),
     ("make -j", r"printf 'all: a b c\na b c:\n\ttool; true\n' | make -s -j3 -f -; true", 3),
-    // `sudo -u` does the same, and is not everywhere.
+    // `sudo -u` behaves the same, but is not installed everywhere.
     ("another user", "if [ $EUID = 0 ]; then runuser -u nobody -- tool; else tool; fi; true", 1),
     ("another user's session", "if [ $EUID = 0 ]; then su -s /bin/sh nobody -c tool; else tool; fi; true", 1),
 ];
@@ -115,7 +116,7 @@ async fn lock_is_kept_until_last_process_has_ended() {
         let processes = tools.wait_for("begun", count).await;
         assert!(!is_free(&there, &key).await, "{way}: the lock is free while {processes:?} work");
         signal(&first, Signal::TERM);
-        // They are told, whether the shell that has started them lives or not.
+        // The tools get the signal whether or not the shell that started them is still alive.
         tools.wait_for("told", count).await;
         assert!(!is_free(&there, &key).await, "{way}: the lock is free while {processes:?} finish their step");
         tools.finish();
@@ -128,11 +129,11 @@ async fn lock_is_kept_until_last_process_has_ended() {
 }
 
 #[tokio::test]
-async fn end_of_run_is_the_commands_own() {
+async fn exit_status_of_run_is_that_of_the_command() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let first = tools.run(&rig.proxy.address(), &[], &key, "tool & exit 3").spawn().expect("it starts");
     let process = tools.wait_for("begun", 1).await.remove(0);
-    // It ends by itself, unasked by `run`.
+    // The tool exits without a signal from `run`.
     tools.finish();
     kill(&process, Signal::TERM);
     assert_eq!(output(first).await, Ended { status: Some(3), output: String::new(), errors: String::new() });
@@ -154,7 +155,7 @@ async fn lost_lock_ends_everything_that_was_started() {
         }
     }
     for (way, count, tools, _, first) in starts {
-        // None finishes its step, so all are killed behind their grace.
+        // No tool exits voluntarily, so all are killed after the grace period.
         let Ended { status, errors, .. } = output(first).await;
         assert_eq!((status, tools.with("told").len(), tools.with("done").len()), (Some(70), count, 0), "{way}");
         assert!(!tools.with("begun").iter().any(|process| lives(process)), "{way}");
@@ -163,11 +164,11 @@ async fn lost_lock_ends_everything_that_was_started() {
 }
 
 #[tokio::test]
-async fn killed_run_takes_everything_along() {
+async fn killing_run_kills_all_descendants() {
     let rig = rig().await;
     for (way, script, count) in WAYS {
         let (tools, key) = (Tools::new(), unique_key("run"));
-        // With the longest ttl: who comes next need not wait for its end.
+        // With the maximum TTL, to show that the next holder does not have to wait for expiry.
         let mut first = tools.run(&rig.proxy.address(), &["--ttl", "60s"], &key, script).spawn().expect("it starts");
         let processes = tools.wait_for("begun", count).await;
         first.kill().await.expect("it runs");
@@ -181,7 +182,7 @@ async fn killed_run_takes_everything_along() {
 }
 
 #[tokio::test]
-async fn killed_keeper_takes_everything_along() {
+async fn killing_the_keeper_kills_all_descendants() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let script = "setsid --fork tool; tool; true";
     let first = tools.run(&rig.proxy.address(), &["--ttl", "3s"], &key, script).spawn().expect("it starts");
@@ -211,7 +212,7 @@ fn log(tools: &Tools) -> String {
     tools.file("log").display().to_string()
 }
 
-/// The process beside `run` that keeps its lock.
+/// Returns the PID of the keeper, the child process of `run` that holds its lock.
 pub(super) fn keeper(run: &Child) -> String {
     let parent = run.id().expect("it runs").to_string();
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
@@ -229,9 +230,9 @@ pub(super) fn kill(process: &str, signal: Signal) {
 }
 
 #[tokio::test]
-async fn daemons_are_left_when_that_is_said() {
+async fn leave_daemons_does_not_wait_for_or_signal_daemons() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
-    // One has left for good, the other belongs to the command as long as it works.
+    // One tool is a daemon; the other is a background job, which counts as part of the command while it runs.
     let script = "setsid --fork tool > /dev/null 2>&1; tool & exit 0";
     let first = tools.run(&rig.proxy.address(), &["--leave-daemons"], &key, script).spawn().expect("it starts");
     tools.wait_for("begun", 2).await;
@@ -249,7 +250,7 @@ async fn daemons_are_left_when_that_is_said() {
 }
 
 #[tokio::test]
-async fn who_keeps_the_lock_is_named() {
+async fn leftover_process_that_keeps_the_lock_is_reported() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let mut first = tools.run(&rig.proxy.address(), &[], &key, "tool & exit 0").spawn().expect("it starts");
     let process = tools.wait_for("begun", 1).await.remove(0);
@@ -264,15 +265,15 @@ async fn who_keeps_the_lock_is_named() {
 }
 
 #[tokio::test]
-async fn who_cannot_be_ended_is_named() {
+async fn process_that_cannot_be_killed_is_reported() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
-    // A root that may not end others' processes, as any user before whom `sudo` stands.
+    // Root without `CAP_KILL` cannot signal other users' processes, like an ordinary user whose command uses `sudo`.
     let options = ["run", "--ttl", "2s", "--grace", "100ms", &key, "runuser", "-u", "nobody", "--"];
     let mut first = Command::new("setpriv");
     first.args(["--bounding-set", "-kill", "--inh-caps", "-kill", "--", PROXY]).args(options).arg(tools.file("tool"));
     first.env("REDLOCK_PROXY_URL", rig.proxy.address()).stdin(Stdio::null()).stderr(Stdio::piped());
     if !rustix::process::geteuid().is_root() {
-        // Nobody else can start somebody else's process.
+        // Only root can start a process as another user.
         return;
     }
     let mut first = first.kill_on_drop(true).spawn().expect("setpriv (util-linux)");
@@ -294,9 +295,9 @@ async fn who_cannot_be_ended_is_named() {
 }
 
 #[tokio::test]
-async fn processes_from_before_are_left_alone() {
+async fn children_inherited_through_exec_are_left_alone() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
-    // A shell that has become `run` has left it a child.
+    // A shell that execs `run` passes its existing child on to it.
     let script = r#"tool > /dev/null 2>&1 & exec "$PROXY" run --ttl 2s "$KEY" sh -c 'tool & wait'"#;
     let mut first = Command::new("bash");
     let path = format!("{}:{}", tools.file("").display(), std::env::var("PATH").expect("there is one"));

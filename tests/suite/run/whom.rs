@@ -1,4 +1,4 @@
-//! The other subcommands ask whom `run` asks.
+//! The other subcommands choose a proxy in the same way as `run`.
 
 use std::process::Stdio;
 
@@ -15,7 +15,7 @@ async fn said(words: &[&str], url: &str) -> Ended {
 }
 
 #[tokio::test]
-async fn all_subcommands_ask_whoever_answers() {
+async fn all_subcommands_use_the_first_proxy_that_answers() {
     let (rig, key) = (rig().await, unique_key("whom"));
     let (address, nowhere) = (rig.proxy.address(), "127.0.0.1:1");
     let several = format!("{nowhere},{address}");
