@@ -1,13 +1,13 @@
-//! Clocks that step or are slewed: a record whose primary's clock gains time expires early.
+//! Primary clocks that step or are slewed: if a primary's clock jumps ahead, its records expire early.
 //!
-//! On Valkey under libfaketime, under which Redis hangs.
+//! These tests use Valkey, because Redis hangs under libfaketime.
 
 use support::{Fault, Fleet, Kind, Relay, Server, ServerOptions, WallClock, eventually, unique_key};
 
 use super::{MARKER, Quarantine, state};
 use crate::common::{LONGEST_TTL, Lock, granted, start, voters};
 
-/// A server that is shown this time of day.
+/// Starts a server whose wall clock is controlled by `clock`.
 async fn shown(clock: &WallClock) -> Server {
     Server::start(Kind::Valkey, ServerOptions::default().shown(clock)).await
 }
@@ -27,7 +27,7 @@ async fn clock_step_on_one_primary_grants_no_second_holder() {
         relay.refuse();
         clock.shift("+1h");
         eventually(async || !stepping.exists(&key).await, "the record to end").await;
-        // In the very batch that would show the key free.
+        // The step is detected in the same batch that would report the key as free.
         let second = Lock::of(&rival.command(&["RLOCK", &key, LONGEST_TTL]).await);
         assert_eq!(second.is_some(), quarantine == Quarantine::Off, "{quarantine:?}");
         if quarantine == Quarantine::Auto {
@@ -59,7 +59,7 @@ async fn clock_that_gains_gradually_counts_as_stepped() {
 }
 
 #[tokio::test]
-async fn shared_clock_step_marks_none_and_counts_none() {
+async fn clock_step_on_all_primaries_stops_votes_without_marking() {
     let clock = WallClock::new();
     let servers = [shown(&clock).await, shown(&clock).await, shown(&clock).await];
     let addresses = || servers.iter().map(Server::address);
@@ -68,12 +68,12 @@ async fn shared_clock_step_marks_none_and_counts_none() {
     clock.shift("+1h");
     voters(&proxy, 0).await;
     assert_eq!(servers[0].get(MARKER).await, marker);
-    // Another one, that has seen no step, counts them.
+    // A new proxy, which has not seen the step, counts their votes.
     let fresh = start(Quarantine::Auto.options(addresses()).set("max_ttl_ms", 1_000)).await;
     granted(&fresh.command(&["RLOCK", &unique_key("clock"), "1000"]).await);
     voters(&proxy, 3).await;
     assert_eq!(servers[0].get(MARKER).await, marker);
-    // Backward harms nobody.
+    // A backward step is harmless.
     clock.shift("-1h");
     granted(&proxy.command(&["RLOCK", &unique_key("clock"), "1000"]).await);
 }

@@ -1,4 +1,4 @@
-//! Out and in again, without anyone doing anything.
+//! Primaries enter and leave quarantine without operator action.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use support::{Fleet, Kind, Proxy, Value, eventually, unique_key};
 use super::{MARKER, Quarantine, state};
 use crate::common::{LONGEST_TTL, PROXY, every_primary_holds, granted, outlive, reasons, settled, start, voters};
 
-/// The shortest quarantine there is, so that it ends within a test.
+/// The smallest allowed `max_ttl_ms`, so that a quarantine ends within a test.
 const SHORT_TTL: &str = "1000";
 
 #[tokio::test]
@@ -17,7 +17,7 @@ async fn quarantine_ends_when_every_forgotten_lock_expired() {
         let proxy = start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", SHORT_TTL)).await;
         assert_eq!(proxy.counter("quarantines").await, 0, "a new set that may vote at once");
         fleet[0].flushall().await;
-        // Begins to run out after the loss.
+        // Make sure that the witness key's TTL starts after the data loss.
         outlive(&fleet[1], "1").await;
         let key = unique_key("witness");
         assert_eq!(fleet[1].command(&["SET", &key, "", "PX", SHORT_TTL]).await, Value::ok());
@@ -41,7 +41,7 @@ async fn quarantined_primary_gets_everything_and_has_no_vote() {
         let key = unique_key("job");
         let lock = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
         every_primary_holds(&fleet, &key, &lock.token).await;
-        // Another one is down: the quarantined one makes no quorum.
+        // With another primary down, the quarantined one does not complete a quorum.
         fleet[1].kill();
         eventually(async || state(&proxy, 1).await == "down", "it to be down").await;
         let (head, why) = reasons(&proxy.command(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await);
@@ -55,9 +55,9 @@ async fn quarantined_primary_gets_everything_and_has_no_vote() {
     }
 }
 
-/// The record of a session's lock is put back where it was forgotten.
+/// Renewal of a session lock restores its record on the primary that lost it.
 #[tokio::test]
-async fn a_session_fills_the_memory_of_a_quarantined_primary_again() {
+async fn session_renewal_restores_a_record_on_a_quarantined_primary() {
     for &kind in Kind::all() {
         let mut fleet = Fleet::start(kind, 3).await;
         let proxy = start(Quarantine::Auto.options(fleet.addresses())).await;
@@ -75,9 +75,9 @@ async fn a_session_fills_the_memory_of_a_quarantined_primary_again() {
     }
 }
 
-/// The same for a lock that its client keeps itself.
+/// The same for a lock that its client extends with REXTEND.
 #[tokio::test]
-async fn rextend_fills_the_memory_of_a_quarantined_primary() {
+async fn rextend_restores_a_record_on_a_quarantined_primary() {
     for &kind in Kind::all() {
         let mut fleet = Fleet::start(kind, 3).await;
         let proxy = start(Quarantine::Auto.options(fleet.addresses())).await;
@@ -117,7 +117,7 @@ async fn a_new_set_grants_its_first_lock_when_max_ttl_has_passed() {
     granted(&proxy.command(&["RLOCK", &key, "2000"]).await);
 }
 
-/// Another list of primaries could have the third one, and begin a set of its own.
+/// The unreachable primary could also be in another list of primaries, which could start a different set with it.
 #[tokio::test]
 async fn new_set_waits_for_a_primary_that_is_down() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;

@@ -1,4 +1,4 @@
-//! What the markers say, and what is read from them.
+//! The contents of markers, and how the proxy interprets them.
 
 use support::{Fleet, Kind, Proxy, Value, eventually, unique_key};
 
@@ -30,7 +30,7 @@ async fn marker_key_has_the_prefix_and_cannot_be_locked() {
     assert!(fleet[0].exists("app:redlock-proxy:marker").await);
     let refused = proxy.command(&["RLOCK", MARKER, LONGEST_TTL]).await;
     assert_eq!(refused, Value::error("ERR names beginning with 'redlock-proxy:' are reserved"));
-    // Another prefix is another set of locks: its proxies have markers of their own.
+    // A different prefix is a different set of locks, with its own markers.
     start(Quarantine::Auto.options(fleet.addresses())).await;
     assert_eq!(markers(&fleet).await.iter().flatten().count(), 3);
 }
@@ -77,7 +77,8 @@ async fn a_primary_of_another_set_does_not_vote_and_is_left_as_it_is() {
             for server in &fleet[..2] {
                 assert_eq!(server.command(&["SET", MARKER, &ours]).await, Value::ok());
             }
-            // The marker of the first is not that of the second, whose process it does not name.
+            // The second primary got a copy of the first one's marker, whose run id does not match, so it is
+            // quarantined.
             eventually(async || state(&proxy, 1).await == "quarantined", "it to be one of ours again").await;
             assert_eq!(fleet[1].command(&["SET", MARKER, &others]).await, Value::ok());
         }
@@ -96,7 +97,7 @@ async fn no_ttl_is_longer_than_every_marker_allows() {
         let expected = format!("{expected}, until all primaries have learnt max_ttl_ms=90000");
         assert_eq!(long.command(&words).await, Value::error(expected));
     }
-    // The operator of the second is told at its start, and where to look.
+    // The second proxy warns its operator at startup, and RPRIMARIES shows the limit that is in force.
     long.wait_for_log("max_ttl_ms is not in force").await;
     assert!(!short.log().contains("not in force"), "{}", short.log());
     let shown = format!("{:?}", long.command(&["RPRIMARIES"]).await);

@@ -1,19 +1,19 @@
-//! A lock that two of three primaries hold, of which one forgets it.
+//! A lock is held on two of three primaries, and one of the two loses its data.
 
 use support::{Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::{MARKER, Quarantine, markers, state};
 use crate::common::{LONGEST_TTL, Lock, granted, primary_field, reasons, start};
 
-/// How a primary comes to forget.
+/// The ways in which a primary can lose data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Forgetting {
     RestartEmpty,
     RestartFromSnapshot,
     Flush,
-    /// A replica of it that is behind takes its place, and its address.
+    /// A lagging replica replaces it, at the same address.
     Failover,
-    /// It becomes a replica of one that is behind, and a primary again: still the same process.
+    /// It becomes a replica of a lagging server and is then promoted again, without a restart.
     RoleAndBack,
 }
 
@@ -30,10 +30,10 @@ impl Forgetting {
     }
 }
 
-/// The holder's proxy does not reach the third primary while the lock is taken; the rival's does.
+/// A lock held on the first two primaries only: the holder's proxy cannot reach the third, but the rival's proxy can.
 struct Stage {
     fleet: Fleet,
-    /// What was replicated from the second primary before the lock was taken.
+    /// A former replica of the second primary, detached before the lock was acquired.
     behind: Server,
     rival: Proxy,
     key: String,
@@ -54,7 +54,7 @@ impl Stage {
         relay.set_both(Fault::BlackHole);
         let key = unique_key("trap39");
         let lock = granted(&holder.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        // What was swallowed does not arrive any more.
+        // Reset the connections, so that the dropped requests never arrive.
         relay.reset();
         relay.refuse();
         assert!(!fleet[2].exists(&key).await);
@@ -66,9 +66,9 @@ impl Stage {
         match forgetting {
             Forgetting::RestartEmpty => forgetful.restart().await,
             Forgetting::RestartFromSnapshot => {
-                // As it was before the lock was taken: with its marker.
+                // The snapshot has the state from before the lock: the marker, but no record.
                 forgetful.del(&self.key).await;
-                // It may still be at what it wrote for its replica.
+                // SAVE fails while the background save for the replica is still running.
                 let saved = async || forgetful.command(&["SAVE"]).await == Value::ok();
                 eventually(saved, "a snapshot to be written").await;
                 forgetful.restart().await;
@@ -114,7 +114,7 @@ async fn primary_that_lost_its_memory_grants_no_second_holder() {
                 let shown = stage.rival.command(&["RPRIMARIES"]).await;
                 let expected = format!("quarantined: {}", forgetting.reason());
                 assert!(format!("{shown:?}").contains(&expected), "{case}: {shown:?}");
-                // Its holder can still give it back: what does not count is sent nevertheless.
+                // The holder's release is still sent to the quarantined primary, but its vote does not count.
                 let answer = stage.holder.command(&["RUNLOCK", &stage.key, &stage.lock.token]).await;
                 assert!(answer.is_error_with("NOQUORUM"), "{answer:?}");
             }
@@ -122,7 +122,7 @@ async fn primary_that_lost_its_memory_grants_no_second_holder() {
     }
 }
 
-/// Trap 39: who only asks whether there is a marker does not see that it is another.
+/// Trap 39: checking only that a marker exists would miss that it has been replaced.
 #[tokio::test]
 async fn flush_is_seen_even_after_another_proxy_marked_again() {
     for &kind in Kind::all() {
@@ -144,7 +144,7 @@ async fn flush_is_seen_even_after_another_proxy_marked_again() {
 
 /// Trap 39.
 #[tokio::test]
-async fn set_restarted_under_a_living_proxy_is_quarantined() {
+async fn set_restarted_under_a_running_proxy_is_quarantined() {
     for &kind in Kind::all() {
         for quarantine in Quarantine::BOTH {
             let mut fleet = Fleet::start(kind, 3).await;

@@ -1,7 +1,7 @@
 //! Primaries that forget: they do not vote until every lock that they may have forgotten has expired (trap 39).
 //!
-//! Each history is played twice: as it is configured by default, and with `quarantine: off`, where a second holder shows that
-//! the history is one in which a lock can be held twice.
+//! Each scenario in which a lock could be held twice runs both with the default configuration and with
+//! `quarantine: off`. A second holder in the latter run proves that the scenario is dangerous.
 
 mod clocks;
 mod duration;
@@ -13,10 +13,10 @@ use support::{Fleet, Proxy, ProxyOptions};
 
 use crate::common::{patient, primary_field};
 
-/// Where the proxies keep what they know of a primary's memory.
+/// The key of the marker, by which proxies detect that a primary has lost data.
 const MARKER: &str = "redlock-proxy:marker";
 
-/// Whether primaries that may have forgotten locks are kept out.
+/// The `quarantine` setting: whether primaries that may have lost locks are excluded from voting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Quarantine {
     Auto,
@@ -26,24 +26,24 @@ enum Quarantine {
 impl Quarantine {
     const BOTH: [Self; 2] = [Self::Auto, Self::Off];
 
-    /// A proxy that looks often, and whose quarantines end by time.
+    /// Options for a proxy that probes often and has refill disabled, so that quarantines end only with time.
     fn options<A: Into<String>>(self, primaries: impl IntoIterator<Item = A>) -> ProxyOptions {
         let mode = if self == Self::Auto { "auto" } else { "off" };
         patient(primaries).set("quarantine", mode).set("refill", "off").set("probe_interval_ms", 100)
     }
 
-    /// How a primary is shown that answers, and may have forgotten locks.
+    /// Returns the state reported for a reachable primary that may have lost locks.
     fn state(self) -> &'static str {
         if self == Self::Auto { "quarantined" } else { "up" }
     }
 }
 
-/// What the proxy says of a primary.
+/// Returns the state that the proxy reports for a primary.
 async fn state(proxy: &Proxy, index: usize) -> String {
     primary_field(proxy, index, "state").await
 }
 
-/// The markers as they lie on the primaries.
+/// Reads the marker of each primary directly.
 async fn markers(fleet: &Fleet) -> Vec<Option<String>> {
     fleet.get(MARKER).await
 }

@@ -1,5 +1,5 @@
-//! Every primary is restarted empty, one after the other: `redlock-proxy primaries --wait` says when the next one may
-//! go.
+//! Rolling restart in which every primary comes back empty. `redlock-proxy primaries --wait` reports when the next one
+//! may be restarted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,10 +11,11 @@ use tokio::process::Command;
 use super::Quarantine;
 use crate::common::{LONGEST_TTL, Lock, PROXY, granted, start};
 
-/// The longest lock, and so the length of a quarantine: short enough for many restarts, long for a busy machine.
+/// The maximum TTL, and therefore the quarantine duration: short enough for many restarts, long enough for a busy
+/// machine.
 const TTL: &str = "4000";
 
-/// What the command prints and how it ends.
+/// Runs `redlock-proxy primaries` and returns its exit code and its combined output.
 async fn primaries(proxy: &Proxy, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(PROXY);
     command.arg("primaries").arg(proxy.address()).args(arguments);
@@ -23,7 +24,7 @@ async fn primaries(proxy: &Proxy, arguments: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(text).expect("UTF-8"))
 }
 
-/// Extends the lock as its client would, until it is stopped.
+/// Extends the lock periodically, as a client would, until `stop` is set.
 async fn extend(mut client: ByteClient, key: String, lock: Lock, stop: Arc<AtomicBool>) -> (ByteClient, Lock) {
     while !stop.load(Ordering::Relaxed) {
         let reply = client.call(&["REXTEND", &key, &lock.token, TTL]).await;
@@ -33,7 +34,8 @@ async fn extend(mut client: ByteClient, key: String, lock: Lock, stop: Arc<Atomi
     (client, lock)
 }
 
-/// Three rounds, which take as long as nine quarantines. Behind the first no record is left that was there at the beginning.
+/// Restarts each primary three times, which takes nine quarantines. After the first pass, none of the original records
+/// remains.
 #[tokio::test]
 async fn locks_outlive_an_empty_restart_of_every_primary() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
