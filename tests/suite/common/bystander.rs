@@ -1,4 +1,4 @@
-//! Somebody who is served meanwhile.
+//! A background client that checks that the proxy keeps serving during a test.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use super::{LONGEST_TTL, granted};
 
-/// A client that locks and unlocks until it is stopped, and minds every answer.
+/// A client that locks and unlocks in a loop until it is stopped, and checks every reply.
 pub(crate) struct Bystander {
     stop: Arc<AtomicBool>,
     rounds: Arc<AtomicU32>,
@@ -23,12 +23,12 @@ enum Errand {
 }
 
 impl Bystander {
-    /// Begins. Where there is an upstream it may write and read as well.
+    /// Starts the client. With `writes`, which needs an upstream, it also sends SET and GET.
     pub(crate) async fn beside(proxy: &Proxy, writes: bool) -> Self {
         Self::begin(proxy, if writes { Errand::LocksAndData } else { Errand::Locks }).await
     }
 
-    /// Begins beside more work than a slow machine can do: it asks again when it is told so.
+    /// Starts a client that retries on `NOQUORUM busy`, for tests whose load can exceed the capacity of a slow machine.
     pub(crate) async fn beside_overload(proxy: &Proxy) -> Self {
         Self::begin(proxy, Errand::LocksWhenThereIsRoom).await
     }
@@ -39,9 +39,10 @@ impl Bystander {
         Self { stop, rounds, task }
     }
 
-    /// Ends when it has been served, once more at the least; panics when it was not.
+    /// Waits for at least one more complete iteration, then stops the client. Panics if it got a wrong reply or
+    /// stalled.
     pub(crate) async fn was_served(self) {
-        // The next to end may have begun before.
+        // The next iteration to finish may have started before this call.
         let enough = self.rounds.load(Ordering::Relaxed) + 2;
         let is_served = async || self.rounds.load(Ordering::Relaxed) >= enough || self.task.is_finished();
         eventually(is_served, "the bystander to be served").await;

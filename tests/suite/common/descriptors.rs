@@ -1,4 +1,4 @@
-//! Descriptors: the program with few of them, and this process with many.
+//! File descriptor limits: a low one for the proxy, a high one for the test process.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -8,7 +8,8 @@ use tempfile::TempDir;
 
 use super::PROXY;
 
-/// The program under test, that may have so many descriptors and no more. It lives in the folder.
+/// Creates a wrapper script that runs the proxy with a limit of `most` descriptors. Returns the temporary directory
+/// that holds the script, and the script's path.
 pub(crate) fn with_descriptors(most: u64) -> (TempDir, PathBuf) {
     let folder = TempDir::new().expect("a folder");
     let script = folder.path().join("few-descriptors");
@@ -18,7 +19,7 @@ pub(crate) fn with_descriptors(most: u64) -> (TempDir, PathBuf) {
     (folder, script)
 }
 
-/// Lets this process have as many descriptors as it may, which must be so many at least.
+/// Raises this process's descriptor limit to the hard limit. Panics if that is below `least`.
 pub(crate) fn need_descriptors(least: u64) {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a process may have what it may have");

@@ -1,4 +1,4 @@
-//! HTTP, as far as it takes to look at `admin.listen`.
+//! A minimal HTTP client for `admin.listen`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// An answer; its headers in lower case, a line each.
+/// An HTTP response. `headers` is in lower case, one header per line.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) status: u16,
@@ -15,23 +15,23 @@ pub(crate) struct Page {
     pub(crate) body: String,
 }
 
-/// The address of a proxy that was started with `admin.listen` at port 0.
+/// Reads the admin address from the log of a proxy that was started with `admin.listen` on port 0.
 pub(crate) async fn admin_address(proxy: &Proxy) -> String {
     let line = proxy.wait_for_log("admin.listen").await;
     let (_, address) = line.rsplit_once("address=").unwrap_or_else(|| panic!("no address in {line}"));
     address.trim().to_owned()
 }
 
-/// What is to be found at a path.
+/// Sends a GET request for `path`.
 pub(crate) async fn get(address: &str, path: &str) -> Page {
     request(address, "GET", path, "").await
 }
 
-/// Asks with these further headers, each ended by `\r\n`.
+/// Sends a request with the additional `headers`, each terminated by `\r\n`.
 pub(crate) async fn request(address: &str, method: &str, path: &str, headers: &str) -> Page {
     let conversation = async {
         let mut stream = TcpStream::connect(address).await.unwrap_or_else(|error| panic!("{address}: {error}"));
-        // By this version an answer comes whole, and the end of the connection is its end.
+        // HTTP/1.0 has no chunked encoding: the response ends when the connection closes.
         let request = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n");
         stream.write_all(request.as_bytes()).await.expect("it listens");
         let mut answer = Vec::new();
@@ -44,7 +44,7 @@ pub(crate) async fn request(address: &str, method: &str, path: &str, headers: &s
     Page { status: status.expect("a status"), headers: head.to_lowercase(), body: body.to_owned() }
 }
 
-/// Asks again and again until the answer is as it should be.
+/// Polls `path` until the response satisfies `is_right`.
 pub(crate) async fn get_until(address: &str, path: &str, is_right: impl Fn(&Page) -> bool) -> Page {
     let started = std::time::Instant::now();
     loop {

@@ -1,22 +1,22 @@
-//! The lock as clients know it: taken, refused, or not to be had and why.
+//! Helpers that take locks and parse the replies: grants, refusals and NOQUORUM errors.
 
 use support::{ByteClient, Fleet, Proxy, Value, eventually};
 
 use super::every_primary_holds;
 
-/// The longest ttl that a proxy takes by default. No test outlives it: what is gone before has been deleted.
+/// The default maximum ttl. No test runs that long, so a record that disappears was deleted and did not expire.
 pub(crate) const LONGEST_TTL: &str = "60000";
 
-/// What RLOCK answers when it grants.
+/// A successful RLOCK reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) token: String,
-    /// Milliseconds.
+    /// In milliseconds.
     pub(crate) validity: i64,
 }
 
 impl Lock {
-    /// Reads what RLOCK answers when a quorum has decided; `None` for a refusal; panics on anything else.
+    /// Parses an RLOCK reply. Returns `None` for a refusal, and panics on anything but a grant or a refusal.
     #[track_caller]
     pub(crate) fn of(reply: &Value) -> Option<Self> {
         match reply {
@@ -29,13 +29,14 @@ impl Lock {
     }
 }
 
-/// The lock in a reply; panics on a refusal too.
+/// Parses an RLOCK reply. Panics unless it is a grant.
 #[track_caller]
 pub(crate) fn granted(reply: &Value) -> Lock {
     Lock::of(reply).unwrap_or_else(|| panic!("refused: {reply:?}"))
 }
 
-/// The reasons in a NOQUORUM error, by address, behind the count of those that answered; panics on any other reply.
+/// Splits a NOQUORUM error into its summary (how many primaries answered) and its (address, reason) pairs. Panics on
+/// any other reply.
 #[track_caller]
 pub(crate) fn reasons(reply: &Value) -> (String, Vec<(String, String)>) {
     let line = match reply {
@@ -50,7 +51,7 @@ pub(crate) fn reasons(reply: &Value) -> (String, Vec<(String, String)>) {
     (head.to_owned(), list.split("; ").map(split).collect())
 }
 
-/// What a lock costs of its ttl, at the default `clock_drift_factor`.
+/// The drift allowance that is subtracted from `ttl` at the default `clock_drift_factor`.
 pub(crate) fn drift(ttl: i64) -> i64 {
     (ttl + 99) / 100 + 2
 }
@@ -62,7 +63,7 @@ pub(crate) async fn take(client: &mut ByteClient, fleet: &Fleet, key: &str, ttl:
     lock
 }
 
-/// Takes a lock to begin with, however often the machine is too busy for the short time-outs of this proxy.
+/// Takes a lock, retrying on errors: a busy machine can miss the short timeouts that some tests configure.
 pub(crate) async fn take_at_last(proxy: &Proxy, key: &str, ttl: &str) -> Lock {
     let mut lock = None;
     let taken = async || {

@@ -1,20 +1,21 @@
-//! What the tests that run the program have in common, a file per noun.
+//! Helpers shared by the tests that run the proxy binary.
 //!
-//! * `proxies`: the program under test, patient unless patience is what a test is about.
-//! * `rigs`: real servers with a proxy in front of them, and relays in between where something has to go wrong.
-//! * `locks`: what clients are told, that they hold a lock or why they do not.
-//! * `records`: what the primaries have of it.
-//! * `sessions`: locks that live as long as a connection.
-//! * `scripted`: primaries that say what a real server cannot be made to say.
-//! * `bystander`: somebody who must be served meanwhile.
-//! * `descriptors`: few of them for the program, many for the test.
-//! * `random`: choices that are the same in each run.
-//! * `http`: pages for operators.
-//! * `environment`: how much of it is wanted.
+//! * `proxies`: starting and observing the proxy, with generous timeouts by default.
+//! * `rigs`: real servers with a proxy in front of them, and relays in between for fault injection.
+//! * `locks`: taking locks and parsing the replies.
+//! * `records`: reading and writing lock records directly on the primaries.
+//! * `sessions`: locks that are bound to a connection.
+//! * `scripted`: mock primaries, for replies that a real server cannot be made to send.
+//! * `bystander`: a background client that must keep being served.
+//! * `descriptors`: file descriptor limits.
+//! * `random`: a deterministic random number generator.
+//! * `http`: a client for the admin endpoints.
+//! * `environment`: variables that scale tests up.
 //!
-//! A test that harms nobody needs nothing but keys of its own ([`unique_key`](support::unique_key)) and takes what the whole test
-//! process shares, [`Rig::shared`]. One that cuts connections has relays and a proxy of its own ([`Rig::shared_relayed`]); one that
-//! kills servers, or counts what they have done, has its own servers too ([`Rig::direct`], [`Rig::relayed`]).
+//! A test that injects no faults only needs its own keys ([`unique_key`](support::unique_key)), and uses the servers
+//! and proxy that the whole test process shares ([`Rig::shared`]). A test that cuts connections needs its own relays
+//! and proxy ([`Rig::shared_relayed`]). A test that kills servers, or counts their commands, also needs its own servers
+//! ([`Rig::direct`], [`Rig::relayed`]).
 
 mod bystander;
 mod descriptors;

@@ -1,58 +1,57 @@
-//! The program under test, and what it reports of itself.
+//! Helpers that start the proxy and observe its state.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use support::{ByteClient, Proxy, ProxyOptions, Value, eventually};
 
-/// The program under test.
+/// Path of the binary under test.
 pub(crate) const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");
 
-/// Names the program of a former version, beside which this one is tested. `make upgrade` sets it; without it, this version
-/// stands in for the former one.
+/// Environment variable with the path of an earlier release's binary, for mixed-version tests. `make upgrade` sets it.
+/// If it is unset, the current binary is used instead.
 const FORMER: &str = "REDLOCK_FORMER";
 
-/// The program of the former version.
+/// Returns the path of the earlier release's binary.
 pub(crate) fn former() -> PathBuf {
     std::env::var_os(FORMER).map_or_else(|| PROXY.into(), PathBuf::from)
 }
 
-/// How long a patient proxy waits for a primary: a tenth of [`LONGEST_TTL`](super::LONGEST_TTL), the most that a lock
-/// allows.
+/// The `node_timeout_ms` that `patient` sets: a tenth of [`LONGEST_TTL`](super::LONGEST_TTL), which is the longest that
+/// the proxy waits for a primary at that ttl.
 const PATIENT_MS: u64 = 6_000;
 
-/// An answer within this time did not wait for a silent primary, if the proxy is a patient one.
+/// With the timeouts of `patient`, a reply that arrives within this time did not wait for an unresponsive primary.
 pub(crate) const PROMPT: Duration = Duration::from_millis(PATIENT_MS / 2);
 
-/// A proxy in front of these primaries that waits long for a slow one, and never replaces the connection to it.
+/// Returns proxy options with timeouts so long that a slow primary is waited for and its connection is never replaced.
 ///
-/// A machine that is busy with other tests must not make a primary miss a time-out which the test at hand is not about.
-/// One that is about time-outs sets them after this.
+/// Load from other tests must not trigger a timeout that is unrelated to the current test. A test of timeouts overrides
+/// these settings.
 pub(crate) fn patient<A: Into<String>>(primaries: impl IntoIterator<Item = A>) -> ProxyOptions {
     let patience = [("node_timeout_ms", PATIENT_MS), ("silence_timeout_ms", 60_000), ("connect_timeout_ms", 5_000)];
     ProxyOptions::new(primaries).set_all(&patience)
 }
 
-/// Held by tests in which a debug build takes a whole core: side by side they would starve each other.
+/// Serializes the tests in which a debug build uses a whole core. Run concurrently, they would starve each other.
 pub(crate) static HEAVY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Starts a proxy and waits until every primary votes. Where some never will, [`Proxy::start`] and [`voters`] do
-/// instead.
+/// Starts a proxy and waits until every primary votes. If some never will, use [`Proxy::start`] and [`voters`] instead.
 pub(crate) async fn start(options: ProxyOptions) -> Proxy {
     let proxy = Proxy::start(PROXY, options).await;
-    // Counted anew each time: a member behind a relay is listed twice until it has said its name.
+    // Reread the total each time: a member behind a relay is listed twice until it has reported its name.
     let all_vote = async || proxy.counter("primaries_voting").await == proxy.counter("primaries").await;
     eventually(all_vote, "every primary to vote").await;
     proxy
 }
 
-/// Waits until exactly so many primaries vote.
+/// Waits until exactly `count` primaries vote.
 pub(crate) async fn voters(proxy: &Proxy, count: usize) {
     let voting = async || proxy.counter("primaries_voting").await == count as u64;
     eventually(voting, format_args!("{count} voting primaries")).await;
 }
 
-/// Waits until the proxy has no pending releases and has had every answer: what it did is done.
+/// Waits until the proxy has no operations in flight and no pending withdrawals.
 pub(crate) async fn settled(proxy: &Proxy) {
     let primaries = usize::try_from(proxy.counter("primaries").await).expect("nine at most");
     for index in 0..primaries {
@@ -62,14 +61,14 @@ pub(crate) async fn settled(proxy: &Proxy) {
     eventually(async || proxy.counter("withdrawals_pending").await == 0, "every withdrawal to be answered").await;
 }
 
-/// One field of a primary's line in INFO redlock, such as `state`.
+/// Returns one field, such as `state`, of a primary's line in INFO redlock.
 pub(crate) async fn primary_field(proxy: &Proxy, index: usize, field: &str) -> String {
     let line = proxy.info(&format!("primary{index}")).await.expect("each primary has a line");
     let value = line.split(',').find_map(|part| part.strip_prefix(field)?.strip_prefix('='));
     value.unwrap_or_else(|| panic!("no {field} in {line}")).to_owned()
 }
 
-/// A connection that has said HELLO 3.
+/// Opens a connection and switches it to RESP3.
 pub(crate) async fn resp3(proxy: &Proxy) -> ByteClient {
     let mut client = proxy.connect().await;
     let greeting = client.call(&["HELLO", "3"]).await;
@@ -77,21 +76,21 @@ pub(crate) async fn resp3(proxy: &Proxy) -> ByteClient {
     client
 }
 
-/// What came of it, and how long it took.
+/// Awaits `work`, and returns its output and the elapsed time.
 pub(crate) async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let started = Instant::now();
     let result = work.await;
     (result, started.elapsed())
 }
 
-/// Waits until the proxy has begun to end: it accepts nobody any more.
+/// Waits until the proxy has started to shut down and has closed its listening port.
 pub(crate) async fn draining(proxy: &Proxy) {
     proxy.wait_for_log("shutting down").await;
     let closed = async || ByteClient::try_connect(proxy.address()).await.is_err();
     eventually(closed, "the listening port to be closed").await;
 }
 
-/// Waits for the end, which has to be a good one.
+/// Waits for the proxy to exit, and asserts that the exit code is 0.
 pub(crate) async fn ended(proxy: &Proxy) {
     let status = proxy.wait_exit().await;
     assert_eq!(status.code(), Some(0), "{status}: {}", proxy.log());

@@ -1,8 +1,8 @@
-//! Choices that a test makes differently each time, and again the same when it runs again.
+//! Reproducible random choices for tests.
 
 use std::time::Duration;
 
-/// Numbers that look random and are the same in each run (`SplitMix64`).
+/// A seeded pseudorandom number generator (`SplitMix64`).
 #[derive(Debug, Clone)]
 pub(crate) struct Random(u64);
 
@@ -11,12 +11,13 @@ impl Random {
         Self(seed)
     }
 
-    /// One of several streams of the same seed, so that a change in what one draws leaves the luck of the others as it was.
+    /// Derives an independent stream from `seed`, so that a change in the draws from one stream does not affect the
+    /// others.
     pub(crate) fn stream(seed: u64, stream: u64) -> Self {
         Self(Self(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93)).bits())
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 bits.
     pub(crate) fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,33 +25,33 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `limit`, which is not 0.
+    /// Returns a number in `0..limit`. `limit` must not be 0.
     pub(crate) fn below(&mut self, limit: usize) -> usize {
-        // Any bias is far below what a test could notice.
+        // The modulo bias is far too small for a test to notice.
         usize::try_from(self.bits() % limit as u64).expect("below a usize")
     }
 
-    /// One of `low..=high`.
+    /// Returns a number in `low..=high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.bits() % (high - low + 1)
     }
 
-    /// Whether it is one of so many cases in a hundred.
+    /// Returns `true` with a probability of `chance` percent.
     pub(crate) fn percent(&mut self, chance: u64) -> bool {
         self.bits() % 100 < chance
     }
 
-    /// One of these.
+    /// Returns a random element of `choices`.
     pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 
-    /// A byte.
+    /// Returns a random byte.
     pub(crate) fn byte(&mut self) -> u8 {
         self.bits().to_le_bytes()[0]
     }
 
-    /// Waits up to so many milliseconds.
+    /// Sleeps for a random time of up to `milliseconds`.
     pub(crate) async fn pause(&mut self, milliseconds: usize) {
         let pause = self.below(milliseconds * 1000 + 1) as u64;
         tokio::time::sleep(Duration::from_micros(pause)).await;

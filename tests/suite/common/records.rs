@@ -1,14 +1,15 @@
-//! The lock as its primaries know it: records, looked at and made behind the proxy's back.
+//! Helpers that read and write lock records directly on the primaries, bypassing the proxy.
 
 use support::{Fleet, Server, Value, eventually, unique_key};
 
-/// Waits until every primary has `token` under `key`: a verdict does not wait for the last of them.
+/// Waits until every primary stores `token` under `key`. The proxy replies without waiting for the slowest primary.
 pub(crate) async fn every_primary_holds(fleet: &Fleet, key: &str, token: &str) {
     let holds = async || fleet.get(key).await.iter().all(|value| value.as_deref() == Some(token));
     eventually(holds, format_args!("every primary to hold {key} for {token}")).await;
 }
 
-/// Waits until a quorum of the primaries has `token` under `key`, and says which: a take-over that is decided asks no more of them.
+/// Waits until a quorum of the primaries stores `token` under `key`, and returns those primaries. A take-over is not
+/// sent to the others once it is decided.
 pub(crate) async fn a_quorum_holds<'a>(fleet: &'a Fleet, key: &str, token: &str) -> Vec<&'a Server> {
     let mut holders = Vec::new();
     let decided = async || {
@@ -25,17 +26,17 @@ pub(crate) async fn a_quorum_holds<'a>(fleet: &'a Fleet, key: &str, token: &str)
     holders
 }
 
-/// Waits until no primary has anything under `key`.
+/// Waits until `key` exists on no primary.
 pub(crate) async fn no_primary_holds(fleet: &Fleet, key: &str) {
     eventually(async || fleet.holding(key).await == 0, format_args!("no primary to hold {key}")).await;
 }
 
-/// Makes somebody who does not use this proxy the holder of `key` there, without an expiry.
+/// Sets `key` to `holder` on one server, without an expiry, to imitate a holder that does not use this proxy.
 pub(crate) async fn occupy(server: &Server, key: &str, holder: &str) {
     assert_eq!(server.command(&["SET", key, holder]).await, Value::ok());
 }
 
-/// Waits until a record that is set now with this ttl has expired: by the clock of those who keep the locks.
+/// Waits until `ttl` milliseconds have passed on the server's clock, by watching a key expire.
 pub(crate) async fn outlive(server: &Server, ttl: &str) {
     let witness = unique_key("witness");
     assert_eq!(server.command(&["SET", &witness, "", "PX", ttl]).await, Value::ok());

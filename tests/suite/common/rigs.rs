@@ -1,4 +1,4 @@
-//! Real primaries, and the real program in front of them.
+//! Test fixtures: real primaries with the proxy binary in front of them.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -9,43 +9,44 @@ use tokio::sync::OnceCell;
 
 use super::{patient, settled, start, voters};
 
-/// Primaries and a patient proxy, perhaps with a relay before each primary.
+/// Primaries and a proxy with long timeouts (see `patient`), optionally with a relay in front of each primary.
 ///
-/// Settings are numbers of the proxy's configuration, for what a test is about.
+/// The `settings` argument of the constructors overrides numeric keys of the proxy's configuration.
 pub(crate) struct Rig<F = Fleet> {
     pub(crate) fleet: F,
-    /// One before each server, in their order; none where the proxy talks to them directly.
+    /// One relay per server, in fleet order. Empty if the proxy connects directly.
     pub(crate) relays: Vec<Relay>,
     pub(crate) proxy: Proxy,
 }
 
-/// A rig whose servers belong to every test: nobody may kill them, or look at other keys than their own.
+/// A rig whose servers are shared by all tests. A test must not kill them or read keys other than its own.
 pub(crate) type SharedRig = Rig<&'static Fleet>;
 
 impl Rig {
-    /// Servers of the test's own that the proxy talks to directly: for their death, as behind a relay a dead server still has
-    /// an open port.
+    /// Starts dedicated servers to which the proxy connects directly. Use this to kill servers: behind a relay, a dead
+    /// server's port would still appear open.
     pub(crate) async fn direct(kind: Kind, count: usize, settings: &[(&str, u64)]) -> Self {
         let fleet = Fleet::start(kind, count).await;
         let proxy = start(patient(fleet.addresses()).set_all(settings)).await;
         Self { fleet, relays: Vec::new(), proxy }
     }
 
-    /// The same for servers that are to come back empty and vote at once: nobody holds a lock that they could have forgotten.
+    /// Like `direct`, but with quarantine off, so that a server that restarts empty votes immediately. For tests in
+    /// which no client relies on a lock that the server may have lost.
     pub(crate) async fn restarting(kind: Kind, count: usize, settings: &[(&str, u64)]) -> Self {
         let fleet = Fleet::start(kind, count).await;
         let proxy = start(patient(fleet.addresses()).set_all(settings).set("quarantine", "off")).await;
         Self { fleet, relays: Vec::new(), proxy }
     }
 
-    /// Servers of the test's own behind relays.
+    /// Starts dedicated servers behind relays.
     pub(crate) async fn relayed(kind: Kind, count: usize, settings: &[(&str, u64)]) -> Self {
         Self::behind_relays(Fleet::start(kind, count).await, settings).await
     }
 }
 
 impl SharedRig {
-    /// The servers and the proxy that all tests of this process share, for each kind and number of primaries one.
+    /// Returns the rig that all tests of this process share. There is one for each server kind and number of primaries.
     pub(crate) async fn shared(kind: Kind, count: usize) -> &'static Self {
         type Rigs = Mutex<HashMap<(Kind, usize), &'static OnceCell<SharedRig>>>;
         static RIGS: OnceLock<Rigs> = OnceLock::new();
@@ -60,7 +61,7 @@ impl SharedRig {
         rig.get_or_init(first).await
     }
 
-    /// The shared servers behind relays, with a proxy of the test's own that knows only the relays.
+    /// Puts relays in front of the shared servers, and starts a dedicated proxy that connects through them.
     pub(crate) async fn shared_relayed(kind: Kind, count: usize, settings: &[(&str, u64)]) -> Self {
         Self::behind_relays(shared(kind, count).await, settings).await
     }
@@ -73,15 +74,15 @@ impl<F: Borrow<Fleet>> Rig<F> {
         Self { fleet, relays, proxy }
     }
 
-    /// The address under which the proxy knows a primary.
+    /// Returns the address that the proxy uses for the primary at `index`.
     pub(crate) fn address(&self, index: usize) -> String {
         self.relays.get(index).map_or_else(|| self.fleet.borrow()[index].address(), Relay::address)
     }
 
-    /// Waits until every primary votes, over a connection that lives, and nothing is pending.
+    /// Waits until every primary is connected and votes, and no operations are pending.
     pub(crate) async fn settled(&self) {
         for relay in &self.relays {
-            // A link whose connection was ended is up until it has noticed.
+            // A link whose connection was closed still counts as up until the proxy notices.
             eventually(async || relay.open() > 0, "every primary to be connected").await;
         }
         voters(&self.proxy, self.fleet.borrow().len()).await;
@@ -89,12 +90,12 @@ impl<F: Borrow<Fleet>> Rig<F> {
     }
 }
 
-/// A relay in front of each server of a fleet, in its order.
+/// Starts one relay per server, in fleet order.
 pub(crate) fn relays(fleet: &Fleet) -> Vec<Relay> {
     fleet.iter().map(|server| Relay::start(server.address())).collect()
 }
 
-/// What is shared of every kind, with three and with five primaries.
+/// Returns the shared rigs for every server kind, with three and with five primaries.
 pub(crate) async fn every_rig() -> Vec<&'static SharedRig> {
     let mut rigs = Vec::new();
     for &kind in Kind::all() {
@@ -105,7 +106,7 @@ pub(crate) async fn every_rig() -> Vec<&'static SharedRig> {
     rigs
 }
 
-/// Each number of primaries once, on one kind of server or the other: for what takes its time.
+/// Yields three and five primaries once each, alternating the server kind. For tests too slow to run every combination.
 pub(crate) fn three_and_five() -> impl Iterator<Item = (Kind, usize)> {
     Kind::all().iter().copied().cycle().zip([3, 5])
 }

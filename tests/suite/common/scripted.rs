@@ -1,9 +1,10 @@
-//! Primaries that answer what a test wants.
+//! Mock primaries with scripted replies.
 
 use support::scripted::Recorded;
 use support::{Action, ScriptedNode};
 
-/// A primary that knows the three scripts by their number of arguments, and else what a small server knows.
+/// Starts a mock primary that emulates the marker, release and extend scripts, which it tells apart by their arguments.
+/// Other commands get the mock's default behaviour.
 pub(crate) fn scripted() -> ScriptedNode {
     let node = ScriptedNode::start();
     let told_by_arguments = |command: &Recorded| match command.arguments.len() {
@@ -16,7 +17,8 @@ pub(crate) fn scripted() -> ScriptedNode {
     node
 }
 
-/// From now on the node does this about every SET of a lock. The proxy tries SET out on connecting, with a ttl of 0.
+/// Applies `action` to every later SET of a lock. The SET with a ttl of 0, which the proxy sends as a check when it
+/// connects, is executed normally.
 pub(crate) fn on_acquire(node: &ScriptedNode, action: Action) {
     node.on_call("SET", move |command| if command.argument(5) == "0" { Action::Execute } else { action.clone() });
 }
