@@ -1,11 +1,12 @@
-//! What a number costs: one more command in the same round trip, and a second round only when a counter is ahead.
+//! The cost of a fencing number: one more command in the same round trip, and a second round only if a counter is
+//! ahead.
 
 use support::{ByteClient, Fleet, Kind, Server, Value, shared, unique_key};
 
 use super::{Fenced, counter, hours_ahead, pass_through, release, second_rounds, set_counters, take};
 use crate::common::{LONGEST_TTL, Rig, every_primary_holds, no_primary_holds, patient, settled, start};
 
-/// Somebody who listens to everything that a server is asked.
+/// A MONITOR connection to one server.
 struct Monitor(ByteClient);
 
 impl Monitor {
@@ -19,7 +20,7 @@ impl Monitor {
         monitors
     }
 
-    /// What clients asked for since the last look that names the key; what scripts did is no question.
+    /// Returns the commands that mention `key` since the previous call, excluding those run by scripts.
     async fn asked(&mut self, server: &Server, key: &str) -> Vec<Vec<String>> {
         let end = unique_key("end");
         server.command(&["ECHO", &end]).await;
@@ -37,14 +38,14 @@ impl Monitor {
     }
 }
 
-/// The words of one command, as much of them as is known beforehand.
+/// Asserts that `command` starts with `words`.
 #[track_caller]
 fn assert_is(command: &[String], words: &[&str]) {
     assert_eq!(command[0].to_uppercase(), words[0], "{command:?}");
     assert_eq!(&command[1..words.len()], &words[1..], "{command:?}");
 }
 
-/// A raise of this number, behind which the record is looked at or not.
+/// Asserts that `command` raises the fence counter of `key` to `number`.
 #[track_caller]
 fn assert_raises(command: &[String], key: &str, number: u64) {
     // EVALSHA digest 1 counter number retention
@@ -53,9 +54,9 @@ fn assert_raises(command: &[String], key: &str, number: u64) {
 }
 
 #[tokio::test]
-async fn a_grant_with_a_number_is_two_commands_in_one_round_trip() {
+async fn fenced_grant_is_two_commands_in_one_round_trip() {
     for &kind in Kind::all() {
-        // Nothing moves the fence clock while this goes on.
+        // The long probe interval keeps the fence clock from being adjusted during the test.
         let rig = Rig::direct(kind, 3, &[("probe_interval_ms", 60_000)]).await;
         let key = unique_key("one-round");
         pass_through(&rig.proxy, &key).await;
@@ -71,7 +72,7 @@ async fn a_grant_with_a_number_is_two_commands_in_one_round_trip() {
             for (server, monitor) in rig.fleet.iter().zip(&mut monitors) {
                 let asked = monitor.asked(server, &key).await;
                 let what = format!("{kind}, turn {turn}: {asked:?}");
-                // The test's own GET apart, which waits for the record.
+                // Ignore the GETs with which this test waits for the record.
                 let asked: Vec<_> = asked.into_iter().filter(|words| words.len() > 2).collect();
                 assert_eq!(asked.len(), 2, "{what}");
                 assert_is(&asked[0], &["SET", &key, &lock.token, "NX", "PX", LONGEST_TTL]);
@@ -89,7 +90,7 @@ async fn a_grant_with_a_number_is_two_commands_in_one_round_trip() {
     }
 }
 
-/// A lock without FENCE raises nothing.
+/// A lock without FENCE does not raise a counter.
 #[tokio::test]
 async fn lock_without_fence_costs_no_extra_command() {
     for &kind in Kind::all() {
@@ -108,8 +109,8 @@ async fn lock_without_fence_costs_no_extra_command() {
     }
 }
 
-/// Another proxy, whose clock is ahead, has had a larger number: that is found out with the first round, and a second
-/// settles it.
+/// Another proxy, whose clock is ahead, has issued a larger number. The first round discovers this, and a second round
+/// sets a number above it.
 #[tokio::test]
 async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
     for &kind in Kind::all() {
@@ -124,7 +125,7 @@ async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
         let mut monitors = Monitor::each(&rig.fleet).await;
         let mut client = rig.proxy.connect().await;
         let fenced = take(&mut client, &key, &[]).await;
-        // A millisecond further than what was seen.
+        // One millisecond above the observed counter.
         assert_eq!(fenced.number, ahead + 1_000, "{kind}");
         assert_eq!(second_rounds(&rig.proxy).await, 1, "{kind}");
         every_primary_holds(&rig.fleet, &key, &fenced.lock.token).await;
@@ -135,7 +136,7 @@ async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
             let asked: Vec<_> =
                 asked.into_iter().filter(|words| words.len() > 2 || words[0].to_uppercase() != "GET").collect();
             assert_is(&asked[0], &["SET", &key, &fenced.lock.token]);
-            // The third, which was not asked in time, has no part in it.
+            // A primary that was too slow for the first round may be left out of the second.
             if let Some(second) = asked.get(2) {
                 assert_raises(second, &key, fenced.number);
                 raised_anew += 1;
@@ -144,7 +145,7 @@ async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
         assert!(raised_anew >= 2, "{kind}: raised on {raised_anew}");
         release(&mut client, &key, &fenced).await;
 
-        // It stays so for this key: the clock has not come as far. Other keys are none the wiser.
+        // This key keeps needing a second round until the clock catches up. Other keys are not affected.
         let next = pass_through(&rig.proxy, &key).await;
         assert!(next > fenced.number, "{kind}: {next} after {}", fenced.number);
         assert_eq!(second_rounds(&rig.proxy).await, 2, "{kind}");
@@ -153,10 +154,10 @@ async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
     }
 }
 
-/// Numbers that differ from primary to primary, as a proxy leaves them that had no quorum: what is seen of them is
-/// passed.
+/// A proxy that fails to reach a quorum can leave different counters on different primaries. The next number exceeds
+/// the counters of a quorum.
 #[tokio::test]
-async fn counters_that_disagree_are_passed_as_far_as_a_quorum_needs() {
+async fn fence_number_exceeds_a_quorum_of_differing_counters() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 5).await;
         let proxies = [start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await];
@@ -166,7 +167,7 @@ async fn counters_that_disagree_are_passed_as_far_as_a_quorum_needs() {
             assert_eq!(server.command(&["SET", &counter(&key), &number.to_string()]).await, Value::ok());
         }
         let first = pass_through(&proxies[0], &key).await;
-        // A quorum accepted it: no more than two counters were larger.
+        // A quorum accepted the number, so at most two counters were larger.
         ahead.sort_unstable();
         assert!(first > ahead[2], "{kind}: {first} is not larger than three of {ahead:?}");
         let mut last = first;

@@ -1,4 +1,4 @@
-//! Where the numbers are kept, for how long, and what becomes of a counter that somebody has spoilt.
+//! Fence counters: where they are stored, when they expire, and how corrupt values are handled.
 
 use support::{Fleet, Kind, Proxy, Value, eventually, shared, unique_key};
 
@@ -7,7 +7,7 @@ use crate::common::{
     LONGEST_TTL, Lock, Rig, SharedRig, every_primary_holds, no_primary_holds, outlive, patient, reasons, settled, start,
 };
 
-/// Every name on this server in which the key's occurs.
+/// Returns the sorted names of all keys on one server that contain `key`.
 async fn names(fleet: &Fleet, index: usize, key: &str) -> Vec<String> {
     let reply = fleet[index].command(&["KEYS", &format!("*{key}*")]).await;
     let mut names: Vec<String> = reply.items().iter().map(Value::text).collect();
@@ -32,10 +32,10 @@ async fn fence_counter_outlives_its_lock_for_fence_retention() {
             assert_eq!(names(fleet, index, &key).await, [counter(&key)], "{kind}: nothing else is left");
             let left = server.pttl(counter(&key)).await;
             assert!((RETENTION / 2..=RETENTION).contains(&left), "{kind}: {left}");
-            // As if most of the time had gone by.
+            // Simulate that most of the retention period has passed.
             server.command(&["PEXPIRE", &counter(&key), "100000"]).await;
         }
-        // Each grant restarts the time.
+        // Each grant restarts the retention period.
         let second = take(&mut client, &key, &[]).await;
         settled(&proxy).await;
         assert_eq!(counters(fleet, &key).await, [Some(second.number); 3], "{kind}");
@@ -47,7 +47,7 @@ async fn fence_counter_outlives_its_lock_for_fence_retention() {
 }
 
 #[tokio::test]
-async fn numbers_go_on_rising_by_the_clock_when_a_counter_has_expired() {
+async fn numbers_keep_rising_after_a_counter_has_expired() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
         let proxy = start(patient(fleet.addresses()).set("max_ttl_ms", 1_000).set("fence_retention_ms", 1_000)).await;
@@ -55,7 +55,7 @@ async fn numbers_go_on_rising_by_the_clock_when_a_counter_has_expired() {
         let mut last = 0;
         for _ in 0..2 {
             let mut number = 0;
-            // However often the machine is too busy for the short time-out that such a ttl brings with it.
+            // Retry, because a busy machine can miss the short timeout that such a small ttl implies.
             let granted = async || {
                 let reply = client.call(&["RLOCK", &key, "1000", "FENCE"]).await;
                 number = if reply.is_error() { 0 } else { Fenced::of(&reply).map_or(0, |fenced| fenced.number) };
@@ -73,15 +73,15 @@ async fn numbers_go_on_rising_by_the_clock_when_a_counter_has_expired() {
     }
 }
 
-/// Counters stand behind the configured prefix like everything else, and the key's name behind theirs without it.
+/// A counter's key starts with `key_prefix`, like every other key. The lock name inside it is not prefixed again.
 #[tokio::test]
-async fn counters_stand_behind_the_prefix_once() {
+async fn counter_keys_contain_the_prefix_once() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
         let prefix = unique_key("app") + "/";
         let proxy = start(patient(fleet.addresses()).set("key_prefix", &prefix)).await;
         let (mut client, key) = (proxy.connect().await, unique_key("prefixed"));
-        // Without the prefix it is another application's number.
+        // The counter without the prefix belongs to another application.
         set_counters(fleet, &key, &hours_ahead(9).to_string()).await;
         let first = take(&mut client, &key, &[]).await;
         assert!(first.number < hours_ahead(1), "{kind}: {first:?}");
@@ -95,13 +95,14 @@ async fn counters_stand_behind_the_prefix_once() {
         assert!(taken_over.number > first.number, "{kind}");
         release(&mut client, &key, &first).await;
         assert!(pass_through(&proxy, &key).await > first.number, "{kind}");
-        // Nor is it anybody's lock.
+        // A counter's name cannot be used as a lock name.
         let reply = client.call(&["RLOCK", &counter(&key), LONGEST_TTL]).await;
         assert_eq!(reply, Value::error("ERR names beginning with 'redlock-proxy:' are reserved"), "{kind}");
     }
 }
 
-/// Asks for a lock whose number cannot be had: says so, hands out nothing and leaves nothing.
+/// Requests a lock for which no fencing number can be issued. Asserts that the error says so and that no record
+/// remains, and returns the primaries' reasons.
 async fn refuses_to_number(proxy: &Proxy, fleet: &Fleet, key: &str, what: &str) -> Vec<(String, String)> {
     let reply = proxy.command(&["RLOCK", key, LONGEST_TTL, "FENCE"]).await;
     let (head, mut reasons) = reasons(&reply);
@@ -112,7 +113,7 @@ async fn refuses_to_number(proxy: &Proxy, fleet: &Fleet, key: &str, what: &str) 
     reasons
 }
 
-/// 2^53: from here on not every language counts exactly.
+/// 2^53: languages that use doubles cannot represent every integer from here on.
 const TOO_LARGE: u64 = 1 << 53;
 
 #[tokio::test]
@@ -120,7 +121,7 @@ async fn exhausted_fence_counter_is_an_error() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
         for spoilt in [
-            // The largest there is: seen as a number, and none is larger.
+            // The maximum: a valid number, but it has no valid successor.
             (TOO_LARGE - 1).to_string(),
             TOO_LARGE.to_string(),
             (TOO_LARGE + 1).to_string(),
@@ -138,9 +139,9 @@ async fn exhausted_fence_counter_is_an_error() {
                 is_number || reasons.len() >= 2,
                 "{what}: a quorum's counters are spoilt, and only {reasons:?} say so"
             );
-            // It is left for the operator to see.
+            // The value is left unchanged for the operator to inspect.
             assert!(fleet.get(counter(&key)).await.iter().all(|value| value.as_ref() == Some(&spoilt)), "{what}");
-            // The lock itself is well.
+            // The lock still works without FENCE.
             let reply = proxy.command(&["RLOCK", &key, LONGEST_TTL]).await;
             assert!(Lock::of(&reply).is_some(), "{what}: {reply:?}");
         }
@@ -168,7 +169,7 @@ async fn fence_counter_of_wrong_type_is_an_error() {
     }
 }
 
-/// What a minority's counters say does not matter, if they say nothing that must be passed.
+/// Invalid counters on a minority do not matter, because they hold no number that must be exceeded.
 #[tokio::test]
 async fn minority_with_invalid_fence_counters_is_ignored() {
     for &kind in Kind::all() {
@@ -187,7 +188,7 @@ async fn minority_with_invalid_fence_counters_is_ignored() {
     }
 }
 
-/// What is smaller than any number is passed, and put right by that.
+/// A counter that is smaller than any fencing number is overwritten by the next one, which repairs it.
 #[tokio::test]
 async fn too_small_fence_counter_is_corrected() {
     for &kind in Kind::all() {

@@ -1,4 +1,4 @@
-//! What fails: one fault after the other, of the servers and of the links to them, each over after a while.
+//! Fault injection for `order`: a sequence of temporary faults of the servers and of the links to them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,24 +11,25 @@ use crate::common::Random;
 
 pub(super) const PRIMARIES: usize = 5;
 
-/// How often a proxy looks at the primaries' clocks.
+/// How often a proxy reads the primaries' clocks.
 pub(super) const PROBED_EVERY: Duration = Duration::from_secs(1);
-/// By how much it can be misled: half of what one way takes longer than the other.
+/// The error that `Cut::Skew` causes in a proxy's clock estimate: half the latency difference between the two
+/// directions.
 const SKEW: Duration = Duration::from_millis(300);
 
-/// How often each fault has come.
+/// How often each fault was injected.
 pub(super) type Tally = BTreeMap<&'static str, usize>;
 
-/// What happens to servers.
+/// A server fault.
 #[derive(Debug, Clone, Copy)]
 enum Blow {
-    /// SIGSTOP, and after a while SIGCONT.
+    /// SIGSTOP, followed later by SIGCONT.
     Stop,
-    /// SIGKILL, and after a while it comes back with what it had.
+    /// SIGKILL, followed later by a restart with the persisted data.
     Kill,
     /// SCRIPT FLUSH.
     Forget,
-    /// A counter is ahead, as if a proxy had raised it whose clock is.
+    /// A counter is increased, as if by a proxy whose clock is ahead.
     Ahead,
 }
 
@@ -37,49 +38,50 @@ const KILL: (Blow, &str) = (Blow::Kill, "killed");
 const FORGET: (Blow, &str) = (Blow::Forget, "forgot scripts");
 const AHEAD: (Blow, &str) = (Blow::Ahead, "counter ahead");
 
-/// What happens to links.
+/// A network fault.
 #[derive(Debug, Clone, Copy)]
 enum Cut {
-    /// Some primaries are out of one proxy's reach, perhaps most of them: what is sent either way is lost.
+    /// One proxy loses all traffic to and from some primaries, possibly a majority.
     Partition,
-    /// One primary is out of everybody's reach.
+    /// One primary is unreachable for all proxies.
     Isolate,
     /// Connections are reset, and new ones refused.
     Refuse,
-    /// The replies are lost from some byte on, be it between those of a SET and of the raise behind it, and the connection ends.
+    /// The reply stream is cut at a random byte, possibly between the replies to a SET and to its counter raise, and
+    /// the connection is closed.
     LoseReplies,
-    /// No reply comes through for a moment, while commands do; then the connection is reset.
+    /// Replies are dropped briefly while commands still arrive. Then the connection is reset.
     SwallowReplies,
-    /// Everything comes late, by a different time on each link.
+    /// All traffic is delayed, by a different amount on each link.
     Slow,
-    /// What one proxy sends, or what it is sent, comes so late that its next look at the primaries' clocks misleads it: its numbers
-    /// begin too far ahead, or behind those of the others, until it has looked again.
+    /// One proxy's traffic is delayed in one direction, which skews its next estimate of the primaries' clocks. Until
+    /// the probe after that, its fencing numbers start ahead of or behind those of the other proxies.
     Skew,
 }
 
-/// Servers that have what they had when they come back, however they ended: a primary that forgets is another matter.
+/// Returns options for servers that keep all their data across a crash. Data loss is out of scope for these tests.
 pub(super) fn persistent() -> ServerOptions {
     let arguments = ["--appendonly", "yes", "--appendfsync", "always"].map(str::to_owned).to_vec();
     ServerOptions { arguments, ..ServerOptions::default() }
 }
 
-/// A while of at most so many milliseconds.
+/// Sleeps for a random time of 1 to `most` milliseconds.
 async fn a_while(random: &mut Random, most: usize) {
     tokio::time::sleep(Duration::from_millis(random.below(most) as u64 + 1)).await;
 }
 
-/// A choice of so many different ones below `limit`.
+/// Picks `count` distinct numbers below `limit`.
 fn choose(random: &mut Random, count: usize, limit: usize) -> Vec<usize> {
     let mut all: Vec<usize> = (0..limit).collect();
     (0..count).map(|_| all.swap_remove(random.below(all.len()))).collect()
 }
 
-/// Strikes servers until the work is over; each blow at least once. None is down afterwards.
+/// Injects server faults until the workload ends, each kind at least once. All servers are up afterwards.
 pub(super) async fn strike(fleet: &mut Fleet, work: &Work, seed: u64) -> Tally {
     let mut random = Random::new(!seed);
     let mut tally = Tally::new();
     let blows: &[(Blow, &str)] = match fleet[0].kind() {
-        // It keeps no log of what it does.
+        // Dragonfly has no append-only file, so it would lose data if killed.
         Kind::Dragonfly => &[STOP, FORGET, AHEAD, FORGET],
         Kind::Redis | Kind::Valkey => &[STOP, FORGET, KILL, FORGET, AHEAD, FORGET],
     };
@@ -134,7 +136,7 @@ async fn fall(blow: Blow, fleet: &mut Fleet, victims: &[usize], work: &Work, ran
     }
 }
 
-/// Cuts links until the work is over, each way at least once. All are well afterwards.
+/// Injects network faults until the workload ends, each kind at least once. All links are healthy afterwards.
 pub(super) async fn cut(links: &[Vec<Relay>; PROXIES], work: &Work, seed: u64) -> Tally {
     let mut random = Random::new(seed);
     let mut tally = Tally::new();
@@ -187,19 +189,19 @@ async fn befall(cut: Cut, links: &[Vec<Relay>; PROXIES], random: &mut Random) {
     }
     match cut {
         Cut::LoseReplies | Cut::SwallowReplies => a_while(random, 40).await,
-        // Until the next look at the clocks has been answered.
+        // Wait until the next clock probe has been answered.
         Cut::Skew => tokio::time::sleep(PROBED_EVERY + SKEW * 3).await,
         _ => a_while(random, 400).await,
     }
     for relay in victims {
-        // A stream with a hole in it cannot go on; one that is only slow can.
+        // A connection that has lost bytes cannot be resumed, unlike one that was only delayed.
         if !matches!(cut, Cut::Slow | Cut::Skew) {
             relay.reset();
         }
         relay.heal();
     }
     if matches!(cut, Cut::Skew) {
-        // Misled, and within reach again.
+        // Let the proxy run for a while with its skewed estimate and normal latency.
         tokio::time::sleep(PROBED_EVERY / 2).await;
     }
 }

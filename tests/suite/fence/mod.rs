@@ -1,11 +1,11 @@
 //! FENCE: of two grants of one key the later carries the larger number, whichever proxies and primaries granted them.
 //!
-//! * `cost`: one round trip, and a second one when a counter is ahead.
-//! * `owners`: a take-over is a later grant.
-//! * `counters`: where the numbers are kept, for how long, and what becomes of one that is none.
-//! * `restarts`: servers that forget the script, and one that is started again.
-//! * `order`: numbers rise over very many grants while everything that can fail fails; `faults` is what fails, and `work` what
-//!   clients do meanwhile.
+//! * `cost`: one round trip, and a second one if a counter is ahead.
+//! * `owners`: a take-over counts as a later grant.
+//! * `counters`: where counters are stored, when they expire, and how corrupt values are handled.
+//! * `restarts`: flushed script caches, and restarts of servers and proxies.
+//! * `order`: numbers increase over many grants under fault injection. `faults` injects the faults, and `work` is the
+//!   clients' workload.
 
 mod cost;
 mod counters;
@@ -21,7 +21,7 @@ use support::{ByteClient, Fleet, Proxy, Value};
 
 use crate::common::{LONGEST_TTL, Lock};
 
-/// A grant with its number.
+/// A grant with its fencing number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Fenced {
     lock: Lock,
@@ -29,7 +29,8 @@ struct Fenced {
 }
 
 impl Fenced {
-    /// Reads what RLOCK … FENCE answers when a quorum has decided; `None` for a refusal; panics on anything else.
+    /// Parses the reply to RLOCK … FENCE. Returns `None` for a refusal, and panics on anything but a grant or a
+    /// refusal.
     #[track_caller]
     fn of(reply: &Value) -> Option<Self> {
         match reply {
@@ -45,7 +46,7 @@ impl Fenced {
     }
 }
 
-/// Takes a lock that must be free, or the owner's, and its number; these options stand behind FENCE.
+/// Takes a lock with FENCE and the additional `options`. The lock must be free or held by the same owner.
 async fn take(client: &mut ByteClient, key: &str, options: &[&str]) -> Fenced {
     let reply = client.call(&[&["RLOCK", key, LONGEST_TTL, "FENCE"], options].concat()).await;
     Fenced::of(&reply).unwrap_or_else(|| panic!("{key} is refused"))
@@ -55,7 +56,7 @@ async fn release(client: &mut ByteClient, key: &str, fenced: &Fenced) {
     assert_eq!(client.call(&["RUNLOCK", key, &fenced.lock.token]).await, Value::Integer(1));
 }
 
-/// Takes the lock, and gives it back at once.
+/// Takes the lock, releases it immediately, and returns the fencing number.
 async fn pass_through(proxy: &Proxy, key: &str) -> u64 {
     let mut client = proxy.connect().await;
     let fenced = take(&mut client, key, &[]).await;
@@ -63,25 +64,25 @@ async fn pass_through(proxy: &Proxy, key: &str) -> u64 {
     fenced.number
 }
 
-/// Where a primary keeps the number of this key.
+/// Returns the key of the fence counter for the lock `key`.
 fn counter(key: &str) -> String {
     format!("redlock-proxy:fence:{key}")
 }
 
-/// Makes each primary's counter say so.
+/// Sets the fence counter to `value` on every primary.
 async fn set_counters(fleet: &Fleet, key: &str, value: &str) {
     for server in fleet.iter() {
         assert_eq!(server.command(&["SET", &counter(key), value]).await, Value::ok());
     }
 }
 
-/// What each primary's counter says; panics where it is no number.
+/// Returns each primary's fence counter. Panics if one is not a number.
 async fn counters(fleet: &Fleet, key: &str) -> Vec<Option<u64>> {
     let values = fleet.get(counter(key)).await.into_iter();
     values.map(|value| value.map(|value| value.parse().expect("a number"))).collect()
 }
 
-/// Unix time in microseconds, so many hours from now: what a proxy whose clock is ahead would take for its number.
+/// Returns the Unix time `hours` from now in microseconds: the fencing number that a proxy with a fast clock would use.
 fn hours_ahead(hours: u64) -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
     u64::try_from(since.as_micros()).expect("it is earlier than 2255") + hours * 3_600_000_000

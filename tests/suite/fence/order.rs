@@ -1,6 +1,6 @@
-//! Numbers rise from grant to grant, over very many grants through three proxies, while everything that can fail fails.
+//! Fencing numbers increase over many grants through three proxies, while servers and links fail.
 //!
-//! `REDLOCK_FENCE_GRANTS` asks for more grants on each kind of server, `REDLOCK_SEED` for other choices:
+//! `REDLOCK_FENCE_GRANTS` sets the number of grants per server kind, and `REDLOCK_SEED` the random seed:
 //!
 //! ```console
 //! $ REDLOCK_FENCE_GRANTS=100000 cargo test --test suite fence::order -- --nocapture
@@ -16,12 +16,12 @@ use super::faults::{self, PRIMARIES, PROBED_EVERY, Tally, persistent};
 use super::work::{PROXIES, Work};
 use crate::common::{from_environment, relays, settled, start};
 
-/// Grants on each kind of server.
+/// Default number of grants per server kind.
 const GRANTS: u64 = 1_000;
 const CLIENTS: u64 = 32;
 const KEYS: usize = 16;
 
-/// A proxy that soon gives up what is silent, and soon tries again.
+/// Starts a proxy with short timeouts, so that it drops silent links and reconnects quickly.
 async fn proxy(links: &[Relay]) -> Proxy {
     let probed_every = u64::try_from(PROBED_EVERY.as_millis()).expect("short");
     let impatient = [
@@ -30,11 +30,11 @@ async fn proxy(links: &[Relay]) -> Proxy {
         ("connect_timeout_ms", 300),
         ("probe_interval_ms", probed_every),
     ];
-    // The primaries have every write on disk before they answer, and come back with it.
+    // Quarantine can be off: the primaries sync every write to disk before they reply, so a restart loses nothing.
     start(ProxyOptions::new(links.iter().map(Relay::address)).set_all(&impatient).set("quarantine", "off")).await
 }
 
-/// Waits for so many grants; panics when none comes any more.
+/// Waits until there have been `grants` grants. Panics if progress stalls.
 async fn until_granted(work: &Work, grants: usize) {
     let (mut last, mut since) = (0, Instant::now());
     while work.granted() < grants {
@@ -46,7 +46,7 @@ async fn until_granted(work: &Work, grants: usize) {
     }
 }
 
-/// When all is well again, every lock can be had through every proxy, and its number is larger still.
+/// After the faults end, every lock can be taken through every proxy. These grants are added to the checked history.
 async fn every_key_is_free_in_the_end(work: &Work) {
     for key in 0..KEYS {
         for proxy in 0..PROXIES {
@@ -96,7 +96,7 @@ async fn numbers_rise(kind: Kind, grants: u64, seed: u64) {
         history.assert_fences_rise();
     });
     assert!(total(&work, "fences_issued").await >= work.granted() as u64);
-    // Where one round is always enough, nothing was in the way.
+    // If no grant needed a second round, the faults had no effect.
     assert!(total(&work, "fences_second_round").await > 0);
 }
 

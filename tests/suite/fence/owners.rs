@@ -8,7 +8,7 @@ use crate::common::{
 };
 
 #[tokio::test]
-async fn each_take_over_through_whichever_proxy_has_a_larger_number() {
+async fn take_over_through_any_proxy_has_a_larger_number() {
     for (&kind, count) in Kind::all().iter().flat_map(|kind| [(kind, 3), (kind, 5)]) {
         let fleet = shared(kind, count).await;
         let proxies = [start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await];
@@ -19,7 +19,7 @@ async fn each_take_over_through_whichever_proxy_has_a_larger_number() {
             let next = take(&mut clients[turn % 2], &key, &["OWNER", "me"]).await;
             assert!(next.number > last.number, "{kind} x {count}: {next:?} after {last:?}");
             assert_ne!(next.lock.token, last.lock.token);
-            // A quorum keeps the number, wherever the former one was kept.
+            // A quorum stores the new number, whichever primaries stored the previous one.
             let kept = counters(fleet, &key).await.into_iter().flatten().filter(|&kept| kept >= next.number).count();
             assert!(kept > count / 2, "{kind} x {count}: {kept} primaries keep {next:?}");
             last = next;
@@ -32,7 +32,8 @@ async fn each_take_over_through_whichever_proxy_has_a_larger_number() {
     }
 }
 
-/// The number is the grant's, not the lock's: who takes over without FENCE has none, and who had none may have one.
+/// The number belongs to the grant, not the lock: a take-over has one exactly if it specifies FENCE, whether or not the
+/// previous grant did.
 #[tokio::test]
 async fn a_take_over_has_a_number_if_it_asks_for_one() {
     for &kind in Kind::all() {
@@ -47,8 +48,8 @@ async fn a_take_over_has_a_number_if_it_asks_for_one() {
     }
 }
 
-/// The owner's former grant is left on two of five, two are free, and somebody else has the fifth: the two that are set
-/// and the two that are taken over have no number in common, and only a second round gives one to a quorum.
+/// The owner's previous grant remains on two of five primaries, two are free, and another client holds the fifth. The
+/// two new records and the two that are taken over share no number, so a quorum only accepts one in a second round.
 #[tokio::test]
 async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
     for &kind in Kind::all() {
@@ -58,7 +59,7 @@ async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
         let key = unique_key("partial");
         let mut last = take(&mut clients[0], &key, &["OWNER", "me"]).await;
         for turn in 1..6 {
-            // No SET of the last grant is still to arrive.
+            // Make sure that no SET of the previous grant is still in flight.
             settled(&proxies[0]).await;
             settled(&proxies[1]).await;
             let holders = a_quorum_holds(fleet, &key, &last.lock.token).await;
@@ -81,7 +82,7 @@ async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
     }
 }
 
-/// A client that is refused has no number, and uses none up that the holder's next grant would have to pass by.
+/// A refused client gets no number, and does not consume one that the holder's next grant would have to exceed.
 #[tokio::test]
 async fn refused_client_takes_no_fence_number() {
     for &kind in Kind::all() {

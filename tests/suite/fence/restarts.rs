@@ -1,4 +1,4 @@
-//! Servers that forget the script, and one that is started again: nothing fails, and numbers go on rising.
+//! Flushed script caches and restarts cause no errors, and fencing numbers keep increasing.
 
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ async fn script_flush_is_unnoticed_by_clients() {
         let mut held = take(&mut client, &owned, &["OWNER", "me"]).await;
         let mut last = 0;
         for turn in 0..12 {
-            // One, two and all three of them.
+            // Flush one, two or all three primaries.
             let forgetful = turn % 3 + 1;
             settled(&rig.proxy).await;
             forget_scripts(&rig.fleet, forgetful).await;
             let before = second_rounds(&rig.proxy).await;
             let next = pass_through(&rig.proxy, &key).await;
             assert!(next > last, "{kind}, turn {turn}: {next} after {last}");
-            // The raise behind the SET is not sent again, since the SET was run.
+            // The counter raise that follows the SET is not resent after NOSCRIPT, because the SET has already run.
             let rounds = second_rounds(&rig.proxy).await - before;
             assert!(rounds <= 1 && (forgetful == 1 || rounds == 1), "{kind}, {forgetful} forgetful: {rounds}");
             last = next;
@@ -53,7 +53,8 @@ async fn passes_promptly(proxy: &Proxy, key: &str, last: &mut u64, what: &str) {
     }
 }
 
-/// Each primary in turn is killed and comes back with what it had; then two of three have been away, and numbers still rise.
+/// Each primary in turn is killed and restarts with its data. Numbers still increase after a majority has missed
+/// grants.
 #[tokio::test]
 async fn restart_with_counters_is_unnoticed_by_clients() {
     for &kind in Kind::all() {
@@ -82,7 +83,7 @@ async fn restart_with_counters_is_unnoticed_by_clients() {
     }
 }
 
-/// A proxy that is started later knows nothing of earlier numbers but what the primaries keep.
+/// A newly started proxy knows earlier numbers only from the primaries' counters.
 #[tokio::test]
 async fn restarted_proxy_continues_the_fence_counters() {
     for &kind in Kind::all() {
@@ -99,7 +100,7 @@ async fn restarted_proxy_continues_the_fence_counters() {
     }
 }
 
-/// FENCE goes together with every other option, and with WAIT as well: a client that waited has a larger number than the holder before it.
+/// FENCE can be combined with SESSION, OWNER and WAIT. A waiter gets a larger number than the previous holder.
 #[tokio::test]
 async fn wait_and_session_locks_have_fence_numbers_too() {
     for &kind in Kind::all() {

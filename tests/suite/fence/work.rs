@@ -1,5 +1,4 @@
-//! What clients do while everything fails: they take locks with numbers, in every way there is, and write down what
-//! they saw.
+//! The clients' workload for `order`: they take fenced locks in various ways and record the results in a history.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,21 +14,21 @@ use crate::common::Random;
 
 pub(super) const PROXIES: usize = 3;
 
-/// Long against what a client does with its lock, short against the test: what is left behind stands in nobody's way
-/// for long.
+/// Long compared with the time that a client holds a lock, but short compared with the test, so that a leaked record
+/// does not block other clients for long.
 const TTL: &str = "1000";
-/// No record may be there for longer behind the last request; that of a lock and as much again.
+/// Maximum time that a record may remain after the last request: twice `TTL`.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
-/// Where a take-over went nothing is withdrawn.
+/// Ttl of locks with OWNER. It is shorter because the records of a failed take-over are not withdrawn.
 const OWNERS_TTL: &str = "600";
-/// Of locks that nobody releases.
+/// Ttl of locks that are left to expire.
 const SHORT_TTL: &str = "300";
-/// How long somebody waits in the queue.
+/// The WAIT timeout in milliseconds.
 const WAIT: &str = "300";
-/// The most locks that are asked for in one breath.
+/// Maximum number of locks requested in one pipeline.
 const BURST: usize = 4;
 
-/// Proxies, keys, and what was seen of them.
+/// State shared by all clients: the proxies, the keys and the recorded history.
 pub(super) struct Work {
     pub(super) proxies: [Proxy; PROXIES],
     pub(super) keys: Vec<String>,
@@ -64,17 +63,17 @@ impl Work {
         }
     }
 
-    /// How many locks were granted so far.
+    /// Returns the number of grants so far.
     pub(super) fn granted(&self) -> usize {
         self.granted.load(Ordering::Relaxed)
     }
 
-    /// How many requests were refused, and how many came to nothing for want of a quorum.
+    /// Returns the number of refusals and the number of NOQUORUM errors.
     pub(super) fn in_vain(&self) -> (usize, usize) {
         (self.refused.load(Ordering::Relaxed), self.unsettled.load(Ordering::Relaxed))
     }
 
-    /// From now on nobody begins anything.
+    /// Tells the clients to stop after their current operation.
     pub(super) fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
     }
@@ -87,7 +86,7 @@ impl Work {
         look(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// One client's life.
+    /// Runs one client until the workload ends.
     pub(super) async fn live(self: Arc<Self>, number: u64) {
         let mut random = Random::new(self.seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let name = format!("client-{number}");
@@ -107,7 +106,7 @@ impl Work {
         }
     }
 
-    /// Several locks in one breath, each for itself.
+    /// Requests several independent locks in one pipeline and releases them. Returns whether any was granted.
     async fn take_several(&self, client: &mut ByteClient, name: &str, random: &mut Random) -> bool {
         let first = random.below(self.keys.len());
         let count = 1 + random.below(BURST);
@@ -118,15 +117,15 @@ impl Work {
         !held.is_empty()
     }
 
-    /// One lock, and at once back again. Whether it was had.
+    /// Takes one lock and releases it immediately. Returns whether it was granted.
     async fn pass(&self, client: &mut ByteClient, name: &str, key: usize, options: &[&str]) -> bool {
         let held: Vec<_> = self.ask(client, name, &[key], TTL, options).await.into_iter().flatten().collect();
         self.give_back(client, &held).await;
         !held.is_empty()
     }
 
-    /// One lock through this proxy and that, as fast as can be: each proxy begins where its own look at the clocks
-    /// says.
+    /// Takes and releases one lock through random proxies in quick succession. Each proxy derives its numbers from its
+    /// own estimate of the primaries' clocks.
     async fn pass_around(
         &self,
         clients: &mut [ByteClient; PROXIES],
@@ -142,8 +141,7 @@ impl Work {
         succeeded
     }
 
-    /// A lock with an owner, who asks for it again through this proxy and that, and does not always read what it is
-    /// told.
+    /// Requests a lock with OWNER repeatedly through random proxies, sometimes without reading the reply.
     async fn take_over(
         &self,
         clients: &mut [ByteClient; PROXIES],
@@ -155,11 +153,11 @@ impl Work {
         let mut last: Option<(usize, Held<'_>)> = None;
         for _ in 0..=random.below(4) {
             if let Some((_, held)) = &last {
-                // A take-over gives the former grant up with its request.
+                // Requesting a take-over gives up the previous grant.
                 self.history(|history| history.given_up(held.grant, self.began.elapsed()));
             }
             if random.below(4) == 0 {
-                // Away without its answer, and back through some proxy while that request is still under way.
+                // Abandon a request, and retry through a random proxy while it is still in flight.
                 let mut gone = self.proxies[random.below(PROXIES)].connect().await;
                 gone.send(&["RLOCK", &self.keys[key], OWNERS_TTL, "FENCE", "OWNER", name]).await;
                 random.pause(1).await;
@@ -175,7 +173,7 @@ impl Work {
         true
     }
 
-    /// Asks for each of these in one breath; what was granted of it, in its place.
+    /// Requests all `keys` in one pipeline. Returns the grant, if any, for each key in order.
     async fn ask(
         &self,
         client: &mut ByteClient,
@@ -196,7 +194,7 @@ impl Work {
         held
     }
 
-    /// Writes down what an RLOCK that was sent then has been answered just now.
+    /// Records the reply that has just arrived for an RLOCK sent at time `sent`.
     fn note<'a>(&self, name: &str, key: &'a str, sent: Duration, reply: &Value) -> Option<Held<'a>> {
         let arrived = self.began.elapsed();
         if reply.is_error_with("NOQUORUM") {
@@ -228,7 +226,7 @@ impl Work {
         }
     }
 
-    /// Waits until nothing is left of any lock, which must be so when the last of them have had their time.
+    /// Waits until no lock records remain. Panics if one outlives `GONE_WITHIN`.
     pub(super) async fn ends(&self, fleet: &Fleet) {
         let quiet = self.began.elapsed();
         let is_gone = async || {
@@ -242,7 +240,7 @@ impl Work {
         eventually(is_gone, "every lock to end").await;
     }
 
-    /// Takes a lock and gives it back, through this proxy; whether it could be had.
+    /// Takes and releases a lock through the given proxy. Returns whether it was granted.
     pub(super) async fn pass_through(&self, proxy: usize, key: usize) -> bool {
         let mut client = self.proxies[proxy].connect().await;
         let held: Vec<_> = self.ask(&mut client, "afterwards", &[key], TTL, &[]).await.into_iter().flatten().collect();
