@@ -1,4 +1,4 @@
-//! The proxy as a server of clients.
+//! TLS between clients and the proxy.
 
 use std::fs;
 use std::process::Stdio;
@@ -13,9 +13,10 @@ use crate::common::{LONGEST_TTL, PROXY, outlive, patient, start};
 
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/clients");
 
-/// A proxy that speaks TLS on a second port, with these options.
+/// Starts a proxy with an additional TLS listener, with `options` appended to its URL. Returns the proxy and the TLS
+/// port.
 pub(super) async fn proxy(identity: &Identity, options: &str) -> (Proxy, u16) {
-    // It goes on to read a client that does not read.
+    // With large buffers, the proxy keeps reading from a client that does not read its replies.
     let settings = [("limits.buffer_bytes", 16_777_216), ("limits.output_buffer_bytes", 1_073_741_824)];
     let port = free_port();
     let Identity { cert_file, key_file } = identity;
@@ -24,7 +25,7 @@ pub(super) async fn proxy(identity: &Identity, options: &str) -> (Proxy, u16) {
     (start(patient(primaries).set_all(&settings).argument("--listen").argument(listen)).await, port)
 }
 
-/// What redis-cli prints over TLS, or its error.
+/// Runs redis-cli over TLS, and returns its stdout and stderr.
 pub(super) async fn redis_cli(port: u16, options: &[&str], command: &[&str]) -> String {
     let port = port.to_string();
     let arguments = [&["-e", "-h", "127.0.0.1", "-p", &port, "--tls"], options, command].concat();
@@ -33,7 +34,7 @@ pub(super) async fn redis_cli(port: u16, options: &[&str], command: &[&str]) -> 
 }
 
 #[tokio::test]
-async fn clients_lock_over_tls_with_certificates_of_their_own() {
+async fn clients_lock_over_tls_with_client_certificates() {
     let authority = Authority::new();
     let identity = authority.issue("server", &["127.0.0.1", "localhost"]);
     let (ca, own) = (authority.ca_file(), authority.issue("client", &["client.example"]));
@@ -62,7 +63,7 @@ async fn clients_lock_over_tls_with_certificates_of_their_own() {
     let run = run_program(PROXY, &["run", "--via", &url, &unique_key("run"), "--", "echo", "done"], &[]).await;
     assert_eq!(run.stdout, b"done\n", "{run:?}");
 
-    // Who shows no certificate, or speaks no TLS, gets nothing.
+    // Clients without a certificate or without TLS are rejected.
     assert_eq!(proxy.counter("tls_failures").await, 0);
     let without = redis_cli(port, &["--cacert", &ca], &["PING"]).await;
     assert!(!without.contains("PONG"), "{without}");
@@ -72,7 +73,7 @@ async fn clients_lock_over_tls_with_certificates_of_their_own() {
 }
 
 #[tokio::test]
-async fn renewed_certificates_hold_for_new_connections() {
+async fn renewed_certificates_apply_to_new_connections() {
     let (former, next) = (Authority::new(), Authority::new());
     let identity = former.issue("server", &["127.0.0.1"]);
     let (proxy, port) = proxy(&identity, "").await;
@@ -91,7 +92,7 @@ async fn renewed_certificates_hold_for_new_connections() {
     proxy.wait_for_log("certificates read again").await;
     assert_eq!(redis_cli(port, &["--cacert", &next.ca_file()], &["PING"]).await, "PONG\n");
     assert!(!redis_cli(port, &["--cacert", &former.ca_file()], &["PING"]).await.contains("PONG"));
-    // The connection that was there goes on.
+    // The existing connection keeps working.
     input.write_all(b"ECHO still\n").await.expect("it reads");
     assert_eq!(lines.next_line().await.expect("text").as_deref(), Some("still"));
 }

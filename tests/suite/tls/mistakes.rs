@@ -1,4 +1,4 @@
-//! Certificates as people make them, and TLS on one side only: the log says what to do.
+//! Common certificate mistakes, and TLS enabled on only one side: the log says how to fix each.
 
 use support::{Authority, Identity, Proxy, ProxyOptions, TlsPort, free_port, run_program};
 
@@ -6,7 +6,7 @@ use super::clients::{proxy, redis_cli};
 use super::{address, local, server};
 use crate::common::{PROXY, patient, start};
 
-/// A certificate of X.509 version 1. Since OpenSSL 3.2 it takes a flag.
+/// Creates an X.509 version 1 certificate. Since OpenSSL 3.2, that requires `-x509v1`.
 async fn version_1(authority: &Authority) -> Identity {
     let [cert_file, key_file] = ["v1.pem", "v1.key"].map(|name| authority.folder().join(name).display().to_string());
     let script = r#"new="openssl req -newkey rsa:2048 -nodes -subj /CN=server -config /dev/null -keyout $2"
@@ -17,7 +17,7 @@ async fn version_1(authority: &Authority) -> Identity {
 }
 
 #[tokio::test]
-async fn version_1_is_taken_where_nothing_is_verified_and_else_named() {
+async fn x509_v1_is_accepted_only_without_verification() {
     let authority = Authority::new();
     let old = version_1(&authority).await;
     let listen = format!("rediss://127.0.0.1:0/?cert_file={}&key_file={}", old.cert_file, old.key_file);
@@ -31,7 +31,7 @@ async fn version_1_is_taken_where_nothing_is_verified_and_else_named() {
 }
 
 #[tokio::test]
-async fn what_would_help_is_logged_of_primaries_and_of_the_upstream() {
+async fn tls_hints_are_logged_for_primaries_and_upstream() {
     let authority = Authority::new();
     let (server, ca) = (server(TlsPort::new(&authority, authority.issue("nameless", &[]))).await, authority.ca_file());
     for (address, help) in [

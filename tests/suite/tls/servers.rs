@@ -1,4 +1,4 @@
-//! The proxy as a client of its primaries and of its upstream.
+//! TLS from the proxy to its primaries and its upstream.
 
 use support::{Authority, Kind, Proxy, Sentinel, TlsPort, Value, eventually, shared, unique_key};
 
@@ -6,7 +6,7 @@ use super::{address, local, server, three};
 use crate::common::{LONGEST_TTL, PROXY, granted, patient, reasons, start, voters};
 
 #[tokio::test]
-async fn locks_and_data_reach_servers_that_want_certificates() {
+async fn locks_and_data_reach_servers_that_require_mutual_tls() {
     let authority = Authority::new();
     let tls = TlsPort::new(&authority, local(&authority, "server")).wants_certificate();
     let (primaries, upstream) = (three(&tls).await, server(tls).await);
@@ -25,7 +25,7 @@ async fn locks_and_data_reach_servers_that_want_certificates() {
 }
 
 #[tokio::test]
-async fn a_sentinel_is_asked_over_tls_for_a_server_that_speaks_it() {
+async fn sentinel_and_its_primary_are_reached_over_tls() {
     let authority = Authority::new();
     let upstream = server(TlsPort::new(&authority, local(&authority, "server"))).await;
     let sentinel = Sentinel::start("data", &upstream, None).await;
@@ -50,7 +50,7 @@ async fn a_sentinel_is_asked_over_tls_for_a_server_that_speaks_it() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_certificate_is_said_by_name() {
+async fn each_certificate_problem_has_its_own_reason() {
     let (authority, stranger, successor) = (Authority::new(), Authority::named("A stranger"), Authority::new());
     let right = TlsPort::new(&authority, local(&authority, "right"));
     let expired = server(TlsPort::new(&authority, authority.issue_until("expired", &["127.0.0.1"], 2020))).await;
@@ -62,7 +62,7 @@ async fn what_is_wrong_with_a_certificate_is_said_by_name() {
     let options = format!("ca_file={}", authority.ca_file());
     let mut addresses =
         [&expired, &other_name, &unknown, &renewed, &strict].map(|server| address(server, &options)).to_vec();
-    // Its port without TLS.
+    // The server's plaintext port.
     addresses.push(format!("rediss://{}?{options}", good.address()));
     let proxy = Proxy::start(PROXY, patient(addresses)).await;
     voters(&proxy, 0).await;
@@ -73,7 +73,7 @@ async fn what_is_wrong_with_a_certificate_is_said_by_name() {
         "its certificate is of an unknown authority: name that one's certificate by ca_file",
         "its certificate is of another authority with the same name: is ca_file the current one?",
         "wants a certificate: name one by cert_file and key_file",
-        // It answers when there happens to be a line's end in what TLS begins with.
+        // A plaintext server replies only if the TLS handshake happens to contain a newline.
         if reasons[5].1.starts_with("speaks") {
             "speaks no TLS: write redis://"
         } else {
