@@ -1,4 +1,4 @@
-//! The commands of each page do what the page says, in a fresh copy of the repository.
+//! Runs the commands of each page in a fresh copy of the repository, and compares their output with the page.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::page::{Block, Page, ROOT, Run};
 use super::shell::Shell;
 use super::transcript::Tokens;
 
-/// What a clone has.
+/// Copies all files of the repository that git does not ignore into a temporary directory.
 fn fresh_copy() -> TempDir {
     let copy = tempfile::tempdir().expect("a folder");
     let git = ["ls-files", "--cached", "--others", "--exclude-standard", "-z"];
@@ -25,13 +25,13 @@ fn fresh_copy() -> TempDir {
     copy
 }
 
-/// A command of a block, and what the page shows below it.
+/// A command from a `console` block, and the output that the page shows for it.
 struct Step {
     command: String,
     shown: Vec<String>,
 }
 
-/// Commands begin with `$ `, and go on with `> `.
+/// Splits a block into steps. A command starts with `$ `, and its continuation lines start with `> `.
 fn steps(block: &Block) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for line in &block.lines {
@@ -45,14 +45,14 @@ fn steps(block: &Block) -> Vec<Step> {
             _ => step.shown.push(line.clone()),
         }
     }
-    // An empty line between two commands is for the eye.
+    // Empty lines between commands are only for readability.
     for step in &mut steps {
         while step.shown.pop_if(|line| line.is_empty()).is_some() {}
     }
     steps
 }
 
-/// Does what the page says; what is not so.
+/// Runs the page's code blocks, and returns a message for each failure or mismatch.
 fn follow(page: &Page, folder: &Path) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut tokens = Tokens::default();
@@ -113,7 +113,7 @@ fn without_indent<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     lines.map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-/// A test for each page.
+/// Generates one test per page.
 macro_rules! followed {
     ($($name:ident = $path:literal,)*) => {
         $(#[test]

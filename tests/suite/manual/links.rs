@@ -1,16 +1,16 @@
-//! Nothing that a page refers to is missing.
+//! Checks that the links and file names in the Markdown pages point to existing targets.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::page::{Page, ROOT};
 
-/// The targets of a line's links, `[text](target)`.
+/// Returns the targets of the `[text](target)` links in a line.
 fn targets(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
 }
 
-/// Words in backquotes that name a file of the repository: they begin with one of its folders.
+/// Returns the code spans that name a file of the repository, recognized by their top-level folder.
 fn named_files(line: &str) -> impl Iterator<Item = &str> {
     let folders = ["bench/", "config/", "docs/", "examples/", "fuzz/", "scripts/", "src/", "tests/", "deploy/"];
     let quoted = line.split('`').skip(1).step_by(2);
@@ -57,7 +57,7 @@ fn files_that_pages_name_exist() {
     for page in Page::all().iter().filter(|page| page.path != "CHANGELOG.md") {
         let folder = Path::new(&page.path).parent().map(Path::to_owned).unwrap_or_default();
         for (number, line) in page.prose() {
-            // From the root, or from the folder of a page that describes its own.
+            // A path is relative to the repository root or to the page's own folder.
             let exists = |name: &&str| {
                 [Path::new(""), &folder].iter().any(|from| Path::new(ROOT).join(from).join(name).exists())
             };
@@ -69,7 +69,7 @@ fn files_that_pages_name_exist() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// A folder's `mod.rs` in the index stands for all files of the folder.
+/// A link to a folder's `mod.rs` covers all files in that folder.
 #[test]
 fn index_of_tests_names_every_file() {
     let index = Page::read("tests/suite/README.md");

@@ -1,18 +1,18 @@
 //! The manual says what is so: README and docs are read by these tests, and their commands are run.
 //!
-//! * `page` reads a Markdown file: headings, links, blocks of code and how each is to be run.
-//! * `shell` is the newcomer's terminal, on a network of its own, and `transcript` compares what it shows with the page.
-//! * `links` finds pages and anchors that are not there, `reference` what the pages must list completely.
+//! * `page` parses a Markdown file: headings, links, code blocks and their run directives.
+//! * `shell` provides a shell in its own network namespace, and `transcript` compares its output with the page.
+//! * `links` finds broken links and anchors, and `reference` checks that the manual's lists are complete.
 //!
-//! A block of commands (`console`) is run as it stands. What a page's source says in a comment above the block:
+//! A `console` block is run as written, unless an HTML comment above it gives a directive:
 //!
-//! | comment | |
+//! | directive | meaning |
 //! |---|---|
-//! | `<!-- run: goes on -->` | its last command goes on while the rest of the page is run; the next of this kind interrupts it |
-//! | `<!-- run: before, COMMAND -->` | without a block: goes on like that, and readers need not see it |
-//! | `<!-- run: then, COMMAND -->` | the same at this place of the page |
-//! | `<!-- run: part of PATH -->` | code in a language: it stands in this file as well, which `make interop` runs |
-//! | `<!-- run: no, REASON -->` | not run |
+//! | `<!-- run: goes on -->` | the block's last command keeps running in the background until the next background command interrupts it |
+//! | `<!-- run: before, COMMAND -->` | needs no block: starts a hidden background command before the page is run |
+//! | `<!-- run: then, COMMAND -->` | the same, but at this point of the page |
+//! | `<!-- run: part of PATH -->` | the block is source code that must also appear in PATH, which `make interop` runs |
+//! | `<!-- run: no, REASON -->` | the block is not run |
 
 mod commands;
 mod links;

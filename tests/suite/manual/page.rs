@@ -1,4 +1,4 @@
-//! A page of the manual, taken apart.
+//! A minimal Markdown parser for the pages of the manual.
 
 use std::fs;
 use std::path::Path;
@@ -7,30 +7,30 @@ pub(super) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// One Markdown file.
 pub(super) struct Page {
-    /// From the root of the repository.
+    /// Relative to the repository root.
     pub(super) path: String,
     pub(super) text: String,
 }
 
-/// How a block of code is tried.
+/// How a code block is tested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Run {
-    /// By itself, to its end.
+    /// Every command runs to completion.
     ToItsEnd,
-    /// Its last command goes on while the others are run.
+    /// The last command keeps running in the background while later blocks run.
     GoesOn,
-    /// It is part of this file, which is run elsewhere.
+    /// The code must appear in this file, which another test runs.
     PartOf(String),
-    /// Not at all, for this reason.
+    /// The block is not run, for the given reason.
     No(String),
 }
 
-/// A fenced block of code.
+/// A fenced code block.
 #[derive(Debug)]
 pub(super) struct Block {
-    /// The line on which it begins.
+    /// Line number of the opening fence.
     pub(super) line: usize,
-    /// The word behind the fence.
+    /// The language tag after the opening fence.
     pub(super) language: String,
     pub(super) run: Run,
     pub(super) lines: Vec<String>,
@@ -42,14 +42,14 @@ impl Page {
         Self { path: path.to_owned(), text }
     }
 
-    /// What a newcomer reads: the pages whose commands and code are tried.
+    /// Returns the pages of the user manual, whose code blocks are tested.
     pub(super) fn manual() -> Vec<Self> {
         let mut paths = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned(), "examples/README.md".to_owned()];
         paths.extend(markdown_in("docs"));
         paths.iter().map(|path| Self::read(path)).collect()
     }
 
-    /// Every page of the repository.
+    /// Returns the manual and the repository's other documentation pages.
     pub(super) fn all() -> Vec<Self> {
         let mut pages = Self::manual();
         let others = ["ARCHITECTURE.md", "CHANGELOG.md", "bench/README.md", "tests/peers/README.md", "tests/README.md"];
@@ -58,7 +58,7 @@ impl Page {
         pages
     }
 
-    /// Its lines outside of blocks of code, with their numbers.
+    /// Returns the lines outside code blocks, with their line numbers.
     pub(super) fn prose(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut in_block = false;
         let numbered = self.text.lines().enumerate().map(|(index, line)| (index + 1, line));
@@ -69,12 +69,12 @@ impl Page {
         })
     }
 
-    /// The commands that its source has run before all others.
+    /// Returns the commands of the `run: before` directives.
     pub(super) fn before(&self) -> Vec<&str> {
         self.prose().filter_map(|(_, line)| directive(line)?.strip_prefix("before, ")).collect()
     }
 
-    /// Its blocks of code, in order. Panics on a comment that no block follows, or that says nothing known.
+    /// Returns the code blocks in order. Panics on a directive that is unknown or not followed by a block.
     pub(super) fn blocks(&self) -> Vec<Block> {
         let mut blocks = Vec::new();
         let mut run = None;
@@ -82,7 +82,7 @@ impl Page {
         while let Some((index, line)) = lines.next() {
             let place = format!("{}:{}", self.path, index + 1);
             if let Some(language) = line.trim_start().strip_prefix("```") {
-                // In a list it is indented.
+                // A block inside a list is indented.
                 let indent = line.len() - line.trim_start().len();
                 let body = lines.by_ref().map(|(_, line)| line.get(indent..).unwrap_or_default().to_owned());
                 let body = body.take_while(|line| line.trim() != "```");
@@ -103,7 +103,7 @@ impl Page {
         blocks
     }
 
-    /// The anchors of its headings, as GitHub makes them.
+    /// Returns the anchors that GitHub generates for the headings.
     pub(super) fn anchors(&self) -> Vec<String> {
         let headings = self.prose().filter(|(_, line)| line.starts_with('#'));
         let mut anchors: Vec<String> = Vec::new();
@@ -129,7 +129,7 @@ impl Run {
     }
 }
 
-/// What stands in `<!-- run: … -->`.
+/// Returns the text inside `<!-- run: … -->`.
 fn directive(line: &str) -> Option<&str> {
     line.trim().strip_prefix("<!-- run: ")?.strip_suffix(" -->")
 }
@@ -144,7 +144,7 @@ fn markdown_in(folder: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_page_is_taken_apart() {
+fn page_is_parsed_into_anchors_and_blocks() {
     let text = "# One `page`, two\n<!-- run: before, a -->\n<!-- run: no, slow -->\n```sh\n# x\n```\n## [A](b.md)\n```console\n$ y\n```\n<!-- run: then, z -->\n";
     let page = Page { path: "page.md".into(), text: text.into() };
     assert_eq!(page.anchors(), ["one-page-two", "abmd"]);

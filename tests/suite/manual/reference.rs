@@ -1,6 +1,6 @@
-//! What the manual lists, it lists completely: keys, fields, commands, reasons.
+//! Checks that the manual's lists of keys, fields, commands and NOQUORUM reasons are complete.
 //!
-//! `REDLOCK_WRITE_DOCS=1 cargo test --test suite manual::reference` writes the tables that come from the code.
+//! `REDLOCK_WRITE_DOCS=1 cargo test --test suite manual::reference` rewrites the generated tables.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,12 +15,12 @@ use support::{Kind, Value};
 use super::page::{Page, ROOT};
 use crate::common::Rig;
 
-/// Whether the page has this word in backquotes.
+/// Returns whether the page contains `word` in backticks.
 fn names(page: &Page, word: &str) -> bool {
     page.text.contains(&format!("`{word}`"))
 }
 
-/// The table of docs/configuration.md, from the table in the code.
+/// Generates the table of docs/configuration.md from `KEYS`.
 fn keys() -> String {
     let mut table = "| key | default | | |\n|---|---|---|---|\n".to_owned();
     let cell = |text: &str| text.replace('|', "\\|");
@@ -31,7 +31,7 @@ fn keys() -> String {
     table
 }
 
-/// The page's table that begins with the same line is this one, or is made so.
+/// Asserts that the page's table with the same header equals `table`, or overwrites it if `REDLOCK_WRITE_DOCS` is set.
 fn expect_table(path: &str, table: &str) {
     let page = Page::read(path);
     let head = table.lines().next().expect("a table has a head");
@@ -50,11 +50,11 @@ fn expect_table(path: &str, table: &str) {
 }
 
 #[test]
-fn the_table_of_keys_is_that_of_the_code() {
+fn table_of_keys_matches_the_code() {
     expect_table("docs/configuration.md", &keys());
 }
 
-/// The first sentence of a module's documentation.
+/// Returns the first sentence of a module's documentation.
 fn story(text: &str) -> String {
     let lines = text.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim);
     let paragraph = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
@@ -62,7 +62,7 @@ fn story(text: &str) -> String {
 }
 
 #[test]
-fn the_table_of_tests_is_that_of_the_suite() {
+fn table_of_tests_matches_the_suite() {
     let suite = Path::new(ROOT).join("tests/suite");
     let main = fs::read_to_string(suite.join("main.rs")).expect("it is there");
     let modules = main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
@@ -83,7 +83,7 @@ async fn every_field_and_command_is_on_the_page() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let info = proxy.command(&["INFO", "redlock"]).await.text();
     let fields = info.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name);
-    // There is a line for each primary, by its number.
+    // Each primary has a numbered field, such as `primary0`.
     let is_known = |name: &str| name.starts_with("primary") && name.ends_with(char::is_numeric) || names(&page, name);
     let missing: Vec<&str> = fields.filter(|name| !is_known(name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
@@ -96,7 +96,7 @@ async fn every_field_and_command_is_on_the_page() {
     assert!(missing.is_empty(), "{missing:?}");
 }
 
-/// The reasons one after the other; the compiler asks for each.
+/// Returns the next reason, to enumerate them all. The exhaustive match fails to compile when a variant is added.
 fn behind(reason: &NoVoteReason) -> Option<NoVoteReason> {
     let long = Duration::from_millis(100);
     Some(match reason {
@@ -139,7 +139,7 @@ fn behind(reason: &NoVoteReason) -> Option<NoVoteReason> {
         NoVoteReason::TooManyClients => NoVoteReason::AuthenticationFailed,
         NoVoteReason::AuthenticationFailed => NoVoteReason::AnsweredTooLate,
         NoVoteReason::AnsweredTooLate => NoVoteReason::Overloaded,
-        // The server's own words, which are no list.
+        // `Other` carries the server's own message, which cannot be listed.
         NoVoteReason::Overloaded | NoVoteReason::Other(_) => return None,
     })
 }
@@ -154,7 +154,7 @@ fn every_reason_of_noquorum_has_its_row() {
     }
 }
 
-/// The numbers of a page's tables: `22 328` is one.
+/// Extracts the numbers from a page's tables. `22 328` counts as one number.
 fn figures(text: &str) -> Vec<String> {
     let rows = text.lines().filter(|line| line.starts_with('|'));
     let cells = rows.flat_map(|row| row.split('|').skip(2));

@@ -1,7 +1,7 @@
-//! The newcomer's terminal: a shell on a network of its own, where the addresses that the manual names are real servers.
+//! A shell in its own network namespace, in which the addresses used in the manual are real servers.
 //!
-//! Port 6379 is free there, 10.0.0.1 to 10.0.0.6 and 10.0.0.9 are Redis servers, and everything that is started ends with the shell. The
-//! program that these tests were built with stands for what `cargo` would build, and a script for what `ssh` would reach.
+//! Port 6379 is free there, 10.0.0.1 to 10.0.0.6 and 10.0.0.9 run Redis, and all processes die with the shell. `cargo`
+//! and `ssh` are stubs: the first uses the binary that is already built, and the second acts on the local servers.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use support::PATIENCE;
 use tempfile::TempDir;
 
-/// A line that no program prints.
+/// Marks the end of a command's output. No program prints this.
 const END: &str = "\u{1e}end of the command:";
 
 const NETWORK: &str = r"
@@ -28,7 +28,7 @@ for address in 10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5 10.0.0.6 10.0.0.9; d
 done
 ";
 
-/// What cargo does for a newcomer, done with what has been built already.
+/// A stub for `cargo` that uses the binary that is already built.
 const CARGO: &str = r#"#!/bin/bash
 case $1 in
   build | install) ;;
@@ -38,7 +38,7 @@ case $1 in
 esac
 "#;
 
-/// `ssh HOST systemctl ACTION SERVICE`: the servers of this network, and the proxy that goes on.
+/// A stub for `ssh HOST systemctl ACTION SERVICE` that acts on this network's servers and on the background proxy.
 const SSH: &str = r#"#!/bin/bash
 host=$1 action=$3 service=${!#}
 if [ "$service" = redlock-proxy ]; then
@@ -63,19 +63,19 @@ pub(super) struct Shell {
     process: Child,
     input: ChildStdin,
     output: Receiver<String>,
-    /// Whether a program goes on beside the commands.
+    /// Whether a background command is running.
     busy: bool,
     _programs: TempDir,
 }
 
-/// What a command printed, and whether it ended well.
+/// A command's output, and whether it exited with 0.
 pub(super) struct Outcome {
     pub(super) lines: Vec<String>,
     pub(super) succeeded: bool,
 }
 
 impl Shell {
-    /// Opens it in this folder.
+    /// Starts a shell in `folder`.
     pub(super) fn open(folder: &Path) -> Self {
         let programs = tempfile::tempdir().expect("a folder");
         symlink(env!("CARGO_BIN_EXE_redlock-proxy"), programs.path().join("redlock-proxy")).expect("a link");
@@ -91,9 +91,9 @@ impl Shell {
         command.args(["--pdeathsig", "KILL", "--", "unshare", "--map-root-user", "--net", "--pid", "--fork"]);
         command.args(["--mount-proc", "--kill-child", "bash", "--norc"]);
         command.current_dir(folder).env("PATH", path).env("HOME", programs.path());
-        // A machine that is busy with other tests is slow now and then, which is no news about the manual.
+        // Use long timeouts: delays caused by other tests say nothing about the manual.
         command.env("REDLOCK_PROXY_NODE_TIMEOUT_MS", "3000").env("REDLOCK_PROXY_SILENCE_TIMEOUT_MS", "10000");
-        // What the make and the cargo that run this test leave to theirs.
+        // Remove the variables inherited from the make and cargo that run this test.
         for variable in ["CARGO", "MAKEFLAGS", "MFLAGS", "MAKELEVEL"] {
             command.env_remove(variable);
         }
@@ -109,9 +109,9 @@ impl Shell {
         shell
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub(super) fn run(&mut self, command: &str) -> Outcome {
-        // On a terminal redis-cli says of what type a reply is.
+        // Make redis-cli print reply types, as it does on a terminal.
         let is_plain = command.starts_with("redis-cli") && !command.contains(['|', '>']);
         let terminal = if is_plain { "FAKETTY=1 " } else { "" };
         writeln!(self.input, "{{ {terminal}{command}\n}} </dev/null; printf '\\n{END}%s\\n' $?").expect("it reads");
@@ -120,7 +120,7 @@ impl Shell {
             let line = self.output.recv_timeout(PATIENCE);
             let line = line.unwrap_or_else(|_| panic!("`{command}` has not ended; it printed {lines:#?}"));
             if let Some(status) = line.strip_prefix(END) {
-                // The line's end before the mark is ours.
+                // Drop the newline that was printed before the end marker.
                 lines.pop_if(|last: &mut String| last.is_empty());
                 return Outcome { lines, succeeded: status == "0" };
             }
@@ -128,11 +128,12 @@ impl Shell {
         }
     }
 
-    /// Starts a program that goes on, in place of the one before, and waits until a proxy answers; what it printed until then.
+    /// Replaces the background command with `command`. Waits until a proxy answers and the output satisfies
+    /// `is_enough`, and returns that output.
     pub(super) fn start(&mut self, command: &str, is_enough: impl Fn(&[String]) -> bool) -> Vec<String> {
         self.interrupt();
         let output = self.run("mktemp -p ~").lines.concat();
-        // With job control it is a process group of its own, which Ctrl-C would reach whole.
+        // Job control gives the command its own process group, which can be signalled as a whole, as by Ctrl-C.
         self.run(&format!("set -m; {{ {command}\n}} >{output} 2>&1 </dev/null & set +m"));
         self.busy = true;
         let began = Instant::now();
@@ -146,16 +147,16 @@ impl Shell {
         }
     }
 
-    /// Ctrl-C for the program that goes on.
+    /// Sends SIGINT to the background command, as Ctrl-C would, and waits for it to exit.
     fn interrupt(&mut self) {
         if std::mem::take(&mut self.busy) {
-            // It is make that ends by the signal, where the program was started by it.
+            // If make started the program, make itself dies from the signal, with status 130.
             let ended = self.run("kill -INT -- -$!; wait $! || [ $? -eq 130 ]");
             assert!(ended.succeeded, "interrupted, it ended badly: {:?}", ended.lines);
         }
     }
 
-    /// Ends it; what goes on is interrupted before.
+    /// Interrupts the background command and closes the shell.
     pub(super) fn close(mut self) {
         self.interrupt();
     }
@@ -163,7 +164,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

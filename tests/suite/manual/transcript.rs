@@ -1,28 +1,28 @@
-//! What a terminal shows is what the page shows, but for what differs each time.
+//! Compares terminal output with the page, ignoring values that change from run to run.
 
 use std::collections::HashMap;
 
-/// Hex digits of a token; no other word of a transcript is as long.
+/// Number of hex digits in a token. No other word in a transcript is that long.
 const TOKEN_DIGITS: usize = 40;
 
-/// Hex digits by which RINSPECT names a holder.
+/// Number of hex digits in the holder digest that RINSPECT reports.
 const HOLDER_DIGITS: usize = 12;
 
-/// Stands for any text, and alone on a line for any lines.
+/// Wildcard that matches any text or, alone on a line, any number of lines.
 const ANYTHING: &str = "…";
 
-/// The tokens and holders of a page, and what the servers gave in their place.
+/// Maps the tokens and holder digests shown on a page to the actual ones of this run.
 #[derive(Debug, Default)]
 pub(super) struct Tokens(HashMap<String, String>);
 
 impl Tokens {
-    /// The command with the tokens that are in force.
+    /// Replaces the page's tokens in `command` with the actual ones.
     pub(super) fn put_into(&self, command: &str) -> String {
         self.0.iter().fold(command.to_owned(), |command, (shown, real)| command.replace(shown, real))
     }
 
-    /// Compares what was printed with what the page shows, and learns its tokens. Numbers of three digits and more, and the digits
-    /// of tokens and digests, differ from run to run.
+    /// Compares the output with what the page shows, and records the actual tokens. Numbers of three or more digits,
+    /// tokens and digests may differ, because they change from run to run.
     pub(super) fn compare(&mut self, shown: &[String], printed: &[String]) -> Result<(), String> {
         let words = |lines: &[String]| lines.iter().flat_map(|line| tokens(line)).collect::<Vec<_>>();
         if !lines_match(shown, printed) {
@@ -33,7 +33,7 @@ impl Tokens {
     }
 }
 
-/// Tokens and digests of holders, a permit's with the number behind its digits.
+/// Extracts the tokens and holder digests from a line, including the number at the end of a permit's token.
 fn tokens(line: &str) -> Vec<String> {
     let words = line.split(|c: char| !c.is_ascii_hexdigit() && c != '.');
     let digits = |word: &&str| word.split('.').next().map_or(0, str::len);
@@ -66,7 +66,8 @@ fn line_matches(shown: &str, printed: &str) -> bool {
     rest.is_empty() || (open_end && shown.trim_end().ends_with(ANYTHING))
 }
 
-/// Words of digits, and of hex digits where they are as long as a digest, by what they are.
+/// Replaces numbers of three or more digits, permit numbers, and hex strings at least as long as a digest with
+/// placeholders.
 fn without_numbers(line: &str) -> String {
     let mut result = String::new();
     let mut permit = false;
@@ -86,7 +87,7 @@ fn without_numbers(line: &str) -> String {
 }
 
 #[test]
-fn only_what_differs_each_time_may_differ() {
+fn only_run_dependent_values_may_differ() {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
     let (shown, real) = ("a".repeat(TOKEN_DIGITS), "b".repeat(TOKEN_DIGITS));
     let mut tokens = Tokens::default();
