@@ -9,14 +9,14 @@ use crate::common::{
     Page, Rig, SESSION_TTL, admin_address, bind, bound, get, get_until, granted, patient, request, start, take,
 };
 
-/// A proxy that operators can look at, and where.
+/// Starts a proxy with `admin.listen`, and returns it with its admin address.
 async fn watched(fleet: &Fleet) -> (Proxy, String) {
     let proxy = start(patient(fleet.addresses()).set("admin.listen", "127.0.0.1:0")).await;
     let address = admin_address(&proxy).await;
     (proxy, address)
 }
 
-/// The value of one series.
+/// Returns the value of one metric series.
 fn value(page: &Page, series: &str) -> f64 {
     let line = page.body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     let line = line.unwrap_or_else(|| panic!("no {series} in {}", page.body));
@@ -75,7 +75,7 @@ async fn every_number_of_info_is_a_metric() {
 }
 
 #[tokio::test]
-async fn promtool_finds_no_fault_with_the_metrics() {
+async fn promtool_accepts_the_metrics() {
     let (_proxy, address) = watched(shared(Kind::any(), 3).await).await;
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("metrics");
@@ -91,7 +91,7 @@ async fn promtool_finds_no_fault_with_the_metrics() {
 }
 
 #[tokio::test]
-async fn a_proxy_without_quorum_lives_and_says_why_it_is_not_ready() {
+async fn proxy_without_quorum_is_live_but_not_ready() {
     let mut rig = Rig::direct(Kind::any(), 3, &[]).await;
     let (proxy, address) = watched(&rig.fleet).await;
     assert_eq!(get(&address, "/ready").await.status, 200);
@@ -102,7 +102,7 @@ async fn a_proxy_without_quorum_lives_and_says_why_it_is_not_ready() {
     assert!(told.body.contains(&format!("{} is down", rig.fleet[1].address())), "{}", told.body);
     assert_eq!(get(&address, "/live").await.status, 200);
 
-    // A client that stays makes the shutdown last.
+    // A connected client keeps the proxy in its drain phase.
     let mut client = proxy.connect().await;
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
     proxy.terminate();
@@ -111,7 +111,7 @@ async fn a_proxy_without_quorum_lives_and_says_why_it_is_not_ready() {
 }
 
 #[tokio::test]
-async fn the_page_takes_nothing_from_elsewhere_and_changes_nothing() {
+async fn status_page_is_self_contained_and_read_only() {
     let (_proxy, address) = watched(shared(Kind::any(), 3).await).await;
     let page = get(&address, "/").await;
     assert_eq!(page.status, 200);
@@ -130,7 +130,7 @@ async fn the_page_takes_nothing_from_elsewhere_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn what_the_page_is_told_has_sessions_and_queues() {
+async fn state_endpoint_lists_sessions_and_queues() {
     let fleet = shared(Kind::any(), 3).await;
     let (proxy, address) = watched(fleet).await;
     let (mut holder, mut waiter) = (proxy.connect().await, proxy.connect().await);

@@ -17,7 +17,7 @@ async fn guarded() -> Proxy {
     start(patient(fleet.addresses()).password(PASSWORD)).await
 }
 
-/// A connection that has not authenticated.
+/// Opens a connection without authenticating.
 async fn stranger(proxy: &Proxy) -> ByteClient {
     ByteClient::connect(proxy.address()).await
 }
@@ -72,7 +72,7 @@ async fn unknown_command_error_comes_before_noauth() {
     }
 }
 
-/// What Redis with `requirepass` answers, to the byte.
+/// The replies match those of Redis with `requirepass` byte for byte.
 #[tokio::test]
 async fn noauth_is_answered_as_by_redis() {
     let options = ServerOptions { password: Some(PASSWORD.into()), ..ServerOptions::default() };
@@ -105,7 +105,7 @@ async fn noauth_is_answered_as_by_redis() {
     let mut reference = ByteClient::connect(redis.address()).await;
     let mut client = stranger(&proxy).await;
     for question in questions {
-        // One error has a word more since Redis 7.2, which the proxy says it is.
+        // One error message gained a word in Redis 7.2, the version that the proxy reports.
         let expected = format!("{:?}", reference.call(question).await).replace("HELLO AUTH", "HELLO <proto> AUTH");
         let found = format!("{:?}", client.call(question).await);
         assert_eq!(found, expected, "{question:?}");
@@ -113,7 +113,7 @@ async fn noauth_is_answered_as_by_redis() {
 }
 
 #[tokio::test]
-async fn auth_and_hello_open_the_connection_and_reset_closes_it_again() {
+async fn auth_and_hello_authenticate_until_reset() {
     let proxy = guarded().await;
     let opening: [&[&str]; 4] = [
         &["AUTH", PASSWORD],
@@ -150,7 +150,7 @@ async fn a_password_may_come_from_a_file() {
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
 }
 
-/// A file that nobody else may read; its path.
+/// Writes a file that only its owner can read, and returns its path.
 fn secret(folder: &TempDir, name: &str, text: &str) -> String {
     let path = folder.path().join(name);
     fs::write(&path, text).expect("it can be written");
@@ -158,7 +158,7 @@ fn secret(folder: &TempDir, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// Primaries that want the password `p:a s/s`.
+/// Starts primaries that require the password `p:a s/s`.
 pub(crate) async fn fleet_with_password() -> Fleet {
     let options = ServerOptions { password: Some("p:a s/s".into()), ..ServerOptions::default() };
     Fleet::start_with(Kind::any(), 3, options).await
@@ -199,7 +199,7 @@ async fn primary_that_refuses_the_password_does_not_vote() {
         let reasons: Vec<String> = addresses.iter().map(|address| format!("{address} authentication failed")).collect();
         let expected = format!("NOQUORUM 0 of 3 primaries answered, 2 needed: {}", reasons.join("; "));
         assert_eq!(reply, Value::error(expected), "{password:?}");
-        // The password appears nowhere.
+        // The password must not appear in the log or in INFO.
         let shown = format!("{}{}", proxy.log(), proxy.command(&["INFO"]).await.text());
         for secret in ["wrong", "p:a s/s", "p%3Aa"] {
             assert!(!shown.contains(secret), "{shown}");

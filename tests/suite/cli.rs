@@ -22,7 +22,7 @@ fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn help_and_version_are_asked_for_and_go_to_stdout() {
+fn help_and_version_go_to_stdout() {
     let (code, stdout, stderr) = run(&["--version"]);
     assert_eq!(
         (code, stdout.as_str(), stderr.as_str()),
@@ -40,7 +40,7 @@ fn help_and_version_are_asked_for_and_go_to_stdout() {
 }
 
 #[test]
-fn a_wrong_command_line_ends_with_64_and_says_so_on_stderr() {
+fn usage_error_exits_with_64_and_goes_to_stderr() {
     for wrong in [
         &["--no-such-flag"][..],
         &["no-such-command"],
@@ -59,7 +59,8 @@ fn a_wrong_command_line_ends_with_64_and_says_so_on_stderr() {
     }
 }
 
-/// Answers one connection: what is expected, and what is said to it. The rest of what came is returned.
+/// Serves one connection from a script of (expected request, reply) pairs. Returns any data received after the last
+/// one.
 fn answer(mut stream: impl Read + Write, script: &[(&str, &str)]) -> String {
     for (request, reply) in script {
         let mut bytes = vec![0; request.len()];
@@ -68,12 +69,12 @@ fn answer(mut stream: impl Read + Write, script: &[(&str, &str)]) -> String {
         stream.write_all(reply.as_bytes()).expect("the reply");
     }
     let mut rest = String::new();
-    // The other side may be gone already, which is as good as its end.
+    // A read error means that the peer is gone, which is equivalent to EOF here.
     let _ = stream.read_to_string(&mut rest);
     rest
 }
 
-/// A proxy of which only the answers exist, at the address that is returned.
+/// Starts a mock proxy that follows `script`. Returns its address and its thread.
 fn scripted(script: &'static [(&str, &str)]) -> (String, JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
@@ -85,7 +86,7 @@ const INFO: &str = "*2\r\n$4\r\nINFO\r\n$7\r\nredlock\r\n";
 const WELL: &str = "$32\r\nmode:relay\r\nready:1\r\nupstream:up\r\n";
 
 #[test]
-fn ping_takes_any_answer_of_the_proxy_for_a_sign_of_life() {
+fn ping_treats_any_reply_as_alive() {
     for (script, expected) in [
         (&[(INFO, WELL)], "PONG\n"),
         (&[(INFO, "-NOAUTH Authentication required.\r\n")], "NOAUTH Authentication required.\n"),
@@ -98,7 +99,7 @@ fn ping_takes_any_answer_of_the_proxy_for_a_sign_of_life() {
 }
 
 #[test]
-fn ping_says_auth_first_when_it_is_given_a_password() {
+fn ping_sends_auth_first_if_given_a_password() {
     const WRONG: &[(&str, &str)] = &[("*2\r\n$4\r\nAUTH\r\n$4\r\npass\r\n", "-WRONGPASS no\r\n")];
     const USER: &[(&str, &str)] = &[("*3\r\n$4\r\nAUTH\r\n$2\r\nme\r\n$4\r\np@ss\r\n", "+OK\r\n"), (INFO, WELL)];
     let (address, proxy) = scripted(USER);
@@ -124,13 +125,13 @@ fn ping_reaches_a_unix_socket() {
 }
 
 #[test]
-fn ping_without_an_answer_ends_with_69() {
+fn ping_without_a_reply_exits_with_69() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("bound").to_string();
     let (code, stdout, stderr) = run(&["ping", &free]);
     assert_eq!((code, stdout.as_str()), (Some(69), ""));
     assert!(stderr.starts_with(&format!("no answer from {free}: ")), "{stderr}");
 
-    // It connects, and then nobody says anything.
+    // The connection succeeds, but no reply arrives.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("bound").to_string();
     let (code, stdout, stderr) = run(&["ping", &address]);
@@ -146,9 +147,9 @@ fn ping_without_an_answer_ends_with_69() {
     }
 }
 
-/// What they ask for may take a minute. That nobody is there is known sooner.
+/// The requests of these subcommands may take a minute, but an unresponsive proxy is detected sooner.
 #[test]
-fn a_proxy_that_says_nothing_is_given_up_after_a_second() {
+fn unresponsive_proxy_times_out_after_a_second() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("bound").to_string();
     for subcommand in [&["locks"][..], &["primaries"], &["primaries", "apply"]] {
@@ -159,7 +160,7 @@ fn a_proxy_that_says_nothing_is_given_up_after_a_second() {
 }
 
 #[test]
-fn ping_ready_asks_whether_a_quorum_can_vote() {
+fn ping_ready_checks_that_a_quorum_can_vote() {
     const READY: &[(&str, &str)] = &[(INFO, WELL)];
     let (address, _proxy) = scripted(READY);
     assert_eq!(run(&["ping", &address, "--ready"]), (Some(0), "PONG\n".to_owned(), String::new()));
@@ -178,10 +179,10 @@ fn ping_ready_asks_whether_a_quorum_can_vote() {
 }
 
 #[test]
-fn ping_upstream_needs_an_answer_of_the_upstream_too() {
+fn ping_upstream_requires_a_reply_from_the_upstream() {
     for (script, expected) in [
         (&[(INFO, WELL), (PING, "+PONG\r\n")][..], None),
-        // Whose password it is does not matter: somebody has answered.
+        // NOAUTH counts as a reply, whether the proxy or the upstream requires the password.
         (&[(INFO, WELL), (PING, "-NOAUTH Authentication required.\r\n")], None),
         (&[(INFO, WELL), (PING, "-UPSTREAMDOWN a:1: connection refused\r\n")], Some("UPSTREAMDOWN a:1")),
         (&[(INFO, WELL), (PING, "")], Some("the upstream does not answer")),
@@ -207,7 +208,7 @@ fn ping_upstream_needs_an_answer_of_the_upstream_too() {
 }
 
 #[test]
-fn an_address_that_is_taken_ends_with_69() {
+fn address_in_use_exits_with_69() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
     let (code, stdout, stderr) = run(&["--primary", "127.0.0.1:1", "--listen", &address]);
@@ -215,7 +216,7 @@ fn an_address_that_is_taken_ends_with_69() {
     assert!(stderr.contains(&address), "{stderr}");
 }
 
-/// A proxy that runs, ended with the test.
+/// A proxy process that is killed on drop.
 struct Running {
     child: Child,
     stderr: BufReader<std::process::ChildStderr>,
@@ -223,7 +224,7 @@ struct Running {
 }
 
 impl Running {
-    /// Waits for the line that names the address it listens on; the lines so far are returned.
+    /// Starts the proxy and waits until it logs its listening address. Also returns the lines logged so far.
     fn start(arguments: &[&str]) -> (Self, Vec<String>) {
         let folder = TempDir::new().expect("a folder");
         let socket = folder.path().join("socket").display().to_string();
@@ -245,7 +246,7 @@ impl Running {
         kill_process(Pid::from_child(&self.child), signal).expect("our own child");
     }
 
-    /// Waits for its end: exit code, stdout, and what else it logged.
+    /// Waits for the process to exit. Returns its exit code, its stdout and the rest of its log.
     fn end(mut self) -> (Option<i32>, String, String) {
         let (mut stdout, mut stderr) = (String::new(), String::new());
         self.stderr.read_to_string(&mut stderr).expect("UTF-8");
@@ -256,7 +257,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already unless the test failed.
+        // The process has already exited unless the test failed.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -275,7 +276,7 @@ fn sigterm_and_sigint_exit_with_0_and_a_last_log_line() {
 }
 
 #[test]
-fn sighup_is_logged_and_ends_nothing() {
+fn sighup_is_logged_and_does_not_stop_the_proxy() {
     let (mut proxy, _) = Running::start(&[]);
     proxy.signal(Signal::HUP);
     let mut line = String::new();
@@ -304,7 +305,7 @@ fn json_log_includes_configuration_warnings() {
 }
 
 #[test]
-fn a_log_level_silences_what_is_below_it() {
+fn log_level_filters_out_lower_levels() {
     let (code, _, stderr) = {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = taken.local_addr().expect("bound").to_string();

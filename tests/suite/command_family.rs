@@ -1,7 +1,7 @@
 //! COMMAND and its subcommands: clients route by them, redis-cli makes hints and help of them.
 //!
-//! A real Redis is the reference. It is asked the same questions, and of what it answers the *shape* is learnt: which
-//! types stand where. The proxy's answers may have no shape that Redis' have not.
+//! A real Redis is the reference. The tests send it the same commands and record the *shape* of its replies: which RESP
+//! types occur at which positions. The proxy's replies must only have shapes that Redis also produces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::common::{Rig, resp3};
 
-/// Debian's Redis, whatever the rest of the tests runs on: it is what redis-cli was made for.
+/// Connects to Debian's Redis, whichever server the other tests use, because redis-cli is written for it.
 async fn redis() -> ByteClient {
     shared(Kind::Redis, 3).await[0].connect().await
 }
@@ -22,13 +22,13 @@ async fn proxy() -> &'static Proxy {
     &Rig::shared(Kind::any(), 3).await.proxy
 }
 
-/// What may stand in one place of a reply.
+/// The RESP types allowed at one position of a reply, and at the positions nested in it.
 #[derive(Debug, Default)]
 struct Shape {
     kinds: BTreeSet<char>,
-    /// What may stand in each element of an array or a set that is a list.
+    /// Shape of the elements, if the value is used as a list.
     elements: Option<Box<Shape>>,
-    /// What may stand in the fields of a map, and (numbered) in the places of an array that is a record.
+    /// Shapes of a map's fields by name, or of a fixed-layout array's elements by index.
     fields: BTreeMap<String, Shape>,
 }
 
@@ -49,7 +49,7 @@ impl Shape {
         }
     }
 
-    /// Panics unless everything in `value` has a shape that was learnt.
+    /// Panics if any part of `value` has a shape that `learn` has not recorded.
     fn check(&self, value: &Value, place: &str) {
         assert!(self.kinds.contains(&kind(value)), "{place}: {value:?}, where Redis has {:?}", self.kinds);
         for (name, part) in parts(value) {
@@ -76,10 +76,10 @@ fn kind(value: &Value) -> char {
     }
 }
 
-/// The values in a value; with a name, where the place says what it is.
+/// Returns the children of `value`, each with its field name or index if its position determines its meaning.
 fn parts(value: &Value) -> Vec<(Option<String>, &Value)> {
     match value {
-        // The ten parts of a command's details.
+        // A command's entry in COMMAND INFO has ten fixed fields.
         Value::Array(items) if items.len() == 10 && matches!(items[..2], [Value::Bulk(_), Value::Integer(_)]) => {
             items.iter().enumerate().map(|(place, item)| (Some(place.to_string()), item)).collect()
         }
@@ -89,7 +89,7 @@ fn parts(value: &Value) -> Vec<(Option<String>, &Value)> {
     }
 }
 
-/// Names of commands are data, all others belong to the shape.
+/// Returns a map key if it is a field name, and so part of the shape. Returns `None` for command names, which are data.
 fn field_name(name: &Value) -> Option<String> {
     const FIELDS: [&str; 22] = [
         "summary",
@@ -116,13 +116,13 @@ fn field_name(name: &Value) -> Option<String> {
         "notes",
     ];
     let name = name.text();
-    // In a specification: `index`, `lastkey` and the like; they differ by its type.
+    // `index`, `lastkey` and so on are the fields of a key specification, and depend on its type.
     (FIELDS.contains(&name.as_str())
         || ["index", "keyword", "startfrom", "lastkey", "keystep", "limit"].contains(&name.as_str()))
     .then_some(name)
 }
 
-/// What RESP2 makes of an answer in RESP3.
+/// Converts a RESP3 reply to its RESP2 form.
 fn in_resp2(value: &Value) -> Value {
     let all = |items: &[Value]| items.iter().map(in_resp2).collect();
     match value {
@@ -256,7 +256,7 @@ async fn count_and_list_agree_with_the_table() {
 }
 
 #[tokio::test]
-async fn getkeys_names_the_key_and_errs_in_redis_words() {
+async fn getkeys_returns_the_keys_or_the_errors_of_redis() {
     let (mut reference, mut client) = (redis().await, proxy().await.connect().await);
     for line in ["RLOCK k 1000", "rlock k 1000 OWNER me", "RUNLOCK k t", "REXTEND k t 1000"] {
         let question = [vec!["COMMAND", "GETKEYS"], words(line)].concat();
@@ -266,7 +266,7 @@ async fn getkeys_names_the_key_and_errs_in_redis_words() {
         let question = [vec!["COMMAND", "GETKEYS"], words(line)].concat();
         assert_eq!(client.call(&question).await, Value::Array(vec![Value::bulk("k"), Value::bulk("l")]), "{line}");
     }
-    // The same mistakes with a command of Redis' and with ours.
+    // Make the same mistake with a Redis command and with a proxy command.
     for (theirs, ours) in [("ping x", "ping x"), ("nope a", "nope a"), ("set k", "rlock k"), ("pexpire k", "rextend k")]
     {
         let expected = reference.call(&[vec!["COMMAND", "GETKEYS"], words(theirs)].concat()).await;
@@ -287,17 +287,17 @@ async fn redis_cli_helps_with_the_lock_commands() {
     assert!(help.contains("key milliseconds [OWNER name]"), "{help}");
 }
 
-/// What is typed on a terminal is completed by a hint, which redis-cli makes of COMMAND DOCS.
+/// On a terminal, redis-cli shows argument hints that it builds from COMMAND DOCS.
 #[tokio::test]
 async fn redis_cli_hints_at_the_arguments_on_a_terminal() {
-    // The width is set since a terminal without one is asked where its cursor is.
+    // Set a width, or redis-cli would query the terminal for its cursor position.
     let command = format!("stty cols 120; exec redis-cli -p {}", proxy().await.port());
     let mut terminal = Command::new("script");
     terminal.args(["-qec", &command, "/dev/null"]).env("TERM", "xterm").kill_on_drop(true);
     let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("util-linux has script");
     let (mut keys, mut screen) = (terminal.stdin.take().expect("piped"), terminal.stdout.take().expect("piped"));
     let mut shown = Vec::new();
-    // Typed when the prompt stands there: what came before would be discarded.
+    // Wait for the prompt before typing: earlier input would be discarded.
     for (awaited, typed) in [("> ", "RLOCK job "), ("milliseconds [OWNER name]", "\u{3}")] {
         while !String::from_utf8_lossy(&shown).contains(awaited) {
             let read = timeout(PATIENCE, screen.read_buf(&mut shown)).await;

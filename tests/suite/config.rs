@@ -11,7 +11,7 @@ fn repository(path: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path).display().to_string()
 }
 
-/// Runs the program without any environment but the given.
+/// Runs the binary with only the given environment variables.
 fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redlock-proxy"));
     command.args(arguments).env_clear().envs(environment.iter().copied());
@@ -22,7 +22,7 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("UTF-8")
 }
 
-/// A folder with one configuration file in it.
+/// Writes `yaml` to a file in a temporary directory. Returns the directory and the file's path.
 fn folder_with(yaml: &str) -> (TempDir, String) {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("redlock.yaml");
@@ -33,7 +33,7 @@ fn folder_with(yaml: &str) -> (TempDir, String) {
 #[test]
 fn sample_config_lists_every_key_default_and_range() {
     let sample = fs::read_to_string(repository("config/redlock-proxy.yaml")).expect("it is there");
-    // The head of the file ends with its first empty line.
+    // The file's header ends at the first empty line.
     let (_, keys) = sample.split_once("\n\n").expect("a head and keys");
     let mut rest = keys.lines().filter(|line| !line.is_empty());
     let mut open = "";
@@ -68,7 +68,7 @@ fn the_sample_file_changes_nothing_but_the_primaries() {
 }
 
 #[test]
-fn compose_passes_on_what_its_configuration_reads() {
+fn compose_passes_the_variables_that_its_config_reads() {
     let read = |path| fs::read_to_string(repository(path)).expect("it is there");
     let (configuration, compose) = (read("config/compose.yaml"), read("docker-compose.yml"));
     let (_, proxy) = compose.split_once("\n  proxy:\n").expect("the service");
@@ -96,7 +96,7 @@ fn compose_file_takes_password_from_environment() {
 }
 
 #[test]
-fn no_dragonfly_of_the_compose_file_calls_home() {
+fn compose_disables_the_dragonfly_version_check() {
     let file = std::fs::read_to_string(repository("docker-compose.yml")).expect("it is there");
     let started = file.lines().filter(|line| line.trim() == "- dragonfly").count();
     let silent = file.lines().filter(|line| line.trim() == "- --version_check=false").count();
@@ -104,7 +104,7 @@ fn no_dragonfly_of_the_compose_file_calls_home() {
 }
 
 #[test]
-fn check_shows_the_strongest_source_of_each_value() {
+fn check_shows_the_winning_source_of_each_value() {
     let (_folder, file) = folder_with("attempts: 4\nretry_delay_ms: 30\nmax_ttl_ms: 5000\nprimaries: [a:1]\n");
     let environment = [("REDLOCK_PROXY_ATTEMPTS", "5"), ("REDLOCK_PROXY_RETRY_DELAY_MS", "31"), ("HOME", "/")];
     let flags =
@@ -131,7 +131,7 @@ fn check_shows_the_strongest_source_of_each_value() {
 }
 
 #[test]
-fn what_check_prints_can_be_checked_again_with_the_same_result() {
+fn check_output_round_trips() {
     let sample = repository("config/redlock-proxy.yaml");
     let first = run(&["check", "--config", &sample, "--set", "key_prefix=locks: $x#", "--set", "quorum=3"], &[]);
     assert_eq!(first.status.code(), Some(0), "{}", text(&first.stderr));
@@ -146,7 +146,7 @@ fn what_check_prints_can_be_checked_again_with_the_same_result() {
 }
 
 #[test]
-fn invalid_config_exits_with_78_and_lists_every_place() {
+fn invalid_config_exits_with_78_and_lists_every_error() {
     let (_folder, file) = folder_with("attempts: 0\nprimaries:\n  - a:1\n  - b\nlimits:\n  key_byte: 1\n");
     for subcommand in [&["check"][..], &[]] {
         let arguments = [subcommand, &["--config", &file, "--log-level", "inof", "--listen", "nowhere"]].concat();
@@ -171,7 +171,7 @@ fn invalid_config_exits_with_78_and_lists_every_place() {
 }
 
 #[test]
-fn no_primary_ends_with_78_and_names_two_ways_out() {
+fn no_primary_exits_with_78_and_suggests_two_fixes() {
     for arguments in [&[][..], &["check"]] {
         let output = run(arguments, &[]);
         assert_eq!((output.status.code(), text(&output.stdout)), (Some(78), ""));

@@ -19,12 +19,12 @@ impl Logging {
         Self { format, proxy }
     }
 
-    /// A field as it is written in this format.
+    /// Formats a field as it appears in this log format.
     fn field(&self, name: &str, value: &str) -> String {
         if self.format == "json" { format!("\"{name}\":\"{value}\"") } else { format!("{name}=\"{value}\"") }
     }
 
-    /// The line about this key with this word in it, of which there must be one.
+    /// Waits for the log line that has this key and this field, and asserts that there is exactly one.
     async fn line(&self, key: &str, (name, value): (&str, &str)) -> String {
         let (key, word) = (self.field("key", key), self.field(name, value));
         let lines = || -> Vec<String> {
@@ -85,7 +85,7 @@ async fn a_wait_is_logged_when_it_begins_and_ends() {
 }
 
 #[tokio::test]
-async fn a_key_in_the_log_is_text_on_one_line() {
+async fn control_characters_in_logged_keys_are_escaped() {
     for format in FORMATS {
         let logging = Logging::start(format).await;
         let mut client = logging.proxy.connect().await;
@@ -108,11 +108,11 @@ async fn decisions_are_not_logged_at_info() {
 }
 
 #[tokio::test]
-async fn locks_that_are_seldom_meant_are_logged_once() {
+async fn tiny_ttl_and_empty_name_are_each_logged_once() {
     let proxy = start(patient(shared(Kind::any(), 3).await.addresses())).await;
     let mut client = proxy.connect().await;
     let key = unique_key("seconds");
-    // They are answered as asked: with too little time left, or with the lock that has no name.
+    // These likely mistakes, a tiny ttl and an empty name, are still executed as requested.
     client.call(&["RLOCK", &key, "30"]).await;
     client.call(&["RLOCK", &key, "99"]).await;
     let line = proxy.wait_for_log("a ttl is in milliseconds").await;

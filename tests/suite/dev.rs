@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");
 
-/// A running `dev`, and what it printed about itself.
+/// A running `dev` process and its parsed startup output.
 struct Dev {
     process: Child,
     log: Lines<BufReader<ChildStderr>>,
@@ -24,21 +24,21 @@ struct Dev {
     folder: PathBuf,
     port: u16,
     printed: String,
-    /// Where it makes its folder: a `dev` that is killed cannot remove that, so the test does.
+    /// Parent of the folder that `dev` creates. A killed `dev` cannot remove its folder, so the test does.
     _temporary: Option<TempDir>,
 }
 
 impl Dev {
-    /// Starts it on a port of the system's choice and reads what it prints, up to the line that says what to try.
+    /// Starts `dev` on an ephemeral port and reads its output up to the `try:` line.
     async fn start() -> Self {
         let temporary = tempfile::tempdir().expect("a temporary folder");
         let dev = Self::start_in(temporary.path()).await;
         Self { _temporary: Some(temporary), ..dev }
     }
 
-    /// The same, where others are started too.
+    /// Like `start`, but in a given temporary directory, which several instances can share.
     async fn start_in(temporary: &Path) -> Self {
-        // By way of `exec-primary` it dies with this test, and its servers with it.
+        // `exec-primary` makes `dev`, and so its servers, die with this test process.
         let mut command = Command::new(PROXY);
         command.args(["exec-primary", "--parent", &std::process::id().to_string(), "--"]);
         command.args([PROXY, "dev", "--listen", "127.0.0.1:0"]);
@@ -66,7 +66,7 @@ impl Dev {
         Self { process, log, primaries, folder, port, printed, _temporary: None }
     }
 
-    /// One connection to each primary, whose end shows that of the server.
+    /// Opens a connection to each primary, so that the test can detect when the server exits.
     async fn connections(&self) -> Vec<TcpStream> {
         let mut connections = Vec::new();
         for address in &self.primaries {
@@ -82,7 +82,7 @@ impl Dev {
     }
 }
 
-/// Waits until the server at the other end is gone: its sockets are closed then, by whatever it died of.
+/// Waits until each connection is closed, which happens however its server terminates.
 async fn gone(connections: Vec<TcpStream>) {
     for mut connection in connections {
         let end = timeout(PATIENCE, connection.read(&mut [0; 1])).await.expect("the server ends");
@@ -117,7 +117,7 @@ async fn no_server_outlives_a_dev_that_is_killed() {
 }
 
 #[tokio::test]
-async fn the_next_dev_removes_what_a_killed_one_left_and_nothing_else() {
+async fn next_dev_removes_only_the_folder_of_a_killed_one() {
     let temporary = tempfile::tempdir().expect("a temporary folder");
     let others = ["redlock-proxy-dev-notes.txt", "redlock-proxy-demo"].map(|name| temporary.path().join(name));
     fs::write(&others[0], "").expect("a file");
@@ -136,7 +136,7 @@ async fn the_next_dev_removes_what_a_killed_one_left_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_signal_to_end_leaves_no_server_and_no_folder() {
+async fn sigint_and_sigterm_leave_no_server_and_no_folder() {
     for signal in [Signal::INT, Signal::TERM] {
         let mut dev = Dev::start().await;
         assert!(dev.folder.is_dir());

@@ -8,7 +8,7 @@ use support::{ByteClient, Kind, ScriptedNode, Value};
 
 use crate::common::{Rig, patient, start};
 
-/// A request and the error it gets, without dash and line end.
+/// A request and its expected error, without the leading `-` and the CRLF.
 type Row = (Vec<String>, String);
 
 fn row(line: &str, error: &str) -> Row {
@@ -67,7 +67,7 @@ fn names() -> Vec<Row> {
         rows.push(row(&format!("{name} {behind}"), TOKEN));
         rows.push(row(&format!("{name} {long_token}{behind}"), TOKEN));
     }
-    // From left to right, the first mistake is reported.
+    // Arguments are checked from left to right, and the first error is reported.
     rows.extend([
         row(&format!("RLOCK {long_key} x NOPE"), TOO_LONG),
         row("RLOCK redlock-proxy:x x NOPE", RESERVED),
@@ -95,7 +95,7 @@ fn others() -> Vec<Row> {
         row("HELLO x", "ERR Protocol version is not an integer or out of range"),
         row("SELECT 1", "ERR DB index is out of range"),
     ];
-    // 128 bytes of the name are shown, and of all arguments together.
+    // The error shows at most 128 bytes of the name, and 128 bytes of all arguments together.
     let name = "n".repeat(200);
     let shown = format!("ERR unknown command '{}', with args beginning with: 'a' ", "n".repeat(128));
     rows.push(row(&format!("{name} a"), &shown));
@@ -121,7 +121,7 @@ async fn every_invalid_command_has_its_error_text() {
             client.send(command).await;
             let found = client.read_reply().await;
             assert_eq!(found, Value::error(error), "{command:?}");
-            // In a pipeline with what is behind it, too, and the connection stays what it was.
+            // The same in a pipeline: the next command is still answered.
             client.send(command).await;
             client.send(&["PING"]).await;
             client.expect_bytes(format!("-{error}\r\n+PONG\r\n")).await;
@@ -129,7 +129,7 @@ async fn every_invalid_command_has_its_error_text() {
     }
     for node in &nodes {
         let asked: BTreeSet<String> = node.commands().iter().map(Recorded::name).collect();
-        // The link is looked at, and so is the subscription, which may just have been made.
+        // Only probes are allowed: of the link, and of the subscription, which may also just have been set up.
         let looks = ["ROLE", "TIME", "GET", "SUBSCRIBE", "PING"];
         assert!(asked.iter().all(|name| looks.contains(&name.as_str())), "{asked:?}");
     }
@@ -139,18 +139,18 @@ async fn every_invalid_command_has_its_error_text() {
 async fn options_are_taken_in_any_order_and_case() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let mut client = proxy.connect().await;
-    // The word behind OWNER is its value, whatever it says; the smallest and the largest ttl are allowed.
+    // The argument after OWNER is its value, even if it looks like an option. The minimum and maximum ttl are accepted.
     for (owner, ttl) in [("OWNER", "4"), ("owner", "60000"), ("WAIT", "1000")] {
         let key = support::unique_key("option");
         let reply = client.call(&["rLoCk", &key, ttl, "oWnEr", owner]).await;
         let fine = matches!(&reply, Value::Array(parts) if parts[0].text().starts_with(&format!("{owner}:")));
-        // Two of four milliseconds are soon over.
+        // A ttl of 4 ms leaves at most 2 ms of validity, which may run out.
         assert!(fine || (ttl == "4" && reply.is_error_with("NOQUORUM")), "{reply:?}");
     }
 }
 
 #[tokio::test]
-async fn framing_mistakes_have_redis_words_and_end_the_connection() {
+async fn framing_errors_match_redis_and_close_the_connection() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let long = "x".repeat(70_000);
     let cases: Vec<(Vec<u8>, &str)> = vec![
@@ -172,7 +172,7 @@ async fn framing_mistakes_have_redis_words_and_end_the_connection() {
     ];
     for (bytes, error) in cases {
         let mut client = proxy.connect().await;
-        // What stands before it is answered first, and what stands behind it never.
+        // Commands before the framing error are answered, commands after it are not.
         client.send_raw(b"PING\r\n").await;
         client.expect_bytes("+PONG\r\n").await;
         client.send_raw(&bytes).await;
@@ -212,7 +212,7 @@ async fn inline_commands_take_and_release_locks() {
 }
 
 #[tokio::test]
-async fn mistakes_are_counted_by_kind() {
+async fn errors_are_counted_by_kind() {
     let node = ScriptedNode::start();
     let proxy = start(patient([node.address()])).await;
     let mut client = proxy.connect().await;

@@ -1,7 +1,7 @@
 //! Mutual exclusion and progress, while primaries and links come and go.
 //!
-//! Clients write down what they saw; the referee of `support::history` decides. Locks are taken for much longer than the test
-//! runs, so that one that is left behind anywhere blocks its key: it shows as a time without grants, and as a key that is left.
+//! Clients record their grants, and the checker in `support::history` verifies them. The ttls are much longer than the
+//! test, so a leaked record blocks its key. That shows up as a period without grants, and as a leftover key.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,17 +15,18 @@ use crate::common::{Lock, Random, relays, start};
 const CLIENTS: u64 = 32;
 const KEYS: usize = 4;
 const RUNS_FOR: Duration = Duration::from_secs(8);
-/// Longest time without a grant of a key: 32 clients that try all the time share four of them.
+/// Maximum time without a grant for any one key, given that 32 clients compete continuously for four keys.
 const STALL: Duration = Duration::from_secs(4);
-/// The records of a take-over that came to nothing stay for their ttl, and keep others out: that must be less than a stall.
+/// The records of a failed take-over block other clients until they expire, so this ttl must be shorter than `STALL`.
 const OWNED_TTL: &str = "1500";
 
-/// What clients do.
+/// The clients' workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Work {
     /// RLOCK and RUNLOCK.
     Plain,
-    /// With OWNER and take-overs, REXTEND, short locks that are left to their ttl, and connections that end in between.
+    /// Adds OWNER with take-overs, REXTEND, short locks that are left to expire, and connections that close
+    /// mid-request.
     Mixed,
 }
 
@@ -46,7 +47,7 @@ impl Contest {
         note(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// One client's life.
+    /// Runs one client until the test ends.
     async fn compete(self: Arc<Self>, number: u64) {
         let mut random = Random::new(number);
         let name = format!("client-{number}");
@@ -54,7 +55,8 @@ impl Contest {
         while self.now() < RUNS_FOR {
             let key = &self.keys[random.below(KEYS)];
             if self.work == Work::Mixed && random.below(20) == 0 {
-                // Away without its answer, and back: the first try must be no obstacle and leave nothing.
+                // Disconnect without reading the reply, then reconnect. The abandoned attempt must not block the retry
+                // or leak records.
                 client.send(&["RLOCK", key, OWNED_TTL, "OWNER", &name]).await;
                 client = self.proxies[random.below(2)].connect().await;
             }
@@ -64,7 +66,7 @@ impl Contest {
         }
     }
 
-    /// Whether the lock was granted; it is released at the end, or ends soon of itself.
+    /// Tries to take the lock, then releases it or lets a short ttl expire. Returns whether it was granted.
     async fn take_and_release(&self, client: &mut ByteClient, name: &str, key: &str, random: &mut Random) -> bool {
         let mixed = self.work == Work::Mixed;
         let leave = mixed && random.below(10) == 0;
@@ -86,7 +88,7 @@ impl Contest {
             }
         }
         if !options.is_empty() && random.below(3) == 0 {
-            // A take-over gives the former grant up with its request.
+            // Requesting a take-over gives up the previous grant.
             self.history(|history| history.given_up(grant, self.now()));
             if let Some(taken_over) = self.take(client, name, key, ttl, options).await {
                 (lock, grant) = taken_over;
@@ -128,7 +130,8 @@ async fn until(contest: &Contest, moment: Duration) {
     tokio::time::sleep(moment.saturating_sub(contest.now())).await;
 }
 
-/// All is well; then a primary stands still; then links are cut, one after the other, and once all of a primary's.
+/// Injects the faults: after a healthy period it pauses a primary, then cuts links one by one, then cuts all links to
+/// one primary.
 async fn make_trouble(contest: &Contest, fleet: &mut Fleet, links: &[Vec<Relay>; 2]) {
     until(contest, Duration::from_secs(1)).await;
     fleet[1].pause();
@@ -176,7 +179,7 @@ async fn contend(kind: Kind, work: Work) {
         for key in &contest.keys {
             assert_eq!(history.stall(key, STALL, Duration::ZERO, end).map(|stall| stall.to_string()), None);
         }
-        // Far fewer than it would be undisturbed, far more than a handful that got through at the beginning.
+        // Far fewer grants than without faults, but far more than the few that could succeed at the start.
         assert!(history.len() > 50, "{} grants", history.len());
     });
     for key in &contest.keys {
@@ -184,7 +187,8 @@ async fn contend(kind: Kind, work: Work) {
         if work == Work::Plain {
             eventually(gone, format_args!("nothing to be left of {key}")).await;
         } else {
-            // A record of the owner's beside the quorum that was taken over ends with its ttl: it may not stand in the way.
+            // An owner's record outside the quorum that was taken over stays until it expires. It must not block the
+            // lock.
             take_once_more(&contest, key).await;
         }
     }

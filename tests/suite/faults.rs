@@ -1,8 +1,9 @@
 //! Primaries that fail while locks are held.
 //!
-//! Each way to fail is tried on both sides of the quorum. With a minority away nothing may be noticed but in INFO: every command
-//! has its answer in about a round trip, which is shown by a time-out that is much longer than any of them takes. With a majority
-//! away every command says so, names each primary's reason, and leaves nothing behind once the primaries are back.
+//! Each failure mode is tested on a minority and on a majority. A failed minority must be visible only in INFO: every
+//! command completes in about one round trip, which the tests check by configuring a much longer timeout. With a failed
+//! majority, every command returns NOQUORUM with each primary's reason, and no records remain after the primaries
+//! recover.
 
 use std::time::Duration;
 
@@ -10,16 +11,16 @@ use support::{Fault, Kind, Value, eventually, unique_key};
 
 use crate::common::{LONGEST_TTL, Rig, every_primary_holds, granted, primary_field, reasons, take_at_last, timed};
 
-/// How primaries fail.
+/// A failure mode of a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failure {
-    /// The process is gone: connections are reset, new ones refused, memory lost.
+    /// SIGKILL: connections are reset, new ones are refused, and the data is lost.
     Killed,
-    /// SIGSTOP: the kernel takes connections and commands, nobody answers.
+    /// SIGSTOP: the kernel accepts connections and commands, but the server does not reply.
     Stopped,
-    /// Whatever is sent, in either direction, is swallowed.
+    /// All traffic is dropped in both directions.
     BlackHoled,
-    /// Connections are reset, new ones refused; the process and its memory are well.
+    /// Connections are reset and new ones are refused, but the process and its data survive.
     Refusing,
 }
 
@@ -52,7 +53,7 @@ impl Failure {
                 Self::Killed => rig.fleet[victim].restart().await,
                 Self::Stopped => rig.fleet[victim].resume(),
                 Self::BlackHoled => {
-                    // A stream with a hole in it cannot go on.
+                    // A connection that has lost bytes cannot be resumed.
                     rig.relays[victim].reset();
                     rig.relays[victim].heal();
                 }
@@ -61,7 +62,7 @@ impl Failure {
         }
     }
 
-    /// Whether a primary that failed like this may be given this reason, whenever it is asked.
+    /// Returns whether NOQUORUM may report `reason` at some point during this failure.
     fn explains(self, reason: &str) -> bool {
         let timed_out = reason.starts_with("timed out after ") && reason.ends_with(" ms");
         match self {
@@ -72,7 +73,7 @@ impl Failure {
         }
     }
 
-    /// Whether this is the reason once the proxy knows what is the matter.
+    /// Returns whether `reason` is the one expected once the proxy has detected this failure.
     fn is_explained_by(self, reason: &str) -> bool {
         match self {
             Self::Killed | Self::Refusing => reason == "connection refused",
@@ -121,7 +122,7 @@ async fn majority_refusing_every_command_is_noquorum_with_reasons() {
     majority_away(Failure::Refusing).await;
 }
 
-/// A call that waited for a primary would take so long; one that does not takes half of it at most.
+/// A command that waited for a failed primary would take this long. Any other command takes less than half of it.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn minority_away(failure: Failure) {
@@ -132,12 +133,12 @@ async fn minority_away(failure: Failure) {
         let mut client = rig.proxy.connect().await;
         let held = unique_key("held");
         let token = granted(&client.call(&["RLOCK", &held, LONGEST_TTL]).await).token;
-        // A grant does not wait for the last primary, and this one is to be on all of them.
+        // A grant does not wait for the slowest primary, but this lock must be on all of them.
         every_primary_holds(&rig.fleet, &held, &token).await;
 
         failure.strike(&mut rig, primaries / 2);
         let case = format!("{failure:?}, {kind} x {primaries}");
-        // The first commands find the fault out, the later ones know of it: neither waits.
+        // The first commands run before the fault is detected, the later ones after. None may wait for it.
         for turn in 0..3 {
             let mut call = async |arguments: &[&str]| {
                 let (reply, took) = timed(client.call(arguments)).await;
@@ -188,7 +189,7 @@ async fn majority_away(failure: Failure) {
                     assert!(failure.explains(reason), "{case}: {reason}");
                 }
             }
-            // The next turn finds the proxy knowing of the fault.
+            // Make sure that the proxy has detected the fault before the next iteration.
             for victim in 0..victims {
                 let down = async || primary_field(&rig.proxy, victim, "state").await == "down";
                 eventually(down, "the proxy to know of the fault").await;

@@ -1,5 +1,5 @@
 //! Thousands of clients that come together, lock, and go together; and clients that send and never read. Other clients
-//! are served, and afterwards the proxy is what it was.
+//! are still served, and afterwards the proxy has freed its resources.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,21 +15,21 @@ use crate::common::{
     Bystander, HEAVY, LONGEST_TTL, Rig, granted, need_descriptors, patient, start, take_at_last, with_descriptors,
 };
 
-/// As many as descriptors allow on a machine where a process may have 20,000.
+/// As many clients as fit within a limit of 20,000 descriptors per process.
 const CLIENTS: usize = 9_000;
-/// How many connect at a time: fewer than the system keeps waiting for the proxy to accept them.
+/// Number of concurrent connection attempts. Smaller than the listen backlog.
 const AT_A_TIME: usize = 500;
-/// Milliseconds that a lock lives. A primary is waited for as long as a tenth of it, on a machine that has much to do.
+/// Lock ttl in milliseconds. The proxy waits at most a tenth of it for a primary, which must suffice on a busy machine.
 const TTL: u64 = 24_000;
 
-/// One client that comes, takes a lock of its session, and waits until it may go.
+/// Connects and requests a session lock. Returns the open connection and the reply.
 async fn come(address: String, number: usize, prefix: String) -> std::io::Result<(ByteClient, Value)> {
     let mut client = ByteClient::try_connect(address).await?;
     let mut tries = 0..100;
     loop {
         client.try_send_raw(format!("RLOCK {prefix}{number} {TTL} SESSION\r\n")).await?;
         let reply = client.try_read_reply().await?;
-        // On a slow machine the renewals of the others leave no room for a while.
+        // On a slow machine, the other clients' renewals can use up all capacity for a while.
         if !reply.is_error_with("NOQUORUM") || tries.next().is_none() {
             return Ok((client, reply));
         }
@@ -37,7 +37,7 @@ async fn come(address: String, number: usize, prefix: String) -> std::io::Result
     }
 }
 
-/// Some close, some reset, some have asked for more and read nothing.
+/// Disconnects in one of three ways: a close, a reset, or a close with unread replies to further commands.
 async fn go(mut client: ByteClient, number: usize, prefix: &str) {
     match number % 3 {
         0 => drop(client),
@@ -46,7 +46,7 @@ async fn go(mut client: ByteClient, number: usize, prefix: &str) {
     }
 }
 
-/// All come, and all go. Gives how many had a lock.
+/// Connects all clients, has each request a lock, and disconnects them. Returns the number of grants.
 async fn lock_together(proxy: &Proxy, clients: usize, prefix: &str) -> usize {
     let mut here = Vec::with_capacity(clients);
     for first in (0..clients).step_by(AT_A_TIME) {
@@ -66,11 +66,12 @@ async fn lock_together(proxy: &Proxy, clients: usize, prefix: &str) -> usize {
     granted
 }
 
-/// Waits until the proxy has as many descriptors and clients as before, and the primaries nothing.
+/// Waits until the proxy's descriptor and client counts are back at their baseline, and the primaries have no lock
+/// records.
 async fn is_over(proxy: &Proxy, fleet: &Fleet, descriptors: usize, prefix: &str) {
     let back = async || proxy.footprint().descriptors <= descriptors;
     eventually(back, format_args!("only {descriptors} descriptors to be open")).await;
-    // Itself.
+    // The one remaining client is the connection that sends INFO.
     eventually(async || proxy.counter("connected_clients").await == 1, "all to be gone").await;
     eventually(async || proxy.counter("session_locks").await == 0, "no lock to be bound").await;
     let left = async || {
@@ -84,7 +85,7 @@ async fn is_over(proxy: &Proxy, fleet: &Fleet, descriptors: usize, prefix: &str)
 }
 
 #[tokio::test]
-async fn thousands_of_clients_come_and_go_and_nothing_of_them_is_left() {
+async fn thousands_of_short_lived_clients_leak_nothing() {
     let _alone = HEAVY.lock().await;
     need_descriptors(CLIENTS as u64 + 1_000);
     let fleet = Fleet::start(Kind::any(), 3).await;
@@ -95,7 +96,7 @@ async fn thousands_of_clients_come_and_go_and_nothing_of_them_is_left() {
         let prefix = format!("{}:", unique_key("flood"));
         let granted = lock_together(&proxy, CLIENTS, &prefix).await;
         assert_eq!(granted, CLIENTS, "round {round}");
-        // Or there is no room for all of the next.
+        // Otherwise the next batch could exceed the connection limit.
         eventually(async || proxy.counter("connected_clients").await == 2, "all but two to be gone").await;
     }
     bystander.was_served().await;
@@ -117,8 +118,8 @@ async fn descriptor_exhaustion_rejects_clients_not_the_proxy() {
     assert!(!proxy.log().contains("panicked"), "{}", proxy.log());
 }
 
-/// Sends one command again and again, and never reads. Gives up when nothing is taken for a second, or the other side
-/// has closed. Gives the connection, full as it is.
+/// Sends `command` repeatedly, up to `bytes` bytes, and never reads. Stops early if a write blocks for a second or the
+/// peer closes. Returns the connection with its buffers still full.
 async fn flood(address: String, command: String, bytes: usize) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("it accepts");
     let piece = command.repeat(64 * 1024 / command.len() + 1);
@@ -132,7 +133,7 @@ async fn flood(address: String, command: String, bytes: usize) -> TcpStream {
 }
 
 #[tokio::test]
-async fn flooding_clients_take_no_memory_and_delay_nobody() {
+async fn flooding_clients_use_bounded_memory_and_block_no_others() {
     const MIB: u64 = 1024 * 1024;
     let _alone = HEAVY.lock().await;
     let fleet = Fleet::start(Kind::any(), 3).await;
@@ -148,7 +149,7 @@ async fn flooding_clients_take_no_memory_and_delay_nobody() {
         }
     }
     let full = floods.join_all().await;
-    // 32 clients, with a buffer in each direction and replies of the proxy's own up to their limit at the worst.
+    // At worst, each of the 32 clients fills a buffer in each direction and the limit for the proxy's own replies.
     let taken = proxy.footprint().resident_bytes.saturating_sub(memory);
     assert!(taken < 32 * 8 * MIB, "{} MiB", taken / MIB);
     bystander.was_served().await;
@@ -157,7 +158,7 @@ async fn flooding_clients_take_no_memory_and_delay_nobody() {
     eventually(back, format_args!("only {descriptors} descriptors to be open")).await;
 }
 
-/// The way to each primary takes some ten thousand bytes a second: about a hundred locks.
+/// Throttles the traffic to each primary to a few tens of kilobytes per second, or about a hundred locks.
 fn narrow(relays: &[Relay]) {
     let slowly = Fault::Drip { bytes: 100, pause: Duration::from_millis(2) };
     for relay in relays {
@@ -165,14 +166,14 @@ fn narrow(relays: &[Relay]) {
     }
 }
 
-/// More clients than can be served within the node time-out. An attempt that came too late, and its withdrawal, would keep the
-/// primaries from all others, for as long as somebody asks.
+/// There are more clients than can be served within the node timeout. Without admission control, attempts that finish
+/// too late and their withdrawals would saturate the primaries for as long as the load lasts.
 #[tokio::test]
-async fn clients_for_whom_there_is_no_place_cost_the_others_no_locks() {
+async fn locks_are_still_granted_under_overload() {
     const CLIENTS: u64 = 200;
     let rig = Rig::relayed(Kind::any(), 3, &[("node_timeout_ms", 500)]).await;
     narrow(&rig.relays);
-    // How many were granted, and how many refused.
+    // The numbers of grants and of refusals.
     let counts = Arc::new([const { AtomicU64::new(0) }; 2]);
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
@@ -197,13 +198,13 @@ async fn clients_for_whom_there_is_no_place_cost_the_others_no_locks() {
     }
     assert!(rig.proxy.counter("busy_refused").await > 0);
     clients.shutdown().await;
-    // The proxy has yet to see that they have gone.
+    // The proxy may not have noticed yet that the clients are gone.
     take_at_last(&rig.proxy, &unique_key("after"), LONGEST_TTL).await;
 }
 
-/// Each attempt at a lock that ends so soon comes too late.
+/// The ttl is so short that every attempt finishes too late.
 #[tokio::test]
-async fn storm_of_short_locks_costs_others_nothing() {
+async fn storm_of_short_locks_does_not_starve_other_clients() {
     let rig = Rig::relayed(Kind::any(), 3, &[("node_timeout_ms", 2_000)]).await;
     narrow(&rig.relays);
     let (mut storm, key) = (JoinSet::new(), unique_key("storm"));

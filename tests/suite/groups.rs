@@ -1,5 +1,5 @@
-//! Locks that are asked for together reach a primary as one call of a script. Each is answered as if it had come alone, whatever is
-//! the matter with the others.
+//! Locks that are asked for together reach a primary as one call of a script. Each gets the same reply as it would on
+//! its own, even if others in the group fail.
 
 use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value};
@@ -7,17 +7,17 @@ use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value};
 use crate::common::{LONGEST_TTL, patient, settled, start};
 
 const OPTIONS: [&[&str]; 3] = [&[], &["FENCE"], &["SHARED"]];
-/// A reader that is not of this test's making.
+/// The token of a shared-lock holder that the proxy did not create.
 const READER: &str = "0123456789012345678901234567890123456789.shared";
 
-/// One primary, so that each of its answers shows in a reply.
+/// Uses a single primary, so that each of its answers determines a reply.
 async fn one_primary(kind: Kind) -> (Server, Proxy) {
     let server = Server::start(kind, ServerOptions::default()).await;
     let proxy = start(patient([server.address()])).await;
     (server, proxy)
 }
 
-/// Sends the commands `together`, or each when the one before has been answered.
+/// Sends the commands as one pipeline if `together` is set, and otherwise waits for each reply before sending the next.
 async fn ask(client: &mut ByteClient, commands: &[Vec<String>], together: bool) -> Vec<Value> {
     let mut replies = Vec::new();
     for part in commands.chunks(if together { commands.len() } else { 1 }) {
@@ -39,13 +39,13 @@ fn counter(key: &str) -> String {
     format!("redlock-proxy:fence:{key}")
 }
 
-/// Every third has a longer ttl.
+/// Builds an RLOCK for each key. Every third one has a longer ttl.
 fn locking(keys: &[String], options: &[&str]) -> Vec<Vec<String>> {
     let ttls = [LONGEST_TTL, "50000", "50000"].into_iter().cycle();
     keys.iter().zip(ttls).map(|(key, ttl)| words(&[&["RLOCK", key, ttl], options].concat())).collect()
 }
 
-/// Who was refused says a token that nobody has.
+/// Builds an RUNLOCK for each key. Keys that were not granted get a token that matches no holder.
 fn unlocking(keys: &[String], grants: &[Value]) -> Vec<Vec<String>> {
     let wrong = [READER.replace('0', "f"), "f".repeat(40)].into_iter().cycle();
     let tokens = grants.iter().zip(wrong).map(|(grant, wrong)| match grant {
@@ -55,7 +55,7 @@ fn unlocking(keys: &[String], grants: &[Value]) -> Vec<Vec<String>> {
     keys.iter().zip(tokens).map(|(key, token)| words(&["RUNLOCK", key, &token])).collect()
 }
 
-/// Leaves under each key, or its counter, one of the things that a lock may find.
+/// Fills the keys and their fence counters with the various values that a lock request may encounter.
 async fn litter(server: &Server, keys: &[String]) {
     let (mut client, huge) = (server.connect().await, "9".repeat(300_000));
     for (number, key) in keys.iter().enumerate() {
@@ -77,7 +77,7 @@ async fn litter(server: &Server, keys: &[String]) {
     }
 }
 
-/// What the `replies` say and what the server has then, without what is drawn or read from a clock.
+/// Summarizes each reply and the resulting server state, omitting random and clock-dependent values.
 async fn outcome(server: &Server, keys: &[String], replies: &[Value]) -> Vec<String> {
     let (mut client, mut outcome) = (server.connect().await, Vec::new());
     for (key, reply) in keys.iter().zip(replies) {
@@ -98,7 +98,7 @@ async fn outcome(server: &Server, keys: &[String], replies: &[Value]) -> Vec<Str
 }
 
 #[tokio::test]
-async fn what_is_asked_together_is_answered_as_if_it_had_come_alone() {
+async fn grouped_requests_get_the_same_replies_as_single_ones() {
     for &kind in Kind::all() {
         let (server, proxy) = one_primary(kind).await;
         let mut client = proxy.connect().await;
@@ -140,7 +140,7 @@ async fn each_reader_of_a_group_has_its_own_ttl() {
     }
 }
 
-/// Takes and releases all of these together; returns how many were granted and released.
+/// Takes all locks in one pipeline and releases them in another. Returns the number of successful releases.
 async fn pass_through(proxy: &Proxy, keys: &[String], options: &[&str]) -> usize {
     let mut client = proxy.connect().await;
     let grants = ask(&mut client, &locking(keys, options), true).await;
@@ -149,7 +149,7 @@ async fn pass_through(proxy: &Proxy, keys: &[String], options: &[&str]) -> usize
 }
 
 #[tokio::test]
-async fn many_locks_take_few_calls_and_outlive_forgotten_scripts() {
+async fn grouped_locks_take_few_calls_and_survive_script_flush() {
     for kind in Kind::all().iter().copied().filter(|kind| *kind != Kind::Dragonfly) {
         for options in OPTIONS {
             let (server, proxy) = one_primary(kind).await;
@@ -163,7 +163,7 @@ async fn many_locks_take_few_calls_and_outlive_forgotten_scripts() {
 }
 
 #[tokio::test]
-async fn a_key_that_the_proxy_may_not_touch_costs_no_other_its_lock() {
+async fn key_denied_by_acl_does_not_fail_the_rest_of_its_group() {
     for &kind in Kind::all() {
         let server = Server::start(kind, ServerOptions::default()).await;
         let own = ["~redlock-proxy:[^f]*", "~redlock-proxy:fence:allowed:*"];

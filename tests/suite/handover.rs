@@ -12,7 +12,8 @@ async fn options() -> ProxyOptions {
     patient(shared(Kind::any(), 3).await.addresses())
 }
 
-/// Connects, asks and leaves, again and again, until `stop`; how often. Panics when it is refused, reset or not answered.
+/// Connects, sends PING and disconnects in a loop until `stop` is set. Returns the number of iterations. Panics if a
+/// connection is refused, reset or not answered.
 async fn visit(address: String, stop: Arc<AtomicBool>) -> u64 {
     let mut visits = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -42,7 +43,7 @@ async fn a_shared_port_is_handed_over_without_losing_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_blocks_keeps_no_port_from_the_next_proxy() {
+async fn blocked_client_does_not_delay_the_port_handover() {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = options().await.set("upstream", upstream.address()).set("shutdown_grace_ms", 600_000);
     let proxy = Proxy::start(PROXY, options.clone()).await;
@@ -51,7 +52,7 @@ async fn a_client_that_blocks_keeps_no_port_from_the_next_proxy() {
     support::eventually(async || upstream.info("blocked_clients").await.as_deref() == Some("1"), "it to wait").await;
     proxy.terminate();
     proxy.wait_for_log("shutting down").await;
-    // Without any setting: the port is left at once, and only then does the long end of the former begin.
+    // Even without `reuse_port`, the old proxy frees the port immediately, before its long drain.
     let next = Proxy::start_at(PROXY, proxy.port(), options).await;
     assert!(proxy.exit_status().is_none());
     assert_eq!(next.command(&["RPUSH", "queue", "job"]).await, Value::Integer(1));
@@ -91,7 +92,7 @@ async fn inherited_socket_serves_only_the_address_that_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_that_somebody_else_keeps_is_refused_after_a_while() {
+async fn port_held_by_another_process_fails_startup() {
     let taken = TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
     let port = taken.local_addr().expect("bound").port();
     for shared in [false, true] {

@@ -36,9 +36,9 @@ async fn hello_reply_has_the_fields_of_redis() {
     }
 }
 
-/// The first words of redis-py, go-redis, node-redis, ioredis, Jedis and lettuce, more or less.
+/// Approximately the commands that redis-py, go-redis, node-redis, ioredis, Jedis and lettuce send on connecting.
 #[tokio::test]
-async fn what_client_libraries_send_on_connecting_is_answered() {
+async fn client_library_handshakes_are_answered() {
     for mut client in [proxy().await.connect().await, resp3(proxy().await).await] {
         expect(&mut client, "CLIENT SETINFO LIB-NAME redis-py", &Value::ok()).await;
         expect(&mut client, "CLIENT SETINFO lib-ver 8.1.0", &Value::ok()).await;
@@ -75,7 +75,7 @@ async fn client_getname_null_has_the_form_of_the_protocol() {
 }
 
 #[tokio::test]
-async fn reset_takes_the_connection_back_and_quit_ends_it() {
+async fn reset_clears_connection_state_and_quit_closes() {
     let mut client = resp3(proxy().await).await;
     client.call(&["CLIENT", "SETNAME", "me"]).await;
     expect(&mut client, "RESET", &Value::simple("RESET")).await;
@@ -86,7 +86,7 @@ async fn reset_takes_the_connection_back_and_quit_ends_it() {
 }
 
 #[tokio::test]
-async fn config_get_answers_what_tools_look_for() {
+async fn config_get_returns_the_settings_that_tools_query() {
     let expected = [
         ("save", ""),
         ("appendonly", "no"),
@@ -120,7 +120,7 @@ async fn info_has_the_sections_of_a_server_and_its_own() {
     assert!(!redlock.contains("# Server"));
 }
 
-/// Not one of the proxy's clients would ever send this, but a web page can make a browser send it.
+/// Cross-protocol scripting: no Redis client sends this, but a web page can make a browser send it.
 #[tokio::test]
 async fn http_request_is_closed_without_a_reply() {
     for line in ["POST / HTTP/1.1\r\nHost: x\r\n\r\nPING\r\n", "Host: x\r\nPING\r\n"] {

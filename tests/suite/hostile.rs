@@ -1,5 +1,5 @@
-//! Bytes that no well-meaning client sends: an error line or the end of the connection, bounded memory, and everybody else is
-//! served meanwhile.
+//! Bytes that no well-meaning client sends: an error line or the end of the connection, bounded memory, and everybody
+//! else is served meanwhile.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use tokio::time::timeout;
 
 use crate::common::{Random, granted, patient, start};
 
-/// What the proxy may grow by under any of this: far less than what is announced or thrown at it.
+/// Maximum memory growth of the proxy in these tests. Far less than the sizes that are announced or sent.
 const GROWTH_BYTES: u64 = 48 * 1024 * 1024;
 
-/// A proxy of its own, whose memory and log are looked at in the end.
+/// A dedicated proxy, whose memory use and log are checked at the end of a test.
 struct Target {
     proxy: Proxy,
-    /// Somebody who is served meanwhile.
+    /// A well-behaved client that must keep being served.
     bystander: ByteClient,
     key: String,
     resident_bytes: u64,
@@ -33,7 +33,7 @@ impl Target {
         target
     }
 
-    /// The bystander still takes and releases its lock.
+    /// Asserts that the bystander can still take and release its lock.
     async fn is_served(&mut self) {
         let lock = granted(&self.bystander.call(&["RLOCK", &self.key, "30000"]).await);
         assert_eq!(self.bystander.call(&["RUNLOCK", &self.key, &lock.token]).await, Value::Integer(1));
@@ -49,12 +49,12 @@ impl Target {
         assert_eq!(self.proxy.exit_status(), None);
     }
 
-    /// Sends these bytes and the end of the stream, and gives all that comes back. A reset is an end too.
+    /// Sends `bytes`, half-closes the connection, and returns all replies received until EOF or a reset.
     async fn answers_to(&self, bytes: &[u8]) -> Vec<Value> {
         let stream = TcpStream::connect(self.proxy.address()).await.expect("it accepts");
         let (mut from, mut to) = stream.into_split();
         let sent = async {
-            // It may have closed already.
+            // The proxy may have closed the connection already.
             let _ = to.write_all(bytes).await;
             let _ = to.shutdown().await;
         };
@@ -66,7 +66,7 @@ impl Target {
     }
 }
 
-/// Everything in `answer` has to be replies, each error one line.
+/// Parses `answer`, and asserts that it consists of valid replies and that each error is a single line.
 fn values(answer: &[u8], bytes: &[u8]) -> Vec<Value> {
     let mut values = Vec::new();
     let mut rest = answer;
@@ -76,7 +76,7 @@ fn values(answer: &[u8], bytes: &[u8]) -> Vec<Value> {
                 values.push(value);
                 rest = &rest[length..];
             }
-            // Cut off by a reset.
+            // Truncated by a reset.
             Ok(None) => break,
             Err(reason) => panic!("{reason}: \"{}\" answers \"{}\"", answer.escape_ascii(), bytes.escape_ascii()),
         }
@@ -93,14 +93,14 @@ fn values(answer: &[u8], bytes: &[u8]) -> Vec<Value> {
 #[tokio::test]
 async fn announced_lengths_take_no_memory() {
     let mut target = Target::start().await;
-    // 300 MB and 300,000 arguments, by announcement.
+    // Announce 300 MB and 300,000 arguments in total, without sending them.
     let mut waiting = Vec::new();
     for _ in 0..300 {
         let mut client = target.proxy.connect().await;
         client.send_raw("*1024\r\n$4\r\nECHO\r\n$1000000\r\nbeginning").await;
         waiting.push(client);
     }
-    // They, the bystander, and the one who asks.
+    // The 300 clients, the bystander, and the connection that sends INFO.
     let all_in = async || target.proxy.counter("connected_clients").await == 302;
     support::eventually(all_in, "all of them to be clients").await;
     target.is_unharmed().await;
@@ -119,7 +119,7 @@ async fn nesting_and_endless_lines_are_refused_at_once() {
     ];
     for (bytes, error) in cases {
         let answers = target.answers_to(&bytes).await;
-        // A client that goes on sending may be reset before it reads why.
+        // A client that keeps sending may be reset before it reads the error.
         assert!(answers.is_empty() || answers == [Value::error(error)], "{answers:?}, not {error}");
         target.is_served().await;
     }
@@ -127,7 +127,7 @@ async fn nesting_and_endless_lines_are_refused_at_once() {
 }
 
 #[tokio::test]
-async fn nul_bytes_are_bytes_like_others() {
+async fn nul_bytes_are_ordinary_bytes() {
     let mut target = Target::start().await;
     let nuls = target.answers_to(b"\0\0\0\r\nPING\r\n").await;
     assert_eq!(nuls, [Value::error("ERR unknown command '', with args beginning with: "), Value::simple("PONG")]);
@@ -137,7 +137,8 @@ async fn nul_bytes_are_bytes_like_others() {
     target.is_unharmed().await;
 }
 
-/// Commands whose replies are known, as arrays and inline, with arguments that look like framing.
+/// Returns a stream of commands and their expected replies. It mixes arrays and inline commands, and has arguments that
+/// look like RESP framing.
 fn script() -> (Vec<u8>, Vec<Value>) {
     let key = unique_key("script");
     let long = "x".repeat(20_000);
@@ -172,7 +173,7 @@ async fn a_client_that_sends_byte_by_byte_is_served_like_any_other() {
 }
 
 #[tokio::test]
-async fn where_a_stream_is_cut_changes_no_reply() {
+async fn replies_do_not_depend_on_how_the_stream_is_split() {
     let mut target = Target::start().await;
     let (bytes, replies) = script();
     for seed in 0..40 {
@@ -183,7 +184,7 @@ async fn where_a_stream_is_cut_changes_no_reply() {
             let longest = if random.below(4) == 0 { 8192 } else { 40 };
             let (piece, behind) = rest.split_at((1 + random.below(longest)).min(rest.len()));
             client.send_raw(piece).await;
-            // So that the pieces arrive as such, now and then.
+            // Yield occasionally, so that some pieces arrive in separate reads.
             if random.below(4) == 0 {
                 tokio::task::yield_now().await;
             }
@@ -196,7 +197,7 @@ async fn where_a_stream_is_cut_changes_no_reply() {
 }
 
 #[tokio::test]
-async fn garbage_gets_error_lines_or_the_end() {
+async fn garbage_gets_errors_or_a_closed_connection() {
     let mut target = Target::start().await;
     for seed in 0..150 {
         let mut random = Random::new(seed);
@@ -207,9 +208,9 @@ async fn garbage_gets_error_lines_or_the_end() {
     target.is_unharmed().await;
 }
 
-/// Nearer to what a decoder expects than plain noise: a good stream with some bytes changed, left out or doubled.
+/// Mutates a valid stream by changing, removing and inserting bytes, which reaches deeper into the decoder than noise.
 #[tokio::test]
-async fn spoilt_commands_get_error_lines_or_the_end() {
+async fn mutated_commands_get_errors_or_a_closed_connection() {
     const LIKELY: &[u8] = b"*$\r\n0123456789-+:\"'\\x \0";
     let mut target = Target::start().await;
     for seed in 0..200 {
@@ -230,7 +231,7 @@ async fn spoilt_commands_get_error_lines_or_the_end() {
 }
 
 #[tokio::test]
-async fn half_requests_and_sudden_ends_leave_nothing_behind() {
+async fn partial_requests_and_disconnects_leak_nothing() {
     let mut target = Target::start().await;
     let (bytes, _) = script();
     for seed in 0..200 {
@@ -243,7 +244,7 @@ async fn half_requests_and_sudden_ends_leave_nothing_behind() {
             _ => drop(client),
         }
     }
-    // The bystander and the one who asks.
+    // The bystander and the connection that sends INFO.
     let gone = async || target.proxy.counter("connected_clients").await == 2;
     support::eventually(gone, "everybody else to be gone").await;
     target.is_unharmed().await;

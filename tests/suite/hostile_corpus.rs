@@ -1,6 +1,6 @@
 //! What the fuzz target `request` begins with, said to the running program: every malformed, oversized and cut-off
-//! stream that we could think of, at once, byte by byte, and from connections that break. Somebody else locks and
-//! unlocks meanwhile, and has every answer; in the end nothing of it is left.
+//! stream that we could think of, at once, byte by byte, and from connections that break. Meanwhile another client
+//! locks and unlocks and must get every reply, and afterwards no connection or descriptor may be leaked.
 
 use std::fs;
 use std::path::Path;
@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 use crate::common::{Bystander, patient, start};
 
-/// So many bytes of a stream come one by one.
+/// Number of bytes at the start of a stream that are sent one at a time.
 const DRIPPED_BYTES: usize = 150;
 
-/// The streams: those that are committed, and some that are too large for that.
+/// Returns the streams of the corpus, plus some that are too large to commit.
 fn streams() -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/request");
     let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
@@ -31,24 +31,24 @@ fn streams() -> Vec<Vec<u8>> {
     streams
 }
 
-/// Sends a stream and its end, and reads whatever comes back, until that has an end too.
+/// Sends a stream, half-closes the connection, and discards the replies until the proxy closes it.
 async fn at_once(proxy: &Proxy, stream: &[u8]) {
     let socket = TcpStream::connect(proxy.address()).await.expect("it accepts");
     let (mut from, mut to) = socket.into_split();
     let sent = async {
-        // It may have been closed already.
+        // The proxy may have closed the connection already.
         let _ = to.write_all(stream).await;
         let _ = to.shutdown().await;
     };
     let mut answer = vec![0; 65_536];
-    // A reset is an end as well.
+    // A reset counts as EOF.
     let read = async { while matches!(from.read(&mut answer).await, Ok(length) if length > 0) {} };
     let both = async { tokio::join!(sent, read) };
     let shown = stream.get(..80).unwrap_or(stream).escape_ascii();
     timeout(PATIENCE, both).await.unwrap_or_else(|_| panic!("no end to \"{shown}\""));
 }
 
-/// All of them side by side, a byte each in turn; then they break off, one way or another.
+/// Sends all streams concurrently, one byte of each in turn, then closes or resets the connections.
 async fn byte_by_byte(proxy: &Proxy, streams: &[Vec<u8>]) {
     let mut clients = Vec::new();
     for stream in streams {
@@ -57,7 +57,7 @@ async fn byte_by_byte(proxy: &Proxy, streams: &[Vec<u8>]) {
     for place in 0..DRIPPED_BYTES {
         for (client, stream) in &mut clients {
             if let Some(byte) = stream.get(place) {
-                // Some have got an error, and were closed.
+                // Some connections have already been closed after a protocol error.
                 let _ = client.try_send_raw([*byte]).await;
             }
         }
@@ -74,16 +74,16 @@ async fn byte_by_byte(proxy: &Proxy, streams: &[Vec<u8>]) {
 }
 
 async fn nobody_is_harmed(options: ProxyOptions, relayed: bool) {
-    // The streams take locks whose names others may use.
+    // The streams take locks whose names other tests may use.
     let proxy = start(options.set("key_prefix", unique_key("corpus"))).await;
     let streams = streams();
     let bystander = Bystander::beside(&proxy, relayed).await;
 
-    // What is opened once, and then stays, is open after the first pass.
+    // Warm up, so that descriptors that are opened once and kept are part of the baseline.
     for stream in &streams {
         at_once(&proxy, stream).await;
     }
-    // The bystander, and who asks.
+    // The bystander and the connection that sends INFO.
     let all_gone = async || proxy.counter("connected_clients").await == 2;
     eventually(all_gone, "the first pass to be gone").await;
     let descriptors = proxy.footprint().descriptors;

@@ -71,7 +71,7 @@ async fn rinspect_says_contested_or_unknown_without_a_majority() {
     let seen = client.call(&["RINSPECT", &key]).await;
     assert_eq!(field(&seen, "state").text(), "contested");
     assert!(field(&seen, "holder").is_null());
-    // Another type, held for ever.
+    // A key of another type, without an expiry.
     assert_eq!(rig.fleet[1].command(&["SADD", &key, "member"]).await, Value::Integer(1));
     assert_eq!(rig.fleet[2].command(&["SADD", &key, "member"]).await, Value::Integer(1));
     assert_eq!(field(&client.call(&["RINSPECT", &key]).await, "state").text(), "contested");
@@ -149,7 +149,7 @@ async fn rprimaries_shows_state_and_last_error() {
 }
 
 #[tokio::test]
-async fn a_primary_that_may_evict_keys_says_so() {
+async fn rprimaries_reports_an_eviction_policy() {
     let mut rig = Rig::direct(Kind::any(), 3, &[]).await;
     for (name, value) in [("maxmemory", "100mb"), ("maxmemory-policy", "allkeys-lru")] {
         rig.fleet[0].config_set(name, value).await;
@@ -162,9 +162,9 @@ async fn a_primary_that_may_evict_keys_says_so() {
     assert_eq!(field(&shown.items()[0], "state").text(), "up");
 }
 
-/// Proxies of the former version take permits at random, and say nowhere how many there are.
+/// Proxies of the previous version pick permits at random, and do not record how many there are.
 #[tokio::test]
-async fn a_permit_is_found_and_ended_whatever_its_number() {
+async fn permit_is_found_and_broken_whatever_its_number() {
     for &kind in Kind::all() {
         let rig = Rig::shared_relayed(kind, 3, &[("node_timeout_ms", 300)]).await;
         rig.settled().await;
@@ -193,7 +193,7 @@ async fn a_permit_is_found_and_ended_whatever_its_number() {
 }
 
 #[tokio::test]
-async fn looking_at_a_free_lock_takes_few_commands() {
+async fn inspecting_a_free_lock_takes_few_commands() {
     const TIMES: u64 = 50;
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -203,7 +203,7 @@ async fn looking_at_a_free_lock_takes_few_commands() {
             for _ in 0..TIMES {
                 client.call(command).await;
             }
-            // With the proxy's own questions, and those of this test.
+            // The count includes the proxy's probes and this test's own queries.
             let each = (rig.fleet[0].commands_processed().await - before) / TIMES;
             assert!(each < 20, "{kind}: {each} commands for {command:?}");
         }

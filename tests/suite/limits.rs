@@ -10,35 +10,35 @@ use tokio::time::timeout;
 
 use crate::common::{Lock, PROXY, granted, patient, start, with_descriptors};
 
-/// More than any kernel buffers on the way.
+/// More than the kernel's socket buffers can hold.
 const FLOOD_BYTES: usize = 64 * 1024 * 1024;
 
-/// A proxy in front of the shared servers.
+/// Starts a proxy with one setting changed, in front of the shared servers.
 async fn limited(key: &str, value: impl std::fmt::Display) -> Proxy {
     limited_by(&[(key, value.to_string())]).await
 }
 
 async fn limited_by(settings: &[(&str, String)]) -> Proxy {
     let fleet = shared(Kind::any(), 3).await;
-    // Not asked over and over whether every primary votes: with few connections, or short-lived ones, that is in the
-    // way.
+    // Unlike `start`, do not poll until every primary votes: the polling would interfere with low connection limits and
+    // short idle timeouts.
     Proxy::start(PROXY, patient(fleet.addresses()).set_all(settings).await_ready()).await
 }
 
-/// Three nodes, and a proxy that waits long for them.
+/// Starts three mock primaries and a proxy with long timeouts.
 async fn in_front_of_nodes(settings: &[(&str, &str)]) -> ([ScriptedNode; 3], Proxy) {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
     let options = ProxyOptions::new(nodes.iter().map(ScriptedNode::address));
     let options = options.set("node_timeout_ms", 20_000).set("silence_timeout_ms", 60_000).set("max_ttl_ms", 600_000);
     let proxy = start(options.set_all(settings)).await;
     for node in &nodes {
-        // A link that is opened tries SET out.
+        // Discard the SET that the proxy sends as a check when it opens a link.
         node.forget_commands();
     }
     (nodes, proxy)
 }
 
-/// Sends a command that is over a limit of the framing: an error line, then the end.
+/// Asserts that a command that exceeds a framing limit gets a protocol error, and that the connection is then closed.
 async fn is_refused(proxy: &Proxy, command: &[&str], error: &str) {
     let mut client = ByteClient::connect(proxy.address()).await;
     let _ = client.try_send_raw(encode_command(command)).await;
@@ -82,7 +82,7 @@ async fn key_bytes_bound_the_name_of_a_lock() {
 }
 
 #[tokio::test]
-async fn pipeline_depth_bounds_the_locks_under_way_and_stops_reading() {
+async fn pipeline_depth_bounds_locks_in_flight_and_stops_reading() {
     let (nodes, proxy) = in_front_of_nodes(&[("limits.pipeline_depth", "2")]).await;
     let mut client = proxy.connect().await;
     for number in 0..50 {
@@ -91,7 +91,7 @@ async fn pipeline_depth_bounds_the_locks_under_way_and_stops_reading() {
     let replies = client.read_replies(50).await;
     assert!(replies.iter().all(|reply| Lock::of(reply).is_some()), "{replies:?}");
 
-    // Two that are never answered: the third is not begun, nothing behind it is read, and the proxy does not grow.
+    // With two commands that are never answered, the proxy does not start the third, stops reading, and does not grow.
     for node in &nodes {
         node.on("SET", Action::Silence);
     }
@@ -100,7 +100,7 @@ async fn pipeline_depth_bounds_the_locks_under_way_and_stops_reading() {
     let (stream, sent) = flood(proxy.address(), &commands).await;
     assert!(sent.is_ok_and(|sent| sent < FLOOD_BYTES), "all of it was read");
     for node in &nodes {
-        // The first fifty may still have been on their way to one of the nodes.
+        // Some of the first fifty SETs may have reached a node late.
         let keys = node.commands_named("SET").into_iter().map(|set| set.argument(1));
         let keys: Vec<String> = keys.filter(|key| !key.starts_with("job")).collect();
         assert_eq!(keys, ["a", "b"]);
@@ -110,18 +110,18 @@ async fn pipeline_depth_bounds_the_locks_under_way_and_stops_reading() {
     drop(stream);
 }
 
-/// Sends one command again and again and reads nothing. How many bytes were taken before no more were, or all; an error
-/// when the other side has closed.
+/// Sends `command` repeatedly without reading, until writes block or `FLOOD_BYTES` are sent. Returns the connection,
+/// and the number of bytes sent or an error if the peer closed.
 async fn flood(address: String, command: &[u8]) -> (TcpStream, std::io::Result<usize>) {
     let socket = TcpSocket::new_v4().expect("a socket");
-    // Small buffers on this side, so that the proxy's are soon the ones that matter.
+    // Use small socket buffers here, so that the proxy's buffers soon become the limit.
     socket.set_send_buffer_size(16 * 1024).expect("it can be set");
     socket.set_recv_buffer_size(16 * 1024).expect("it can be set");
     let mut stream = socket.connect(address.parse().expect("an address")).await.expect("it accepts");
     let bytes = command.repeat(FLOOD_BYTES.div_ceil(command.len()));
     let mut sent = 0;
     while sent < FLOOD_BYTES {
-        // Nothing can be awaited that says "for ever": a second in which not one byte is taken stands for it.
+        // A test cannot wait forever, so one second without progress counts as blocked.
         match timeout(Duration::from_secs(1), stream.write(&bytes[sent..])).await {
             Ok(Ok(written)) => sent += written,
             Ok(Err(error)) => return (stream, Err(error)),
@@ -135,7 +135,7 @@ async fn flood(address: String, command: &[u8]) -> (TcpStream, std::io::Result<u
 async fn limits_connections_rejects_the_next_client() {
     let proxy = limited("limits.connections", 2).await;
     let (mut one, other) = (seated(&proxy).await, seated(&proxy).await);
-    // Who was here before, to see whether the proxy was ready, may have held a permit a moment longer.
+    // The connection that checked readiness may have held its slot a little longer, so there may be earlier rejections.
     let rejected = |info: &str| {
         let count = info.lines().find_map(|line| line.strip_prefix("rejected_connections:"));
         count.and_then(|count| count.parse::<u64>().ok()).expect("a number")
@@ -154,11 +154,11 @@ async fn limits_connections_rejects_the_next_client() {
     seated(&proxy).await;
 }
 
-/// A client that is connected, waited for until there is one.
+/// Reconnects until the proxy accepts the client.
 async fn seated(proxy: &Proxy) -> ByteClient {
     let mut client = ByteClient::connect(proxy.address()).await;
     let let_in = async || {
-        // Who is turned away may be so by a reset.
+        // A rejected client may see a reset instead of an error.
         let sent = client.try_send_raw("PING\r\n").await;
         if sent.is_ok() && matches!(client.try_read_reply().await, Ok(reply) if reply == Value::simple("PONG")) {
             return true;
@@ -175,7 +175,7 @@ async fn output_buffer_bytes_close_a_client_that_never_reads() {
     let proxy =
         limited_by(&[("limits.output_buffer_bytes", "65536".into()), ("limits.buffer_bytes", "65536".into())]).await;
     let before = proxy.footprint().resident_bytes;
-    // Replies of half a megabyte: what does not fit into the kernel's buffers any more is over the limit at once.
+    // Each reply is half a megabyte, so the first one that does not fit into the kernel's buffers exceeds the limit.
     let (_, ended) = flood(proxy.address(), &encode_command(&["ECHO", &"x".repeat(500_000)])).await;
     assert!(ended.is_err(), "{ended:?}");
     let line = proxy.wait_for_log("limits.output_buffer_bytes").await;
@@ -195,7 +195,7 @@ async fn full_output_buffer_pauses_client_and_loses_nothing() {
     assert!(sent < FLOOD_BYTES, "all of it was read, and the replies are kept somewhere");
     assert!(proxy.footprint().resident_bytes.saturating_sub(before) < 16 * 1024 * 1024);
 
-    // What was sent in part is sent whole, and all of it is answered.
+    // Complete the partially sent command, and check that every command gets its reply.
     let (mut from, mut to) = stream.into_split();
     let rest = command[sent % command.len()..].to_vec();
     let sending = tokio::spawn(async move {
@@ -246,7 +246,7 @@ async fn a_client_that_waits_for_its_lock_is_not_idle() {
 }
 
 #[tokio::test]
-async fn before_auth_requests_are_small_and_after_it_not() {
+async fn request_limits_are_lower_before_auth() {
     for (elements, bytes, settings) in [
         (10, 16_384, vec![]),
         (
@@ -274,7 +274,7 @@ async fn before_auth_requests_are_small_and_after_it_not() {
         assert_eq!(client.call(&["ECHO", &longer]).await, Value::bulk(&longer));
         let many = client.call(&[&["COMMAND", "INFO"][..], &vec!["x"; elements]].concat()).await;
         assert_eq!(many.items().len(), elements);
-        // RESET takes the password away, and the room with it.
+        // RESET drops the authentication, so the lower limits apply again.
         client.call(&["RESET"]).await;
         client.send(&["ECHO", &longer]).await;
         client.expect_bytes("-ERR Protocol error: unauthenticated bulk length\r\n").await;
@@ -291,7 +291,7 @@ async fn reply_nesting_bounds_what_a_primary_may_answer() {
         let nested = format!("{}:1\r\n", "*1\r\n".repeat(levels)).into_bytes();
         node.once("SET", Action::Reply(nested));
         let reply = proxy.command(&["RLOCK", "job", "1000"]).await.text();
-        // An array is no answer to SET, whatever its depth; one that is too deep costs the link.
+        // An array is an invalid reply to SET at any depth, but only one that is nested too deeply closes the link.
         assert!(reply.starts_with("NOQUORUM 0 of 1 primaries answered, 1 needed: "), "{reply}");
         let reconnected = async || proxy.info("primary0").await.is_some_and(|line| line.contains(",reconnects=1,"));
         if fine {
@@ -305,7 +305,7 @@ async fn reply_nesting_bounds_what_a_primary_may_answer() {
 }
 
 #[tokio::test]
-async fn operations_per_primary_bound_what_a_slow_primary_is_asked() {
+async fn operations_per_primary_bounds_requests_in_flight() {
     let (nodes, proxy) = in_front_of_nodes(&[("limits.operations_per_primary", "64"), ("attempts", "1")]).await;
     for node in &nodes {
         node.on("SET", Action::delay(Duration::from_millis(1)));
@@ -315,7 +315,7 @@ async fn operations_per_primary_bound_what_a_slow_primary_is_asked() {
     for number in 0..300 {
         client.send(&["RLOCK", &format!("job{number}"), "600000"]).await;
     }
-    // The others wait in the proxy, and nothing has begun for them.
+    // The remaining requests are queued in the proxy and have not been started.
     eventually(async || proxy.counter("busy_waiting").await >= 300 - 64, "the primaries to be full").await;
     let granted = client.read_replies(300).await.iter().filter(|reply| matches!(reply, Value::Array(_))).count();
     assert_eq!((granted, proxy.counter("busy_waiting").await, proxy.counter("busy_refused").await), (300, 0, 0));
@@ -333,7 +333,7 @@ async fn low_descriptor_limit_lowers_max_connections() {
     let clients: usize = shown.field("maxclients").expect("a number").text().parse().expect("a number");
     assert!(line.contains(&format!("from 10000 to {clients}:")) && (20..200).contains(&clients), "{line}: {clients}");
 
-    // So many fit indeed, beside the links; and the next one gets an error.
+    // That many clients really fit in addition to the links, and the next one gets an error.
     let mut clients_in = Vec::new();
     while clients_in.len() < clients {
         clients_in.push(seated(&proxy).await);

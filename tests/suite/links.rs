@@ -13,7 +13,7 @@ use crate::common::{
 };
 
 #[tokio::test]
-async fn links_per_primary_says_how_many_connections_there_are() {
+async fn links_per_primary_sets_the_number_of_connections() {
     for &kind in Kind::all() {
         let servers = Fleet::start(kind, 3).await;
         for links in [1, 4] {
@@ -22,7 +22,7 @@ async fn links_per_primary_says_how_many_connections_there_are() {
                 let named = async || u64::try_from(links_of(server).await).ok() == Some(links);
                 eventually(named, format_args!("{links} links of {kind}")).await;
             }
-            // And they work, each of them, with whatever key it gets.
+            // Use enough keys to exercise every link.
             let mut client = proxy.connect().await;
             for _ in 0..50 {
                 let key = unique_key("links");
@@ -38,7 +38,7 @@ async fn links_per_primary_says_how_many_connections_there_are() {
     }
 }
 
-/// How many connections the server has that are named as links are.
+/// Counts the server's connections whose client name is that of a link.
 async fn links_of(server: &Server) -> usize {
     let list = server.command(&["CLIENT", "LIST"]).await.text();
     list.lines().filter(|line| line.contains(" name=redlock-proxy/2 ")).count()
@@ -50,7 +50,7 @@ async fn a_key_always_takes_the_same_link() {
     let options = patient(nodes.iter().map(ScriptedNode::address));
     expect_links(&nodes, options.clone().set("links_per_primary", 3), 3).await;
     expect_links(&nodes, options.clone(), 1).await;
-    // As Dragonfly says of itself, where one connection's scripts run one by one.
+    // Report several threads, as Dragonfly does. It runs the scripts of one connection sequentially.
     for node in &nodes {
         node.set_info("thread_count", "8");
     }
@@ -58,7 +58,7 @@ async fn a_key_always_takes_the_same_link() {
     expect_links(&nodes, options.set("links_per_primary", 1), 1).await;
 }
 
-/// All of them are used, and each key goes over one.
+/// Asserts that all `count` links are used, and that each key always uses the same one.
 async fn expect_links(nodes: &[ScriptedNode], options: ProxyOptions, count: usize) {
     let proxy = start(options).await;
     nodes.iter().for_each(ScriptedNode::forget_commands);
@@ -92,7 +92,7 @@ async fn expect_links(nodes: &[ScriptedNode], options: ProxyOptions, count: usiz
 }
 
 #[tokio::test]
-async fn a_lost_link_comes_back_and_is_counted() {
+async fn lost_link_reconnects_and_is_counted() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("links_per_primary", 2)]).await;
         for round in 1..=3_u64 {
@@ -125,10 +125,10 @@ async fn reconnects_to_a_dead_primary_back_off() {
     node.on_connect(Action::Close);
     let lost = std::time::Instant::now();
     node.close_all();
-    // A try is two connections at once: the link, and the one that asks what the server can do. The one by which
-    // notices are heard is looked for in the same way beside it.
+    // Each attempt opens two connections at once: the link, and one that queries the server's capabilities. The
+    // subscription for notices reconnects with the same backoff, which makes three.
     eventually(async || node.accepted() >= before + 3 * 5, "five tries").await;
-    // The waits double from 25 to 50 ms on: four of them take 375 ms at least, and 750 at most.
+    // The backoff starts at 25 to 50 ms and doubles, so four waits take between 375 and 750 ms.
     let took = lost.elapsed();
     assert!(took >= Duration::from_millis(375), "five tries within {took:?}");
     node.on_connect(None);
@@ -136,7 +136,7 @@ async fn reconnects_to_a_dead_primary_back_off() {
 }
 
 #[tokio::test]
-async fn silence_timeout_ms_says_when_a_link_is_given_up() {
+async fn link_is_replaced_after_silence_timeout_ms() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let settings = [("silence_timeout_ms", 700), ("node_timeout_ms", 300), ("probe_interval_ms", 60_000)];
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set_all(&settings)).await;
@@ -173,33 +173,34 @@ async fn a_primary_that_is_merely_slow_keeps_its_link() {
 }
 
 #[tokio::test]
-async fn probe_interval_ms_says_how_often_an_idle_link_is_looked_at() {
+async fn idle_link_is_probed_every_probe_interval_ms() {
     let node = scripted();
     let other = scripted();
     let _often = start(patient([node.address()]).set("probe_interval_ms", 100)).await;
     let _seldom = start(patient([other.address()]).set("probe_interval_ms", 60_000)).await;
     let probes = node.wait_for("ROLE", 8).await;
-    // One on admission, one with the first batch, and so many more. One may be late, and the next not.
+    // One ROLE is sent on admission, one with the first batch, and six more as probes. Allow for jitter: one probe may
+    // be late and the next on time.
     let took = probes[7].at - probes[1].at;
     assert!(took >= Duration::from_millis(350), "six probes in {took:?}, 100 ms each were asked for");
     assert_eq!(other.commands_named("ROLE").len(), 2);
 }
 
 #[tokio::test]
-async fn connect_timeout_ms_says_how_long_a_connection_may_take() {
+async fn handshake_times_out_after_connect_timeout_ms() {
     for timeout in [200, 900] {
         let silent = ScriptedNode::start();
         silent.on("CLIENT", Action::Silence);
         let others = [scripted(), scripted()];
         let addresses = [silent.address(), others[0].address(), others[1].address()];
-        // The others are met for the first time, and not with all of their set.
+        // Quarantine is off because the other primaries are new, and one member of their set is never reached.
         let options = patient(addresses).set("connect_timeout_ms", timeout).set("quorum", 3).set("quarantine", "off");
         let proxy = Proxy::start(PROXY, options).await;
         voters(&proxy, 2).await;
         let tries = silent.wait_for("CLIENT", 3).await;
         for pair in tries.windows(2) {
             let gap = pair[1].at - pair[0].at;
-            // The command is not the first thing that a connection takes time for.
+            // Allow some slack: the timeout starts before the CLIENT command is sent.
             assert!(gap >= Duration::from_millis(timeout) * 9 / 10, "given up after {gap:?} of {timeout} ms");
         }
         let (_, shown) = reasons(&proxy.command(&["RLOCK", &unique_key("links"), LONGEST_TTL]).await);
@@ -208,7 +209,7 @@ async fn connect_timeout_ms_says_how_long_a_connection_may_take() {
 }
 
 #[tokio::test]
-async fn a_connection_that_cannot_be_opened_at_first_is_opened_later() {
+async fn failed_initial_connection_is_retried() {
     for &kind in Kind::all() {
         let servers = Fleet::start(kind, 3).await;
         let relays = relays(&servers);
@@ -228,7 +229,7 @@ async fn a_connection_that_cannot_be_opened_at_first_is_opened_later() {
 
 #[tokio::test]
 async fn primary_that_does_not_read_delays_no_client() {
-    // More than the buffers of the two sockets take.
+    // Enough to overflow the buffers of both sockets.
     const LOCKS: usize = 3_000;
     for &kind in Kind::all() {
         let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000), ("probe_interval_ms", 100)];
@@ -262,10 +263,10 @@ async fn primary_that_does_not_read_delays_no_client() {
     }
 }
 
-/// A Dragonfly whose operator has it run scripts in pieces (`default_lua_flags`) takes a script's own flags instead, none, from
-/// its first line. To other servers that is a comment.
+/// Dragonfly can be configured to run scripts non-atomically (`default_lua_flags`). An empty flag list on a script's
+/// first line overrides that. Other servers treat the line as a comment.
 #[tokio::test]
-async fn every_script_says_that_it_is_to_run_as_one() {
+async fn every_script_requests_atomic_execution() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set("quarantine", "auto")).await;
     for node in &nodes {

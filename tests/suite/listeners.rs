@@ -7,7 +7,7 @@ use support::{ByteClient, Kind, Proxy, ProxyOptions, Server, ServerOptions, Valu
 
 use crate::common::{PROXY, admin_address, ended, get, granted};
 
-/// A proxy that serves everything on its port and locks only on a second one, whose address is returned as well.
+/// Starts a proxy with a normal listener and a `locks_only` listener. Returns it with the address of the latter.
 async fn two_entrances(kind: Kind, upstream: &Server) -> (Proxy, String) {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("redlock.yaml");
@@ -20,7 +20,7 @@ async fn two_entrances(kind: Kind, upstream: &Server) -> (Proxy, String) {
 }
 
 #[tokio::test]
-async fn an_entrance_for_locks_only_has_no_upstream() {
+async fn locks_only_listener_has_no_upstream() {
     let kind = Kind::any();
     let mut upstream = Server::start(kind, ServerOptions::default()).await;
     let (proxy, locks) = two_entrances(kind, &upstream).await;
@@ -33,7 +33,7 @@ async fn an_entrance_for_locks_only_has_no_upstream() {
     let info = client.call(&["INFO", "redlock"]).await.text();
     assert!(info.contains("upstream:none\r\n") && info.contains("mode:lock_only\r\n"), "{info}");
 
-    // What happens to the data server is nothing to those who lock there, and both see the same locks.
+    // An upstream failure does not affect this listener's clients, and both of them see the same locks.
     upstream.kill();
     let key = unique_key("entrance");
     let lock = granted(&client.call(&["RLOCK", &key, "30000"]).await);
@@ -42,9 +42,9 @@ async fn an_entrance_for_locks_only_has_no_upstream() {
     assert_eq!(other.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
-/// In a network of its own, where nobody else is reached by such an address.
+/// Runs in its own network namespace, so that the wildcard addresses are not exposed.
 #[test]
-fn all_addresses_of_ipv4_and_of_ipv6_go_together() {
+fn ipv4_and_ipv6_wildcards_can_be_combined() {
     let script = r#"
         ip link set lo up
         for pair in "0.0.0.0 [::]" "[::] 127.0.0.1"; do
@@ -55,7 +55,7 @@ fn all_addresses_of_ipv4_and_of_ipv6_go_together() {
           done
           kill $!; wait $!
         done"#;
-    // What goes on ends with the shell.
+    // The PID namespace kills any remaining process when the shell exits.
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script, PROXY]);
     let output = command.output().expect("unshare (util-linux)");
@@ -68,7 +68,7 @@ async fn a_unix_socket_has_its_mode_and_group() {
     let folder = tempfile::tempdir().expect("a folder");
     let (path, port, own) =
         (folder.path().join("proxy.sock"), free_port(), folder.path().metadata().expect("it is there"));
-    // Only root may give a file to any group.
+    // Only root can assign a file to an arbitrary group.
     let (group, number) = if own.uid() == 0 { ("daemon".to_owned(), 1) } else { (own.gid().to_string(), own.gid()) };
     let listen = format!("['127.0.0.1:{port}', {{address: unix:{}, mode: '0660', group: {group}}}]", path.display());
     let options = ProxyOptions::new(shared(Kind::any(), 3).await.addresses()).set("listen", listen);
@@ -79,7 +79,7 @@ async fn a_unix_socket_has_its_mode_and_group() {
 }
 
 #[tokio::test]
-async fn without_primaries_it_relays_and_says_what_locks_need() {
+async fn without_primaries_it_relays_and_rejects_lock_commands() {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = ProxyOptions::new::<&str>([]).set("upstream", upstream.address()).set("admin.listen", 0);
     let proxy = Proxy::start(PROXY, options.await_ready()).await;

@@ -22,7 +22,7 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn rlocks_lists_what_a_quorum_holds() {
+async fn rlocks_lists_locks_held_on_a_quorum() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let [one, other, stray] = ["listed:1", "listed:2", "listed:3"].map(unique_key);
@@ -53,7 +53,7 @@ async fn rlocks_lists_what_a_quorum_holds() {
     }
 }
 
-/// Some locks are asked for at a time: each would hold up the others for as long as that primary is waited for.
+/// The proxy queries only a few locks at a time, so waiting for the silent primary on each would delay all the others.
 #[tokio::test]
 async fn a_silent_primary_delays_neither_rlocks_nor_rbreak() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
@@ -130,7 +130,7 @@ async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     let bystander = Bystander::beside(&rig.proxy, false).await;
     let mut client = rig.proxy.connect().await;
     assert_eq!(client.call(&["RLOCKS", "COUNT", "10000"]).await.items().len(), 10_000);
-    // The whole is read for it.
+    // This pattern requires a scan of the whole keyspace.
     assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "many:99999"]).await), ["many:99999"]);
     bystander.was_served().await;
     let grown = rig.proxy.footprint().resident_bytes.saturating_sub(before);
@@ -160,7 +160,7 @@ async fn rbreak_ends_the_lock_of_the_holder_it_names() {
         assert_eq!(operator.call(&["RBREAK", &key, &holder]).await, Value::Integer(1));
         let next = granted(&waiter.read_reply().await);
         assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(0));
-        // What was looked at is gone: the next holder is not hit.
+        // The inspected holder is gone, and repeating RBREAK does not affect the next one.
         assert_eq!(operator.call(&["RBREAK", &key, &holder]).await, Value::Integer(0));
         assert_eq!(waiter.call(&["RUNLOCK", &key, &next.token]).await, Value::Integer(1));
         let line = rig.proxy.wait_for_log(&format!("key=\"{key}\" holder=\"{holder}\"")).await;
@@ -170,7 +170,7 @@ async fn rbreak_ends_the_lock_of_the_holder_it_names() {
 }
 
 #[tokio::test]
-async fn the_holder_of_a_broken_session_lock_is_told() {
+async fn holder_of_a_broken_session_lock_is_notified() {
     let fleet = shared(Kind::any(), 3).await;
     let (here, there) = (start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await);
     for proxy in [&here, &there] {
@@ -195,7 +195,7 @@ async fn rbreak_can_be_switched_off() {
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
-/// Runs the program; its exit code and what it printed.
+/// Runs the binary, and returns its exit code, stdout and stderr.
 async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = run_program(PROXY, arguments, &[]).await;
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
@@ -203,7 +203,7 @@ async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[tokio::test]
-async fn locks_and_break_show_who_holds_what() {
+async fn locks_and_break_subcommands_list_and_break_a_lock() {
     let fleet: &Fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("key_prefix", "cli:")).await;
     let address = proxy.address();
@@ -222,7 +222,7 @@ async fn locks_and_break_show_who_holds_what() {
     let json: serde_json::Value = serde_json::from_str(&stdout).expect("JSON");
     assert_eq!((&json[0]["key"], &json[0]["owner"]), (&"deploy\x1b[2J".into(), &"ci".into()));
 
-    // Nobody is at the terminal to say yes.
+    // Without a terminal there is no way to confirm.
     let (code, stdout, stderr) = run(&["break", "deploy\x1b[2J", &address]).await;
     assert!(code == Some(1) && stdout.contains("owner     ci\n") && stderr.contains("--yes"), "{stdout}{stderr}");
     let (code, stdout, stderr) = run(&["break", "deploy\x1b[2J", &address, "--yes"]).await;

@@ -22,7 +22,7 @@ async fn redis_cli_takes_extends_and_releases_a_lock() {
         assert_eq!(token.len(), 40);
         assert!(token.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')), "{token}");
         let validity: i64 = validity.parse().expect("a number");
-        // The drift allowance is a hundredth and 2 ms.
+        // The drift allowance is 1% of the ttl plus 2 ms.
         assert!((1..=30_000 - 302).contains(&validity), "{validity}");
         every_primary_holds(fleet, &key, token).await;
         for server in fleet.iter() {
@@ -49,7 +49,7 @@ async fn redis_cli_takes_extends_and_releases_a_lock() {
 }
 
 #[tokio::test]
-async fn redis_cli_says_errors_by_its_exit_code() {
+async fn redis_cli_reports_errors_in_its_exit_code() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let output = redis_cli(proxy.port(), &["-e", "RLOCK", "job", "soon"]).await;
     assert!(!output.status.success());
@@ -57,7 +57,8 @@ async fn redis_cli_says_errors_by_its_exit_code() {
     assert!(said.contains("ERR value is not an integer or out of range"), "{said}");
 }
 
-/// Runs one of the client scripts against every fleet; `arguments` come before the ports and the key.
+/// Runs a client script against every shared rig. Its arguments are `arguments`, the proxy's port, a key, and the
+/// primaries' ports.
 async fn run_script(program: &str, script: &str, arguments: &[&str], environment: &[(&str, &str)]) {
     for rig in every_rig().await {
         let (fleet, proxy) = (rig.fleet, &rig.proxy);
@@ -84,7 +85,7 @@ async fn ioredis_takes_extends_and_releases_a_lock() {
 }
 
 #[tokio::test]
-async fn replies_in_bytes_are_those_of_the_protocol_that_is_spoken() {
+async fn reply_bytes_match_the_negotiated_protocol() {
     for &kind in Kind::all() {
         let proxy = &Rig::shared(kind, 3).await.proxy;
         for (version, null_array, null) in [(2, "*-1\r\n", "$-1\r\n"), (3, "_\r\n", "_\r\n")] {
@@ -156,7 +157,7 @@ async fn records_carry_the_key_prefix_and_clients_never_see_it() {
     let lock = granted(&client.call(&["RLOCK", &key, "30000"]).await);
     every_primary_holds(fleet, &format!("some:app/{key}"), &lock.token).await;
     assert_eq!(fleet.holding(&key).await, 0);
-    // A proxy without the prefix, or with another one, has locks of its own.
+    // A proxy with no prefix, or a different one, has a separate lock namespace.
     let other = &Rig::shared(Kind::any(), 3).await.proxy;
     let others = granted(&other.command(&["RLOCK", &key, "30000"]).await);
     assert_eq!(client.call(&["RUNLOCK", &key, &others.token]).await, Value::Integer(0));
@@ -168,14 +169,14 @@ async fn records_carry_the_key_prefix_and_clients_never_see_it() {
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     no_primary_holds(fleet, &format!("some:app/{key}")).await;
 
-    // What is reserved is the name that the client gives, with a prefix as without.
+    // The check for reserved names applies to the client's name, before any prefix is added.
     let reserved = Value::error("ERR names beginning with 'redlock-proxy:' are reserved");
     assert_eq!(client.call(&["RLOCK", "redlock-proxy:x", "1000"]).await, reserved);
     assert_eq!(other.command(&["RLOCK", "redlock-proxy:x", "1000"]).await, reserved);
 }
 
 #[tokio::test]
-async fn any_bytes_are_a_name_the_empty_one_too() {
+async fn any_bytes_are_a_valid_name_including_none() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let unique = unique_key("binary");

@@ -1,5 +1,5 @@
-//! What deploy/ has for Prometheus, Grafana and Kubernetes: it names metrics and settings that there are, and alerts fire when they
-//! should.
+//! What deploy/ has for Prometheus, Grafana and Kubernetes: it names metrics and settings that there are, and alerts
+//! fire when they should.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ use crate::common::{PROXY, admin_address, get, get_until, granted, patient, star
 const ALERTS: &str = "deploy/prometheus/alerts.yaml";
 const DASHBOARD: &str = "deploy/grafana/redlock-proxy.json";
 
-/// Runs promtool, which says what it finds wrong.
+/// Runs promtool, and panics with its output if it fails.
 async fn promtool(arguments: &[&str]) {
     let output = run_program("promtool", arguments, &[]).await;
     let said = [output.stdout, output.stderr].concat();
@@ -31,7 +31,7 @@ async fn alerts_fire_when_they_should_and_only_then() {
     promtool(&["test", "rules", "deploy/prometheus/alerts_test.yaml"]).await;
 }
 
-/// A proxy with an upstream, and where its metrics are.
+/// Starts a proxy with an upstream and `admin.listen`. Returns the proxy, the upstream and the admin address.
 async fn watched(fleet: &Fleet) -> (Proxy, Server, String) {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = patient(fleet.addresses()).set("upstream", upstream.address()).set("admin.listen", "127.0.0.1:0");
@@ -41,7 +41,7 @@ async fn watched(fleet: &Fleet) -> (Proxy, Server, String) {
 }
 
 #[tokio::test]
-async fn every_metric_that_is_written_about_exists() {
+async fn every_referenced_metric_exists() {
     let (_proxy, _upstream, address) = watched(shared(Kind::any(), 3).await).await;
     let metrics = get(&address, "/metrics").await.body;
     let there: BTreeSet<&str> = metrics.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
@@ -58,7 +58,7 @@ async fn every_metric_that_is_written_about_exists() {
     }
 }
 
-/// Takes and releases locks for ever, so that there is something to see.
+/// Takes and releases locks forever, so that the metrics have data.
 async fn work(proxy: Arc<Proxy>) {
     let (mut client, key) = (proxy.connect().await, unique_key("watched"));
     loop {
@@ -73,7 +73,7 @@ async fn work(proxy: Arc<Proxy>) {
     }
 }
 
-/// Prometheus, which reads the metrics at this address all the time.
+/// Starts a Prometheus server that scrapes `address` continuously.
 async fn prometheus(folder: &Path, address: &str) -> Listening {
     let config = folder.join("prometheus.yaml");
     let text = format!(
@@ -97,7 +97,7 @@ async fn prometheus(folder: &Path, address: &str) -> Listening {
     .await
 }
 
-/// The queries of a dashboard, as Grafana sends them.
+/// Returns a dashboard's queries, with the variables substituted as Grafana would.
 fn queries(dashboard: &Json) -> Vec<String> {
     let panels = dashboard["panels"].as_array().expect("panels").iter();
     let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
@@ -114,7 +114,7 @@ async fn every_query_of_the_dashboard_has_an_answer() {
     let folder = tempfile::tempdir().expect("a folder");
     let prometheus = prometheus(folder.path(), &address).await;
     let server = format!("127.0.0.1:{}", prometheus.port());
-    // It listens before it has anything to ask.
+    // Prometheus accepts connections before it is ready for queries.
     get_until(&server, "/-/ready", |page| page.status == 200).await;
     let proxy = Arc::new(proxy);
     let worker = tokio::spawn(work(Arc::clone(&proxy)));

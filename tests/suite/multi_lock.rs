@@ -10,12 +10,12 @@ use crate::common::{
     Random, Rig, every_primary_holds, every_rig, granted, no_primary_holds, occupy, patient, reasons, resp3, start,
 };
 
-/// So many keys that nobody else uses.
+/// Returns `count` unique keys.
 fn keys(count: usize) -> Vec<String> {
     (0..count).map(|_| unique_key("several")).collect()
 }
 
-/// `verb numkeys key … rest …`
+/// Sends `verb numkeys key … rest …`.
 async fn call(client: &mut ByteClient, verb: &str, keys: &[String], rest: &[&str]) -> Value {
     let count = keys.len().to_string();
     let mut words = vec![verb, &count];
@@ -36,7 +36,7 @@ async fn several_locks_are_taken_extended_and_released_with_one_token() {
         }
         let extended = call(&mut client, "RMEXTEND", &keys, &[&lock.token, "50000"]).await.integer();
         assert!((30_001..=50_000 - 502).contains(&extended), "{extended}");
-        // One of them is lost: RMEXTEND says so, RMUNLOCK counts what was left.
+        // After one key is lost, RMEXTEND fails and RMUNLOCK counts the remaining keys.
         assert_eq!(client.call(&["RUNLOCK", &keys[3], &lock.token]).await, Value::Integer(1));
         assert_eq!(call(&mut client, "RMEXTEND", &keys, &[&lock.token, "50000"]).await, Value::NullBulk);
         assert_eq!(call(&mut client, "RMUNLOCK", &keys, &[&lock.token]).await, Value::Integer(7));
@@ -75,13 +75,13 @@ async fn rmlock_nulls_and_errors_are_those_of_rlock() {
     assert_eq!(refused, Value::Error("ERR too many keys: at most 64".to_owned()));
 }
 
-/// Trap 29: a partly won multi-key lock keeps some keys.
+/// Trap 29: a multi-key lock that is only partly acquired must not keep any of its keys.
 #[tokio::test]
 async fn trap_29_rmlock_keeps_none_when_one_is_held() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let keys = keys(5);
-        // On a quorum in the middle, and elsewhere on one primary alone.
+        // Another client holds the middle key on a bare quorum.
         for server in rig.fleet.iter().take(rig.fleet.len() / 2 + 1) {
             occupy(server, &keys[2], "somebody").await;
         }
@@ -124,7 +124,7 @@ async fn rmlock_owner_takes_over_all_or_keeps_its_locks() {
     assert_ne!(first.token, second.token);
     assert_eq!(call(&mut client, "RMUNLOCK", &keys, &[&first.token]).await, Value::Integer(0));
 
-    // A further key is somebody else's: nothing is taken over, and what was held stays held.
+    // Another client holds the additional key, so nothing is taken over and the owner keeps its locks.
     let further = unique_key("several");
     granted(&client.call(&["RLOCK", &further, "30000"]).await);
     let wanted = [&keys[..], std::slice::from_ref(&further)].concat();
@@ -156,8 +156,8 @@ async fn counts(rig: &Rig, command: &str) -> Vec<u64> {
     counts
 }
 
-/// Sixteen clients, each of which takes random sets of eight keys, through two proxies. While one holds a set, nobody else
-/// holds any key of it; nobody waits for ever; nothing is left.
+/// Sixteen clients lock random subsets of eight keys through two proxies. Checks that no key has two holders, that no
+/// client waits forever, and that no records remain.
 async fn overlapping_sets(options: &[&'static str]) {
     const CLIENTS: usize = 16;
     const ROUNDS: usize = 12;
@@ -190,7 +190,7 @@ async fn overlapping_sets(options: &[&'static str]) {
                 tokio::time::sleep(Duration::from_millis(random.bits() % 3)).await;
                 held.lock().expect("no client panics here").retain(|key| !wanted.contains(key));
                 let released = call(&mut client, "RMUNLOCK", &wanted, &[&lock.token]).await;
-                // A part that was lost on the way would be missing here.
+                // A key that was lost in the meantime would lower the count.
                 assert_eq!(released, Value::Integer(i64::try_from(wanted.len()).expect("eight at most")));
                 rounds += 1;
             }

@@ -7,14 +7,14 @@ use support::{eventually, free_port, unique_key};
 
 use crate::common::{LONGEST_TTL, PROXY, Rig, granted, on_acquire, patient, reasons, scripted, start, voters};
 
-/// A server's words, and ours for them.
+/// Pairs of a server's error message and the reason that the proxy reports for it.
 const WORDS: [(&str, &str); 18] = [
     ("OOM command not allowed when used memory > 'maxmemory'.", "out of memory"),
     ("ERR Out of memory", "out of memory"),
     ("ERR Error running script (call to f_6a): @user_script:2: -OOM command not allowed", "out of memory"),
     ("READONLY You can't write against a read only replica.", "read-only"),
     ("ERR Error running script (call to f_6a): @user_script:1: -READONLY You can't write", "read-only"),
-    // Redis 6.2 says twice where, and leaves the dash away where the command had begun.
+    // Redis 6.2 gives the script location twice, and omits the dash if the command had already started.
     (
         "ERR Error running script (call to f_6a): @user_script:2: @user_script: 2: -OOM command not allowed",
         "out of memory",
@@ -36,7 +36,7 @@ const WORDS: [(&str, &str); 18] = [
     ("ERR a\u{1b}[31mb", "ERR a?[31mb"),
 ];
 
-/// Three scripted primaries, whose every command of a lock gets this answer on two of them.
+/// Starts a proxy and three mock primaries, two of which answer every lock operation with the error `words`.
 async fn two_say(words: &str) -> ([ScriptedNode; 3], Proxy) {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
@@ -68,9 +68,9 @@ async fn noquorum_names_each_kind_of_server_error() {
     }
 }
 
-/// Redis 7 begins with an error's code, former versions and Dragonfly say first where in the script it was.
+/// Redis 7 puts the error code first. Earlier versions and Dragonfly put the script location first.
 #[tokio::test]
-async fn a_token_of_another_kind_holds_nothing_on_any_server() {
+async fn wrongtype_means_not_held_in_every_error_format() {
     const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
     for place in [
         "",
@@ -90,9 +90,9 @@ async fn a_token_of_another_kind_holds_nothing_on_any_server() {
     }
 }
 
-/// Enough have answered, and do not say the same: the text has to say that, and not only who is away.
+/// Enough primaries answered, but they disagree. The error must say so, not just name the unavailable primary.
 #[tokio::test]
-async fn noquorum_says_what_was_missing_where_enough_answered() {
+async fn noquorum_reports_disagreement_among_primaries() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
     let expected =
@@ -144,7 +144,7 @@ async fn long_noquorum_reasons_are_truncated() {
 }
 
 #[tokio::test]
-async fn sentinel_and_cluster_node_are_named_as_what_they_are() {
+async fn noquorum_identifies_sentinels_and_cluster_nodes() {
     let primary = Server::start(Kind::Redis, ServerOptions::default()).await;
     let sentinel = Sentinel::start("data", &primary, None).await;
     let bus = free_port().to_string();
@@ -184,7 +184,7 @@ async fn wrong_primary_password_is_authentication_failed() {
 }
 
 #[tokio::test]
-async fn silent_primaries_are_named_to_who_found_no_room_too() {
+async fn queued_requests_also_report_the_silent_primaries() {
     const CAPACITY: u64 = 64;
     for &kind in Kind::all() {
         let settings = [
@@ -217,7 +217,7 @@ async fn silent_primaries_are_named_to_who_found_no_room_too() {
 }
 
 #[tokio::test]
-async fn a_probe_that_is_refused_makes_no_replica_of_a_primary() {
+async fn failed_probe_does_not_mark_a_primary_as_replica() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let options = patient(nodes.iter().map(ScriptedNode::address)).set("probe_interval_ms", 100);
     let proxy = start(options.set("quorum", 3)).await;
@@ -234,7 +234,7 @@ async fn a_probe_that_is_refused_makes_no_replica_of_a_primary() {
 }
 
 #[tokio::test]
-async fn garbage_from_a_primary_ends_its_link_and_nothing_else() {
+async fn garbage_from_a_primary_only_closes_its_link() {
     for garbage in ["hello\r\n", "$-7\r\n", ":1\r\n:1\r\n", "\0\0\0\0\r\n", "%1\r\n+a\r\n"] {
         let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
         let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set("node_timeout_ms", 500)).await;
@@ -255,9 +255,9 @@ async fn garbage_from_a_primary_ends_its_link_and_nothing_else() {
     }
 }
 
-/// A proxy that stood still finds the votes in its sockets, and counts them although their time is over.
+/// A proxy that resumes after a pause counts the votes waiting in its sockets, although their timeout has passed.
 #[tokio::test]
-async fn votes_that_lay_in_a_suspended_proxys_sockets_count() {
+async fn votes_received_while_the_proxy_is_paused_count() {
     let timeout = Duration::from_secs(3);
     let rig = Rig::shared_relayed(Kind::any(), 3, &[("node_timeout_ms", 3_000)]).await;
     for relay in &rig.relays {

@@ -9,7 +9,7 @@ use support::{
 
 use crate::common::{Lock, Rig, SharedRig, granted, no_primary_holds, patient, relays, start};
 
-/// The primaries that hold this token; a quorum, or it panics.
+/// Returns the primaries that store `token`. Panics unless they are a quorum.
 async fn bearers<'a>(fleet: &'a Fleet, key: &str, token: &str) -> Vec<&'a Server> {
     let mut bearers = Vec::new();
     for server in fleet.iter() {
@@ -21,19 +21,19 @@ async fn bearers<'a>(fleet: &'a Fleet, key: &str, token: &str) -> Vec<&'a Server
     bearers
 }
 
-/// A client asks through the one proxy, is granted, and loses its connection before it reads so. It asks again through
-/// the other proxy while the clean-up of the first is still under way.
+/// A client's lock is granted through one proxy, but the client loses its connection before it reads the reply. It
+/// retries through another proxy while the first proxy's withdrawals are still in flight.
 #[tokio::test]
 async fn owner_retries_through_another_proxy_at_once() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
         let (to_first, to_second) = (relays(fleet), relays(fleet));
-        // The first proxy waits for answers that come late, and keeps its links for as long as they do.
+        // With its long timeouts, the first proxy waits for delayed replies and keeps its links open.
         let first = start(patient(to_first.iter().map(Relay::address))).await;
         let second = start(patient(to_second.iter().map(Relay::address))).await;
         let key = unique_key("retry");
 
-        // The SETs arrive and their answers do not.
+        // Deliver the SETs, but hold back their replies.
         for relay in &to_first {
             relay.set(Direction::ToClient, Fault::Hold);
         }
@@ -41,7 +41,7 @@ async fn owner_retries_through_another_proxy_at_once() {
         client.send(&["RLOCK", &key, "30000", "OWNER", "me"]).await;
         eventually(async || fleet.holding(&key).await == 3, "the first try to have set its records").await;
         let former = fleet.get(&key).await.into_iter().flatten().next().expect("a record");
-        // From here on what the first proxy sends is delayed: its withdrawals, which follow as soon as the client has gone.
+        // Now hold back what the first proxy sends: the withdrawals that follow as soon as the client is gone.
         for relay in &to_first {
             relay.set(Direction::ToServer, Fault::Hold);
         }
@@ -59,7 +59,7 @@ async fn owner_retries_through_another_proxy_at_once() {
         assert_eq!(second.counter("rlock_taken_over").await, 1);
         assert_eq!(Lock::of(&others.call(&["RLOCK", &key, "30000", "OWNER", "other"]).await), None);
 
-        // The withdrawals of the first try arrive, and find nothing of theirs.
+        // The first attempt's withdrawals arrive, and no longer match any record.
         for relay in &to_first {
             relay.heal();
         }
@@ -76,7 +76,7 @@ async fn owner_retries_through_another_proxy_at_once() {
 }
 
 #[tokio::test]
-async fn take_over_invalidates_the_former_token() {
+async fn take_over_invalidates_the_previous_token() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
         let key = unique_key("again");
@@ -95,7 +95,7 @@ async fn take_over_invalidates_the_former_token() {
 }
 
 #[tokio::test]
-async fn a_take_over_keeps_the_longer_of_both_lives() {
+async fn take_over_keeps_the_longer_ttl() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
         for (former, asked, left) in [("50000", "1000", 40_000..=50_000), ("2000", "50000", 40_000..=50_000)] {
@@ -107,7 +107,7 @@ async fn a_take_over_keeps_the_longer_of_both_lives() {
                 let pttl = server.pttl(&key).await;
                 assert!(left.contains(&pttl), "{former} taken over for {asked}: {pttl}");
             }
-            // What is promised is what was asked for.
+            // The reported validity is still based on the requested ttl.
             let asked: i64 = asked.parse().expect("a number");
             assert!((1..=asked).contains(&lock.validity), "{lock:?}");
             assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
@@ -125,7 +125,7 @@ async fn different_owners_and_no_owner_exclude_each_other() {
         let ask = |options: &[&str]| [&["RLOCK", key.as_str(), "30000"], options].concat().join("\u{1}");
         let words = |line: &str| line.split('\u{1}').map(str::to_owned).collect::<Vec<_>>();
         let lock = granted(&client.call(&words(&ask(holder))).await);
-        // A lock without an owner is nobody's to take over.
+        // A lock without an owner cannot be taken over.
         for other in holders.into_iter().filter(|&other| other != holder || holder.is_empty()) {
             assert_eq!(Lock::of(&client.call(&words(&ask(other))).await), None, "{holder:?} holds, {other:?} asks");
         }
@@ -134,7 +134,7 @@ async fn different_owners_and_no_owner_exclude_each_other() {
 }
 
 #[tokio::test]
-async fn owners_whose_names_begin_like_each_other_are_different_ones() {
+async fn owners_with_a_common_prefix_are_distinct() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let hex = "0123456789abcdef0123456789abcdef01234567";
     let (with_colon, with_token) = (format!("a:{hex}"), format!("a:{hex}:"));
@@ -153,10 +153,9 @@ async fn owners_whose_names_begin_like_each_other_are_different_ones() {
     }
 }
 
-/// A record that looks like the owner's and was not made by this proxy: only the form counts, since another proxy may
-/// have.
+/// Only the format of a record decides whether it is the owner's, because another proxy may have written it.
 #[tokio::test]
-async fn only_a_record_of_the_owners_own_form_is_taken_over() {
+async fn only_records_in_the_owners_format_are_taken_over() {
     let SharedRig { fleet, proxy, .. } = Rig::shared(Kind::any(), 3).await;
     let hex = "0123456789abcdef0123456789abcdef01234567";
     for (value, own) in [
@@ -178,8 +177,8 @@ async fn only_a_record_of_the_owners_own_form_is_taken_over() {
     }
 }
 
-/// The client's stream ends while the proxy learns that the record is the owner's own: taking it over now would take
-/// the lock from the owner's next grant, for a reply that nobody reads.
+/// The client half-closes its connection while the proxy is finding out that the record belongs to the same owner. A
+/// take-over at that point could steal the lock from the owner's next grant, for a reply that is never read.
 #[tokio::test]
 async fn no_take_over_after_the_clients_stream_has_ended() {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
@@ -199,9 +198,9 @@ async fn no_take_over_after_the_clients_stream_has_ended() {
         if leaves {
             client.shutdown_write().await;
         }
-        // What it had sent is tried once and answered.
+        // A command that was already sent is attempted once and answered.
         let reply = client.read_reply().await;
-        // EVALSHA digest 1 key found new ttl; a withdrawal has two words less.
+        // A take-over is `EVALSHA digest 1 key found new ttl`. A withdrawal has two arguments fewer.
         let is_signing = |command: &Recorded| command.argument(3) == key && command.arguments.len() == 7;
         let signings: usize =
             nodes.iter().map(|node| node.commands_named("EVALSHA").iter().filter(|c| is_signing(c)).count()).sum();
@@ -210,17 +209,17 @@ async fn no_take_over_after_the_clients_stream_has_ended() {
             assert_eq!(signings, 0);
             client.expect_eof().await;
         } else {
-            // Asked for a take-over, the nodes do not know how; that they were asked is what counts.
+            // The mocks do not implement the take-over script. It only matters that it was sent.
             assert!(signings > 0, "{reply:?}");
         }
         assert!(nodes.iter().all(|node| node.get(key).as_deref() == Some(own)));
     }
 }
 
-/// Primaries have forgotten the script that takes records over, and their word of it comes when the attempt is long over. Whoever
-/// asks again then takes the lock from the owner's former token, for nobody.
+/// The primaries have lost the take-over script, and their NOSCRIPT replies arrive long after the attempt has failed.
+/// Resending the script then would invalidate the owner's previous token without granting the lock to any client.
 #[tokio::test]
-async fn a_take_over_is_not_repeated_for_an_attempt_that_is_over() {
+async fn take_over_is_not_resent_after_the_attempt_has_failed() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("node_timeout_ms", 500)]).await;
         let forgotten = async || {
@@ -240,11 +239,11 @@ async fn a_take_over_is_not_repeated_for_an_attempt_that_is_over() {
                 assert_eq!(server.command(&["SCRIPT", "FLUSH"]).await, Value::ok());
             }
             let before = forgotten().await;
-            // The answers are under way when they are stopped.
+            // Delay the replies, so that they are still in flight when the relays start to hold them.
             let late = Fault::latency(Duration::from_millis(200));
             rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, late));
             client.send(&rlock).await;
-            // It goes to a quorum.
+            // The take-over is sent only to a quorum.
             let refused = async || forgotten().await.iter().zip(&before).filter(|(now, before)| now != before).count();
             eventually(async || refused().await >= 2, "a quorum to miss the script").await;
             rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
@@ -258,7 +257,7 @@ async fn a_take_over_is_not_repeated_for_an_attempt_that_is_over() {
             assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
             true
         };
-        // A machine that is busy lets an answer pass now and then.
+        // Retry, because on a busy machine a reply sometimes gets through before it is held.
         eventually(is_given_up, "an attempt to be given up behind its take-over").await;
     }
 }

@@ -1,4 +1,5 @@
-//! PERMITS: a lock with room for several holders, over a quorum: never more than that, and refused only when there is no room.
+//! PERMITS: a lock with room for several holders, over a quorum: never more than that, and refused only when there is
+//! no room.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use tokio::task::JoinSet;
 
 use crate::common::{LONGEST_TTL, Rig, SESSION_TTL, every_rig, granted, patient, relays, resp3, start};
 
-/// The key of a permit's record.
+/// Returns the key of a permit's record.
 fn record(key: &str, number: usize) -> String {
     format!("redlock-proxy:permit:{number}:{key}")
 }
 
-/// The number behind a permit's token.
+/// Returns the permit number at the end of a token.
 fn number(token: &str) -> usize {
     token.rsplit_once('.').and_then(|(_, number)| number.parse().ok()).unwrap_or_else(|| panic!("no permit: {token}"))
 }
@@ -36,7 +37,7 @@ async fn permits_are_granted_until_none_is_free() {
 
         let first = held.remove(0);
         assert!(matches!(client.call(&["REXTEND", &key, &first.token, LONGEST_TTL]).await, Value::Integer(1..)));
-        // In one pipeline: the release makes room for what follows it.
+        // In one pipeline, the release frees a permit for the next command.
         client.send(&["RUNLOCK", &key, &first.token]).await;
         client.send(&rlock).await;
         assert_eq!(client.read_reply().await, Value::Integer(1));
@@ -68,7 +69,7 @@ async fn clients_of_two_proxies_never_hold_more_than_permitted() {
                 holders.fetch_sub(1, Ordering::SeqCst);
                 turns.fetch_add(1, Ordering::SeqCst);
                 let released = client.call(&["RUNLOCK", &key, &lock.token]).await;
-                // One of the two primaries that had granted it may be the one that died.
+                // The killed primary may be one of the two that granted the lock.
                 assert!(released == Value::Integer(1) || released.is_error_with("NOQUORUM"), "{released:?}");
             }
         });
@@ -80,7 +81,7 @@ async fn clients_of_two_proxies_never_hold_more_than_permitted() {
 }
 
 #[tokio::test]
-async fn owner_that_asks_again_gets_its_own_permit() {
+async fn owner_retry_gets_the_same_permit() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = rig.proxy.connect().await;
     let rlock = ["RLOCK", &key, LONGEST_TTL, "PERMITS", "9", "OWNER", "worker 7"];
@@ -92,10 +93,10 @@ async fn owner_that_asks_again_gets_its_own_permit() {
     assert_eq!(client.call(&["RUNLOCK", &key, &second.token]).await, Value::Integer(1));
 }
 
-/// A client gives up a try that is still under way, and asks again through another proxy. Each of the two would find a permit
-/// free, while others come and go.
+/// A client abandons an attempt that is still in flight, and retries through another proxy. Each attempt on its own
+/// would find a free permit, while another client keeps taking and releasing one.
 #[tokio::test]
-async fn owner_that_asks_twice_at_once_holds_one_permit() {
+async fn concurrent_requests_of_one_owner_hold_one_permit() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
         let ways = [relays(fleet), relays(fleet)];
@@ -130,7 +131,7 @@ async fn owner_that_asks_twice_at_once_holds_one_permit() {
                     held += usize::from(records.iter().flatten().filter(|value| value.starts_with("me:")).count() > 1);
                 }
                 assert_eq!(held, 1, "{kind}, round {round}: {tokens:?}");
-                // The later of the two has it.
+                // Only the later of the two grants is still valid.
                 let mut released = 0;
                 for token in &tokens {
                     released += first.call(&["RUNLOCK", &key, token]).await.integer();
@@ -161,7 +162,7 @@ async fn session_permit_is_renewed_and_its_loss_names_lock_and_token() {
 }
 
 #[tokio::test]
-async fn permits_of_a_lock_and_the_lock_itself_are_apart() {
+async fn permits_and_the_plain_lock_are_independent() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = rig.proxy.connect().await;
     let plain = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
@@ -172,7 +173,7 @@ async fn permits_of_a_lock_and_the_lock_itself_are_apart() {
 }
 
 #[tokio::test]
-async fn a_thousand_permits_are_as_many_locks() {
+async fn lock_with_1024_permits_grants_distinct_ones() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = rig.proxy.connect().await;
     let rlock = ["RLOCK", &key, LONGEST_TTL, "PERMITS", "1024"];

@@ -23,7 +23,7 @@ impl Configured {
         Self { proxy, folder }
     }
 
-    /// Writes another file, sends SIGHUP, and waits for the log to say this.
+    /// Replaces the file's contents, sends SIGHUP, and waits until the log contains `said`. Returns the new log output.
     async fn reload(&self, text: &str, said: &str) -> String {
         fs::write(self.folder.path().join("redlock.yaml"), text).expect("written");
         let before = self.proxy.log().len();
@@ -62,7 +62,7 @@ async fn sighup_changes_limits_and_log_while_locks_are_held() {
 }
 
 #[tokio::test]
-async fn a_wrong_configuration_is_refused_whole() {
+async fn invalid_configuration_is_rejected_entirely() {
     let fleet = shared(Kind::any(), 3).await;
     let configured = Configured::start("limits: {key_bytes: 50}\n", patient(fleet.addresses())).await;
     let said = configured.reload("limits: {key_bytes: 10}\nattempts: many\n", "stays in force").await;
@@ -91,7 +91,8 @@ async fn passwords_change_for_clients_and_primaries() {
     operator.call(&["CONFIG", "SET", "requirepass", "second"]).await;
     let said = configured.reload(&text("second"), READ).await;
     assert!(said.contains("primaries, auth.password") && !said.contains("second"), "{said}");
-    // The connections that there are go on; those that come next say the new one.
+    // Existing client connections stay authenticated. New connections, to the proxy and to the primary, use the new
+    // password.
     operator.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
     let mut client = support::ByteClient::connect(configured.proxy.address()).await;
     assert!(client.call(&["AUTH", "first"]).await.is_error_with("WRONGPASS"));
@@ -101,7 +102,7 @@ async fn passwords_change_for_clients_and_primaries() {
 }
 
 #[tokio::test]
-async fn the_service_manager_hears_when_clients_are_served() {
+async fn service_manager_is_notified_of_state_changes() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("notify");
     let manager = UnixDatagram::bind(&path).expect("a socket");
@@ -124,7 +125,7 @@ async fn the_service_manager_hears_when_clients_are_served() {
 }
 
 #[tokio::test]
-async fn a_password_is_changed_by_way_of_a_second_one() {
+async fn second_password_allows_password_rotation() {
     let options = patient(shared(Kind::any(), 3).await.addresses()).known_password("old");
     let configured = Configured::start("auth: {password: old}\n", options).await;
     for (auth, taken) in

@@ -6,24 +6,24 @@ use support::{Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key}
 
 use crate::common::{LONGEST_TTL, PROXY, ended, granted, patient, start};
 
-/// Without these locks work, and the log tells of what does not.
+/// Without these permissions, locks work and the log reports that notices do not.
 const FOR_NOTICES: [&str; 2] = ["publish", "subscribe"];
 
-/// Without these locks are taken and released, and REXTEND's error names them.
+/// Without these permissions, RLOCK and RUNLOCK work, and REXTEND fails with an error that names the missing one.
 const FOR_EXTENDING: [&str; 2] = ["pttl", "pexpire"];
 
-/// Without this everything works, and the log says what takes more commands.
+/// Without this permission everything works, and the log reports that lookups need more commands.
 const FOR_LOOKING: &str = "mget";
 
-/// Without these locks work, and shared ones do not: the error names them.
+/// Without these permissions, exclusive locks work, and shared locks fail with an error that names the missing one.
 const FOR_SHARING: [&str; 6] = ["zadd", "zcount", "zrange", "zrem", "zremrangebyscore", "zscore"];
 
-/// What the manual has an operator allow the proxy's user on a primary: the words behind its name.
+/// Returns the ACL rules that the manual gives for the proxy's user on a primary.
 fn documented() -> Vec<String> {
     documented_between("ACL SETUSER redlock ", "\n> done")
 }
 
-/// The same for its user on the upstream.
+/// Returns the ACL rules that the manual gives for the proxy's user on the upstream.
 fn documented_upstream() -> Vec<String> {
     documented_between("ACL SETUSER app ", "\nOK")
 }
@@ -68,7 +68,7 @@ async fn the_documented_rights_are_enough() {
     }
 }
 
-/// The token of a grant with a fencing number.
+/// Returns the token of a grant, and asserts that the grant has a fencing number.
 #[track_caller]
 fn granted_with_number(reply: &Value) -> String {
     assert_eq!(reply.items().len(), 3, "{reply:?}");
@@ -130,7 +130,7 @@ async fn a_right_that_is_missing_is_named() {
     }
 }
 
-/// Whether something about a shared lock does not work, and the error names the right.
+/// Returns whether a shared-lock command fails with an error that contains `named`, or RINSPECT misses the holder.
 async fn shares_nothing(proxy: &Proxy, named: &str) -> bool {
     let key = unique_key("rights");
     let is_named = |reply: &Value| matches!(reply, Value::Error(text) if text.contains(named));
@@ -156,27 +156,28 @@ async fn an_upstream_user_without_echo_can_lock() {
     let lock = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
     assert_eq!(client.call(&["SET", "data", "1"]).await, Value::ok());
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
-    // Behind this no reply can be counted, and only a barrier tells that all has been run.
+    // After SUBSCRIBE the proxy cannot count replies, and needs a barrier to know that all earlier commands have run.
     assert!(client.call(&["SUBSCRIBE", "channel"]).await.is_error_with("NOPERM"));
     granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
     assert_eq!(client.call(&["GET", "data"]).await, Value::bulk("1"));
 }
 
-/// A proxy in front of one of two upstream servers, whose user has these rights; the other is not there.
+/// Starts a proxy with two upstream addresses: `upstream`, whose user gets `rights`, and an unreachable one.
 async fn proxy_of_upstream(upstream: &Server, rights: &[String]) -> Proxy {
     let primaries = support::shared(upstream.kind(), 3).await;
     let servers = format!("{},redis://app:secret@127.0.0.1:1", allow(upstream, "app", rights).await);
     Proxy::start(PROXY, patient(primaries.addresses()).set("upstream", servers).set("upstream_down", "error")).await
 }
 
-/// The rest of what is documented when this word is left out.
+/// Returns `rights` without `word`, which must occur exactly once.
 fn without(rights: &[String], word: &str) -> Vec<String> {
     let others: Vec<String> = rights.iter().filter(|right| *right != word).cloned().collect();
     assert_eq!(others.len() + 1, rights.len(), "{rights:?}");
     others
 }
 
-/// A client waits for a list when the proxy is told to end: what the log says of it then.
+/// Shuts a proxy down while a client is blocked in BLPOP. Returns the proxy and whether the client received a null
+/// reply.
 async fn end_while_a_client_blocks(upstream: &Server, rights: &[String]) -> (Proxy, bool) {
     let proxy = proxy_of_upstream(upstream, rights).await;
     proxy.wait_ready().await;
@@ -192,7 +193,7 @@ async fn end_while_a_client_blocks(upstream: &Server, rights: &[String]) -> (Pro
 }
 
 #[tokio::test]
-async fn the_documented_rights_on_the_upstream_are_enough_and_each_is_named() {
+async fn upstream_rights_suffice_and_a_missing_one_is_named() {
     for &kind in Kind::all() {
         let (upstream, rights) = (Server::start(kind, ServerOptions::default()).await, documented_upstream());
         let (proxy, has_reply) = end_while_a_client_blocks(&upstream, &rights).await;

@@ -21,17 +21,17 @@ use tokio::process::{Child, Command};
 
 use crate::common::{PROXY, Rig, SharedRig, patient, start};
 
-/// The proxy that most tests share.
+/// Returns the rig that most tests share.
 async fn rig() -> &'static SharedRig {
     Rig::shared(Kind::all()[0], 3).await
 }
 
-/// A second host: another proxy before the same primaries.
+/// Starts a second proxy in front of the same primaries, to imitate another host.
 async fn another_proxy(rig: &SharedRig) -> Proxy {
     start(patient(rig.fleet.addresses())).await
 }
 
-/// `redlock-proxy run` with these words, through this proxy. Killed when it is dropped.
+/// Builds a `redlock-proxy run` command with the arguments `words` that uses `proxy`. The child is killed on drop.
 fn run(proxy: &str, words: &[&str]) -> Command {
     let mut command = Command::new(PROXY);
     command.arg("run").args(words).env_clear().env("PATH", std::env::var_os("PATH").expect("there is one"));
@@ -40,7 +40,7 @@ fn run(proxy: &str, words: &[&str]) -> Command {
     command
 }
 
-/// How it ended, and what it said.
+/// Exit status and output of a finished process.
 #[derive(Debug, PartialEq, Eq)]
 struct Ended {
     status: Option<i32>,

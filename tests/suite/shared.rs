@@ -19,7 +19,7 @@ async fn release(client: &mut ByteClient, key: &str, lock: &Lock) {
     assert_eq!(client.call(&["RUNLOCK", key, &lock.token]).await, Value::Integer(1));
 }
 
-/// Waits until so many hold the lock on every primary.
+/// Waits until the lock has `count` holders on every primary.
 async fn shared_by(fleet: &Fleet, key: &str, count: i64) {
     let all = async || {
         for server in fleet.iter() {
@@ -51,7 +51,7 @@ async fn readers_share_a_lock_and_keep_a_writer_out() {
         assert!(client.call(&["REXTEND", &key, &first.token, LONGEST_TTL]).await.is_null());
         assert_eq!(client.call(&["RUNLOCK", &key, &first.token]).await, Value::Integer(0));
         assert!(client.call(&exclusive).await.is_null(), "one is left");
-        // In one pipeline: the last reader makes room for the writer, and the writer for the next reader.
+        // In one pipeline: releasing the last reader admits the writer, which then excludes the next reader.
         client.send(&["RUNLOCK", &key, &second.token]).await;
         client.send(&exclusive).await;
         client.send(&["RLOCK", &key, LONGEST_TTL, "SHARED"]).await;
@@ -66,11 +66,11 @@ async fn readers_share_a_lock_and_keep_a_writer_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_writer_is_beside_a_reader_of_another_proxy() {
+async fn writer_excludes_readers_of_another_proxy() {
     for &kind in Kind::all() {
         let mut rig = Rig::direct(kind, 3, &[]).await;
         let other = start(patient(rig.fleet.addresses())).await;
-        // Readers count up, a writer goes far below.
+        // In `inside`, each reader adds 1 and a writer subtracts 1,000.
         let (inside, turns) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicUsize::new(0)));
         let (key, together) = (unique_key("shared"), Arc::new(AtomicUsize::new(0)));
         let mut clients = JoinSet::new();
@@ -91,7 +91,7 @@ async fn no_writer_is_beside_a_reader_of_another_proxy() {
                     inside.fetch_sub(weight, Ordering::SeqCst);
                     turns.fetch_add(1, Ordering::SeqCst);
                     let released = client.call(&["RUNLOCK", &key, &lock.token]).await;
-                    // One of the two primaries that had granted it may be the one that died.
+                    // The killed primary may be one of the two that granted the lock.
                     assert!(released == Value::Integer(1) || released.is_error_with("NOQUORUM"), "{released:?}");
                 }
             });
@@ -114,7 +114,7 @@ async fn a_lock_ends_with_its_last_reader() {
         share(&mut client, &key, "3000").await;
         shared_by(rig.fleet, &key, 2).await;
         release(&mut client, &key, &long).await;
-        // Nobody gives the other one back, and the long one does not outlive its release.
+        // The short lock is left to expire. The long one's ttl must not keep the key alive after its release.
         let lock = take_at_last(&mut client, &key).await;
         release(&mut client, &key, &lock).await;
     }
@@ -125,7 +125,7 @@ async fn take_at_last(client: &mut ByteClient, key: &str) -> Lock {
 }
 
 #[tokio::test]
-async fn a_reader_that_has_ended_is_not_brought_back_by_others() {
+async fn expired_reader_is_not_revived_by_other_readers() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("shared"));
     let mut client = rig.proxy.connect().await;
     let short = share(&mut client, &key, "500").await;
@@ -194,7 +194,7 @@ async fn several_locks_are_shared_as_one() {
 }
 
 #[tokio::test]
-async fn a_shared_session_lock_is_renewed_and_its_loss_told() {
+async fn shared_session_lock_is_renewed_and_its_loss_reported() {
     for &kind in Kind::all() {
         let (rig, key) = (Rig::shared(kind, 3).await, unique_key("shared"));
         let (mut client, mut other) = (resp3(&rig.proxy).await, rig.proxy.connect().await);
@@ -211,7 +211,7 @@ async fn a_shared_session_lock_is_renewed_and_its_loss_told() {
 }
 
 #[tokio::test]
-async fn scripts_that_a_primary_has_forgotten_are_sent_again() {
+async fn scripts_are_resent_after_script_flush() {
     for &kind in Kind::all() {
         let (rig, key) = (Rig::direct(kind, 3, &[]).await, unique_key("shared"));
         let mut client = rig.proxy.connect().await;
@@ -232,13 +232,13 @@ async fn scripts_that_a_primary_has_forgotten_are_sent_again() {
     }
 }
 
-/// The script that takes a shared lock is sent again where it is missing, but not behind the release of that lock.
+/// The script that takes a shared lock is resent after NOSCRIPT, but not once that lock's release has been sent.
 #[tokio::test]
-async fn a_forgotten_script_brings_no_reader_back() {
+async fn resent_script_does_not_revive_a_released_reader() {
     let (rig, key) = (Rig::relayed(Kind::any(), 3, &[]).await, unique_key("shared"));
     let (mut client, late) = (rig.proxy.connect().await, &rig.fleet[2]);
     assert_eq!(late.command(&["SCRIPT", "FLUSH"]).await, Value::ok());
-    // It gets the script for releases again, and not that for taking.
+    // Make the primary reload the release script, but not the acquire script.
     let unknown = format!("{}.shared", "0".repeat(40));
     assert_eq!(client.call(&["RUNLOCK", &key, &unknown]).await, Value::Integer(0));
     rig.settled().await;
@@ -250,9 +250,9 @@ async fn a_forgotten_script_brings_no_reader_back() {
     assert_eq!(rig.fleet.holding(&key).await, 0);
 }
 
-/// While a fleet is upgraded, one of its proxies may be of the former version: a lock that is shared is held to it, and no error.
+/// During a rolling upgrade, a proxy of the previous version must see a shared lock as held, not as an error.
 #[tokio::test]
-async fn a_shared_lock_is_held_to_all_proxies_of_an_upgrade() {
+async fn shared_lock_is_held_for_all_proxies_in_an_upgrade() {
     for &kind in Kind::all() {
         let (rig, key) = (Rig::shared(kind, 3).await, unique_key("shared"));
         let former = Proxy::start(former(), patient(rig.fleet.addresses())).await;
@@ -278,7 +278,8 @@ async fn a_shared_lock_is_held_to_all_proxies_of_an_upgrade() {
         let writer = granted(&other.read_reply().await);
         assert!(client.call(&["RLOCK", &key, LONGEST_TTL, "SHARED"]).await.is_null());
         release(&mut other, &key, &writer).await;
-        // That the writer waits no longer reaches this proxy by a notice, which its client may overtake.
+        // This proxy learns from a notice that the writer has stopped waiting, and the client's request may arrive
+        // first.
         let reader = granted(&client.call(&["RLOCK", &key, LONGEST_TTL, "SHARED", "WAIT", "30000"]).await);
         release(&mut client, &key, &reader).await;
         no_primary_holds(rig.fleet, &beside).await;

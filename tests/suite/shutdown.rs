@@ -11,7 +11,8 @@ use crate::common::{draining, ended, granted, no_primary_holds, patient, start};
 
 const REFUSAL: &str = "ERR the proxy is shutting down";
 
-/// A proxy with links through `relays` where there are any, in front of nodes that answer SET after so long.
+/// Starts a proxy in front of `nodes`, and makes them delay their SET replies by `delay`. If `relay` is given, the
+/// third node is reached through it.
 async fn slow(delay: Duration, settings: &[(&str, u64)], relay: Option<&Relay>, nodes: &[ScriptedNode; 3]) -> Proxy {
     let mut primaries = nodes.each_ref().map(ScriptedNode::address);
     if let Some(relay) = relay {
@@ -20,7 +21,7 @@ async fn slow(delay: Duration, settings: &[(&str, u64)], relay: Option<&Relay>, 
     let options = ProxyOptions::new(primaries).set("node_timeout_ms", 10_000).set("silence_timeout_ms", 20_000);
     let options = options.set("max_ttl_ms", 600_000).set("attempts", 1);
     let proxy = start(options.set_all(settings)).await;
-    // Only now: a link that is opened tries SET out.
+    // Add the delay only after startup, because the proxy sends a SET as a check when it opens a link.
     for node in nodes {
         node.forget_commands();
         node.on("SET", Action::DelayReply(delay));
@@ -34,7 +35,7 @@ fn nodes() -> [ScriptedNode; 3] {
 }
 
 #[tokio::test]
-async fn a_round_under_way_is_answered_and_its_lock_stays() {
+async fn round_in_flight_is_answered_and_its_lock_stays() {
     let nodes = nodes();
     let proxy = slow(Duration::from_millis(500), &[], None, &nodes).await;
     let mut client = proxy.connect().await;
@@ -63,14 +64,14 @@ async fn drain_refuses_new_locks_but_extends_and_releases() {
 
         assert_eq!(client.call(&["RLOCK", &unique_key("late"), "30000"]).await, Value::error(REFUSAL));
         assert_eq!(client.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await, Value::error(REFUSAL));
-        // Mistakes keep their words.
+        // Invalid commands still get their usual error.
         let mistake = client.call(&["RLOCK", &key, "x"]).await;
         assert_eq!(mistake, Value::error("ERR value is not an integer or out of range"));
         let info = client.call(&["INFO", "redlock"]).await.text();
         assert!(info.contains("\r\nready:0\r\n"), "{info}");
         assert!(client.call(&["REXTEND", &key, &lock.token, "40000"]).await.integer() > 0);
         assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
-        // It has nothing to stay for, and finds the end before it asks again.
+        // The client holds no more locks, so its connection is closed before it sends another command.
         assert!(client.has_ended(), "{kind}");
         drop(client);
         ended(&proxy).await;
@@ -93,8 +94,8 @@ async fn a_lock_that_is_held_outlives_the_proxy() {
     assert_eq!(successor.command(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
-/// A lock was refused, and on one primary its record lies where the withdrawal could not reach it: the link was lost. The proxy
-/// ends when the link has come back and the withdrawal has been answered.
+/// A lock was refused, but one primary still has its record, because the link failed before the withdrawal was
+/// confirmed. The proxy exits only after the link has reconnected and the withdrawal has been answered.
 #[tokio::test]
 async fn pending_withdrawals_are_sent_before_shutdown() {
     let nodes = nodes();
@@ -109,7 +110,8 @@ async fn pending_withdrawals_are_sent_before_shutdown() {
     nodes[2].wait_for("SET", 1).await;
     assert!(client.read_reply().await.is_null());
     let token = nodes[2].commands_named("SET")[0].argument(2);
-    // The withdrawal comes behind it, and its answer is lost. Only when it has done its work is the record put back.
+    // The withdrawal follows the SET, and its reply is lost. Restore the record only after the withdrawal has deleted
+    // it.
     nodes[2].wait_for("EVALSHA", 1).await;
     eventually(async || nodes[2].get("job").is_none(), "the withdrawal to delete the record").await;
     relay.refuse();
@@ -157,9 +159,9 @@ async fn drain_does_not_wait_for_idle_clients() {
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
 
-/// Connected elsewhere, it may have the lock.
+/// Closing the connection lets the client reconnect to another proxy, which can grant the lock.
 #[tokio::test]
-async fn who_polls_for_a_lock_is_refused_once_and_sent_away() {
+async fn polling_client_is_refused_once_and_disconnected() {
     let kind = Kind::any();
     let (fleet, upstream) = (shared(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
     let upstream = upstream.address();
@@ -188,9 +190,9 @@ async fn who_polls_for_a_lock_is_refused_once_and_sent_away() {
     }
 }
 
-/// `timeout` signals a process and its group, and so the same process twice.
+/// `timeout` signals both a process and its group, so the process receives the signal twice.
 #[tokio::test]
-async fn one_signal_that_comes_twice_ends_nothing_at_once() {
+async fn duplicate_signal_does_not_force_an_immediate_exit() {
     for _ in 0..5 {
         let nodes = nodes();
         let proxy = slow(Duration::from_millis(300), &[], None, &nodes).await;
@@ -217,7 +219,7 @@ async fn second_signal_ends_the_proxy_at_once() {
         proxy.terminate();
         draining(&proxy).await;
         assert_eq!(proxy.exit_status(), None);
-        // The same signal a moment later may still be the first.
+        // Repeat the signal: one that closely follows the first is ignored as a duplicate.
         let ends = async || {
             second(&proxy);
             proxy.exit_status().is_some()
@@ -238,7 +240,7 @@ async fn sighup_is_logged_and_harmless() {
     proxy.wait_for_log("SIGHUP").await;
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     assert_eq!(proxy.command(&["PING"]).await, Value::simple("PONG"));
-    // Nor is it the first of two signals.
+    // SIGHUP does not count as the first of the two signals that force an exit.
     proxy.terminate();
     drop(client);
     ended(&proxy).await;

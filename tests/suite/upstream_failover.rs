@@ -15,7 +15,7 @@ async fn server() -> Server {
     Server::start(Kind::Redis, ServerOptions::default()).await
 }
 
-/// A primary and its replica.
+/// Starts a primary and its replica.
 async fn pair() -> (Server, Server) {
     let (primary, mut replica) = (server().await, server().await);
     replica.replicate(&primary).await;
@@ -30,7 +30,7 @@ async fn proxy_before(upstream: &str) -> Proxy {
     Proxy::start(PROXY, options().await.set("upstream", upstream)).await
 }
 
-/// A proxy whose upstream can be told in a file only.
+/// Starts a proxy whose `upstream` setting is written to a configuration file.
 async fn proxy_by_file(upstream: &str) -> Proxy {
     start_by_file(options().await, upstream).await
 }
@@ -47,7 +47,7 @@ async fn upstream_is(proxy: &Proxy, state: &str) {
     eventually(is, format_args!("INFO to say upstream:{state}")).await;
 }
 
-/// Whether a new client's write arrives at `server`.
+/// Returns whether a write from a new client reaches `server`.
 async fn writes_to(proxy: &Proxy, server: &Server) -> bool {
     let Ok(mut client) = ByteClient::try_connect(proxy.address()).await else { return false };
     let key = unique_key("write");
@@ -62,16 +62,16 @@ async fn failover_moves_from_the_primary_to_its_successor() {
     assert!(writes_to(&proxy, &first).await);
     let mut client = proxy.connect().await;
     assert_eq!(client.call(&["SET", "kept", "1"]).await, Value::ok());
-    // A replica has a write a moment later.
+    // Replication is asynchronous.
     eventually(async || second.exists("kept").await, "the replica to have it").await;
 
-    // As planned: the roles change, and nobody dies.
+    // A planned failover: the servers swap roles and both stay up.
     second.promote().await;
     first.replicate(&second).await;
     client.expect_closed().await;
     eventually(async || writes_to(&proxy, &second).await, "the successor to be used").await;
 
-    // And by death.
+    // A failover after a crash.
     let mut client = proxy.connect().await;
     assert_eq!(client.call(&["GET", "kept"]).await, Value::bulk("1"));
     second.kill();
@@ -97,7 +97,7 @@ async fn upstream_without_a_primary_counts_as_unavailable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_that_comes_back_as_one_takes_no_client_over() {
+async fn old_primary_that_returns_as_primary_gets_no_clients() {
     let (mut former, mut successor) = pair().await;
     let proxy = proxy_before(&format!("{},{}", former.address(), successor.address())).await;
     assert!(writes_to(&proxy, &former).await);
@@ -114,10 +114,10 @@ async fn a_former_primary_that_comes_back_as_one_takes_no_client_over() {
     assert_eq!(client.call(&["GET", "k"]).await, Value::bulk("v"));
 }
 
-/// As Sentinel leaves the former primary: alive, a replica, its clients killed. One that is back at once, before anybody has looked,
-/// finds its connection ended, not a refusal that it would take for the answer.
+/// Sentinel leaves the old primary running as a replica, and kills its clients. A client that reconnects before the
+/// proxy has noticed must have its connection closed, rather than get a READONLY error that it would treat as final.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_write_of_a_former_primary_ends_the_connection() {
+async fn readonly_from_the_old_primary_closes_the_connection() {
     let (former, mut successor) = pair().await;
     let proxy = proxy_before(&format!("{},{}", former.address(), successor.address())).await;
     assert!(writes_to(&proxy, &former).await);
@@ -132,9 +132,9 @@ async fn refused_write_of_a_former_primary_ends_the_connection() {
     eventually(async || writes_to(&proxy, &successor).await, "the successor to be used").await;
 }
 
-/// The script has any server say what Redis 6.2 and Dragonfly say as replicas.
+/// The script makes any server return the error that Redis 6.2 and Dragonfly return as replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_write_of_a_script_ends_the_connection() {
+async fn readonly_from_a_script_closes_the_connection() {
     let (primary, replica) = pair().await;
     let proxy = proxy_before(&format!("{},{}", primary.address(), replica.address())).await;
     eventually(async || writes_to(&proxy, &primary).await, "the primary to be found").await;
@@ -149,7 +149,7 @@ async fn refused_write_of_a_script_ends_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sentinels_word_is_followed_through_a_failover() {
+async fn sentinel_failover_is_followed() {
     let secret = |password: &str| ServerOptions { password: Some(password.into()), ..ServerOptions::default() };
     let mut guarded = secret("data");
     guarded.arguments = ["--masterauth", "data"].map(str::to_owned).to_vec();
@@ -158,7 +158,7 @@ async fn sentinels_word_is_followed_through_a_failover() {
     second.replicate(&first).await;
     let mut sentinel = Sentinel::start(SERVICE, &first, Some("watch")).await;
     sentinel.knows_replicas(1).await;
-    // One where nobody listens, and one whose name is none (too long for any resolver to be asked), are no hindrance.
+    // An unreachable sentinel and one with an invalid host name (too long to be sent to a resolver) must be skipped.
     let (nobody, nowhere) = ("127.0.0.1:1", format!("{}:26379", "x".repeat(64)));
     let sentinels = format!("'{nobody}', '{nowhere}', 'redis://:watch@{}'", sentinel.address());
     let proxy = proxy_by_file(&format!("{{sentinels: [{sentinels}], service: {SERVICE}, password: data}}")).await;
@@ -170,23 +170,23 @@ async fn sentinels_word_is_followed_through_a_failover() {
     client.expect_closed().await;
     eventually(async || writes_to(&proxy, &second).await, "the new primary to be used").await;
 
-    // The data do not depend on those who watch them.
+    // The upstream stays usable when the sentinel is down.
     sentinel.kill();
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(writes_to(&proxy, &second).await);
 }
 
-/// A failover lasts until every replica follows, and the former primary takes writes meanwhile.
+/// A failover lasts until every replica follows the new primary, and the old primary accepts writes in the meantime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_is_used_before_a_slow_replica_follows() {
     let (former, successor) = pair().await;
     let mut slow = server().await;
     slow.replicate(&former).await;
-    // It keeps its link, and will get no new one.
+    // This replica keeps its current replication link, but cannot establish a new one.
     for [name, value] in [["replica-priority", "0"], ["masterauth", "wrong"]] {
         assert_eq!(slow.command(&["CONFIG", "SET", name, value]).await, Value::ok());
     }
-    // Nobody makes it a replica or ends its clients, by which the proxies would notice.
+    // Stop Sentinel from demoting the old primary or killing its clients, either of which would alert the proxies.
     assert_eq!(former.command(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]).await, Value::ok());
     let mut sentinels = Vec::new();
     for _ in 0..3 {
@@ -201,7 +201,7 @@ async fn successor_is_used_before_a_slow_replica_follows() {
     let mut addresses: Vec<_> = sentinels.iter().map(Sentinel::address).collect();
     let mut proxies = Vec::new();
     for _ in 0..3 {
-        // No regular look comes in time.
+        // No periodic probe runs during the test.
         let options = options().await.set("probe_interval_ms", 60_000);
         let proxy = start_by_file(options, &format!("{{sentinels: {addresses:?}, service: {SERVICE}}}")).await;
         eventually(async || writes_to(&proxy, &former).await, "the primary to be found").await;
@@ -223,7 +223,7 @@ async fn successor_is_used_before_a_slow_replica_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_that_no_sentinel_knows_is_named_with_their_words() {
+async fn sentinel_errors_are_logged() {
     let primary = server().await;
     let sentinel = Sentinel::start(SERVICE, &primary, None).await;
     let proxy = proxy_by_file(&format!("{{sentinels: ['{}'], service: other}}", sentinel.address())).await;
@@ -237,7 +237,7 @@ async fn a_service_that_no_sentinel_knows_is_named_with_their_words() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_replica_serves_reads_and_is_called_one() {
+async fn single_replica_serves_reads_and_is_reported_as_replica() {
     let (primary, mut replica) = pair().await;
     primary.command(&["SET", "k", "v"]).await;
     eventually(async || replica.exists("k").await, "the replica to have it").await;
@@ -249,13 +249,14 @@ async fn a_single_replica_serves_reads_and_is_called_one() {
     assert!(client.call(&["SET", "k", "w"]).await.is_error_with("READONLY"));
     replica.promote().await;
     upstream_is(&proxy, "up").await;
-    // Who was refused a write connects again: its connection may lead to a server that has been replaced.
+    // A client whose write was refused must reconnect, because its connection may lead to a server that has been
+    // replaced.
     client.expect_closed().await;
     assert!(writes_to(&proxy, &replica).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_upstream_that_becomes_a_replica_is_not_called_up() {
+async fn demoted_single_upstream_is_reported_as_replica() {
     let (other, mut upstream) = (server().await, server().await);
     let proxy = proxy_before(&upstream.address()).await;
     upstream_is(&proxy, "up").await;
@@ -265,7 +266,7 @@ async fn a_single_upstream_that_becomes_a_replica_is_not_called_up() {
     upstream.command(&["CLIENT", "KILL", "TYPE", "normal"]).await;
     client.expect_closed().await;
     upstream_is(&proxy, "replica").await;
-    // Nobody is closed again and again for what connecting again does not mend.
+    // Clients are not disconnected repeatedly when reconnecting would not help.
     let mut client = proxy.connect().await;
     for _ in 0..5 {
         assert!(client.call(&["SET", "k", "v"]).await.is_error_with("READONLY"));
@@ -274,7 +275,7 @@ async fn a_single_upstream_that_becomes_a_replica_is_not_called_up() {
 }
 
 #[tokio::test]
-async fn a_variable_names_sentinels_and_where_their_servers_are_reached() {
+async fn environment_variable_sets_sentinels_and_address_map() {
     let primary = server().await;
     let (sentinel, gateway) = (Sentinel::start(SERVICE, &primary, None).await, Relay::start(primary.address()));
     let map = format!("{{'{}': '{}'}}", primary.address(), gateway.address());
@@ -285,7 +286,7 @@ async fn a_variable_names_sentinels_and_where_their_servers_are_reached() {
     assert!(!writes_to(&proxy, &primary).await, "there is no way but through the gateway");
 }
 
-/// Waits until new clients of this address reach these servers, and no other.
+/// Waits until new connections to `address` reach exactly these servers.
 async fn reads_from(address: &str, servers: &[&Server]) {
     let are_reached = async || {
         let mut ports = std::collections::HashSet::new();
@@ -301,7 +302,7 @@ async fn reads_from(address: &str, servers: &[&Server]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_go_to_replicas_that_follow_and_else_to_the_primary() {
+async fn reads_go_to_linked_replicas_or_else_the_primary() {
     for is_watched in [false, true] {
         let ((primary, mut one), mut other) = (pair().await, server().await);
         other.replicate(&primary).await;
