@@ -1,15 +1,15 @@
-//! A runtime on a thread of its own, for what must go on while a test blocks.
+//! A tokio runtime on a dedicated thread, for tasks that must keep running while a test blocks.
 //!
-//! A test may block its only thread in a child program, pause tokio's clock, or end its runtime while a relay is still
-//! in use by another. So the relay and the scripted node run beside the test, on the real clock, and are gone when
-//! their owner is dropped.
+//! A test may block its only thread on a child process, pause tokio's clock, or shut down its runtime while another
+//! runtime still uses a relay. The relay and the scripted node therefore run outside the test's runtime, on the real
+//! clock, and stop when their owner is dropped.
 
 use std::thread::{self, JoinHandle};
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// A current-thread runtime on its own thread; dropping it ends every task on it and waits for that.
+/// A current-thread runtime on its own thread. Dropping it cancels all its tasks and joins the thread.
 #[derive(Debug)]
 pub(crate) struct Background {
     handle: Handle,
@@ -23,14 +23,14 @@ impl Background {
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
-            // Either way, sent or dropped, it is the end.
+            // Stop whether the sender sends or is dropped.
             let _ = runtime.block_on(stopped);
         };
         let thread = thread::Builder::new().name(name.into()).spawn(run).expect("a thread can be started");
         Self { handle, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// Where to spawn.
+    /// Returns the handle for spawning tasks on this runtime.
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -40,7 +40,7 @@ impl Drop for Background {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic over there has been printed; a second one in a destructor would abort.
+            // A panic on that thread has already been printed, and a second panic in a destructor would abort.
             let _ = thread.join();
         }
     }

@@ -1,4 +1,4 @@
-//! Certificates as tests need them: by an authority of their own, right ones and wrong ones.
+//! Valid and invalid TLS certificates for tests, issued by a throwaway certificate authority.
 
 use std::fs;
 use std::path::Path;
@@ -6,35 +6,35 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
 use tempfile::TempDir;
 
-/// A certificate authority, with the folder in which everything is that it has made.
+/// A certificate authority, and the temporary directory that holds the files it has issued.
 #[derive(Debug)]
 pub struct Authority {
     folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// The files of a certificate and its key.
+/// The paths of a certificate and its private key.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// The certificate.
+    /// Path of the PEM certificate.
     pub cert_file: String,
-    /// Its key.
+    /// Path of the PEM private key.
     pub key_file: String,
 }
 
 impl Authority {
-    /// An authority that nobody knows yet.
+    /// Creates an authority with a fresh key and a self-signed certificate.
     pub fn new() -> Self {
         Self::named("An authority of tests")
     }
 
-    /// The same with this name.
+    /// Creates an authority with the given common name.
     pub fn named(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        // redis-py checks as strictly as OpenSSL can.
+        // redis-py enables OpenSSL's strict verification, which requires this extension.
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate().expect("a key can be made");
         let certificate = params.self_signed(&key).expect("the parameters are right");
@@ -43,22 +43,23 @@ impl Authority {
         Self { folder, issuer: Issuer::new(params, key) }
     }
 
-    /// The folder.
+    /// Returns the directory that holds the certificates and keys.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Its own certificate.
+    /// Returns the path of the authority's own certificate.
     pub fn ca_file(&self) -> String {
         self.file("ca.pem")
     }
 
-    /// A certificate for these names (or IP addresses), in files called `file`. Made again, it takes the place of the former.
+    /// Issues a certificate for the given host names or IP addresses, and writes it to `{file}.pem` and `{file}.key`,
+    /// replacing any previous files.
     pub fn issue(&self, file: &str, names: &[&str]) -> Identity {
         self.issue_until(file, names, 2100)
     }
 
-    /// One that was valid until that year began.
+    /// Like `issue`, but the certificate expires on 1 January of `year`.
     pub fn issue_until(&self, file: &str, names: &[&str], year: i32) -> Identity {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).expect("these are names");

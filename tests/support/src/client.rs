@@ -1,9 +1,8 @@
-//! A client that sends exactly the given bytes.
+//! A raw TCP client that sends exactly the given bytes.
 //!
-//! What a proxy promises, it promises in bytes: pipelines cut in the middle of an argument, a half-closed connection
-//! whose replies still come, a reset, a reply that must *not* come yet. Libraries hide all of that. Every wait ends
-//! after [`PATIENCE`] with a panic that shows what had been read, so that a test never hangs and never needs a time-out
-//! of its own.
+//! The proxy's guarantees are at the byte level: pipelines split in the middle of an argument, replies on a half-closed
+//! connection, resets, replies that must *not* arrive yet. Client libraries hide all of that. Every wait panics after
+//! [`PATIENCE`] and shows the bytes read so far, so a test never hangs and needs no timeout of its own.
 
 use std::fmt;
 use std::io;
@@ -18,10 +17,10 @@ use tokio::time::timeout;
 use crate::resp::{Value, encode_command, parse};
 use crate::waiting::PATIENCE;
 
-/// One connection.
+/// A TCP connection with byte-level control over what is sent and received.
 pub struct ByteClient {
     stream: TcpStream,
-    /// Read and not yet taken.
+    /// Bytes received but not yet consumed.
     buffer: Vec<u8>,
 }
 
@@ -45,7 +44,7 @@ impl ByteClient {
         self.try_send_raw(bytes).await.expect("the peer takes what is sent");
     }
 
-    /// Sends these bytes, or says why it could not: for a peer that may have closed.
+    /// Like `send_raw`, but returns write errors. Use it when the peer may have closed the connection.
     pub async fn try_send_raw(&mut self, bytes: impl AsRef<[u8]>) -> io::Result<()> {
         let writing = self.stream.write_all(bytes.as_ref());
         timeout(PATIENCE, writing).await.unwrap_or_else(|_| panic!("the peer has not read for {PATIENCE:?}"))
@@ -62,7 +61,7 @@ impl ByteClient {
         self.read_reply().await
     }
 
-    /// The next reply; panics when the connection ends first.
+    /// Reads the next reply; panics if the connection ends first.
     pub async fn read_reply(&mut self) -> Value {
         match self.try_read_reply().await {
             Ok(value) => value,
@@ -70,7 +69,7 @@ impl ByteClient {
         }
     }
 
-    /// The next `count` replies.
+    /// Reads the next `count` replies.
     pub async fn read_replies(&mut self, count: usize) -> Vec<Value> {
         let mut replies = Vec::with_capacity(count);
         while replies.len() < count {
@@ -79,7 +78,8 @@ impl ByteClient {
         replies
     }
 
-    /// The next reply, or how the connection ended: `UnexpectedEof` for an orderly end, `ConnectionReset` for a reset.
+    /// Reads the next reply. Fails with `UnexpectedEof` if the peer closes the connection, or `ConnectionReset` if it
+    /// resets it.
     pub async fn try_read_reply(&mut self) -> io::Result<Value> {
         loop {
             match parse(&self.buffer) {
@@ -93,7 +93,7 @@ impl ByteClient {
         }
     }
 
-    /// The next `count` bytes, whatever they are.
+    /// Reads the next `count` bytes without parsing them.
     pub async fn read_exact_bytes(&mut self, count: usize) -> Vec<u8> {
         while self.buffer.len() < count {
             if let Err(error) = self.fill("bytes").await {
@@ -103,14 +103,14 @@ impl ByteClient {
         self.buffer.drain(..count).collect()
     }
 
-    /// Panics unless the next bytes are these.
+    /// Panics unless the next bytes received equal `expected`.
     pub async fn expect_bytes(&mut self, expected: impl AsRef<[u8]>) {
         let expected = expected.as_ref();
         let found = self.read_exact_bytes(expected.len()).await;
         assert!(found == expected, "expected \"{}\", found \"{}\"", expected.escape_ascii(), found.escape_ascii());
     }
 
-    /// All bytes up to the orderly end of the stream; panics on a reset.
+    /// Reads all bytes until EOF; panics on a reset.
     pub async fn read_to_end(&mut self) -> Vec<u8> {
         loop {
             match self.fill("the end of the stream").await {
@@ -121,19 +121,19 @@ impl ByteClient {
         }
     }
 
-    /// Panics unless the stream ends in order, with nothing before its end.
+    /// Panics unless the next read is EOF, with no data before it.
     pub async fn expect_eof(&mut self) {
         let rest = self.read_to_end().await;
         assert!(rest.is_empty(), "expected the end of the stream, found \"{}\"", rest.escape_ascii());
     }
 
-    /// Panics unless the connection ends, by end or by reset, whatever comes before.
+    /// Waits for EOF or a reset, ignoring any data before it; panics if the connection stays open.
     pub async fn expect_closed(&mut self) {
         while self.fill("the end of the connection").await.is_ok() {}
     }
 
-    /// Whether the other side has ended the connection, as a library finds out before it sends: the system is asked,
-    /// not waited for.
+    /// Returns whether the peer has closed or reset the connection. Uses a non-blocking peek, as client libraries do
+    /// before they send.
     pub fn has_ended(&self) -> bool {
         match SockRef::from(&self.stream).peek(&mut [MaybeUninit::uninit()]) {
             Ok(count) => count == 0 && self.buffer.is_empty(),
@@ -141,23 +141,23 @@ impl ByteClient {
         }
     }
 
-    /// Whether nothing has come for `duration`: for replies that must not come yet. A quiet time proves little, so
-    /// follow it with what makes the reply come.
+    /// Returns whether nothing arrives for `duration`, to check that a reply is not sent too early. Silence alone
+    /// proves little, so the test should then trigger the reply.
     pub async fn is_quiet_for(&mut self, duration: Duration) -> bool {
         self.buffer.is_empty() && timeout(duration, self.stream.peek(&mut [0])).await.is_err()
     }
 
-    /// Ends our direction of the stream; replies are still read.
+    /// Half-closes the connection. Replies can still be read.
     pub async fn shutdown_write(&mut self) {
         self.stream.shutdown().await.expect("our direction is open");
     }
 
-    /// Closes with a reset instead of an orderly end.
+    /// Closes the connection with RST instead of FIN.
     pub fn reset(self) {
         self.stream.set_zero_linger().expect("an open socket takes the option");
     }
 
-    /// Our own address, as the peer names it.
+    /// Returns the local address, which the peer sees as its remote address.
     pub fn local_address(&self) -> String {
         self.stream.local_addr().expect("a connected socket has an address").to_string()
     }
@@ -175,7 +175,7 @@ impl ByteClient {
     }
 }
 
-/// Either end of a connection can be spoken byte by byte.
+/// Wraps either end of a connection, so a test can also play the server.
 impl From<TcpStream> for ByteClient {
     fn from(stream: TcpStream) -> Self {
         Self { stream, buffer: Vec::new() }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_are_read_whole_from_pieces_and_singly_from_bursts() {
+    async fn split_and_coalesced_replies_are_parsed() {
         let (mut client, mut server) = pair().await;
         server.write_all(b"*2\r\n$3\r\na").await.expect("open");
         let (reply, ()) = tokio::join!(client.read_reply(), async {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reset_is_no_orderly_end() {
+    async fn reset_is_distinguished_from_eof() {
         let (client, mut server) = pair().await;
         client.reset();
         let error = server.read_u8().await.expect_err("a reset");

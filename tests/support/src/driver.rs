@@ -1,4 +1,5 @@
-//! A Redlock library's driver: a program in the library's language that takes one order a line (tests/peers/README.md).
+//! Runs the driver of a third-party Redlock library: a program in the library's language that reads one command per
+//! line (see tests/peers/README.md).
 
 use std::path::Path;
 use std::process::Stdio;
@@ -10,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::process::{Footprint, Process, command};
 
-/// A running driver that has said `ready`. Unlike the rest of this crate it says what has failed: the library's failure
-/// is no failure of the caller.
+/// A running driver that has reported `ready`. Unlike the rest of this crate it returns errors instead of panicking,
+/// because a failure of the library is not a failure of the caller.
 #[derive(Debug)]
 pub struct Driver {
     title: String,
@@ -22,8 +23,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Starts `run` with these variables; what it prints to its standard error goes to `errors`. The time it has for an
-    /// answer is also what it has for bringing its library.
+    /// Starts `run` with the given environment variables and its stderr redirected to `errors`. `patience` is the
+    /// timeout for each response, and also for startup, which includes installing the library.
     pub async fn start(
         run: &Path,
         environment: &[(String, String)],
@@ -49,19 +50,19 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Library and version, as it says.
+    /// Returns the library name and version that the driver reported.
     pub fn title(&self) -> &str {
         &self.title
     }
 
-    /// One order, one answer.
+    /// Sends one command line and returns the response line.
     pub async fn order(&mut self, order: &str) -> Result<String, String> {
         let sent = self.orders.write_all(format!("{order}\n").as_bytes()).await;
         sent.map_err(|error| format!("does not take `{order}`: {error}"))?;
         self.read().await.map_err(|error| format!("`{order}`: {error}"))
     }
 
-    /// Its resident memory, open descriptors and processor time; `None` when it has ended.
+    /// Returns the driver's resource usage, or `None` if it has exited.
     pub fn footprint(&self) -> Option<Footprint> {
         self.process.exit_status().is_none().then(|| self.process.footprint())
     }
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_order_has_its_answer() {
+    async fn each_command_gets_one_response() {
         let mut driver =
             start("echo ready lib 1.2; while read order; do echo $WORD: $order; done").await.expect("ready");
         assert_eq!(driver.title(), "lib 1.2");
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_fails_is_said() {
+    async fn driver_failures_are_returned_as_errors() {
         assert_eq!(start("exit 1").await.err().as_deref(), Some("has ended"));
         let other = start("echo hello").await.err();
         assert_eq!(other.as_deref(), Some("says \"hello\" instead of `ready NAME VERSION`"));

@@ -1,14 +1,14 @@
-//! The referee: did this history of grants ever have two holders at once?
+//! Mutual exclusion checker: finds two simultaneous holders of a lock in a history of grants.
 //!
-//! Tests write down what clients saw, and this module, which does no I/O and reads no clock, decides. It counts only
-//! what a client may be *certain* of, so that a correct proxy can never be accused: a holder's certainty begins when
-//! the reply with its validity has arrived, and it ends when the validity has run out, counted from the moment the
-//! command was **sent**, or when it begins to give the lock up, whichever is first. If even two such intervals of
-//! different grants of one key overlap, two clients acted on the same lock; unless both share it, by their tokens.
+//! Tests record what their clients observed, and this module checks the record without I/O or a clock. To rule out
+//! false positives, it counts only the interval in which a client is *certain* to hold the lock. That interval starts
+//! when the reply arrives. It ends when the validity expires, counted from when the command was **sent**, or when the
+//! client starts to release the lock, whichever is first. If the intervals of two grants of one key overlap, two
+//! clients held the lock at the same time. That is a violation unless both tokens belong to a shared lock.
 //!
-//! Times are durations since any moment that all clients of the history share. Whether fencing numbers rise from grant
-//! to grant is decided by the same certainty ([`fences`]); so is whether a primary has kept what it should not
-//! ([`ghosts`]). And locks have to be granted at all ([`progress`]).
+//! Times are durations since an arbitrary epoch common to all clients. The submodules use the same intervals to check
+//! that fencing numbers increase ([`fences`]) and that primaries keep no stale records ([`ghosts`]). Another checks
+//! that locks are granted at all ([`progress`]).
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -19,23 +19,24 @@ pub mod ghosts;
 pub mod past;
 pub mod progress;
 
-/// One grant in a history.
+/// Identifies a grant within a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GrantId(usize);
 
-/// When a command was sent, when its answer had arrived, and the validity in it.
+/// The timing of a command that granted or extended a lock, and the validity in its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Answer {
     /// Just before the command was sent.
     pub sent: Duration,
     /// When the whole reply had been read.
     pub arrived: Duration,
-    /// What it promised.
+    /// The validity reported in the reply.
     pub validity: Duration,
 }
 
 impl Answer {
-    /// From when to when its receiver is certain; empty when the reply took longer than its validity.
+    /// Returns the interval in which the client is certain to hold the lock. It is empty if the round trip took longer
+    /// than the validity.
     fn certain(self) -> (Duration, Duration) {
         (self.arrived, self.sent + self.validity)
     }
@@ -52,7 +53,7 @@ struct Grant {
 }
 
 impl Grant {
-    /// The times at which its holder is certain to hold the lock.
+    /// Returns the intervals in which the client is certain to hold the lock.
     fn certain(&self) -> impl Iterator<Item = (Duration, Duration)> {
         let until = self.given_up.unwrap_or(Duration::MAX);
         let spans = self.answers.iter().map(move |answer| {
@@ -63,7 +64,7 @@ impl Grant {
     }
 }
 
-/// What clients saw.
+/// The grants, extensions and releases that clients observed.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     grants: Vec<Grant>,
@@ -75,36 +76,36 @@ impl History {
         Self::default()
     }
 
-    /// `client` was granted `key`.
+    /// Records that `client` was granted the lock `key`.
     pub fn granted(&mut self, client: impl Into<String>, key: impl Into<String>, answer: Answer) -> GrantId {
         let (client, key) = (client.into(), key.into());
         self.grants.push(Grant { client, key, answers: vec![answer], given_up: None, fence: None, token: None });
         GrantId(self.grants.len() - 1)
     }
 
-    /// The grant was extended (or its session's renewal confirmed).
+    /// Records an extension of the grant, or a confirmed renewal of a session lock.
     pub fn extended(&mut self, grant: GrantId, answer: Answer) {
         self.grants[grant.0].answers.push(answer);
     }
 
-    /// Its holder began to give it up then: it was about to send RUNLOCK, or a take-over of its own lock, or to
-    /// disconnect a session. What the answer was does not matter.
+    /// Records that the holder started to release the grant at `at`: it was about to send RUNLOCK, take over its own
+    /// lock, or disconnect its session. The outcome does not matter.
     pub fn given_up(&mut self, grant: GrantId, at: Duration) {
         let given_up = &mut self.grants[grant.0].given_up;
         *given_up = Some(given_up.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// How many grants there are.
+    /// Returns the number of grants.
     pub fn len(&self) -> usize {
         self.grants.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the history has no grants.
     pub fn is_empty(&self) -> bool {
         self.grants.is_empty()
     }
 
-    /// The first overlap of each two grants of one key that overlap; none in a history of mutual exclusion.
+    /// Returns the first overlap of each pair of conflicting grants. The result is empty if mutual exclusion held.
     pub fn overlaps(&self) -> Vec<Overlap> {
         let mut spans: BTreeMap<&str, Vec<Span>> = BTreeMap::new();
         for (index, grant) in self.grants.iter().enumerate() {
@@ -119,12 +120,13 @@ impl History {
         overlaps
     }
 
-    /// Goes through the spans of one key in the order of their beginnings; `open` are those that have not ended yet.
+    /// Sweeps over the spans of one key, which must be sorted by start time. `open` holds the spans that have not
+    /// ended.
     fn overlaps_of(&self, key: &str, spans: &[Span], overlaps: &mut Vec<Overlap>) {
         let mut open: Vec<Span> = Vec::new();
         let mut shown = HashSet::new();
         for &span in spans {
-            // One that ends as the next begins does not overlap it.
+            // A span that ends exactly when the next one starts does not overlap it.
             open.retain(|earlier| earlier.to > span.from);
             let is_rival = |earlier: &&Span| earlier.grant != span.grant && !self.share(earlier.grant, span.grant);
             for earlier in open.iter().filter(is_rival) {
@@ -143,7 +145,7 @@ impl History {
         }
     }
 
-    /// Whether both are grants of a shared lock, which are held together.
+    /// Returns whether both grants are shared, and so may overlap.
     fn share(&self, one: GrantId, other: GrantId) -> bool {
         let is_shared =
             |grant: GrantId| self.grants[grant.0].token.as_ref().is_some_and(|token| token.ends_with(".shared"));
@@ -154,7 +156,7 @@ impl History {
         Held { grant: span.grant, client: self.grants[span.grant.0].client.clone(), from: span.from, to: span.to }
     }
 
-    /// Panics, and names both grants of each overlap, unless no two grants ever overlapped.
+    /// Panics if any two grants overlap, listing both grants of each overlap.
     #[track_caller]
     pub fn assert_exclusive(&self) {
         let overlaps = self.overlaps();
@@ -170,16 +172,16 @@ struct Span {
     grant: GrantId,
 }
 
-/// A stretch in which a grant's holder is certain to hold its lock.
+/// An interval in which a client is certain to hold a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
-    /// Which grant.
+    /// The grant that the interval belongs to.
     pub grant: GrantId,
-    /// Whose.
+    /// The client that holds the lock.
     pub client: String,
-    /// From when the holder is certain.
+    /// Start of the interval.
     pub from: Duration,
-    /// Until when.
+    /// End of the interval.
     pub to: Duration,
 }
 
@@ -189,18 +191,18 @@ impl fmt::Display for Held {
     }
 }
 
-/// Two grants of one key that were held at once.
+/// Two grants of one key that were held at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlap {
     /// The key.
     pub key: String,
-    /// The grant whose holding began first.
+    /// The interval that started first.
     pub earlier: Held,
-    /// The other.
+    /// The interval that started second.
     pub later: Held,
-    /// The beginning of the overlap.
+    /// Start of the overlap.
     pub from: Duration,
-    /// Its end.
+    /// End of the overlap.
     pub to: Duration,
 }
 
@@ -223,7 +225,7 @@ mod tests {
         Answer { sent: ms(sent), arrived: ms(arrived), validity: ms(validity) }
     }
 
-    /// Pairs of grants that overlap, with the overlap's two ends in milliseconds.
+    /// Returns each pair of overlapping grants, with the start and end of the overlap in milliseconds.
     fn overlaps(history: &History) -> Vec<(usize, usize, u128, u128)> {
         let overlaps = history.overlaps().into_iter();
         overlaps.map(|o| (o.earlier.grant.0, o.later.grant.0, o.from.as_millis(), o.to.as_millis())).collect()
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn holdings_that_touch_do_not_overlap() {
+    fn adjacent_intervals_do_not_overlap() {
         let mut history = History::new();
         history.granted("one", "job", answer(0, 5, 100));
         history.granted("other", "job", answer(90, 100, 50));
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holding_ends_where_its_release_begins() {
+    fn interval_ends_when_the_release_starts() {
         let mut history = History::new();
         let first = history.granted("one", "job", answer(0, 5, 100));
         history.given_up(first, ms(40));
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_lengthens_and_a_release_ends_it_too() {
+    fn extension_lengthens_the_interval_until_release() {
         let mut history = History::new();
         let first = history.granted("one", "job", answer(0, 5, 100));
         history.extended(first, answer(60, 65, 100));
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_certain_between_the_end_and_a_late_extension() {
+    fn gap_before_a_late_extension_is_not_held() {
         let mut history = History::new();
         let first = history.granted("one", "job", answer(0, 5, 50));
         history.extended(first, answer(40, 90, 100));
@@ -302,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_slower_than_its_validity_makes_nobody_certain() {
+    fn reply_slower_than_its_validity_is_not_held() {
         let mut history = History::new();
         history.granted("slow", "job", answer(0, 200, 100));
         history.granted("other", "job", answer(150, 160, 100));
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_holding_is_compared_with_all_that_it_spans() {
+    fn long_interval_is_compared_with_all_inside_it() {
         let mut history = History::new();
         history.granted("long", "job", answer(0, 1, 1000));
         for start in [100, 200, 300] {

@@ -1,9 +1,9 @@
-//! Free loopback ports.
+//! Allocates free loopback ports.
 //!
-//! They lie **below** the range from which the kernel gives source ports to outgoing connections, for two reasons. A server that
-//! is killed and restarted needs its port again, which meanwhile must not have become somebody's source port. And a client that
-//! keeps connecting to a dead port inside that range sooner or later gets that very port as its source, and is then connected to
-//! itself: a primary that is down would look as if it had come up.
+//! The ports are **below** the kernel's ephemeral port range, for two reasons. First, a server that is killed and
+//! restarted needs its port back, so no outgoing connection may take it in between. Second, a client that keeps
+//! connecting to a closed port in the ephemeral range eventually gets that port as its source port and connects to
+//! itself, so a primary that is down would appear to be up.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 const LOWEST: u16 = 12_000;
 
-/// A loopback port on which nothing listened a moment ago and which this process has not given out lately.
+/// Returns a loopback port that was free a moment ago and that this process has not returned recently.
 ///
-/// Between this answer and the bind another process may take the port: who binds it tries again with another one.
+/// Another process may take the port before the caller binds it. The caller should then retry with a new port.
 pub fn free_port() -> u16 {
     static TRIED: AtomicU16 = AtomicU16::new(0);
     let range = highest() - LOWEST;
-    // Test processes that run side by side start in different places, so that they seldom try the same port at all.
+    // Concurrent test processes start at different offsets, so they rarely try the same port.
     let start = u16::try_from(process::id() * 97 % u32::from(range)).unwrap_or_default();
     for _ in 0..range {
         let step = TRIED.fetch_add(1, Ordering::Relaxed) % range;
@@ -30,7 +30,7 @@ pub fn free_port() -> u16 {
     panic!("none of the loopback ports {LOWEST} to {} is free", highest());
 }
 
-/// The first port that the kernel may hand out by itself; 32768 unless configured otherwise.
+/// Returns the first port of the kernel's ephemeral range, 32768 by default.
 fn highest() -> u16 {
     fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
         .ok()
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_differ_and_lie_below_the_range_of_source_ports() {
+    fn ports_are_distinct_and_below_the_ephemeral_range() {
         let (one, other) = (free_port(), free_port());
         assert_ne!(one, other);
         assert!((LOWEST..highest()).contains(&one) && (LOWEST..highest()).contains(&other));

@@ -1,9 +1,10 @@
 //! Child processes that never outlive the test process.
 //!
-//! A test process may end in any way: a panic, `process::exit` behind the last test, SIGKILL by an impatient runner.
-//! Destructors run in few of them, so each child is started through `setpriv --pdeathsig KILL`: the kernel kills it
-//! when its parent dies. The parent, to the kernel, is the *thread* that forked. A test's own thread ends with the
-//! test, long before a shared server may, so one thread of the process's lifetime does all the forking.
+//! A test process can end by a panic, by `process::exit` after the last test, or by SIGKILL from the test runner, and
+//! destructors often do not run. Each child is therefore started through `setpriv --pdeathsig KILL`, so the kernel
+//! kills it when its parent dies. For the kernel, the parent is the *thread* that forked. A test's thread ends with the
+//! test, while a shared server must keep running, so all children are spawned by one thread that lives as long as the
+//! process.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader};
@@ -18,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::waiting::{LOOK_EVERY, PATIENCE};
 use crate::wall_clock::clean_up_after;
 
-/// A command that runs `program`, killed by the kernel when the test process ends.
+/// Returns a command that runs `program` and is killed by the kernel when the test process ends.
 pub(crate) fn command(program: &Path) -> Command {
     static SETPRIV: OnceLock<PathBuf> = OnceLock::new();
     let setpriv = SETPRIV.get_or_init(|| {
@@ -29,27 +30,26 @@ pub(crate) fn command(program: &Path) -> Command {
     command
 }
 
-/// What a process takes, as `/proc` shows.
+/// The resource usage of a process, read from `/proc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Footprint {
     /// Resident memory.
     pub resident_bytes: u64,
     /// Open descriptors.
     pub descriptors: usize,
-    /// Time of processors that it has used so far, its own and the system's on its behalf; counted in hundredths of a
-    /// second.
+    /// User and system CPU time used so far, with a resolution of 10 ms.
     pub processor: Duration,
 }
 
-/// Where `program` is found along PATH.
+/// Searches PATH for `program`.
 pub(crate) fn on_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
 }
 
-/// A running child, or one that has ended and whose status is known.
+/// A child process, running or exited. Dropping it kills the process.
 ///
-/// It is signalled only while it has not been waited for: until then its process id cannot be somebody else's.
+/// Signals are sent only until the child is reaped, because its PID may be reused after that.
 #[derive(Debug)]
 pub(crate) struct Process {
     name: String,
@@ -73,22 +73,22 @@ impl Process {
         self.id
     }
 
-    /// What it was called, for messages.
+    /// Returns the name used in error messages.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// The child itself, to take its pipes.
+    /// Locks the `Child`, for example to take its pipes.
     pub(crate) fn child(&self) -> MutexGuard<'_, Child> {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub(crate) fn exit_status(&self) -> Option<ExitStatus> {
         self.child().try_wait().unwrap_or_else(|error| panic!("cannot wait for {}: {error}", self.name))
     }
 
-    /// Sends a signal; nothing happens when the process has ended.
+    /// Sends a signal, unless the process has exited.
     pub(crate) fn signal(&self, signal: Signal) {
         let mut child = self.child();
         if matches!(child.try_wait(), Ok(None)) {
@@ -97,35 +97,35 @@ impl Process {
         }
     }
 
-    /// SIGKILL, and waits until the process is gone and its sockets with it.
+    /// Sends SIGKILL and waits until the process has exited, which closes its sockets.
     pub(crate) fn kill(&self) {
         let mut child = self.child();
         if matches!(child.try_wait(), Ok(Some(_))) {
             return;
         }
-        // An error means that it has ended by itself, which is as good.
+        // An error means that the process has already exited.
         let _ = child.kill();
         let _ = child.wait();
         clean_up_after(self.id);
     }
 
-    /// SIGSTOP, and waits until the process has in fact stopped: the signal is delivered some time after the call.
+    /// Sends SIGSTOP and waits until the process has stopped, since signals are delivered asynchronously.
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
         let started = Instant::now();
-        // `t` where it is traced.
+        // The state is `t` if the process is being traced.
         while !matches!(self.state(), Some('T' | 't')) {
             assert!(started.elapsed() < PATIENCE, "{} does not stop", self.name);
             thread::sleep(Duration::from_micros(200));
         }
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub(crate) fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Waits for the end of the process; panics when it has not ended after [`PATIENCE`].
+    /// Waits for the process to exit; panics if it is still running after [`PATIENCE`].
     pub(crate) async fn wait_exit(&self) -> ExitStatus {
         let started = Instant::now();
         loop {
@@ -137,8 +137,8 @@ impl Process {
         }
     }
 
-    /// Whether this very process listens on `port`: what answers there might be another's, while ours is about to find
-    /// it taken.
+    /// Returns whether this process listens on `port`. Connecting is not enough to tell: another process may own the
+    /// port, while this one is about to fail to bind it.
     pub(crate) fn listens_on(&self, port: u16) -> bool {
         const LISTENING: &str = "0A";
         // A process that has just ended has no descriptors to read.
@@ -152,12 +152,13 @@ impl Process {
             matches!(fields[..], [_, local, _, LISTENING, _, _, _, _, _, inode, ..]
                 if local.ends_with(&suffix) && own.iter().any(|own| own == inode))
         };
-        // Listeners come first. The whole table takes the kernel 10 ms and more, which clients that are measured would notice.
+        // Listeners come first, so stop at the first match. Reading the whole table takes the kernel 10 ms or more,
+        // which would disturb latency measurements.
         let sockets = BufReader::new(fs::File::open("/proc/net/tcp").expect("/proc is mounted"));
         !own.is_empty() && sockets.lines().map_while(Result::ok).any(is_listener)
     }
 
-    /// Memory, descriptors and time; panics when the process has ended.
+    /// Returns the current resource usage; panics if the process has exited.
     pub(crate) fn footprint(&self) -> Footprint {
         let gone = |error| panic!("{} cannot be measured: {error}", self.name);
         let status = fs::read_to_string(format!("/proc/{}/status", self.id)).unwrap_or_else(gone);
@@ -167,20 +168,21 @@ impl Process {
         let resident = resident.unwrap_or_else(|| panic!("{} has ended", self.name));
         let descriptors = fs::read_dir(format!("/proc/{}/fd", self.id))
             .map_or_else(|error| panic!("{}: {error}", self.name), Iterator::count);
-        // The times stand in the 14th and 15th place, in ticks, of which Linux shows a hundred a second whatever it
-        // counts.
+        // Fields 14 and 15 are user and system time in clock ticks. Linux reports 100 per second, regardless of its
+        // internal tick rate.
         let ticks = |field: usize| self.stat()?.split(' ').nth(field - 3)?.parse::<u64>().ok();
         let ticks = ticks(14).zip(ticks(15)).unwrap_or_else(|| panic!("{} has ended", self.name));
         let processor = Duration::from_millis(10 * (ticks.0 + ticks.1));
         Footprint { resident_bytes: resident * 1024, descriptors, processor }
     }
 
-    /// The one-letter state.
+    /// Returns the one-letter process state.
     fn state(&self) -> Option<char> {
         self.stat()?.chars().next()
     }
 
-    /// `/proc/<id>/stat` from its third field on: behind the last parenthesis, since the program's name may hold any.
+    /// Returns `/proc/<id>/stat` from the third field on. Splits at the last parenthesis, because the program name may
+    /// contain parentheses.
     fn stat(&self) -> Option<String> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.id)).ok()?;
         Some(stat.rsplit_once(") ")?.1.to_owned())
@@ -201,8 +203,8 @@ fn spawner() -> &'static mpsc::Sender<Order> {
         let (orders, received) = mpsc::channel::<Order>();
         let spawn_all = move || {
             for (mut command, answer) in received {
-                // Who ordered may have panicked meanwhile; the child is then dropped unheard, and dies with this
-                // process.
+                // The requester may have panicked in the meantime. The `Child` is then dropped, and the child process
+                // dies with this one.
                 let _ = answer.send(command.spawn());
             }
         };
@@ -216,32 +218,32 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_end_of_a_process_and_its_code_are_seen() {
+    async fn wait_exit_returns_the_exit_code() {
         let mut shell = command(Path::new("/bin/sh"));
         shell.args(["-c", "exit 7"]);
         let process = Process::spawn("a shell", shell);
         assert_eq!(process.wait_exit().await.code(), Some(7));
-        // Signalling it now must not reach another process with its number.
+        // A signal must not reach another process that has reused the PID.
         process.signal(Signal::TERM);
     }
 
     #[test]
-    fn children_outlive_the_thread_that_asked_for_them() {
+    fn children_outlive_the_requesting_thread() {
         let ask = || {
             let mut sleep = command(Path::new("/bin/sleep"));
             sleep.arg("1000");
             Process::spawn("sleep", sleep)
         };
         let process = thread::spawn(ask).join().expect("the thread ends by itself");
-        // The parent-death signal would have been sent when that thread ended; what is sent is delivered at once to a
-        // sleeper.
+        // A parent-death signal would have been sent when that thread ended, and a sleeping process receives signals
+        // immediately.
         thread::sleep(Duration::from_millis(50));
         assert!(process.exit_status().is_none());
     }
 
     #[test]
     fn children_die_with_the_process_that_started_them() {
-        // A shell stands for the test process: it starts a child as `command` does, prints its id and is killed.
+        // A shell plays the test process: it starts a child as `command` does, prints the child's PID and is killed.
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", "setpriv --pdeathsig KILL -- sleep 1000 & echo $!; wait"])

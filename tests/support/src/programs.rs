@@ -1,5 +1,5 @@
-//! Programs: clients that are run to their end, such as redis-cli or a script, and others that listen until they are
-//! dropped.
+//! Runs external programs: clients that run to completion, such as redis-cli or a script, and servers that listen until
+//! they are dropped.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -21,12 +21,13 @@ pub async fn redis_cli(port: u16, arguments: &[&str]) -> Output {
     run_program("redis-cli", &all, &[]).await
 }
 
-/// Runs a program from PATH (or, with a slash in its name, from there) to its end, without input, with these variables
-/// added to its environment; panics when it hangs or is not installed.
+/// Runs a program to completion with no stdin and with extra environment variables. The program is looked up in PATH
+/// unless its name contains a slash. Panics if it hangs or is not installed.
 pub async fn run_program<A: AsRef<OsStr>>(program: &str, arguments: &[A], environment: &[(&str, &str)]) -> Output {
     let path = if program.contains('/') { Some(Path::new(program).to_owned()) } else { on_path(program) };
     let path = path.unwrap_or_else(|| panic!("{program} is not on PATH: run `make setup`"));
-    // Killed on drop rather than by its parent's death: it is forked by this very thread, which may be a passing one.
+    // Use `kill_on_drop` instead of a parent-death signal: the child is forked by the current thread, which may be
+    // short-lived.
     let mut command = Command::new(path);
     command.args(arguments).envs(environment.iter().copied()).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(PATIENCE, command.output()).await;
@@ -35,8 +36,8 @@ pub async fn run_program<A: AsRef<OsStr>>(program: &str, arguments: &[A], enviro
         .unwrap_or_else(|error| panic!("cannot run {program}: {error}"))
 }
 
-/// A program that listens on a port of 127.0.0.1, until this is dropped. For servers and for the proxy there is more:
-/// [`Server`](crate::Server), [`Proxy`](crate::Proxy).
+/// A program that listens on a port of 127.0.0.1 until this value is dropped. For Redis servers and the proxy, use
+/// [`Server`](crate::Server) and [`Proxy`](crate::Proxy).
 #[derive(Debug)]
 pub struct Listening {
     port: u16,
@@ -44,17 +45,16 @@ pub struct Listening {
 }
 
 impl Listening {
-    /// Starts a program with the arguments by which it listens on this port, and waits until it does.
+    /// Starts a program on a free port and waits until it listens. `arguments` builds the command line for that port.
     pub async fn start(program: &Path, arguments: impl Fn(u16) -> Vec<String>) -> Self {
         let started = Self::try_start(program, arguments, Stdio::inherit()).await;
         started.unwrap_or_else(|reason| panic!("{reason}"))
     }
 
-    /// The same with a program whose failure is no failure of the caller; what it prints to its standard error goes to
-    /// `errors`.
+    /// Like `start`, for a program whose failure should not fail the caller. Its stderr is redirected to `errors`.
     ///
     /// # Errors
-    /// Says that it does not listen.
+    /// Fails if the program exits or does not listen in time.
     pub async fn try_start(
         program: &Path,
         arguments: impl Fn(u16) -> Vec<String>,
@@ -77,12 +77,12 @@ impl Listening {
         Ok(Self { port, process })
     }
 
-    /// Its port.
+    /// Returns the port that the program listens on.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its resident memory, open descriptors and processor time.
+    /// Returns the program's resource usage.
     pub fn footprint(&self) -> Footprint {
         self.process.footprint()
     }
@@ -94,7 +94,7 @@ mod tests {
     use crate::servers::{Kind, Server, ServerOptions};
 
     #[tokio::test]
-    async fn redis_cli_speaks_to_the_port_it_is_given() {
+    async fn redis_cli_connects_to_the_given_port() {
         let server = Server::start(Kind::any(), ServerOptions::default()).await;
         let output = redis_cli(server.port(), &["SET", "k", "v"]).await;
         assert!(output.status.success());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_ends_instead_of_listening_is_told_of() {
+    async fn exit_before_listening_is_an_error() {
         let shell = on_path("sh").expect("every system has one");
         let arguments = |port: u16| vec!["-c".to_owned(), format!("exit {}", port % 2)];
         let reason = Listening::try_start(&shell, arguments, Stdio::null()).await.expect_err("it does not listen");

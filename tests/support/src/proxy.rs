@@ -1,6 +1,7 @@
-//! The real `redlock-proxy` binary, as an operator runs it.
+//! Runs the real `redlock-proxy` binary, as an operator would.
 //!
-//! Tests name the program (`env!("CARGO_BIN_EXE_redlock-proxy")`), since only the package that builds it knows where it is.
+//! Tests pass the binary's path (`env!("CARGO_BIN_EXE_redlock-proxy")`), because only the package that builds it knows
+//! the path.
 
 use std::fmt::Display;
 use std::io;
@@ -22,13 +23,14 @@ use log::Log;
 
 mod log;
 
-/// What the proxy exits with when it cannot bind (`EX_UNAVAILABLE`): somebody was faster with the port.
+/// The proxy's exit code when it cannot bind (`EX_UNAVAILABLE`), for example because another process took the port.
 const CANNOT_BIND: i32 = 69;
 
-/// Hands its standard input over as a service manager hands over a listening socket, and becomes the program.
+/// Shell script that emulates systemd socket activation: passes its stdin as the listening socket, then execs the
+/// program.
 const ACTIVATE: &str = "exec 3<&0 </dev/null; export LISTEN_FDS=1 LISTEN_PID=$$ LISTEN_FDNAMES=redlock; exec \"$@\"";
 
-/// How a proxy is started. Nothing is read from the environment of the test process.
+/// Options for starting a proxy. `REDLOCK_PROXY_*` variables of the test process are not inherited.
 #[derive(Debug, Clone, Default)]
 pub struct ProxyOptions {
     primaries: Vec<String>,
@@ -42,14 +44,14 @@ pub struct ProxyOptions {
 }
 
 impl ProxyOptions {
-    /// A proxy in front of these primaries, that is awaited until it answers PING. When no proxy has met them, it may use
-    /// them at once.
+    /// Returns options for a proxy with the given primaries. Sets `new_set=at_once`, so that primaries that no proxy
+    /// has used before can vote immediately.
     pub fn new<A: Into<String>>(primaries: impl IntoIterator<Item = A>) -> Self {
         let options = Self { primaries: primaries.into_iter().map(Into::into).collect(), ..Self::default() };
         options.set("new_set", "at_once")
     }
 
-    /// `--set key=value`, in the place of what was set for this key before.
+    /// Adds `--set key=value`, replacing any previous value for the key.
     #[must_use]
     pub fn set(mut self, key: &str, value: impl Display) -> Self {
         self.settings.retain(|(former, _)| former != key);
@@ -57,61 +59,61 @@ impl ProxyOptions {
         self
     }
 
-    /// [`set`](Self::set) for each of these.
+    /// Calls [`set`](Self::set) for each pair.
     #[must_use]
     pub fn set_all<V: Display>(self, settings: &[(&str, V)]) -> Self {
         settings.iter().fold(self, |options, (key, value)| options.set(key, value))
     }
 
-    /// A further argument of the command line, such as `--config`.
+    /// Appends a command-line argument, such as `--config`.
     #[must_use]
     pub fn argument(mut self, argument: impl Into<String>) -> Self {
         self.arguments.push(argument.into());
         self
     }
 
-    /// A variable of its environment.
+    /// Sets an environment variable.
     #[must_use]
     pub fn environment(mut self, name: &str, value: impl Into<String>) -> Self {
         self.environment.push((name.into(), value.into()));
         self
     }
 
-    /// `--set auth.password=…`; the harness authenticates with it when it asks the proxy.
+    /// Sets `auth.password`, and makes the harness authenticate with it.
     #[must_use]
     pub fn password(self, password: &str) -> Self {
         self.known_password(password).set("auth.password", password)
     }
 
-    /// What the harness authenticates with, when it asks a proxy that has its password from elsewhere.
+    /// Sets the password that the harness authenticates with, for a proxy whose password is configured elsewhere.
     #[must_use]
     pub fn known_password(mut self, password: &str) -> Self {
         self.password = Some(password.into());
         self
     }
 
-    /// The password of its upstream, with which the harness authenticates when it asks the proxy.
+    /// Sets the upstream's password, which the harness sends when it authenticates to the proxy.
     #[must_use]
     pub fn upstream_password(mut self, password: &str) -> Self {
         self.password = Some(password.into());
         self
     }
 
-    /// Wait not only until it answers, but until INFO redlock says `ready:1`.
+    /// Makes startup wait until `INFO redlock` reports `ready:1`, not just until the proxy responds.
     #[must_use]
     pub fn await_ready(mut self) -> Self {
         self.await_ready = true;
         self
     }
 
-    /// Where to listen is said by a configuration file; for [`Proxy::start_at`].
+    /// Omits `--listen`, because a configuration file sets the address. Use with [`Proxy::start_at`].
     #[must_use]
     pub fn listens_as_configured(mut self) -> Self {
         self.listens_as_configured = true;
         self
     }
 
-    /// This socket is handed over to it, as systemd does; for [`Proxy::start_at`].
+    /// Passes `socket` to the proxy by socket activation, as systemd does. Use with [`Proxy::start_at`].
     #[must_use]
     pub fn activated_by(mut self, socket: &Arc<TcpListener>) -> Self {
         self.activated_by = Some(Arc::clone(socket));
@@ -144,7 +146,7 @@ impl ProxyOptions {
     }
 }
 
-/// One running proxy.
+/// A proxy process. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Proxy {
     binary: PathBuf,
@@ -155,7 +157,8 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts the program on a free port and waits until it answers PING (see [`ProxyOptions::await_ready`]).
+    /// Starts the proxy on a free port and waits until it responds to `INFO redlock` (see also
+    /// [`ProxyOptions::await_ready`]).
     pub async fn start(binary: impl AsRef<Path>, options: ProxyOptions) -> Self {
         for _ in 0..20 {
             let port = free_port();
@@ -166,14 +169,14 @@ impl Proxy {
         panic!("20 ports in a row were taken before the proxy could bind them");
     }
 
-    /// Starts the program on this port, which must be free, or shared.
+    /// Starts the proxy on `port`, which must be free or shared with the current listener.
     pub async fn start_at(binary: impl AsRef<Path>, port: u16, options: ProxyOptions) -> Self {
         let launched = launch(binary.as_ref(), port, &options).await;
         let (process, log) = launched.unwrap_or_else(|| panic!("port {port} is taken"));
         Self { binary: binary.as_ref().to_owned(), options, port, process, log }
     }
 
-    /// Starts the program where it cannot run; how it ends, and its last words.
+    /// Starts a proxy that is expected to fail, and returns its exit status and log.
     pub async fn fails(binary: impl AsRef<Path>, port: u16, options: &ProxyOptions) -> (ExitStatus, String) {
         let process = Process::spawn("a proxy that fails", options.command(binary.as_ref(), port));
         let log = Log::follow(process.child().stderr.take().expect("its standard error is piped"));
@@ -182,7 +185,7 @@ impl Proxy {
         (status, log.text())
     }
 
-    /// Its port on 127.0.0.1.
+    /// Returns the proxy's port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -192,27 +195,27 @@ impl Proxy {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// A new connection, authenticated if the proxy has a password.
+    /// Opens a connection, and authenticates if the proxy has a password.
     pub async fn connect(&self) -> ByteClient {
         connect(self.port, &self.options).await.unwrap_or_else(|error| panic!("cannot connect to the proxy: {error}"))
     }
 
-    /// Asks the proxy on a connection of its own.
+    /// Sends a command on a new connection and returns the reply.
     pub async fn command<A: AsRef<[u8]>>(&self, arguments: &[A]) -> Value {
         self.connect().await.call(arguments).await
     }
 
-    /// One field of `INFO redlock`.
+    /// Returns a field of `INFO redlock`.
     pub async fn info(&self, field: &str) -> Option<String> {
         info(&mut self.connect().await, field).await
     }
 
-    /// A field of `INFO redlock` that must be there and be a number, such as a counter.
+    /// Returns a numeric field of `INFO redlock`; panics if it is missing or not a number.
     pub async fn counter(&self, field: &str) -> u64 {
         let value = self.info(field).await;
         value
@@ -221,17 +224,17 @@ impl Proxy {
             .unwrap_or_else(|| panic!("INFO redlock: {field} is {value:?}"))
     }
 
-    /// Waits until `INFO redlock` says `ready:1`.
+    /// Waits until `INFO redlock` reports `ready:1`.
     pub async fn wait_ready(&self) {
         eventually(async || self.info("ready").await.as_deref() == Some("1"), "the proxy to be ready").await;
     }
 
-    /// What it has logged (the last lines of it, when that is much).
+    /// Returns the proxy's log, or its most recent lines if it is long.
     pub fn log(&self) -> String {
         self.log.text()
     }
 
-    /// Waits until a line of the log contains `text` and gives that line; lines that were there before count.
+    /// Waits until a log line contains `text`, and returns it. Lines logged before the call also match.
     pub async fn wait_for_log(&self, text: &str) -> String {
         let started = Instant::now();
         loop {
@@ -247,37 +250,37 @@ impl Proxy {
         }
     }
 
-    /// SIGTERM: it drains and ends.
+    /// Sends SIGTERM, which makes the proxy drain and exit.
     pub fn terminate(&self) {
         self.process.signal(Signal::TERM);
     }
 
-    /// SIGINT, as Control-C sends it.
+    /// Sends SIGINT, as Ctrl-C does.
     pub fn interrupt(&self) {
         self.process.signal(Signal::INT);
     }
 
-    /// SIGHUP.
+    /// Sends SIGHUP.
     pub fn hang_up(&self) {
         self.process.signal(Signal::HUP);
     }
 
-    /// SIGKILL; returns when it is gone.
+    /// Sends SIGKILL and waits until the process has exited.
     pub fn kill(&self) {
         self.process.kill();
     }
 
-    /// SIGSTOP; returns when it has stopped.
+    /// Sends SIGSTOP and waits until the process has stopped.
     pub fn pause(&self) {
         self.process.pause();
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) {
         self.process.resume();
     }
 
-    /// Kills the proxy, if it runs, and starts it again on the same port with the same options. The log starts again.
+    /// Kills the proxy if it is running, and starts it again with the same port and options and an empty log.
     pub async fn restart(&mut self) {
         self.process.kill();
         let launched = launch(&self.binary, self.port, &self.options).await;
@@ -285,12 +288,12 @@ impl Proxy {
             launched.unwrap_or_else(|| panic!("port {} is taken, the proxy cannot come back to it", self.port));
     }
 
-    /// What it is to be configured with when it is started again.
+    /// Replaces the options used by the next restart.
     pub fn reconfigure(&mut self, options: ProxyOptions) {
         self.options = options;
     }
 
-    /// Starts another version of the program in its place, once it has ended in good order.
+    /// Shuts the proxy down gracefully and starts another binary in its place.
     pub async fn upgrade(&mut self, binary: impl AsRef<Path>) {
         self.terminate();
         self.wait_exit().await;
@@ -298,23 +301,23 @@ impl Proxy {
         self.restart().await;
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub async fn wait_exit(&self) -> ExitStatus {
         self.process.wait_exit().await
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn exit_status(&self) -> Option<ExitStatus> {
         self.process.exit_status()
     }
 
-    /// Its resident memory, open descriptors and processor time.
+    /// Returns the proxy's resource usage.
     pub fn footprint(&self) -> Footprint {
         self.process.footprint()
     }
 }
 
-/// Starts the program and waits until it answers; `None` when another process has the port.
+/// Starts the proxy and waits until it responds. Returns `None` if another process has taken the port.
 async fn launch(binary: &Path, port: u16, options: &ProxyOptions) -> Option<(Process, Log)> {
     let process = Process::spawn(format!("the proxy on port {port}"), options.command(binary, port));
     let errors = process.child().stderr.take().expect("its standard error is piped");
@@ -338,12 +341,12 @@ async fn launch(binary: &Path, port: u16, options: &ProxyOptions) -> Option<(Pro
 async fn answers(port: u16, options: &ProxyOptions) -> bool {
     let Ok(mut client) = connect(port, options).await else { return false };
     let asked = async {
-        // Not PING: an upstream may be away.
+        // PING would not do, because the upstream may be down.
         client.try_send_raw(encode_command(&["INFO", "redlock"])).await?;
         client.try_read_reply().await
     };
     match asked.await {
-        // A password that the upstream asks for is not the harness' to give.
+        // NOAUTH counts as a response: the harness does not have to know the upstream's password.
         Ok(reply) if !reply.is_error() || reply.is_error_with("NOAUTH") => {}
         Ok(other) => panic!("the proxy answers INFO redlock with {other:?}"),
         Err(_) => return false,

@@ -1,5 +1,5 @@
-//! The proxy's own program belongs to another package; a script that understands its flags and execs redis-server, which takes
-//! signals and logs as the proxy does, stands in for it.
+//! Tests of the proxy harness. The proxy binary belongs to another package, so these tests use a script that accepts
+//! its flags and execs redis-server, which handles signals and logs much as the proxy does.
 
 use super::*;
 use crate::servers::Kind;
@@ -21,7 +21,7 @@ fn stand_in(folder: &TempDir, before: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_proxy_gets_its_flags_logs_and_ends_when_told() {
+async fn proxy_gets_its_flags_logs_and_exits_on_sigterm() {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let binary = stand_in(&folder, "");
     let options =
@@ -40,7 +40,7 @@ async fn a_proxy_gets_its_flags_logs_and_ends_when_told() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_tried_again_elsewhere() {
+async fn start_retries_on_another_port_if_taken() {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let refuse_once = format!(
         "if [ ! -e '{0}/tried' ]; then touch '{0}/tried'; echo 'Address already in use' >&2; exit 69; fi",
@@ -54,7 +54,7 @@ async fn a_taken_port_is_tried_again_elsewhere() {
 
 #[tokio::test]
 #[should_panic(expected = "no such flag")]
-async fn a_proxy_that_does_not_start_says_why() {
+async fn failed_start_panics_with_the_log() {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let binary = stand_in(&folder, "echo 'no such flag' >&2; exit 64");
     Proxy::start(&binary, ProxyOptions::new(["127.0.0.1:1"])).await;

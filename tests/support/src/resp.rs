@@ -1,8 +1,8 @@
-//! Replies as values, distinguished to the byte.
+//! A RESP parser that preserves the exact wire type of each reply.
 //!
-//! Client libraries fold what a proxy must not: RESP2's `$-1` and `*-1`, RESP3's `_`, a simple string and a bulk
-//! string. Here each spelling is a variant of its own, and doubles and big numbers keep their text. The parser starts
-//! over with each attempt: it is for tests, whose replies are small.
+//! Client libraries merge types that a proxy must keep distinct: RESP2's `$-1` and `*-1` and RESP3's `_`, or simple and
+//! bulk strings. Here each encoding has its own variant, and doubles and big numbers keep their text. The parser is not
+//! incremental and restarts on each call, which is fine for the small replies in tests.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ pub enum Value {
     Set(Vec<Value>),
     /// `%n`, in the order sent.
     Map(Vec<(Value, Value)>),
-    /// `|n`: attributes of the value that follows as the next one.
+    /// `|n`: attributes of the next value, which is parsed separately.
     Attribute(Vec<(Value, Value)>),
     /// `#t`, `#f`
     Boolean(bool),
@@ -41,7 +41,7 @@ pub enum Value {
     BigNumber(String),
     /// `!n`
     BulkError(Vec<u8>),
-    /// `=n`, with its three-letter format in front, as sent.
+    /// `=n`, including the three-letter format prefix.
     Verbatim(Vec<u8>),
 }
 
@@ -61,17 +61,17 @@ impl Value {
         Self::Simple(text.into())
     }
 
-    /// An error, without its dash.
+    /// An error; `text` excludes the leading `-`.
     pub fn error(text: impl Into<String>) -> Self {
         Self::Error(text.into())
     }
 
-    /// A null of any spelling.
+    /// Returns whether this is any of the three nulls.
     pub fn is_null(&self) -> bool {
         matches!(self, Self::NullBulk | Self::NullArray | Self::Null)
     }
 
-    /// An error of either kind.
+    /// Returns whether this is a simple or bulk error.
     pub fn is_error(&self) -> bool {
         matches!(self, Self::Error(_) | Self::BulkError(_))
     }
@@ -81,7 +81,7 @@ impl Value {
         self.is_error() && self.bytes().starts_with(prefix.as_bytes())
     }
 
-    /// The number of an integer reply; panics on another.
+    /// Returns the value of an integer reply; panics on other types.
     #[track_caller]
     pub fn integer(&self) -> i64 {
         match self {
@@ -90,7 +90,7 @@ impl Value {
         }
     }
 
-    /// The bytes of any string, error or number written as text; panics on another.
+    /// Returns the bytes of a string, error, double or big number; panics on other types.
     #[track_caller]
     pub fn bytes(&self) -> &[u8] {
         match self {
@@ -101,13 +101,13 @@ impl Value {
         }
     }
 
-    /// The same as text; bytes that are no UTF-8 are replaced.
+    /// Like `bytes`, but as a string with invalid UTF-8 replaced.
     #[track_caller]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(self.bytes()).into_owned()
     }
 
-    /// The elements of an array, set or push; panics on another.
+    /// Returns the elements of an array, set or push; panics on other types.
     #[track_caller]
     pub fn items(&self) -> &[Value] {
         match self {
@@ -153,7 +153,7 @@ impl fmt::Debug for Value {
     }
 }
 
-/// The bytes of a command as clients send it: an array of bulk strings.
+/// Encodes a command as clients send it: an array of bulk strings.
 pub fn encode_command<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments {
@@ -165,9 +165,9 @@ pub fn encode_command<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
     bytes
 }
 
-/// The first reply in `bytes` and its length; `None` while it is not whole.
+/// Parses the first reply in `bytes` and returns it with its length, or `None` if it is incomplete.
 ///
-/// An error names the bytes that no server should have sent.
+/// For invalid RESP, the error shows the offending bytes.
 pub fn parse(bytes: &[u8]) -> Result<Option<(Value, usize)>, String> {
     let mut cursor = Cursor { bytes, position: 0 };
     match cursor.value(0) {
@@ -180,7 +180,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Value, usize)>, String> {
 /// The arguments of a command, its name first.
 pub type Arguments = Vec<Vec<u8>>;
 
-/// The first command in `bytes`, an array of bulk strings, and its length; `None` while it is not whole.
+/// Parses the first command in `bytes`, an array of bulk strings, and returns it with its length, or `None` if it is
+/// incomplete.
 pub fn parse_command(bytes: &[u8]) -> Result<Option<(Arguments, usize)>, String> {
     let Some((value, length)) = parse(bytes)? else { return Ok(None) };
     let Value::Array(items) = value else { return Err(format!("not a command: {value:?}")) };
@@ -191,7 +192,7 @@ pub fn parse_command(bytes: &[u8]) -> Result<Option<(Arguments, usize)>, String>
     Ok(Some((arguments.collect::<Result<_, _>>()?, length)))
 }
 
-/// Deep enough for every reply a test makes on purpose, shallow enough for a test thread's stack.
+/// Maximum nesting depth: enough for every reply that tests produce, and small enough for a test thread's stack.
 const DEEPEST: usize = 512;
 
 enum Stop {
@@ -234,7 +235,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// Up to CRLF; a bare LF or CR inside is no line of RESP and is refused, since a lenient test client would hide it.
+    /// Reads a line up to CRLF. Rejects a bare LF or CR, because a lenient test client would hide such a bug.
     fn line(&mut self) -> Result<&'a [u8], Stop> {
         let rest = &self.bytes[self.position..];
         let Some(end) = rest.iter().position(|&byte| byte == b'\n') else { return Err(Stop::Incomplete) };
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_three_nulls_are_told_apart() {
+    fn the_three_nulls_are_distinct() {
         assert_eq!(whole(b"$-1\r\n"), Value::NullBulk);
         assert_eq!(whole(b"*-1\r\n"), Value::NullArray);
         assert_eq!(whole(b"_\r\n"), Value::Null);
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_server_should_send_is_refused() {
+    fn invalid_resp_is_rejected() {
         for bytes in [&b"+a\n"[..], b"+a\rb\r\n", b"?\r\n", b"\r\n", b":x\r\n", b"$-2\r\n", b"$1\r\nab\r\n", b"#x\r\n"]
         {
             assert!(parse(bytes).is_err(), "{}", bytes.escape_ascii());

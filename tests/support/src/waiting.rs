@@ -1,21 +1,22 @@
-//! Waiting for what must happen, and names that nobody else uses.
+//! Polling for conditions, and unique key names.
 //!
-//! A test that sleeps is either slow or wrong. So it waits for a condition, looks often, and gives up only when something hangs.
+//! A test with a fixed sleep is either slow or flaky. Tests poll a condition instead, and time out only if something
+//! hangs.
 
 use std::fmt::Display;
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long anything in this crate waits before it says that it hangs. Never a bound that a test asserts.
+/// Timeout for every wait in this crate. It only detects hangs; tests never assert it as a bound.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The pause between two looks at a condition: short against a round of the proxy, long against a busy loop on two cores.
+/// Polling interval: short compared with a round of the proxy, but long enough not to be a busy loop on two cores.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Waits until `condition` is true, looking every few milliseconds; panics after [`PATIENCE`] with `what` was waited for.
+/// Polls `condition` every few milliseconds until it is true. Panics after [`PATIENCE`], with `what` in the message.
 ///
-/// The clock is the real one even where tokio's is paused, so that a hanging test ends there as well.
+/// The timeout uses the real clock, so a hanging test fails even if tokio's clock is paused.
 #[track_caller]
 pub fn eventually<C>(condition: C, what: impl Display) -> impl Future<Output = ()>
 where
@@ -33,7 +34,7 @@ async fn wait_for<C: AsyncFnMut() -> bool>(mut condition: C, what: impl FnOnce()
     }
 }
 
-/// A key that no other test of this or another process uses: `prefix:<process>:<number>`.
+/// Returns a key that no other test in any process uses: `prefix:<process>:<number>`.
 pub fn unique_key(prefix: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     format!("{prefix}:{}:{}", process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_condition_is_looked_at_until_it_holds() {
+    async fn condition_is_polled_until_it_holds() {
         let mut looks = 0;
         eventually(
             async || {

@@ -1,13 +1,12 @@
-//! The referee of fencing numbers: did each later grant of a key carry a larger number?
+//! Fencing checker: verifies that each later grant of a key has a larger fencing number.
 //!
-//! Which of two grants is the later one is decided by what clients are certain of, so that a correct proxy can never be accused:
+//! To rule out false positives, two grants are ordered only when the clients' observations prove their order:
 //!
-//! * one that was asked for when the other had been answered is the later one, whatever became of either;
-//! * of two that were held (their holders were certain, for however short a time) the one that was answered later is the later
-//!   one, although its client may have been waiting for it all the time: two holdings never overlap, which
-//!   [`History::overlaps`] decides.
+//! * A grant requested after the other's reply arrived is the later one, whatever happened to either afterwards.
+//! * If both were certainly held, however briefly, the one whose reply arrived later is the later one, even if its
+//!   client was waiting all along. This relies on mutual exclusion, which [`History::overlaps`] checks.
 //!
-//! What else was under way at the same time may have been granted in any order, and is not compared.
+//! Other concurrent requests may have been granted in any order and are not compared.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,14 +14,14 @@ use std::time::Duration;
 
 use super::{Grant, GrantId, History};
 
-/// A later grant whose number is not larger.
+/// A violation: a later grant whose fencing number is not larger than an earlier grant's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disorder {
     /// The key.
     pub key: String,
-    /// The one with the largest number of all that were earlier.
+    /// The earlier grant with the largest number.
     pub earlier: Numbered,
-    /// The other.
+    /// The later grant, whose number is too small.
     pub later: Numbered,
 }
 
@@ -33,18 +32,18 @@ impl fmt::Display for Disorder {
     }
 }
 
-/// A grant and its number.
+/// A grant and its fencing number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbered {
-    /// Which grant.
+    /// The grant's ID.
     pub grant: GrantId,
-    /// Whose.
+    /// The client that received the grant.
     pub client: String,
-    /// When it was asked for.
+    /// When the request was sent.
     pub sent: Duration,
-    /// When it was answered.
+    /// When the reply arrived.
     pub arrived: Duration,
-    /// Its number.
+    /// The fencing number.
     pub number: u64,
 }
 
@@ -56,12 +55,12 @@ impl fmt::Display for Numbered {
 }
 
 impl History {
-    /// The grant came with this fencing number.
+    /// Records the fencing number of a grant.
     pub fn fenced(&mut self, grant: GrantId, number: u64) {
         self.grants[grant.0].fence = Some(number);
     }
 
-    /// Every grant whose number is not larger than those of all grants before it; none where numbers rise as they must.
+    /// Returns every grant whose fencing number does not exceed those of all earlier grants of its key.
     pub fn disorders(&self) -> Vec<Disorder> {
         let mut of_keys: BTreeMap<&str, Vec<(GrantId, &Grant, u64)>> = BTreeMap::new();
         for (index, grant) in self.grants.iter().enumerate() {
@@ -70,13 +69,13 @@ impl History {
             }
         }
         let mut disorders: Vec<Disorder> = of_keys.values().flat_map(|grants| disorders_of(grants)).collect();
-        // A pair may be ordered by either rule.
+        // Both rules may report the same pair.
         disorders.sort_by_key(|disorder| (disorder.later.grant, disorder.earlier.grant));
         disorders.dedup();
         disorders
     }
 
-    /// Panics, and names both grants of each disorder, unless numbers rose from grant to grant.
+    /// Panics unless fencing numbers increase from grant to grant, listing both grants of each violation.
     #[track_caller]
     pub fn assert_fences_rise(&self) {
         let disorders = self.disorders();
@@ -87,7 +86,7 @@ impl History {
 
 type Fenced<'a> = (GrantId, &'a Grant, u64);
 
-/// The disorders among the grants of one key, by both rules.
+/// Returns the violations among the grants of one key, under both ordering rules of the module docs.
 fn disorders_of(grants: &[Fenced<'_>]) -> Vec<Disorder> {
     let arrived = |(_, grant, _): &Fenced<'_>| grant.answers[0].arrived;
     let mut by_arrival: Vec<&Fenced<'_>> = grants.iter().collect();
@@ -136,7 +135,7 @@ mod tests {
         Duration::from_millis(milliseconds)
     }
 
-    /// A grant of `job` that is held for 100 ms, unless it is given up.
+    /// Records a grant of `job` with a validity of 100 ms.
     fn granted(history: &mut History, sent: u64, arrived: u64, number: u64) -> GrantId {
         let answer = Answer { sent: ms(sent), arrived: ms(arrived), validity: ms(100) };
         let grant = history.granted("somebody", "job", answer);
@@ -163,7 +162,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "1 of 2 grants are out of order:\njob: somebody (grant 0)")]
-    fn a_disorder_fails_the_test_that_asserts_that_numbers_rise() {
+    fn assert_fences_rise_panics_on_a_violation() {
         let mut history = History::new();
         granted(&mut history, 0, 5, 8);
         granted(&mut history, 200, 205, 7);
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_number_twice_is_a_disorder() {
+    fn repeated_fence_number_is_a_violation() {
         let mut history = History::new();
         granted(&mut history, 0, 5, 7);
         granted(&mut history, 200, 205, 7);
@@ -210,7 +209,7 @@ mod tests {
     #[test]
     fn uncertain_grant_counts_only_against_later_requests() {
         let mut history = History::new();
-        // Its answer took longer than its validity: when it was granted is not known.
+        // The round trip took longer than the validity, so the time of this grant is unknown.
         granted(&mut history, 0, 150, 9);
         let between = granted(&mut history, 120, 130, 5);
         history.given_up(between, ms(140));

@@ -1,8 +1,7 @@
-//! The referee of what is left: does a primary still have the record of a lock that is over?
+//! Leak checker: finds ghosts, which are lock records that remain on a primary after their lock has ended.
 //!
-//! A record may be there as long as its lock is held, and for a while behind its end: where it could not be deleted, it
-//! goes with its ttl. So the caller says since when nobody asked for anything, and how long a record may live behind
-//! that.
+//! A record may exist while its lock is held and for some time afterwards, because a record that could not be deleted
+//! stays until its TTL expires. The caller therefore passes the time of the last request and a grace period.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,24 +11,24 @@ use super::{GrantId, History};
 /// A record that was found on a primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// On which.
+    /// Index of the primary.
     pub primary: usize,
-    /// Its key.
+    /// The record's key.
     pub key: String,
-    /// By what it is signed.
+    /// The token stored in the record.
     pub token: String,
-    /// When it expires, unless it has no expiry.
+    /// Remaining TTL, or `None` if the record has no expiry.
     pub expires_in: Option<Duration>,
 }
 
-/// A record whose lock has been over for too long.
+/// A record that has outlived its lock by more than the grace period.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ghost {
     /// The record.
     pub found: Found,
-    /// Which grant's, and whose; nobody's, when no client got one.
+    /// The grant and client that the record belongs to, or `None` if no client received its token.
     pub grant: Option<(GrantId, String)>,
-    /// Since when there was no reason for it any more.
+    /// When the lock ended.
     pub over: Duration,
 }
 
@@ -49,16 +48,16 @@ impl fmt::Display for Ghost {
 }
 
 impl History {
-    /// The records of this grant are signed with `token`.
+    /// Records the token of a grant, which identifies its records on the primaries.
     pub fn signed(&mut self, grant: GrantId, token: impl Into<String>) {
         self.grants[grant.0].token = Some(token.into());
     }
 
-    /// Those of the records found at `now` whose locks were over for longer than `grace`.
+    /// Returns the records, found at `now`, whose locks ended more than `grace` ago.
     ///
-    /// A lock is over when its holder is not certain of it any more or has begun to give it up, but not before `quiet`,
-    /// since when nobody asks for anything: until then it may have been extended without an answer, and a record of no
-    /// grant that is known may belong to one that is just being answered.
+    /// A lock ends when its holder's validity expires or its release starts, but not before `quiet`, the time when
+    /// clients stopped sending requests. Until then, an extension may have succeeded without a reply, and a record with
+    /// an unknown token may belong to a grant whose reply is in flight.
     pub fn ghosts(&self, found: &[Found], quiet: Duration, grace: Duration, now: Duration) -> Vec<Ghost> {
         let ghost = |found: &Found| {
             let is_its = |(_, grant): &(usize, &super::Grant)| {
@@ -83,7 +82,7 @@ mod tests {
         Duration::from_millis(milliseconds)
     }
 
-    /// A grant of `job` from 5 ms to 100 ms, signed by `token`.
+    /// Records a grant of `job` with the given token, held from 5 ms to 100 ms.
     fn granted(history: &mut History, token: &str) -> GrantId {
         let answer = Answer { sent: ms(0), arrived: ms(5), validity: ms(100) };
         let grant = history.granted("one", "job", answer);
@@ -95,7 +94,7 @@ mod tests {
         Found { primary, key: "job".to_owned(), token: token.to_owned(), expires_in: Some(ms(700)) }
     }
 
-    /// The primaries with ghosts, 50 ms after which records must be gone.
+    /// Returns the primaries that have ghosts, with a grace period of 50 ms.
     fn haunted(history: &History, found: &[Found], quiet: u64, now: u64) -> Vec<usize> {
         let ghosts = history.ghosts(found, ms(quiet), ms(50), ms(now));
         ghosts.into_iter().map(|ghost| ghost.found.primary).collect()
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_or_may_still_live_is_no_ghost() {
+    fn record_is_no_ghost_while_held_or_in_grace_period() {
         let mut history = History::new();
         let grant = granted(&mut history, "a");
         let records = [found(0, "a"), found(1, "a")];
@@ -135,7 +134,7 @@ mod tests {
     fn orphan_record_may_live_as_long_as_the_last_request() {
         let mut history = History::new();
         granted(&mut history, "a");
-        // By the same token, but of another key: that is not the same lock.
+        // The same token under another key is a different lock.
         let elsewhere = Found { key: "other".to_owned(), expires_in: None, ..found(1, "a") };
         let records = [found(0, "b"), elsewhere];
         assert_eq!(haunted(&history, &records, 30, 80), [0; 0]);
@@ -147,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn uncertain_lock_is_over_when_all_is_quiet() {
+    fn uncertain_lock_ends_when_requests_stop() {
         let mut history = History::new();
         let late = history.granted("slow", "job", Answer { sent: ms(0), arrived: ms(200), validity: ms(100) });
         history.signed(late, "late");

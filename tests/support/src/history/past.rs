@@ -1,4 +1,4 @@
-//! What has passed: kept for the search for the cause of a failure, and forgotten when a run is too long to keep it.
+//! Prints part of a history for debugging, and compacts the history of a run that is too long to keep in full.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Answer, Grant, History};
 
 impl History {
-    /// What clients saw of `key` between these moments, a grant on each line.
+    /// Formats the grants of `key` that were active between `from` and `to`, one per line.
     pub fn story(&self, key: &str, from: Duration, to: Duration) -> String {
         let grants = self.grants.iter().enumerate().filter(|(_, grant)| grant.key == key);
         let near = grants.filter(|(_, grant)| {
@@ -18,8 +18,8 @@ impl History {
         lines.concat()
     }
 
-    /// The history that goes on when all of this has been judged and nobody holds anything: of the past it knows the
-    /// largest number of each key.
+    /// Returns a new history that keeps only the largest fencing number of each key. Call it after this history has
+    /// been checked, while no lock is held.
     #[must_use]
     pub fn carried_over(&self) -> Self {
         let mut largest: BTreeMap<&str, &Grant> = BTreeMap::new();
@@ -31,7 +31,7 @@ impl History {
         }
         let mut next = Self::new();
         for (key, grant) in largest {
-            // Long over: nobody is certain by it.
+            // With zero validity the grant is never held, so it cannot overlap a new one.
             let answer = Answer { validity: Duration::ZERO, ..grant.answers[0] };
             let id = next.granted(format!("{}, earlier", grant.client), key, answer);
             next.fenced(id, grant.fence.expect("it has one"));
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_of_a_key_is_told() {
+    fn story_lists_the_grants_of_a_key_in_a_time_range() {
         let mut history = History::new();
         history.granted("early", "job", answer(0, 5, 10));
         let grant = history.granted("one", "job", answer(100, 105, 50));

@@ -1,20 +1,20 @@
-//! The referee of progress: were locks granted, and soon again after all was well?
+//! Liveness checker: verifies that locks are granted, and that grants resume soon after faults are healed.
 //!
-//! Exclusion alone is easy: grant nothing. So a history is also asked for progress.
+//! A proxy that grants nothing satisfies mutual exclusion trivially, so a history must also show progress.
 
 use std::fmt;
 use std::time::Duration;
 
 use super::History;
 
-/// A time without a grant.
+/// An interval in which a key was not granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stall {
     /// The key.
     pub key: String,
-    /// The last grant before it, or where the question began.
+    /// The last grant before the stall, or the start of the checked period.
     pub from: Duration,
-    /// The first grant after it, or where the question ended.
+    /// The first grant after the stall, or the end of the checked period.
     pub to: Duration,
 }
 
@@ -24,19 +24,19 @@ impl fmt::Display for Stall {
     }
 }
 
-/// What has become of locks since all was well again.
+/// Whether grants have resumed since the faults were healed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// Each has been granted again, the last of them after so long.
+    /// Every key has been granted again. Holds the time that the slowest key took.
     Resumed(Duration),
-    /// Not each, and there is time left.
+    /// Some keys have not been granted yet, but the deadline has not passed.
     Awaited,
-    /// These have not been granted in time.
+    /// These keys were not granted by the deadline.
     Stalled(Vec<Stall>),
 }
 
 impl History {
-    /// The first stretch of `window` between `from` and `to` in which no grant of `key` arrived, if there is one.
+    /// Returns the first gap longer than `window`, between `from` and `to`, in which no grant of `key` arrived.
     pub fn stall(&self, key: &str, window: Duration, from: Duration, to: Duration) -> Option<Stall> {
         let grants = self.grants.iter().filter(|grant| grant.key == key);
         let mut arrivals: Vec<Duration> = grants.map(|grant| grant.answers[0].arrived).collect();
@@ -53,8 +53,8 @@ impl History {
         None
     }
 
-    /// Whether each of these keys, for all of which clients ask, was granted within `bound` after all was well at `healed`, as
-    /// far as is known at `now`.
+    /// Checks, as of `now`, whether each key was granted within `bound` after the faults were healed at `healed`.
+    /// Clients must be requesting all of `keys`.
     pub fn progress(&self, keys: &[String], healed: Duration, bound: Duration, now: Duration) -> Progress {
         let first = |key: &String| {
             let arrivals = self.grants.iter().filter(|grant| grant.key == *key).map(|grant| grant.answers[0].arrived);
@@ -113,7 +113,7 @@ mod tests {
         let history = granted(&[("job", 10), ("other", 20), ("job", 110), ("other", 160), ("job", 170)]);
         let progress = |bound, now| history.progress(&keys, ms(100), ms(bound), ms(now));
         assert_eq!(progress(60, 200), Progress::Resumed(ms(60)));
-        // What arrives later is not known yet.
+        // Grants that arrive after `now` are ignored.
         assert_eq!(progress(60, 150), Progress::Awaited);
         let late = |to| Progress::Stalled(vec![Stall { key: "other".to_owned(), from: ms(100), to: ms(to) }]);
         assert_eq!(progress(40, 150), late(150));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_of_before_are_no_progress() {
+    fn grants_before_healing_are_not_progress() {
         let keys = ["job".to_owned()];
         let history = granted(&[("job", 99)]);
         assert_eq!(history.progress(&keys, ms(100), ms(50), ms(150)), Progress::Awaited);

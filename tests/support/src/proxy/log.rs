@@ -1,4 +1,4 @@
-//! What a program writes to its standard error.
+//! Captures the stderr of a child process.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader};
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use crate::waiting::PATIENCE;
 
-/// Log lines kept; the oldest go first.
+/// Maximum number of lines kept. The oldest are dropped first.
 const LINES_KEPT: usize = 20_000;
 
-/// The lines of a pipe, read by a thread of its own so that the writer never blocks.
+/// The lines read from a pipe. A dedicated thread reads them, so the writer never blocks.
 #[derive(Debug, Clone)]
 pub(super) struct Log(Arc<Mutex<Lines>>);
 
@@ -67,7 +67,7 @@ impl Log {
         })
     }
 
-    /// Waits for the last words of a process that has ended: its pipe may still hold them.
+    /// Waits for EOF on the pipe, which may still hold output after the process has exited.
     pub(super) fn wait_for_end(&self) {
         let started = Instant::now();
         while !self.lines(|lines| lines.ended) && started.elapsed() < PATIENCE {
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_bounded_and_says_so() {
+    fn log_is_bounded_and_reports_dropped_lines() {
         let log = Log(Arc::default());
         for number in 0..=LINES_KEPT {
             log.push(format!("line {number}."));

@@ -1,4 +1,4 @@
-//! What the relay's owner and its connections know of each other.
+//! State shared between the `Relay` handle and its connection tasks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -10,17 +10,17 @@ use super::pump::End;
 use super::{Connection, Direction, Fault};
 use crate::waiting::PATIENCE;
 
-/// The orders of the owner, and the connections there have been.
+/// The current faults and control signals, and every connection accepted so far.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) target: Mutex<String>,
     pub(super) seed: u64,
     faults: [watch::Sender<Fault>; 2],
     half_closes: [watch::Sender<u64>; 2],
-    /// Connections up to this number end in this way.
+    /// Tells all connections with an ID up to this number to end in the given way.
     pub(super) ends: watch::Sender<(u64, End)>,
     links: Mutex<Vec<Arc<Link>>>,
-    /// Told whenever a connection has ended.
+    /// Notified whenever a connection ends.
     pub(super) ended: Condvar,
 }
 
@@ -49,7 +49,7 @@ impl Shared {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new connection; it obeys every order given from now on.
+    /// Registers a new connection, which receives every control signal sent from now on.
     pub(super) fn register(&self) -> (Arc<Link>, Orders) {
         let mut links = self.links();
         let link = Arc::new(Link::new(links.len() as u64 + 1));
@@ -58,7 +58,7 @@ impl Shared {
         (link, Orders { half_closes, ends: self.ends.subscribe() })
     }
 
-    /// Blocks until the condition holds, looking whenever a connection has ended.
+    /// Blocks until `condition` holds, rechecking it whenever a connection ends.
     pub(super) fn wait_until(&self, what: &str, condition: impl Fn(&[Arc<Link>]) -> bool) {
         let waiting = self.ended.wait_timeout_while(self.links(), PATIENCE, |links| !condition(links));
         let (_links, waited) = waiting.unwrap_or_else(PoisonError::into_inner);
@@ -66,19 +66,19 @@ impl Shared {
     }
 }
 
-/// Orders to one connection, beside the faults that hold for all of them.
+/// One connection's receivers for the half-close and end signals. Faults are delivered separately.
 pub(super) struct Orders {
     pub(super) half_closes: [watch::Receiver<u64>; 2],
     pub(super) ends: watch::Receiver<(u64, End)>,
 }
 
-/// What is known of one connection from outside.
+/// The state and byte counters of one connection.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) id: u64,
     opened: Instant,
     pub(super) open: AtomicBool,
-    /// Everything that is read on it is lost, whatever the fault of the others.
+    /// If set, all data read on this connection is discarded, regardless of the relay's faults.
     pub(super) swallowed: AtomicBool,
     delivered: [AtomicU64; 2],
     read: [AtomicU64; 2],

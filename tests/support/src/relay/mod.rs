@@ -1,15 +1,17 @@
-//! A relay that stands in a connection's way.
+//! A fault-injecting TCP proxy, similar to Toxiproxy.
 //!
-//! Between the proxy and a primary (or a client and the proxy) it forwards bytes until a fault is set: then it
-//! swallows, holds, delays, drips or cuts them, in one direction or both, on every connection at once and from one byte
-//! to the next. So a test can lose exactly a reply and not its command, which no signal to a server can do.
+//! The relay sits between the proxy and a primary, or between a client and the proxy. It forwards bytes until a fault
+//! is set, then discards, holds, delays, throttles or truncates them in one or both directions. A fault applies to all
+//! connections, starting with the next byte. A test can thus lose a reply but not its command, which no signal to a
+//! server can achieve.
 //!
-//! It works on bytes, not packets: what is swallowed has been acknowledged to the sender. A network that loses packets
-//! until the kernel gives up is a different fault. And it knows no RESP, so that it can break a reply in its middle.
+//! The relay works on bytes, not packets, so discarded data has already been acknowledged to the sender. Packet loss
+//! that lasts until TCP times out is a different fault. The relay does not parse RESP, so it can cut a reply in the
+//! middle.
 //!
-//! It runs on a thread of its own (`background`), on the real clock. Its calls take effect before they return. What is
-//! random is drawn from the seed, the connection's number and the direction, so that a run repeats as far as the timing
-//! of the two ends does.
+//! It runs on its own thread (`background`) and on the real clock. Its methods take effect before they return. Random
+//! values derive from the seed, the connection ID and the direction, so a run is reproducible up to the timing of the
+//! two endpoints.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -29,7 +31,7 @@ mod pump;
 use links::{Link, Orders, Shared};
 use pump::{End, Pump};
 
-/// Which way bytes go.
+/// A direction of data flow through the relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// From the client of the relay to the target: commands.
@@ -39,40 +41,40 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// Both of them.
+    /// Both directions.
     pub const BOTH: [Direction; 2] = [Direction::ToServer, Direction::ToClient];
 }
 
-/// What happens to the bytes of one direction.
+/// How the relay treats the bytes in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// They go through, and so does the end of the stream.
+    /// Forward data and EOF unchanged.
     #[default]
     Forward,
-    /// They are read and lost, and so is what had been held or delayed. The end of the stream is swallowed too.
+    /// Read and discard data and EOF. Data that was held or delayed is discarded too.
     BlackHole,
-    /// They are read and kept; any other fault set later delivers them in one burst (except `BlackHole`, which loses
-    /// them).
+    /// Read and buffer data. Setting another fault later releases it in one burst, except for `BlackHole`, which
+    /// discards it.
     Hold,
-    /// They are not read: the sender feels back-pressure once the kernel's buffers are full.
+    /// Stop reading, so the sender sees backpressure once the kernel's buffers are full.
     Stall,
-    /// Each piece read is delivered so much later, plus a random part of `jitter`; order is kept.
+    /// Delay each chunk by `latency` plus a random fraction of `jitter`, preserving order.
     Delay {
-        /// The least delay.
+        /// Minimum delay.
         latency: Duration,
-        /// The most that is added to it.
+        /// Maximum additional delay.
         jitter: Duration,
     },
-    /// They go through in pieces of `bytes`, with a pause in between.
+    /// Forward data in chunks of `bytes`, with a pause between chunks.
     Drip {
-        /// Bytes in a piece; at least 1.
+        /// Chunk size; at least 1.
         bytes: usize,
-        /// The pause between two pieces.
+        /// Pause between two chunks.
         pause: Duration,
     },
-    /// On each connection so many more bytes go through, then both of its sides are closed.
+    /// Forward `after` more bytes on each connection, then close both of its sides.
     Truncate {
-        /// Bytes that still go through.
+        /// Number of bytes to forward before closing.
         after: u64,
     },
 }
@@ -84,14 +86,14 @@ impl Fault {
     }
 }
 
-/// One connection through the relay, living or ended.
+/// A snapshot of one connection through the relay, open or closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Connection {
-    /// Counted from 1 in the order in which they were accepted.
+    /// Sequence number in order of acceptance, starting at 1.
     pub id: u64,
     /// When it was accepted.
     pub opened: Instant,
-    /// Whether it still lives.
+    /// Whether the connection is still open.
     pub is_open: bool,
     /// Bytes delivered to the target.
     pub bytes_to_server: u64,
@@ -114,7 +116,7 @@ impl Relay {
         Self::start_seeded(target, 0)
     }
 
-    /// The same; jitter is drawn from `seed`.
+    /// Like `start`, with a seed for the jitter.
     pub fn start_seeded(target: impl Into<String>, seed: u64) -> Self {
         let background = Background::start("relay");
         let shared = Arc::new(Shared::new(target.into(), seed));
@@ -125,87 +127,86 @@ impl Relay {
         Self { port, shared, listening, _background: background }
     }
 
-    /// Its port on 127.0.0.1.
+    /// Returns the relay's port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// New connections go to another target, as behind a name that is changed. Those that are open stay.
+    /// Sends new connections to another target, as after a DNS change. Open connections are unaffected.
     pub fn redirect(&self, target: String) {
         *self.shared.target.lock().expect("nobody panics with it") = target;
     }
 
-    /// `127.0.0.1:port`: what to connect to instead of the target.
+    /// Returns `127.0.0.1:port`, the address to connect to instead of the target.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// From the next byte on this happens in that direction, on every connection, present and future.
+    /// Sets the fault for one direction of all current and future connections, starting with the next byte.
     pub fn set(&self, direction: Direction, fault: Fault) {
         self.shared.fault(direction).send_replace(fault);
     }
 
-    /// The same in both directions.
+    /// Sets the fault for both directions.
     pub fn set_both(&self, fault: Fault) {
         for direction in Direction::BOTH {
             self.set(direction, fault);
         }
     }
 
-    /// Forwards in both directions and accepts connections again. What was held is delivered; what was swallowed is
-    /// lost.
+    /// Clears all faults and accepts connections again. Held data is delivered; discarded data stays lost.
     pub fn heal(&self) {
         self.set_both(Fault::Forward);
         self.accept();
     }
 
-    /// Ends every connection in order (FIN), both sides; what was held is lost. New ones are accepted.
+    /// Closes both sides of every connection with FIN, discarding held data. New connections are unaffected.
     pub fn cut(&self) {
         self.end_all(End::Close);
     }
 
-    /// Resets every connection (RST), both sides; what was held is lost. New ones are accepted.
+    /// Resets both sides of every connection with RST, discarding held data. New connections are unaffected.
     pub fn reset(&self) {
         self.end_all(End::Reset);
     }
 
-    /// Whatever is read on this connection from now on is lost, in both directions, and so is the end of its streams;
-    /// the others go on.
+    /// Discards all further data and EOF on connection `id`, in both directions. Other connections are unaffected.
     pub fn swallow(&self, id: u64) {
         let links = self.shared.links();
         let link = links.iter().find(|link| link.id == id);
         link.expect("a connection of this relay").swallowed.store(true, Ordering::Release);
     }
 
-    /// Ends the streams of all present connections in one direction, as if their sender had; the other direction goes
-    /// on.
+    /// Half-closes all current connections in one direction, as if the sender had done so. The other direction stays
+    /// open.
     pub fn half_close(&self, direction: Direction) {
-        // Under the lock: a connection is registered before this, and obeys, or after it.
+        // Hold the lock, so that a connection is either registered before the signal and receives it, or registered
+        // after it.
         let _links = self.shared.links();
         self.shared.half_close(direction).send_modify(|count| *count += 1);
     }
 
-    /// New connections are refused, as by a host on which nothing listens. Present ones go on.
+    /// Closes the listening port, so new connections are refused. Open connections are unaffected.
     pub fn refuse(&self) {
         self.listen(false);
     }
 
-    /// New connections are accepted again.
+    /// Reopens the listening port.
     pub fn accept(&self) {
         self.listen(true);
     }
 
-    /// Every connection there has been, in order of acceptance.
+    /// Returns all connections so far, in order of acceptance.
     pub fn connections(&self) -> Vec<Connection> {
         self.shared.links().iter().map(|link| link.describe()).collect()
     }
 
-    /// How many connections there have been.
+    /// Returns the number of connections accepted so far.
     pub fn accepted(&self) -> usize {
         self.shared.links().len()
     }
 
-    /// How many are open.
+    /// Returns the number of open connections.
     pub fn open(&self) -> usize {
         self.connections().iter().filter(|connection| connection.is_open).count()
     }
@@ -233,7 +234,7 @@ impl Relay {
     }
 }
 
-/// A wish about the listening port, and who wants to know that it is fulfilled.
+/// A request to open or close the listening port, with a channel for the acknowledgement.
 #[derive(Debug)]
 struct Listening {
     wanted: bool,
@@ -252,13 +253,13 @@ fn bind_free(background: &Background) -> (u16, TcpListener) {
 }
 
 fn bind(port: u16) -> io::Result<TcpListener> {
-    // The standard library sets SO_REUSEADDR: the port is bound again while its former connections linger.
+    // The standard library sets SO_REUSEADDR, so the port can be rebound while previous connections linger.
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)
 }
 
-/// Accepts connections, opens and closes the port, until the runtime ends.
+/// Accepts connections and handles requests to open or close the port, until the runtime shuts down.
 async fn run(shared: Arc<Shared>, port: u16, listener: TcpListener, mut wishes: UnboundedReceiver<Listening>) {
     let mut listener = Some(listener);
     loop {
@@ -271,7 +272,7 @@ async fn run(shared: Arc<Shared>, port: u16, listener: TcpListener, mut wishes: 
                 } else if listener.is_none() {
                     listener = Some(bind_again(port).await);
                 }
-                // Who asked may have given up.
+                // The requester may have timed out.
                 let _ = done.send(());
             }
             accepted = accept_on(listener.as_ref()) => {
@@ -302,19 +303,19 @@ async fn bind_again(port: u16) -> TcpListener {
     }
 }
 
-/// One connection from its acceptance to its end.
+/// Handles one connection from accept to close.
 async fn carry(shared: Arc<Shared>, link: Arc<Link>, mut client: TcpStream, orders: Orders) {
-    // Awaited apart from any order to end: a connection that is given up half made would be closed in whatever way.
+    // Do not race the connect against the end signal: a cancelled connect gives no control over FIN or RST.
     let target = shared.target.lock().expect("nobody panics with it").clone();
     let mut server = TcpStream::connect(target).await.ok();
     let end = match &mut server {
         Some(server) => through(&shared, &link, &mut client, server, orders).await,
-        // A target that cannot be reached resets the connection: the relay has already accepted it.
+        // The client's connection has already been accepted, so an unreachable target shows as a reset.
         None => End::Reset,
     };
     for stream in [Some(client), server].into_iter().flatten() {
-        // Both fail only on a socket that is closed already. Shut down first: closed with bytes unread, it would be
-        // reset.
+        // Both calls fail only if the socket is already closed. Shut down before dropping, because closing a socket
+        // with unread data sends RST.
         let _ = match end {
             End::Close => socket2::SockRef::from(&stream).shutdown(std::net::Shutdown::Write),
             End::Reset => stream.set_zero_linger(),
@@ -325,7 +326,7 @@ async fn carry(shared: Arc<Shared>, link: Arc<Link>, mut client: TcpStream, orde
     shared.ended.notify_all();
 }
 
-/// Forwards until both streams have ended, one of them breaks, or the connection is to end.
+/// Forwards data until both directions reach EOF, one of them fails, or the relay ends the connection.
 async fn through(
     shared: &Shared,
     link: &Link,
@@ -334,7 +335,7 @@ async fn through(
     mut orders: Orders,
 ) -> End {
     for stream in [&*client, &*server] {
-        // Fails only on a socket that is closed already; then the pumps find out.
+        // Fails only if the socket is already closed, which the pumps will detect.
         let _ = stream.set_nodelay(true);
     }
     let (from_client, to_client) = client.split();
@@ -349,7 +350,7 @@ async fn through(
     tokio::select! {
         biased;
         end = told_to_end => end,
-        // Without an error both streams have ended in order.
+        // No error means that both directions reached EOF.
         ended = async { tokio::try_join!(to_server.run(from_client), to_client.run(from_server)) } => {
             ended.err().unwrap_or(End::Close)
         }

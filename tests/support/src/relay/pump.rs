@@ -1,4 +1,4 @@
-//! One direction of one connection: what is read is queued with the moment at which it is due, and written when it is.
+//! Forwards one direction of one connection: each chunk read is queued with a due time and written at that time.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -16,13 +16,13 @@ use super::{Direction, Fault, Link, Shared};
 /// How a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
-    /// In order, with FIN.
+    /// Gracefully, with FIN.
     Close,
     /// With RST.
     Reset,
 }
 
-/// Held bytes beyond this are left in the kernel's buffers.
+/// Maximum number of queued bytes. At this limit the pump stops reading and leaves data in the kernel's buffers.
 const QUEUED_MOST: usize = 64 * 1024 * 1024;
 
 enum Piece {
@@ -43,11 +43,11 @@ pub(super) struct Pump<'a> {
     fault: Fault,
     queue: VecDeque<(Instant, Piece)>,
     queued: usize,
-    /// Whether the sender's stream has ended, or is said to have.
+    /// Whether the sender's stream has ended, or a half-close was injected.
     ended: bool,
-    /// What a `Truncate` still lets through.
+    /// Number of bytes that a `Truncate` fault still allows.
     remaining: u64,
-    /// The pause of a `Drip` lasts until then.
+    /// End of the current pause of a `Drip` fault.
     not_before: Instant,
     random: StdRng,
 }
@@ -73,14 +73,14 @@ impl<'a> Pump<'a> {
             ended: false,
             remaining: 0,
             not_before: Instant::now(),
-            // An odd constant spreads neighbouring numbers over the seeds.
+            // Multiplying by an odd constant spreads consecutive stream numbers over the seed space.
             random: StdRng::seed_from_u64(shared.seed ^ stream.wrapping_mul(0x9E37_79B9_7F4A_7C15)),
         };
         pump.look_at_fault();
         pump
     }
 
-    /// Forwards as the fault says, until the stream has ended and that has been passed on; an error ends the connection.
+    /// Forwards data, applying the current fault, until EOF has been passed on. An error ends the whole connection.
     pub(super) async fn run(mut self, mut source: ReadHalf<'_>) -> Result<(), End> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -104,7 +104,7 @@ impl<'a> Pump<'a> {
                         Ok(length) => Piece::Bytes(buffer[..length].to_vec()),
                         Err(_) => Piece::Reset,
                     };
-                    // A fault set while the bytes were on their way here counts for them.
+                    // A fault that was set while these bytes were in flight applies to them.
                     self.look_at_fault();
                     self.arrive(piece);
                 }
@@ -143,7 +143,7 @@ impl<'a> Pump<'a> {
         }
     }
 
-    /// Something came from the sender.
+    /// Handles data, EOF or a reset from the sender.
     fn arrive(&mut self, piece: Piece) {
         if let Piece::Bytes(bytes) = &piece {
             self.link.read(self.direction).fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -160,7 +160,7 @@ impl<'a> Pump<'a> {
         if let Fault::Delay { latency, jitter } = self.fault {
             due += latency + self.random_part(jitter);
         }
-        // Nothing overtakes what came before it.
+        // Preserve order: a piece is never due before the previous one.
         if let Some(&(last, _)) = self.queue.back() {
             due = due.max(last);
         }
@@ -175,7 +175,7 @@ impl<'a> Pump<'a> {
         Duration::from_nanos(self.random.random_range(0..=most))
     }
 
-    /// When something is to be written next; `None` while nothing may be.
+    /// Returns when the next write is due, or `None` if the queue is empty or the fault blocks writes.
     fn due(&self) -> Option<Instant> {
         let (due, _) = self.queue.front()?;
         match self.fault {
@@ -185,7 +185,7 @@ impl<'a> Pump<'a> {
         }
     }
 
-    /// Writes what is due; true when that was the end of the stream.
+    /// Writes the pieces that are due. Returns `true` if it forwarded EOF.
     async fn deliver(&mut self) -> Result<bool, End> {
         let bytes = self.take_due();
         if bytes.is_empty() {
@@ -195,12 +195,12 @@ impl<'a> Pump<'a> {
             };
         }
         self.queued -= bytes.len();
-        // Counted first: who has the bytes already must find them counted.
+        // Count before writing, so that a test that has received the bytes also sees them in the counter.
         self.link.delivered(self.direction).fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.sink.write_all(&bytes).await.map(|()| false).map_err(|_| End::Reset)
     }
 
-    /// The bytes that may be written now, taken off the queue; none when its first piece is an end.
+    /// Dequeues the bytes that may be written now. Returns none if the first piece is EOF or a reset.
     fn take_due(&mut self) -> Vec<u8> {
         let now = Instant::now();
         let most = match self.fault {

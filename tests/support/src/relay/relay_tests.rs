@@ -4,10 +4,10 @@ use crate::waiting::eventually;
 use tokio::net::TcpListener as Listener;
 
 const LONG: Duration = Duration::from_millis(60);
-/// Not forever, but longer than loopback takes.
+/// How long to wait to conclude that nothing arrives: short, but longer than loopback latency.
 const QUIET: Duration = Duration::from_millis(20);
 
-/// Both ends of a connection through a relay.
+/// Starts a relay and returns it, the target's listener, and both ends of a connection through it.
 async fn through_relay() -> (Relay, Listener, ByteClient, ByteClient) {
     let listener = Listener::bind("127.0.0.1:0").await.expect("a port is free");
     let relay = Relay::start_seeded(listener.local_addr().expect("bound").to_string(), 7);
@@ -19,14 +19,14 @@ async fn connect(relay: &Relay, listener: &Listener) -> (ByteClient, ByteClient)
     let mut client = ByteClient::connect(relay.address()).await;
     let (server, _) = listener.accept().await.expect("the relay connects");
     let mut server = ByteClient::from(server);
-    // The relay's own side is connected when a byte has come through.
+    // Once a byte has come through, the relay has finished connecting to the target.
     server.send_raw("!").await;
     client.expect_bytes("!").await;
     (client, server)
 }
 
 #[tokio::test]
-async fn bytes_and_ends_go_through_in_both_directions() {
+async fn data_and_eof_are_forwarded_in_both_directions() {
     let (relay, _listener, mut client, mut server) = through_relay().await;
     client.send_raw("to the server").await;
     server.expect_bytes("to the server").await;
@@ -70,7 +70,7 @@ async fn a_black_hole_swallows_the_end_of_a_stream_and_a_reset() {
 }
 
 #[tokio::test]
-async fn what_is_held_is_delivered_late_and_in_order_with_its_end() {
+async fn held_data_and_eof_are_delivered_in_order() {
     let (relay, _listener, mut client, mut server) = through_relay().await;
     relay.set(Direction::ToServer, Fault::Hold);
     client.send_raw("one ").await;
@@ -93,7 +93,7 @@ async fn a_stalled_direction_is_not_read() {
 }
 
 #[tokio::test]
-async fn a_delay_is_kept_and_order_with_it() {
+async fn delay_is_applied_and_preserves_order() {
     let (relay, _listener, mut client, mut server) = through_relay().await;
     relay.set(Direction::ToServer, Fault::Delay { latency: LONG, jitter: LONG });
     let sent = Instant::now();
@@ -103,7 +103,7 @@ async fn a_delay_is_kept_and_order_with_it() {
     }
     server.expect_bytes(text).await;
     assert!(sent.elapsed() >= LONG, "after {:?}", sent.elapsed());
-    // The other direction is not delayed: nothing else could make this quicker than the delay.
+    // The other direction is unaffected: with this delay, the read would time out.
     relay.set(Direction::ToServer, Fault::Delay { latency: PATIENCE * 2, jitter: Duration::ZERO });
     server.send_raw("quick").await;
     client.expect_bytes("quick").await;
@@ -122,7 +122,7 @@ async fn a_drip_lets_a_few_bytes_through_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_truncated_connection_is_closed_behind_its_last_byte() {
+async fn truncated_connection_closes_after_its_last_byte() {
     let (relay, _listener, mut client, mut server) = through_relay().await;
     server.send_raw("whole").await;
     client.expect_bytes("whole").await;
@@ -133,7 +133,7 @@ async fn a_truncated_connection_is_closed_behind_its_last_byte() {
 }
 
 #[tokio::test]
-async fn cut_closes_in_order_and_reset_does_not() {
+async fn cut_sends_fin_and_reset_sends_rst() {
     let (relay, listener, mut client, mut server) = through_relay().await;
     relay.cut();
     assert_eq!(relay.open(), 0);
@@ -173,9 +173,9 @@ async fn refused_connections_leave_open_ones_alone() {
 }
 
 #[tokio::test]
-async fn a_target_that_is_down_resets_and_a_dropped_relay_is_gone() {
+async fn dead_target_resets_and_dropped_relay_refuses() {
     let relay = Relay::start(format!("127.0.0.1:{}", free_port()));
-    // The reset may come while the connection is still being made.
+    // The reset may arrive while the client is still connecting.
     let error = match ByteClient::try_connect(relay.address()).await {
         Ok(mut client) => client.try_read_reply().await.expect_err("a reset"),
         Err(error) => error,
@@ -187,7 +187,7 @@ async fn a_target_that_is_down_resets_and_a_dropped_relay_is_gone() {
 }
 
 #[tokio::test]
-async fn one_connection_is_swallowed_and_the_others_go_on() {
+async fn swallow_affects_only_one_connection() {
     let (relay, listener, mut client, mut server) = through_relay().await;
     let (mut other_client, mut other_server) = connect(&relay, &listener).await;
     relay.swallow(1);

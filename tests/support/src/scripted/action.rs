@@ -1,49 +1,49 @@
-//! What a test can have done about a command.
+//! The behaviours that a test can script for a command.
 
 use std::time::Duration;
 
-/// What is done about a command instead of, or around, what the small Redis does.
+/// How the scripted node handles a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Do it and answer.
+    /// Execute the command and reply.
     Execute,
-    /// Do not do it; send these bytes, whatever they are.
+    /// Send these bytes, which need not be valid RESP, without executing the command.
     Reply(Vec<u8>),
-    /// Do it, and send these bytes as the answer.
+    /// Execute the command, but send these bytes as the reply.
     ExecuteThenReply(Vec<u8>),
-    /// Do not do it. Nothing is sent on this connection any more, and nothing done.
+    /// Neither execute nor reply to this or any later command on the connection.
     Silence,
-    /// Do it. Nothing is sent on this connection any more, but what comes is done: only the way back is lost.
+    /// Execute this and later commands on the connection without replying, as if only the return path had failed.
     ExecuteSilently,
-    /// Wait, then go on with the other action.
+    /// Wait, then perform the inner action.
     Delay(Duration, Box<Action>),
-    /// Do it at once, send the answer so much later.
+    /// Execute the command immediately, and delay the reply.
     DelayReply(Duration),
-    /// Do not do it; close the connection in order.
+    /// Close the connection gracefully without executing the command.
     Close,
-    /// Do not do it; reset the connection.
+    /// Reset the connection without executing the command.
     Reset,
-    /// Do it, and reset the connection instead of answering.
+    /// Execute the command, then reset the connection instead of replying.
     ExecuteThenReset,
-    /// Take the command for a compare-and-delete of its key and its value: a `DELEX key IFEQ value`, a `DELIFEQ key value`, or an
-    /// EVAL(SHA) whose first key and first argument they are.
+    /// Treat the command as a compare-and-delete: `DELEX key IFEQ value`, `DELIFEQ key value`, or an EVAL(SHA) whose
+    /// first key and first argument are the key and value.
     CompareAndDelete,
-    /// Take the EVAL(SHA) for a compare-and-extend: key, value, milliseconds. An expiry is never shortened.
+    /// Treat an EVAL(SHA) as a compare-and-extend with key, value and milliseconds. Never shortens an expiry.
     CompareAndExtend,
 }
 
 impl Action {
-    /// An error reply; its text begins with its code, as in `OOM command not allowed …`.
+    /// Replies with an error. `text` starts with the error code, as in `OOM command not allowed …`.
     pub fn error(text: &str) -> Self {
         Self::Reply(format!("-{text}\r\n").into_bytes())
     }
 
-    /// Exactly these bytes.
+    /// Replies with exactly these bytes.
     pub fn bytes(bytes: impl AsRef<[u8]>) -> Self {
         Self::Reply(bytes.as_ref().to_vec())
     }
 
-    /// Wait, then do it and answer.
+    /// Waits, then executes the command and replies.
     pub fn delay(duration: Duration) -> Self {
         Self::Delay(duration, Box::new(Self::Execute))
     }

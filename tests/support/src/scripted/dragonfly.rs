@@ -1,17 +1,18 @@
-//! A server that answers as a Dragonfly 1.40 does where that is not what Redis does.
+//! A mock server that reproduces the ways in which Dragonfly 1.40 differs from Redis.
 //!
-//! Dragonfly is in no package registry, so most runs of the tests have none. What is written down here was read off a
-//! running one, as far as a proxy before it can notice:
+//! No package registry has Dragonfly, so most test runs cannot use the real one. These differences were observed on a
+//! real server, and are those that a proxy in front of it can notice:
 //!
-//! * What has come is run a moment later, and never when the client's stream has ended by then.
-//! * `HELLO` without a version goes back to RESP2. `CLIENT REPLY`, `NO-EVICT`, `NO-TOUCH` and `UNBLOCK` are unknown.
-//! * `COMMAND` lists its entries under simple strings. `COMMAND INFO` takes one name, `DOCS`, `LIST` and `GETKEYS` are
-//!   errors.
-//! * In a transaction an unknown command is an error that changes nothing; behind one with too few arguments commands
-//!   run at once.
-//! * `INFO` has no `run_id`. A script's `SELECT` outlives it: every script here selects its argument, and answers the
-//!   database that it found. `BLPOP` waits for ever.
-//! * `*0` ends the connection. `QUIT` with something behind it ends it without a word.
+//! * Commands run shortly after they arrive, and are dropped if the client has closed its stream by then.
+//! * `HELLO` without a version switches back to RESP2. `CLIENT REPLY`, `NO-EVICT`, `NO-TOUCH` and `UNBLOCK` are
+//!   unknown.
+//! * `COMMAND` returns command names as simple strings. `COMMAND INFO` takes one name. `DOCS`, `LIST` and `GETKEYS`
+//!   return errors.
+//! * In a transaction, an unknown command returns an error but does not abort it. After a command with too few
+//!   arguments, later commands run immediately.
+//! * `INFO` has no `run_id`. A `SELECT` in a script persists after the script: in this mock, every script selects the
+//!   database in its argument and returns the previous one. `BLPOP` blocks forever.
+//! * `*0` closes the connection. `QUIT` followed by more data closes it without a reply.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +27,7 @@ use super::{Recorded, name_of};
 use crate::background::Background;
 use crate::resp::{Arguments, parse_command};
 
-/// How long a command lies there before it is run: an eternity to a client that ends the stream right behind it.
+/// Delay before a received command runs. Long enough to see the EOF of a client that closes right after sending.
 const BEFORE_RUN: Duration = Duration::from_millis(20);
 
 /// A running server; dropping it closes everything.
@@ -40,7 +41,7 @@ pub struct ScriptedDragonfly {
 struct State {
     store: Store,
     connections: u64,
-    /// What has been run, and not only received.
+    /// The commands that were executed, as opposed to only received.
     run: Vec<Recorded>,
 }
 
@@ -78,12 +79,12 @@ impl ScriptedDragonfly {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// What it has run of that name.
+    /// Returns the executed commands with the given name.
     pub fn commands_named(&self, name: &str) -> Vec<Recorded> {
         self.state.lock().run.iter().filter(|command| command.name().eq_ignore_ascii_case(name)).cloned().collect()
     }
 
-    /// The value under a key.
+    /// Returns the value of `key`.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<String> {
         let value = self.state.lock().store.value(key.as_ref());
         value.map(|value| String::from_utf8_lossy(&value).into_owned())
@@ -96,14 +97,14 @@ impl fmt::Debug for ScriptedDragonfly {
     }
 }
 
-/// One connection, until either side closes.
+/// Serves one connection until either side closes it.
 async fn serve(shared: Shared, mut stream: TcpStream) {
     let id = {
         let mut state = shared.lock();
         state.connections += 1;
         state.connections
     };
-    // Fails only on a socket that is closed already; then reading finds out.
+    // Fails only if the socket is already closed, which the next read detects.
     let _ = stream.set_nodelay(true);
     let mut connection = Connection {
         shared,
@@ -133,7 +134,7 @@ async fn serve(shared: Shared, mut stream: TcpStream) {
     }
 }
 
-/// What MULTI has begun.
+/// The connection's MULTI state.
 enum Transaction {
     None,
     Collecting(Vec<Arguments>),
@@ -150,7 +151,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// Runs what there is; says whether the connection ends behind the replies.
+    /// Runs all complete commands in `buffer`. Returns their replies, and whether to close the connection after sending
+    /// them.
     fn run(&mut self, buffer: &mut Vec<u8>) -> (Vec<u8>, bool) {
         let mut replies = Vec::new();
         loop {
@@ -268,7 +270,7 @@ impl Connection {
     }
 }
 
-/// Some of its 310 commands, with the fewest words that each takes.
+/// A subset of Dragonfly's 310 commands, each with its minimum number of arguments including the name.
 const COMMANDS: [(&str, usize); 18] = [
     ("AUTH", 2),
     ("CLIENT", 2),
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_not_run_is_dropped_when_the_stream_ends() {
+    async fn pending_commands_are_dropped_at_eof() {
         let (server, mut client) = connected().await;
         client.call(&["SET", "first", "v"]).await;
         client.send(&["SET", "second", "v"]).await;
@@ -341,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_command_leaves_a_transaction_whole() {
+    async fn unknown_command_does_not_abort_a_transaction() {
         let (_server, mut client) = connected().await;
         client.call(&["MULTI"]).await;
         assert!(client.call(&["NOPE"]).await.is_error_with("ERR unknown command"));
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn quit_with_something_behind_it_ends_without_a_word() {
+    async fn quit_followed_by_data_closes_without_a_reply() {
         let (_server, mut client) = connected().await;
         client.send_raw("*1\r\n$4\r\nQUIT\r\n*1\r\n$4\r\nPING\r\n").await;
         client.expect_eof().await;

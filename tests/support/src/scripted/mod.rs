@@ -1,14 +1,14 @@
-//! A server that answers what a test wants, and remembers what it was asked.
+//! A mock Redis server whose replies a test can script, and which records the commands it receives.
 //!
-//! A real server cannot be made to say at will that it is out of memory, to run a command and lose its reply, to answer garbage
-//! or to be slow for one command only. This one can. Left alone it behaves like a small Redis 7 (`store`) that takes part in
-//! a quorum: what a proxy asks on connecting is answered, and strings with an expiry are kept. It can be
-//! marked, and runs no other scripts: EVALSHA says NOSCRIPT and EVAL an error, until a test says what they do
+//! A real server cannot be made to report OOM on demand, execute a command and lose the reply, send garbage, or be slow
+//! for a single command. This one can. By default it behaves like a minimal Redis 7 (`store`) that can take part in a
+//! quorum: it answers the proxy's handshake and stores strings with an expiry. It supports the script that writes the
+//! marker, but no others: EVALSHA returns NOSCRIPT and EVAL returns an error until a test defines their behaviour
 //! ([`Action::CompareAndDelete`]).
 //!
-//! A connection's commands are handled one after the other, so a delay holds back all behind it, as in Redis; connections do not
-//! wait for each other. A withheld reply withholds every later one of its connection too ([`Action::Silence`]): no server
-//! leaves one out of the middle, and a client could only take the next for it.
+//! The commands of a connection are handled sequentially, so a delay holds up all later ones, as in Redis. Connections
+//! are independent of each other. Withholding a reply also withholds all later replies on that connection
+//! ([`Action::Silence`]): no real server skips a reply, and a client would mistake the next one for it.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -31,14 +31,14 @@ pub use action::Action;
 pub use dragonfly::ScriptedDragonfly;
 use store::{Caller, Store};
 
-/// A command that the node was sent.
+/// A command that the node received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recorded {
-    /// When it had been read whole.
+    /// When the complete command had been read.
     pub at: Instant,
-    /// The connection it came on, counted from 1; what CLIENT ID answers there.
+    /// The connection's ID, starting at 1, as returned by CLIENT ID.
     pub connection: u64,
-    /// The name as sent, and what follows it.
+    /// The command name as sent, followed by its arguments.
     pub arguments: Arguments,
 }
 
@@ -63,7 +63,7 @@ type Script = Box<dyn FnMut(&Recorded) -> Action + Send>;
 #[derive(Default)]
 struct State {
     store: Store,
-    /// What the next commands of a name get, one each, before all else.
+    /// One-shot actions by command name. They take precedence over `always`.
     once: HashMap<String, VecDeque<Action>>,
     always: HashMap<String, Script>,
     on_connect: Option<Action>,
@@ -84,7 +84,7 @@ struct Shared(Arc<Mutex<State>>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A test's script may have panicked in here; what it did before stands.
+        // A test's script may have panicked while holding the lock; the state is still usable.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -109,7 +109,7 @@ impl ScriptedNode {
         Self { port, state, _background: background }
     }
 
-    /// Its port on 127.0.0.1.
+    /// Returns the node's port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -119,86 +119,87 @@ impl ScriptedNode {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// From now on this is done about every command of that name (in any case).
+    /// Applies `action` to every future command with this name (case-insensitive).
     pub fn on(&self, command: &str, action: Action) {
         self.on_call(command, move |_| action.clone());
     }
 
-    /// From now on `script` decides about every command of that name.
+    /// Calls `script` to choose the action for every future command with this name.
     pub fn on_call(&self, command: &str, script: impl FnMut(&Recorded) -> Action + Send + 'static) {
         self.state.lock().always.insert(command.to_uppercase(), Box::new(script));
     }
 
-    /// This is done about the next command of that name only; several are used up in the order they were given.
+    /// Applies `action` to the next command with this name only. Repeated calls queue up in order.
     pub fn once(&self, command: &str, action: Action) {
         self.state.lock().once.entry(command.to_uppercase()).or_default().push_back(action);
     }
 
-    /// What is done when a connection is accepted: bytes sent and then the end (`Reply`), `Close`, `Reset`, `Silence`, or a delay
-    /// before any of them. `None`: it is served.
+    /// Sets the action for newly accepted connections: `Reply` (send the bytes, then close), `Close`, `Reset`,
+    /// `Silence`, or a delay before any of them. With `None`, connections are served normally.
     pub fn on_connect(&self, action: impl Into<Option<Action>>) {
         self.state.lock().on_connect = action.into();
     }
 
-    /// Forgets what was said about that command.
+    /// Removes all actions set for this command name.
     pub fn clear(&self, command: &str) {
         let mut state = self.state.lock();
         state.always.remove(&command.to_uppercase());
         state.once.remove(&command.to_uppercase());
     }
 
-    /// Everything it has been sent, in order.
+    /// Returns all commands received, in order.
     pub fn commands(&self) -> Vec<Recorded> {
         self.state.lock().recorded.clone()
     }
 
-    /// What it has been sent of that name.
+    /// Returns the received commands with the given name.
     pub fn commands_named(&self, name: &str) -> Vec<Recorded> {
         let state = self.state.lock();
         state.recorded.iter().filter(|command| command.name().eq_ignore_ascii_case(name)).cloned().collect()
     }
 
-    /// Forgets what it has been sent.
+    /// Clears the record of received commands.
     pub fn forget_commands(&self) {
         self.state.lock().recorded.clear();
     }
 
-    /// Waits until it has been sent `count` commands of that name, and gives them.
+    /// Waits until at least `count` commands with the given name have been received, and returns them.
     pub async fn wait_for(&self, name: &str, count: usize) -> Vec<Recorded> {
         let what = format!("{count} of {name} at the scripted node");
         eventually(async || self.commands_named(name).len() >= count, what).await;
         self.commands_named(name)
     }
 
-    /// How many connections it has accepted.
+    /// Returns the number of connections accepted so far.
     pub fn accepted(&self) -> u64 {
         self.state.lock().connections
     }
 
-    /// How many connections are open.
+    /// Returns the number of open connections.
     pub fn open(&self) -> usize {
         self.state.lock().open.len()
     }
 
-    /// Closes every connection, as a server that goes away does.
+    /// Closes every connection, as a server does when it shuts down.
     pub fn close_all(&self) {
         for open in self.state.lock().open.values() {
             open.send_replace(false);
         }
     }
 
-    /// The value under a key that has not expired.
+    /// Returns the value of `key`, unless it is missing or expired.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<String> {
         let mut state = self.state.lock();
         state.store.value(key.as_ref()).map(|value| String::from_utf8_lossy(&value).into_owned())
     }
 
-    /// Puts a string there, for `milliseconds` or for ever.
+    /// Stores a string, with an optional TTL in milliseconds.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, milliseconds: Option<u64>) {
         self.state.lock().store.put(key.as_ref(), value.as_ref(), milliseconds.map(Duration::from_millis));
     }
 
-    /// Loses all data and becomes another run, as a server that restarts empty does; connections stay open (see `close_all`).
+    /// Drops all data and changes the `run_id`, like a restart without persistence. Connections stay open (see
+    /// `close_all`).
     pub fn restart_empty(&self) {
         self.state.lock().store = Store::default();
     }
@@ -208,7 +209,7 @@ impl ScriptedNode {
         self.state.lock().store.set_info(field, value);
     }
 
-    /// The run it says it is (`run_id` of INFO).
+    /// Returns the `run_id` that INFO reports.
     pub fn run_id(&self) -> String {
         self.state.lock().store.run_id().to_owned()
     }
@@ -220,7 +221,7 @@ impl fmt::Debug for ScriptedNode {
     }
 }
 
-/// One connection, until either side closes.
+/// Serves one connection until either side closes it.
 async fn serve(shared: Shared, mut stream: TcpStream) {
     let (id, mut open, greeting) = {
         let mut state = shared.lock();
@@ -230,7 +231,7 @@ async fn serve(shared: Shared, mut stream: TcpStream) {
         state.open.insert(id, sender);
         (id, open, state.on_connect.clone())
     };
-    // Fails only on a socket that is closed already; then reading finds out.
+    // Fails only if the socket is already closed, which the next read detects.
     let _ = stream.set_nodelay(true);
     let mut connection = Connection { shared: shared.clone(), caller: Caller::new(id), mute: Mute::No };
     let ended = tokio::select! {
@@ -253,9 +254,9 @@ enum Ended {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mute {
     No,
-    /// Nothing is answered, everything done.
+    /// Commands are executed but get no reply.
     Executing,
-    /// Nothing is answered and nothing done.
+    /// Commands are neither executed nor answered.
     Dead,
 }
 
@@ -290,7 +291,7 @@ impl Connection {
                     Ok(length) if length > 0 => {}
                     _ => return Ended::Closed,
                 },
-                // As Redis does with what is no command, though in other words.
+                // Redis also replies with an error and closes on malformed input, though its message differs.
                 Err(_) => {
                     let _ = stream.write_all(b"-ERR Protocol error: expected an array of bulk strings\r\n").await;
                     return Ended::Closed;
@@ -316,7 +317,7 @@ impl Connection {
         self.act(stream, &recorded, action).await
     }
 
-    /// Does it; says how the connection ends, if it does.
+    /// Performs `action`. Returns how the connection ends, or `None` if it stays open.
     async fn act(&mut self, stream: &mut TcpStream, command: &Recorded, mut action: Action) -> Option<Ended> {
         while let Action::Delay(duration, then) = action {
             tokio::time::sleep(duration).await;
@@ -361,7 +362,7 @@ impl Connection {
     fn execute(&mut self, command: &Recorded) -> Vec<u8> {
         let mut state = self.shared.lock();
         let State { store, open, .. } = &mut *state;
-        // Taken off the list here and not when its task has noticed: a second kill finds nobody.
+        // Remove the connection now instead of when its task notices, so that a second CLIENT KILL finds no match.
         let kill = |id| open.remove(&id).map(|open| open.send_replace(false)).is_some();
         store.execute(&mut self.caller, &command.arguments, kill)
     }

@@ -13,7 +13,7 @@ async fn node() -> (ScriptedNode, ByteClient) {
 }
 
 #[tokio::test]
-async fn left_alone_it_answers_as_redis_does() {
+async fn default_replies_match_redis() {
     let redis = shared(Kind::Redis, 1).await;
     let key = crate::unique_key("scripted");
     let key = key.as_str();
@@ -76,7 +76,7 @@ async fn commands_are_recorded_with_their_connection() {
 }
 
 #[tokio::test]
-async fn it_says_what_it_is_told_to_say() {
+async fn scripted_replies_override_the_defaults() {
     let (node, mut client) = node().await;
     node.on("set", Action::error("OOM command not allowed when used memory > 'maxmemory'."));
     node.once("SET", Action::error("LOADING Redis is loading the dataset in memory"));
@@ -98,7 +98,7 @@ async fn it_says_what_it_is_told_to_say() {
 }
 
 #[tokio::test]
-async fn a_command_can_be_done_and_its_reply_withheld() {
+async fn command_can_execute_without_a_reply() {
     let (node, mut client) = node().await;
     node.once("SET", Action::ExecuteSilently);
     client.send(&["SET", "k", "v"]).await;
@@ -110,13 +110,13 @@ async fn a_command_can_be_done_and_its_reply_withheld() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_does_nothing_any_more() {
+async fn silenced_connection_ignores_later_commands() {
     let (node, mut client) = node().await;
     node.once("PING", Action::Silence);
     client.send(&["PING"]).await;
     client.send(&["SET", "k", "v"]).await;
     node.wait_for("SET", 1).await;
-    // Another connection's answer shows that the node has gone on.
+    // A reply on another connection shows that the node has moved past the SET.
     assert_eq!(ByteClient::connect(node.address()).await.call(&["GET", "k"]).await, Value::NullBulk);
     assert!(client.is_quiet_for(Duration::from_millis(20)).await);
 }
@@ -136,7 +136,7 @@ async fn delays_hold_back_the_command_or_only_its_reply() {
 }
 
 #[tokio::test]
-async fn connections_are_closed_reset_or_turned_away() {
+async fn connections_can_be_closed_reset_or_rejected() {
     let (node, mut client) = node().await;
     node.once("PING", Action::Close);
     client.send(&["PING"]).await;
@@ -174,7 +174,7 @@ async fn a_client_can_be_killed_by_another_once() {
 }
 
 #[tokio::test]
-async fn scripts_compare_and_delete_or_extend_when_told_so() {
+async fn scripts_can_act_as_compare_and_delete_or_extend() {
     let (node, mut client) = node().await;
     node.on("EVALSHA", Action::CompareAndDelete);
     node.on("DELEX", Action::CompareAndDelete);
@@ -192,7 +192,7 @@ async fn scripts_compare_and_delete_or_extend_when_told_so() {
 }
 
 #[tokio::test]
-async fn an_empty_restart_is_another_run_without_data() {
+async fn empty_restart_drops_data_and_changes_the_run_id() {
     let (node, mut client) = node().await;
     let run = node.run_id();
     node.put("k", "v", None);

@@ -1,4 +1,4 @@
-//! Which servers there are to test on, and where their programs are.
+//! The kinds of server that tests run against, and how to find their binaries.
 
 use std::collections::HashMap;
 use std::env;
@@ -11,30 +11,32 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use super::ServerOptions;
 use crate::process::on_path;
 
-/// A server program that understands what the lock needs.
+/// A Redis-compatible server that supports the commands that locks need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
     /// `redis-server`, from PATH.
     Redis,
-    /// `valkey-server`, from PATH or from the folder into which `make setup` puts it.
+    /// `valkey-server`, from PATH or from the directory where `make setup` installs it.
     Valkey,
-    /// A Dragonfly that `REDLOCK_TEST_SERVER` names: no package registry has it.
+    /// Dragonfly. No package registry has it, so `REDLOCK_TEST_SERVER` must name the binary.
     Dragonfly,
 }
 
 impl Kind {
-    /// What a test that is to hold on every server runs on: Redis and Valkey, or just the program `REDLOCK_TEST_SERVER` names.
+    /// Returns the kinds to use in a test that must pass on every server: Redis and Valkey, or only the one that
+    /// `REDLOCK_TEST_SERVER` names.
     pub fn all() -> &'static [Kind] {
         static ALL: OnceLock<Vec<Kind>> = OnceLock::new();
         ALL.get_or_init(|| named().map_or_else(|| vec![Kind::Redis, Kind::Valkey], |named| vec![named.kind]))
     }
 
-    /// What a test runs on for which one kind of server is enough.
+    /// Returns the kind to use in a test that needs only one.
     pub fn any() -> Kind {
         Self::all()[0]
     }
 
-    /// The program; panics, and says what to do, when there is none: a test that skips itself proves nothing.
+    /// Returns the path of the server binary. If it is missing, panics with instructions, because a skipped test proves
+    /// nothing.
     pub(crate) fn binary(self) -> PathBuf {
         static FOUND: OnceLock<Mutex<HashMap<Kind, PathBuf>>> = OnceLock::new();
         let mut found = FOUND.get_or_init(Mutex::default).lock().unwrap_or_else(PoisonError::into_inner);
@@ -54,12 +56,13 @@ impl Kind {
         found.unwrap_or_else(|| panic!("no {self} server on PATH or in the cache: run `make setup`"))
     }
 
-    /// The arguments of a server on `port` that keeps nothing on disk. What comes last wins, for all three of them.
+    /// Returns the arguments for a server on `port` without persistence. On all three kinds, later arguments override
+    /// earlier ones.
     pub(super) fn arguments(self, port: u16, folder: &Path, options: &ServerOptions) -> Vec<OsString> {
         let port = port.to_string();
         let mut arguments: Vec<OsString> = match self {
             Kind::Redis | Kind::Valkey => {
-                // A replica is in step at once: by default a master waits seconds for further replicas first.
+                // Sync replicas immediately. By default a master first waits several seconds for more replicas.
                 let fixed =
                     ["--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"];
                 let mut arguments: Vec<OsString> = fixed.iter().map(OsString::from).collect();
@@ -67,7 +70,7 @@ impl Kind {
                 arguments
             }
             Kind::Dragonfly => {
-                // Without its version check it opens no connection to the outside.
+                // Disable the version check, which would connect to the internet.
                 let fixed = [
                     "--bind=127.0.0.1",
                     "--proactor_threads=1",
@@ -112,7 +115,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The program of a server that is called by its name, or by the program's.
+/// Maps `redis` and `valkey` to their binary names, and returns any other name or path unchanged.
 fn program(name: OsString) -> PathBuf {
     match name.to_str() {
         Some("redis") => "redis-server".into(),
@@ -144,14 +147,14 @@ fn named() -> Option<&'static Named> {
         .as_ref()
 }
 
-/// The kind of server that prints this as its version.
+/// Detects the kind of server from its `--version` output.
 fn kind_of(version: &str) -> Option<Kind> {
     let version = version.to_ascii_lowercase();
     let named = [("dragonfly", Kind::Dragonfly), ("valkey server", Kind::Valkey), ("redis server", Kind::Redis)];
     named.into_iter().find(|(name, _)| version.contains(name)).map(|(_, kind)| kind)
 }
 
-/// Where `make setup` puts what it had to fetch.
+/// Returns the directory where `make setup` stores its downloads.
 fn cache() -> Option<PathBuf> {
     let named = env::var_os("REDLOCK_CACHE").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     named.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".cache/redlock-proxy")))
@@ -162,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_may_be_called_by_its_name() {
+    fn server_names_map_to_binary_names() {
         for (name, expected) in [
             ("redis", "redis-server"),
             ("valkey", "valkey-server"),
@@ -180,11 +183,11 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_is_told_from_the_version_a_server_prints() {
+    fn kind_is_detected_from_the_version_output() {
         assert_eq!(kind_of("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0"), Some(Kind::Redis));
         assert_eq!(kind_of("Valkey server v=9.1.2 sha=00000000:1 malloc=libc bits=64"), Some(Kind::Valkey));
         assert_eq!(kind_of("dragonfly v1.40.1-9a8b"), Some(Kind::Dragonfly));
-        // What many other programs print.
+        // Many unrelated programs print this, and it contains "redis".
         assert_eq!(kind_of("This is free software: you are free to change and redistribute it."), None);
     }
 }

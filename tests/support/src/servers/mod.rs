@@ -1,11 +1,11 @@
-//! Real servers on free loopback ports.
+//! Runs real servers on free loopback ports.
 //!
-//! Each has a folder of its own, keeps nothing on disk and dies with the test process. What concerns one server only takes
-//! `&self`; what every other user of it would notice (kill, pause, flush, configuration) takes `&mut self`, so that the servers
-//! which a whole test process shares ([`shared()`]) cannot be harmed by one test.
+//! Each server has its own directory, runs without persistence and dies with the test process. Methods that do not
+//! disturb other users of the server take `&self`. Those that do (kill, pause, flush, configuration changes) take
+//! `&mut self`, so that one test cannot break the servers that the whole test process shares ([`shared()`]).
 //!
-//! No connection is kept: each question opens one and closes it. A server outlives the runtimes of the tests that use it, a
-//! connection would not; and so the harness is never among the clients a test counts for longer than a question.
+//! The harness opens a new connection for each query. A server outlives the runtimes of the tests that use it, and a
+//! connection would not. This also means that the harness appears in a server's client count only during a query.
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
@@ -32,27 +32,27 @@ pub use sentinel::Sentinel;
 pub use shared::shared;
 pub use tls::TlsPort;
 
-/// How keys begin that are no locks: the proxy's marker, its fencing counters.
+/// Prefix of the proxy's internal keys, such as the marker and the fencing counters.
 const OWN_KEYS: &str = "redlock-proxy:";
-/// What the keys of permits begin with, which are locks.
+/// Prefix of permit keys, which are locks although they start with `OWN_KEYS`.
 const PERMITS: &str = "redlock-proxy:permit:";
 
-/// How a server differs from the ordinary one.
+/// Options for starting a server.
 #[derive(Debug, Clone, Default)]
 pub struct ServerOptions {
     /// `--maxclients`; the server's own default when `None`.
     pub max_clients: Option<u32>,
-    /// `--requirepass`. The harness' own questions authenticate with it.
+    /// `--requirepass`. The harness authenticates with it too.
     pub password: Option<String>,
-    /// Further arguments, behind all others.
+    /// Extra arguments, appended after the others.
     pub arguments: Vec<String>,
-    /// Variables of its environment.
+    /// Extra environment variables.
     pub environment: Vec<(String, String)>,
-    /// A second port, where it speaks TLS; Redis only.
+    /// An additional TLS port; Redis only.
     pub tls: Option<TlsPort>,
 }
 
-/// One running (or killed, or paused) server.
+/// A server process, which may be running, paused or killed.
 #[derive(Debug)]
 pub struct Server {
     kind: Kind,
@@ -78,12 +78,12 @@ impl Server {
         panic!("20 ports in a row were taken before {kind} could bind them");
     }
 
-    /// What kind of server it is.
+    /// Returns the kind of server.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Its port on 127.0.0.1.
+    /// Returns the server's port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -93,22 +93,22 @@ impl Server {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// `127.0.0.1:port` where it speaks TLS; panics where it does not.
+    /// Returns `127.0.0.1:port` for the TLS port; panics if there is none.
     pub fn tls_address(&self) -> String {
         format!("127.0.0.1:{}", self.tls_port.expect("it was started with TLS"))
     }
 
-    /// A connection that has authenticated, if the server wants that.
+    /// Opens a connection, and authenticates if the server has a password.
     pub async fn connect(&self) -> ByteClient {
         connect(self.port, &self.options).await.unwrap_or_else(|error| panic!("cannot connect to {self:?}: {error}"))
     }
 
-    /// Asks the server on a connection of its own. Errors are values too.
+    /// Sends a command on a new connection and returns the reply, which may be an error reply.
     pub async fn command<A: AsRef<[u8]>>(&self, arguments: &[A]) -> Value {
         self.connect().await.call(arguments).await
     }
 
-    /// The string under `key`; `None` when there is no key; panics when it is of another type.
+    /// Returns the string value of `key`, or `None` if it does not exist; panics if it has another type.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Option<String> {
         match self.command(&[b"GET", key.as_ref()]).await {
             Value::NullBulk => None,
@@ -116,29 +116,29 @@ impl Server {
         }
     }
 
-    /// What PTTL says: milliseconds, -1 without expiry, -2 without key.
+    /// Returns the PTTL of `key`: milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     pub async fn pttl(&self, key: impl AsRef<[u8]>) -> i64 {
         expect_no_error(self.command(&[b"PTTL", key.as_ref()]).await, "PTTL").integer()
     }
 
-    /// Whether there is such a key.
+    /// Returns whether `key` exists.
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> bool {
         expect_no_error(self.command(&[b"EXISTS", key.as_ref()]).await, "EXISTS").integer() == 1
     }
 
-    /// Deletes `key`; whether it was there.
+    /// Deletes `key` and returns whether it existed.
     pub async fn del(&self, key: impl AsRef<[u8]>) -> bool {
         expect_no_error(self.command(&[b"DEL", key.as_ref()]).await, "DEL").integer() == 1
     }
 
-    /// The records of all locks, which are all keys but those that the proxy keeps for itself; `number` tells this primary
-    /// from others.
+    /// Returns all lock records, which are all keys except the proxy's internal ones. `number` is the index of this
+    /// primary, and is copied into the results.
     pub async fn locks(&self, number: usize) -> Vec<Found> {
         let keys = expect_no_error(self.command(&["KEYS", "*"]).await, "KEYS");
         let mut locks = Vec::new();
         let is_lock = |key: &String| !key.starts_with(OWN_KEYS) || key.starts_with(PERMITS);
         for key in keys.items().iter().map(Value::text).filter(is_lock) {
-            // It may end between two questions.
+            // The key may expire between these queries.
             let (tokens, left) = (self.holders(&key).await, self.pttl(&key).await);
             if left != -2 {
                 let expires_in = u64::try_from(left).ok().map(Duration::from_millis);
@@ -149,7 +149,7 @@ impl Server {
         locks
     }
 
-    /// Who holds a lock: one, or all who share it.
+    /// Returns the tokens in a lock record: one for an exclusive lock, or one per holder of a shared lock.
     async fn holders(&self, key: &str) -> Vec<String> {
         match self.command(&["ZRANGE", key, "0", "-1"]).await {
             Value::Error(_) => self.get(key).await.into_iter().collect(),
@@ -157,21 +157,21 @@ impl Server {
         }
     }
 
-    /// One field of INFO, of whatever section, such as `run_id` or `uptime_in_seconds`.
+    /// Returns a field from any INFO section, such as `run_id` or `uptime_in_seconds`.
     pub async fn info(&self, field: &str) -> Option<String> {
         let info = expect_no_error(self.command(&["INFO", "all"]).await, "INFO").text();
         info_field(&info, field).map(str::to_owned)
     }
 
-    /// How many times the server has run `command` (of INFO's command statistics; 0 when never).
+    /// Returns how many times the server has run `command`, according to `INFO commandstats`.
     ///
-    /// Better than a count of all commands, which the probes of a proxy and the questions of a test move too.
+    /// Prefer this to the total command count, which also includes the proxy's probes and the test's own queries.
     pub async fn calls(&self, command: &str) -> u64 {
         let [calls] = self.calls_of([command]).await;
         calls
     }
 
-    /// The same for several commands, counted in one moment.
+    /// Like `calls` for several commands, read from a single snapshot.
     pub async fn calls_of<const N: usize>(&self, commands: [&str; N]) -> [u64; N] {
         let info = expect_no_error(self.command(&["INFO", "commandstats"]).await, "INFO").text();
         commands.map(|command| {
@@ -182,33 +182,35 @@ impl Server {
         })
     }
 
-    /// All commands the server has run since its start, the harness' own included: each question is one, with a password two.
+    /// Returns the total number of commands since the server started. Each query by the harness adds one, or two with a
+    /// password.
     pub async fn commands_processed(&self) -> u64 {
         let processed = self.info("total_commands_processed").await;
         processed.and_then(|count| count.parse().ok()).expect("INFO counts commands")
     }
 
-    /// The resident memory, open descriptors and processor time of the process.
+    /// Returns the server's resource usage.
     pub fn footprint(&self) -> process::Footprint {
         self.process.footprint()
     }
 
-    /// Deletes everything.
+    /// Deletes all keys.
     pub async fn flushall(&mut self) {
         expect_no_error(self.command(&["FLUSHALL"]).await, "FLUSHALL");
     }
 
-    /// The server holds back every command of every client for so many milliseconds; it still accepts connections.
+    /// Runs CLIENT PAUSE, which suspends all clients' commands for the given time. The server still accepts
+    /// connections.
     pub async fn client_pause(&mut self, milliseconds: u64) {
         expect_no_error(self.command(&["CLIENT", "PAUSE", &milliseconds.to_string()]).await, "CLIENT PAUSE");
     }
 
-    /// Changes the configuration of the running server; a restart forgets it.
+    /// Runs CONFIG SET. The change does not survive a restart.
     pub async fn config_set(&mut self, name: &str, value: &str) {
         expect_no_error(self.command(&["CONFIG", "SET", name, value]).await, "CONFIG SET");
     }
 
-    /// Makes this server a replica of `of` and waits until it is in step.
+    /// Makes this server a replica of `of` and waits until it has synchronized.
     pub async fn replicate(&mut self, of: &Server) {
         if let Some(password) = &of.options.password {
             expect_no_error(self.command(&["CONFIG", "SET", "masterauth", password]).await, "CONFIG SET masterauth");
@@ -218,12 +220,12 @@ impl Server {
         eventually(in_step, format_args!("port {} to be a replica in step with port {}", self.port, of.port)).await;
     }
 
-    /// Makes a replica a primary again, with what it has replicated.
+    /// Promotes a replica to a primary, keeping the replicated data.
     pub async fn promote(&mut self) {
         expect_no_error(self.command(&["REPLICAOF", "NO", "ONE"]).await, "REPLICAOF NO ONE");
     }
 
-    /// From now on it is reached under another port, which must be free.
+    /// Moves the running server to another port, which must be free.
     pub async fn move_to(&mut self, port: u16) {
         self.config_set("port", &port.to_string()).await;
         self.port = port;
@@ -231,12 +233,12 @@ impl Server {
             .await;
     }
 
-    /// SIGKILL: connections are reset, memory is gone. Returns when the process is.
+    /// Sends SIGKILL and waits until the process has exited. Connections are reset and all data is lost.
     pub fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// Starts again on the same port, empty, having killed the server if it ran.
+    /// Kills the server if it is running, and starts it again, empty, on the same port.
     pub async fn restart(&mut self) {
         self.process.kill();
         let started = Instant::now();
@@ -250,28 +252,29 @@ impl Server {
         }
     }
 
-    /// SIGSTOP: nothing is answered any more, though the kernel still accepts connections and data. Returns when it has stopped.
+    /// Sends SIGSTOP and waits until the process has stopped. The kernel still accepts connections and data, but
+    /// nothing is answered.
     pub fn pause(&mut self) {
         self.process.pause();
     }
 
-    /// SIGCONT: what has arrived meanwhile is done now.
+    /// Sends SIGCONT. The server then processes the commands that arrived while it was stopped.
     pub fn resume(&mut self) {
         self.process.resume();
     }
 }
 
-/// Several servers, each a primary of its own.
+/// A group of independent servers, each a primary.
 #[derive(Debug)]
 pub struct Fleet(Vec<Server>);
 
 impl Fleet {
-    /// Starts `count` servers of one kind, side by side.
+    /// Starts `count` servers of one kind concurrently.
     pub async fn start(kind: Kind, count: usize) -> Self {
         Self::start_with(kind, count, ServerOptions::default()).await
     }
 
-    /// The same with options.
+    /// Like `start`, with options.
     pub async fn start_with(kind: Kind, count: usize, options: ServerOptions) -> Self {
         let mut starting = JoinSet::new();
         for _ in 0..count {
@@ -280,12 +283,12 @@ impl Fleet {
         Self(starting.join_all().await)
     }
 
-    /// The addresses, in order: what `--primary` takes.
+    /// Returns the servers' addresses in order, in the format of `--primary`.
     pub fn addresses(&self) -> Vec<String> {
         self.iter().map(Server::address).collect()
     }
 
-    /// What each holds under `key`.
+    /// Returns the value of `key` on each server.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Vec<Option<String>> {
         let mut values = Vec::with_capacity(self.len());
         for server in self.iter() {
@@ -294,7 +297,7 @@ impl Fleet {
         values
     }
 
-    /// The records of all locks.
+    /// Returns the lock records of all servers.
     pub async fn locks(&self) -> Vec<Found> {
         let mut locks = Vec::new();
         for (number, server) in self.iter().enumerate() {
@@ -303,7 +306,7 @@ impl Fleet {
         locks
     }
 
-    /// How many hold `key` at all.
+    /// Returns the number of servers on which `key` exists.
     pub async fn holding(&self, key: impl AsRef<[u8]>) -> usize {
         let mut holding = 0;
         for server in self.iter() {
@@ -327,7 +330,7 @@ impl DerefMut for Fleet {
     }
 }
 
-/// Starts the program and waits until it answers; `None` when another process has the port.
+/// Starts the server and waits until it responds. Returns `None` if another process has taken the port.
 async fn launch(kind: Kind, port: u16, folder: &Path, options: &ServerOptions) -> Option<Process> {
     let log_file = folder.join("log");
     let log = fs::File::create(&log_file).expect("a file can be made in a new folder");
@@ -368,7 +371,7 @@ async fn connect(port: u16, options: &ServerOptions) -> io::Result<ByteClient> {
     Ok(client)
 }
 
-/// Names are compared without regard to case: servers differ in how they write those of commands.
+/// Looks up an INFO field case-insensitively, because servers differ in how they capitalize command names.
 fn info_field<'a>(info: &'a str, field: &str) -> Option<&'a str> {
     let mut fields = info.lines().filter_map(|line| line.split_once(':'));
     fields.find(|(name, _)| name.eq_ignore_ascii_case(field)).map(|(_, value)| value.trim_end())

@@ -1,4 +1,4 @@
-//! A real sentinel: what applications ask for the primary of their data.
+//! Runs a real Redis Sentinel, which applications query for the address of their data's primary.
 
 use std::fs;
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use crate::process::{self, Process};
 use crate::resp::Value;
 use crate::waiting::{LOOK_EVERY, PATIENCE, eventually};
 
-/// One sentinel that decides alone.
+/// A single Sentinel with a quorum of 1.
 #[derive(Debug)]
 pub struct Sentinel {
     port: u16,
@@ -24,8 +24,8 @@ pub struct Sentinel {
 }
 
 impl Sentinel {
-    /// Watches `primary`, and the replicas that it has, under the name `service`. With a `password` it answers only who
-    /// knows that. Where the primary speaks TLS, the sentinel does as well, and nothing else.
+    /// Starts a Sentinel that monitors `primary` and its replicas under the name `service`. With a `password`, clients
+    /// must authenticate. If the primary has a TLS port, the Sentinel uses only TLS.
     pub async fn start(service: &str, primary: &Server, password: Option<&str>) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         for _ in 0..20 {
@@ -70,7 +70,7 @@ impl Sentinel {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Waits until it knows of so many replicas that could take over.
+    /// Waits until the Sentinel knows `count` replicas that could be promoted.
     pub async fn knows_replicas(&self, count: usize) {
         let known = async || {
             let replicas = self.command(&["SENTINEL", "REPLICAS", &self.service]).await;
@@ -80,19 +80,19 @@ impl Sentinel {
         eventually(known, format_args!("the sentinel to know {count} replicas")).await;
     }
 
-    /// Has it make a replica the primary, as it does by itself when the primary is gone.
+    /// Forces a failover, as the Sentinel would start by itself if the primary were down.
     pub async fn fail_over(&self) {
-        // It refuses while it has not heard enough of the replicas yet.
+        // The Sentinel refuses until it has enough information about the replicas.
         let taken = async || self.command(&["SENTINEL", "FAILOVER", &self.service]).await == Value::ok();
         eventually(taken, "the sentinel to begin a failover").await;
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// Its reply to one command.
+    /// Sends a command on a new connection and returns the reply.
     pub async fn command(&self, words: &[&str]) -> Value {
         let mut client = ByteClient::connect(self.address()).await;
         if let Some(password) = &self.password {

@@ -3,7 +3,7 @@ use crate::waiting::unique_key;
 use crate::wall_clock::{WallClock, left_by};
 
 #[tokio::test]
-async fn every_kind_starts_answers_and_forgets_over_a_restart() {
+async fn every_kind_starts_and_restarts_empty() {
     for &kind in Kind::all() {
         let mut server = Server::start(kind, ServerOptions::default()).await;
         let port = server.port();
@@ -80,12 +80,12 @@ async fn commands_are_counted_by_name() {
     server.command(&["SET", "k", "v"]).await;
     server.command(&["SET", "k", "w"]).await;
     assert_eq!(server.calls("SET").await, 2);
-    // Two SETs, the INFO of `calls` and the former INFO of this count itself.
+    // Two SETs, the INFO sent by `calls`, and the INFO sent by the previous `commands_processed`.
     assert_eq!(server.commands_processed().await - before, 4);
 }
 
 #[tokio::test]
-async fn a_server_that_is_dropped_is_gone() {
+async fn dropping_a_server_kills_it() {
     let server = Server::start(Kind::any(), ServerOptions::default()).await;
     let (address, footprint) = (server.address(), server.footprint());
     assert!(footprint.resident_bytes > 0 && footprint.descriptors > 3);
@@ -94,7 +94,7 @@ async fn a_server_that_is_dropped_is_gone() {
 }
 
 #[tokio::test]
-async fn a_server_is_shown_a_time_of_day_and_leaves_nothing_of_it() {
+async fn server_follows_a_fake_clock_and_leaks_no_files() {
     let clock = WallClock::new();
     let mut server = Server::start(Kind::Valkey, ServerOptions::default().shown(&clock)).await;
     assert!(server.kind().can_be_shown_a_clock());
@@ -103,7 +103,7 @@ async fn a_server_is_shown_a_time_of_day_and_leaves_nothing_of_it() {
         async || -> i64 { server.command(&["TIME"]).await.items()[0].text().parse().expect("a number of seconds") };
     let before = seconds().await;
     clock.shift("+3600");
-    // It looks at the clock now and then, not for each command.
+    // The server caches the time instead of reading the clock for each command.
     eventually(async || seconds().await >= before + 3_600, "the clock to have stepped").await;
     assert!(seconds().await < before + 2 * 3_600);
     eventually(async || !server.exists("k").await, "the record to end").await;

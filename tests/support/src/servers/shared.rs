@@ -1,4 +1,4 @@
-//! Servers that tests have in common.
+//! Servers shared between tests.
 
 use std::collections::HashMap;
 use std::fs;
@@ -8,10 +8,10 @@ use tokio::sync::OnceCell;
 
 use super::{Fleet, Kind};
 
-/// The servers that all tests of this process share: one set for each kind and number, started by whoever asks first.
+/// Returns the servers shared by all tests in this process. There is one set per kind and count, started on first use.
 ///
-/// For tests that need only keys of their own. Sets of different numbers have no server in common, since a primary belongs to one
-/// set of primaries only.
+/// Use it in tests that only need their own keys. Sets of different sizes have no server in common, because a primary
+/// can belong to only one set of primaries.
 pub async fn shared(kind: Kind, count: usize) -> &'static Fleet {
     type Sets = Mutex<HashMap<(Kind, usize), &'static OnceCell<Fleet>>>;
     static SETS: OnceLock<Sets> = OnceLock::new();
@@ -21,7 +21,7 @@ pub async fn shared(kind: Kind, count: usize) -> &'static Fleet {
     };
     set.get_or_init(async || {
         let fleet = Fleet::start(kind, count).await;
-        // No destructor runs for what is shared, and a server that nobody starts again needs its folder no more.
+        // Destructors never run for shared servers, so remove the directories now. Only a restart would need them.
         for server in fleet.iter() {
             fs::remove_dir_all(server.folder.path()).expect("the folder is there");
         }

@@ -1,8 +1,8 @@
-//! A server's second port, where it speaks TLS. The harness uses the plain one.
+//! An additional TLS port for a server. The harness itself uses the plaintext port.
 
 use crate::certificates::{Authority, Identity};
 
-/// Who the server is there, and whom it lets in.
+/// The server certificate and client authentication settings of a TLS port.
 #[derive(Debug, Clone)]
 pub struct TlsPort {
     identity: Identity,
@@ -11,12 +11,12 @@ pub struct TlsPort {
 }
 
 impl TlsPort {
-    /// It shows this certificate, and lets everybody in.
+    /// Returns settings that present `identity` and require no client certificate.
     pub fn new(authority: &Authority, identity: Identity) -> Self {
         Self { identity, authority: authority.ca_file(), wants_certificate: false }
     }
 
-    /// Clients must have a certificate of the authority.
+    /// Requires clients to present a certificate issued by the authority.
     #[must_use]
     pub fn wants_certificate(mut self) -> Self {
         self.wants_certificate = true;
@@ -27,7 +27,7 @@ impl TlsPort {
         self.settings(port).into_iter().flat_map(|[name, value]| [format!("--{name}"), value]).collect()
     }
 
-    /// The lines of a configuration file, each a name and a value.
+    /// Returns the configuration directives as name and value pairs.
     pub(super) fn settings(&self, port: u16) -> [[String; 2]; 5] {
         let wants_certificate = if self.wants_certificate { "yes" } else { "no" };
         let port = port.to_string();
