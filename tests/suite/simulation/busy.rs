@@ -1,8 +1,7 @@
-//! Primaries that serve so many commands a second, and the links of proxies to them, which hold back what is too much by the
-//! production window.
+//! Simulated primaries with limited throughput, and links to them that use the production congestion window.
 //!
-//! Nothing breaks here: what takes long waits for its turn at a primary, behind everything that was written before. The
-//! records are those of the model primaries.
+//! No faults are injected here. All latency beyond a fixed network delay comes from the FIFO queue at each primary. The
+//! records are stored in the same model primaries as in the rest of the simulation.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,24 +17,24 @@ use tokio::time::Instant;
 use super::ballot::Ballot;
 use super::primary::{Answer, Micros, Primary, Work};
 
-/// How long a message travels.
+/// One-way network delay.
 const DISTANCE: Micros = 150;
-/// What stands behind each batch, so that it is known whether its answers count: the clock and the marker.
+/// Number of commands appended to each batch to validate its replies: a read of the clock and of the marker.
 const TAIL: u64 = 2;
-/// Most operations on a link.
+/// Maximum number of operations on a link.
 const MOST: usize = 65_536;
 
 #[derive(Debug)]
 struct Item {
     work: Work,
     raise: Option<Work>,
-    /// `None` when nobody waits for the answer, or not any more.
+    /// `None` if no caller is waiting for the reply, or the wait has timed out.
     ballot: Option<Ballot>,
     deadline: Micros,
 }
 
 impl Item {
-    /// Whether it ends work, or keeps a lock that is held.
+    /// Returns whether the operation has priority because it finishes earlier work or keeps a held lock alive.
     fn is_urgent(&self) -> bool {
         !matches!(self.work, Work::Acquire { .. } | Work::Look { .. } | Work::LookAtPermits { .. })
     }
@@ -44,14 +43,14 @@ impl Item {
         1 + u64::from(self.raise.is_some())
     }
 
-    /// It never leaves.
+    /// Drops the operation without sending it.
     fn give_up(self, reason: NoVoteReason) {
         if let Some(ballot) = self.ballot {
             ballot.unsent(reason, None);
         }
     }
 
-    /// From a yes on it counts as sent.
+    /// Returns whether the operation should still be sent. Once this returns `true`, it counts as sent.
     fn is_wanted(&self) -> bool {
         self.ballot.as_ref().map_or(matches!(self.work, Work::Release { .. }), Ballot::may_send)
     }
@@ -62,10 +61,10 @@ struct Batch {
     items: Vec<Item>,
     answers: Vec<(Answer, Option<Answer>)>,
     written: Instant,
-    /// The same on the clock that all here read, and when the primary had run it.
+    /// The write time on the simulation's shared clock. `run_at` is when the primary finishes the batch.
     written_at: Micros,
     run_at: Micros,
-    /// How many operations were unanswered with it.
+    /// Number of operations in flight, including this batch, when it was written.
     under_way: usize,
 }
 
@@ -78,7 +77,7 @@ struct Link {
     sent: VecDeque<Batch>,
     unanswered: usize,
     is_flushing: bool,
-    /// The last moment at which it is looked whether somebody has waited for long enough.
+    /// Time of the most recently scheduled timeout check.
     last_look: Micros,
     on_room: Option<Arc<Notify>>,
     is_awaited: bool,
@@ -93,7 +92,7 @@ impl Link {
 #[derive(Debug)]
 enum Event {
     Flush(usize),
-    /// The primary has run the first batch of this link that has no answers yet.
+    /// The primary finishes the oldest batch of this link that has not been executed yet.
     Run(usize),
     Answer(usize),
     TimeOut(usize),
@@ -102,9 +101,9 @@ enum Event {
 #[derive(Debug)]
 struct State {
     primaries: Vec<Primary>,
-    /// Until when each primary is at work with what it was sent.
+    /// For each primary, when it will have finished the commands sent so far.
     busy_until: Vec<Micros>,
-    /// How long it takes for a command.
+    /// Service time per command.
     service: Micros,
     links: Vec<Link>,
     hold_back: bool,
@@ -115,7 +114,7 @@ struct State {
     now: Micros,
 }
 
-/// Three primaries, and the links of some proxies to them.
+/// Three primaries, and the links of several proxies to them.
 #[derive(Debug)]
 pub(super) struct BusySet {
     state: Mutex<State>,
@@ -124,8 +123,8 @@ pub(super) struct BusySet {
 }
 
 impl BusySet {
-    /// For so many proxies; each primary runs so many commands a second, and has room for so many records. Unless the links hold
-    /// back, they write whatever they are given.
+    /// Creates a set whose primaries each run `commands_a_second` commands per second and can store `records` records.
+    /// If `hold_back` is false, links ignore the window and write everything immediately.
     pub(super) fn new(proxies: usize, commands_a_second: u64, records: usize, hold_back: bool) -> Arc<Self> {
         let (clock, now) = (Clock::runtime(), Instant::now());
         let link = |link: usize| Link {
@@ -155,13 +154,13 @@ impl BusySet {
         Arc::new(Self { state: Mutex::new(state), clock, wake: Notify::new() })
     }
 
-    /// The primaries, as this proxy sees them.
+    /// Returns the given proxy's handles to the primaries.
     pub(super) fn nodes(self: &Arc<Self>, proxy: usize) -> Vec<Arc<dyn LockNode>> {
         let node = |link| Arc::new(BusyNode { set: Arc::clone(self), link }) as Arc<dyn LockNode>;
         (3 * proxy..3 * proxy + 3).map(node).collect()
     }
 
-    /// How many operations no proxy has written yet, or no primary has answered.
+    /// Returns the number of operations that are queued or in flight on all links.
     pub(super) fn backlog(&self) -> usize {
         self.with(|state| state.links.iter().map(|link| link.urgent.len() + link.others.len() + link.unanswered).sum())
     }
@@ -185,7 +184,7 @@ impl BusySet {
         result
     }
 
-    /// Lets things happen when their time has come; as [`drive`](super::network::drive) does.
+    /// Runs the event loop, like [`drive`](super::network::drive).
     pub(super) async fn drive(self: Arc<Self>) {
         loop {
             let next = self.with(|state| {
@@ -228,7 +227,7 @@ impl State {
         let Some((work, raise, ballot)) = self.take_apart(operation) else { return };
         let deadline = self.now + u64::try_from(timeout.as_micros()).expect("a short time");
         let item = Item { work, raise, ballot, deadline };
-        // Looked at each millisecond in which something may be due.
+        // Schedule at most one timeout check per millisecond.
         let look = deadline.next_multiple_of(1_000);
         if item.ballot.is_some() && std::mem::replace(&mut self.links[link].last_look, look) != look {
             self.schedule(look, Event::TimeOut(link));
@@ -247,13 +246,13 @@ impl State {
         }
     }
 
-    /// Writes what the window allows.
+    /// Writes as many operations as the window allows.
     fn flush(&mut self, link: usize) {
         let (now, this) = (Instant::now(), &mut self.links[link]);
         this.is_flushing = false;
         let waiting = this.urgent.len() + this.others.len();
         let allowed = if self.hold_back { this.window.allowed(waiting, this.unanswered, now) } else { waiting };
-        // Where something has to wait, nothing is begun that cannot be answered in time.
+        // If the window is full, do not start new work that cannot be answered before its deadline.
         let aim = u64::try_from(this.window.aim().as_micros()).expect("a short time");
         let answered = if allowed < waiting { self.now + aim } else { self.now };
         let mut items = Vec::new();
@@ -313,7 +312,7 @@ impl State {
         self.flush_soon(link);
     }
 
-    /// Casts the votes that nobody waits for any more. What has not left never does.
+    /// Casts the votes of operations that have timed out. Those still queued are never sent, except for releases.
     fn time_out(&mut self, link: usize) {
         let (this, now) = (&mut self.links[link], self.now);
         for item in this.sent.iter_mut().flat_map(|batch| &mut batch.items).filter(|item| item.deadline <= now) {
@@ -365,7 +364,7 @@ impl State {
                 let notice = notice.map(|notice| notice.to_vec().into());
                 (Work::Release { key, token, until, notice }, None, ticket.map(Ballot::Release))
             }
-            // Nobody listens.
+            // This model has no subscribers.
             Operation::Announce(Announce { .. }) => return None,
             Operation::InspectReaders(_) | Operation::Negotiate(_) | Operation::Revise(_) => {
                 unreachable!("no client here asks for that")
@@ -373,7 +372,7 @@ impl State {
         })
     }
 
-    /// The number of a record.
+    /// Returns the index of the resource's record, assigning one on first use.
     fn key_of(&mut self, resource: &Resource) -> usize {
         let count = self.keys.len();
         *self.keys.entry(resource.clone()).or_insert(count)

@@ -1,17 +1,14 @@
-//! Watches every command of every client and says when a promise is broken.
+//! Invariant checker: observes every command of every client and records the first violation.
 //!
-//! A grant *certainly holds* from the moment its reply is written for as long as the validity in it says, unless its
-//! release is sent before. Holders that certainly hold one key at one moment must be one and the same: one token, or
-//! one owner that takes its own lock over. The former grant counts even while its owner asks for a take-over, and goes
-//! on counting when that fails or its client leaves, since neither may free anything; it ends when the take-over is
-//! granted.
+//! A grant *certainly holds* from when its reply is written until the validity in that reply ends, or until its release
+//! is sent. Grants that certainly hold one key at the same time must belong to the same holder: the same token, or an
+//! owner taking over its own lock. The previous grant still counts while its owner requests a take-over, and also if
+//! the take-over fails or its client disconnects, since neither may free the lock. It ends when the take-over is
+//! granted. Holders of a shared lock do not conflict with each other.
 //!
-//! Besides, as long as a grant certainly holds and its owner had no other request under way, an extension must not say
-//! that it is lost, nor a release that it was not held. What a release has ended can never be extended or released
-//! again. And when the network has healed and been silent for a while, no primary holds a record that nobody has a
-//! right to.
-//!
-//! Holders of a shared lock are no rivals of each other.
+//! While a grant certainly holds and its owner has had no other request in flight, an extension must not report it as
+//! lost, and a release must not report it as not held. A released lock can never be extended or released again. After
+//! the network has healed and become idle, no primary may still hold a record that was withdrawn or released.
 
 use std::collections::HashMap;
 
@@ -20,30 +17,31 @@ use redlock_proxy::lock::{NodeId, NodeSet, Token, Validity};
 use super::history::{Actor, History, label};
 use super::primary::Micros;
 
-/// A promise that can be broken.
+/// A property that the checker verifies. Each variant describes its violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// Two certainly held one key at one moment.
+    /// Two clients certainly held one key at the same time.
     Exclusion,
-    /// A lock that certainly held was said to be lost or not held.
+    /// A lock that certainly held was reported as lost or not held.
     ValidityStands,
-    /// A token that a release had ended, or a take-over had replaced, was extended or released again.
+    /// A token was extended or released after it had been released or replaced by a take-over.
     ReleasedIsGone,
-    /// A record was left behind that was withdrawn or released.
+    /// A record remained on a primary after it was withdrawn or released.
     Ghost,
-    /// Of two grants the later had no larger fencing number.
+    /// The later of two grants did not have a larger fencing number.
     FenceOrder,
-    /// A fencing number was drawn again though no answer had shown one that the former did not exceed.
+    /// An attempt chose a new fencing number although no reply had shown a counter at least as large as its previous
+    /// one.
     FenceStep,
-    /// A further attempt was begun for a client that had left.
+    /// Another attempt was started for a client that had disconnected.
     LeftIsLeft,
-    /// A command never ended.
+    /// A command never completed.
     Hung,
-    /// With all well again, a free lock could not be taken.
+    /// A free lock could not be acquired after all faults had healed.
     Progress,
-    /// Somebody came after a waiter of the same proxy and had the lock before it.
+    /// A request got the lock ahead of an earlier waiter on the same proxy.
     Overtaken,
-    /// A waiter was answered long after its time.
+    /// A waiter was answered long after its deadline.
     Overdue,
 }
 
@@ -54,7 +52,7 @@ pub(super) struct Violation {
     pub(super) what: String,
 }
 
-/// A command under way, for those who report its end.
+/// Identifies an in-flight RLOCK, so that its outcome can be reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RequestId(usize);
 
@@ -64,18 +62,18 @@ struct Request {
     client: usize,
     owner: bool,
     proxy: usize,
-    /// Whether its owner had another request under way on this key at any time since it was asked.
+    /// Whether the same owner has had another request for this key in flight at any time since this one was sent.
     accompanied: bool,
 }
 
-/// What is known of one token.
+/// The checker's state for one token.
 #[derive(Debug, Default)]
 struct TokenBook {
-    /// The proxy that made it.
+    /// The proxy that generated the token.
     proxy: usize,
-    /// Where records were asked to take it over.
+    /// The primaries that were sent a take-over with this token.
     signed_on: NodeSet,
-    /// The proxies through which its release was asked, as bits.
+    /// Bitmask of the proxies through which a release was requested.
     released_through: u16,
     grant: Option<Grant>,
 }
@@ -92,11 +90,11 @@ struct Grant {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// It holds as long as its validity lasts, and may be extended.
+    /// The grant holds until its validity ends, and may be extended.
     Kept,
-    /// Its release was asked for, or it was taken over: it can never hold again.
+    /// A release was requested or the lock was taken over, so the grant can never hold again.
     Ended,
-    /// A release has answered that it is gone.
+    /// A release has confirmed the deletion.
     Gone,
 }
 
@@ -115,13 +113,13 @@ pub(super) struct Checker {
     requests: Vec<Request>,
     under_way: Vec<RequestId>,
     tokens: HashMap<Token, TokenBook>,
-    /// Per key, those that may still hold it.
+    /// For each key, the tokens that may still hold it.
     holders: Vec<Vec<Token>>,
     pub(super) history: History,
     pub(super) violation: Option<Violation>,
-    /// Commands whose clients left before the answer.
+    /// Number of commands whose client disconnected before the reply.
     pub(super) left: u64,
-    /// Grants of which nothing was left when the reply was to be written.
+    /// Number of grants whose validity had run out before the reply could be written.
     pub(super) too_late: u64,
 }
 
@@ -139,12 +137,12 @@ impl Checker {
         }
     }
 
-    /// A proxy was seen to ask a primary for a record with this token.
+    /// Records that a proxy asked a primary to set a record with this token.
     pub(super) fn attempted(&mut self, proxy: usize, token: &Token) {
         self.tokens.entry(token.clone()).or_default().proxy = proxy;
     }
 
-    /// A proxy was seen to ask a primary to take over a record with this token.
+    /// Records that a proxy asked a primary to take over a record with this token.
     pub(super) fn take_over_asked(&mut self, node: NodeId, token: &Token) {
         self.tokens.entry(token.clone()).or_default().signed_on.insert(node);
     }
@@ -182,26 +180,26 @@ impl Checker {
         id
     }
 
-    /// The reply was null or an error.
+    /// Records a null or error reply.
     pub(super) fn acquire_failed(&mut self, now: Micros, id: RequestId, what: &'static str) {
         let Request { key, client, proxy, .. } = self.requests[id.0];
         self.under_way.retain(|other| *other != id);
         self.history.add(now, key, Actor::Client(client), what, None, Some(proxy as u64));
     }
 
-    /// Nothing was left when the reply was to be written.
+    /// Records that the validity ran out before the reply could be written.
     pub(super) fn acquire_too_late(&mut self, now: Micros, id: RequestId) {
         self.too_late += 1;
         self.acquire_failed(now, id, "RLOCK too late through proxy");
     }
 
-    /// The client went away before the reply.
+    /// Records that the client disconnected before the reply.
     pub(super) fn acquire_left(&mut self, now: Micros, id: RequestId) {
         self.left += 1;
         self.acquire_failed(now, id, "RLOCK left under way through proxy");
     }
 
-    /// The reply was written: the client has the lock and counts on it.
+    /// Records that the grant's reply was written, so the client now relies on the lock.
     pub(super) fn acquired(&mut self, now: Micros, id: RequestId, token: &Token, validity: Validity) {
         self.under_way.retain(|other| *other != id);
         let Request { key, client, owner, accompanied, .. } = self.requests[id.0];
@@ -222,7 +220,8 @@ impl Checker {
         self.history.add(now, key, Actor::Client(client), "REXTEND asked, ms:", Some(token), Some(ttl_ms));
     }
 
-    /// What must be known when an extension is asked to judge its answer: whether it may be extended at all.
+    /// Returns whether an extension or release of `token` is allowed to succeed. Call it when the request is sent, and
+    /// use the result to check the reply.
     pub(super) fn may_live(&self, now: Micros, key: usize, token: &Token) -> bool {
         let Some(grant) = self.tokens.get(token).and_then(|book| book.grant.as_ref()) else {
             return true;
@@ -247,7 +246,7 @@ impl Checker {
         }
     }
 
-    /// A proxy was seen to have confirmed for so long a lock that it renews.
+    /// Records that a proxy reports a renewed session lock as valid for another `validity_ms`.
     pub(super) fn renewed(&mut self, now: Micros, key: usize, token: &Token, validity_ms: u64) {
         let grant = self.tokens.get(token).and_then(|book| book.grant.as_ref());
         if validity_ms > 0 && grant.is_some_and(|grant| grant.standing == Standing::Kept) {
@@ -255,7 +254,7 @@ impl Checker {
         }
     }
 
-    /// The extension was answered null.
+    /// Records that an extension returned null.
     pub(super) fn extend_lost(&mut self, now: Micros, key: usize, token: &Token) {
         let Some(grant) = self.tokens.get(token).and_then(|book| book.grant.as_ref()) else {
             return;
@@ -272,7 +271,7 @@ impl Checker {
         self.history.add(now, key, Actor::Client(client), "REXTEND unsettled", Some(token), None);
     }
 
-    /// Returns what must be known to judge the answer.
+    /// Records a release request, and returns the state needed to check its reply.
     pub(super) fn release_asked(
         &mut self,
         now: Micros,
@@ -303,7 +302,7 @@ impl Checker {
         ReleaseAsked { held_until: first.then_some(grant.until), may_live }
     }
 
-    /// The release was answered: 1, 0, or that it is not known.
+    /// Records the reply to a release. `deleted` is `None` if the outcome is unknown.
     pub(super) fn release_answered(
         &mut self,
         now: Micros,
@@ -340,15 +339,15 @@ impl Checker {
         }
     }
 
-    /// Everything has come to rest, and `token` still lies on a primary: has anybody a right to that?
+    /// Checks a record that is still on a primary after the system has become idle.
     pub(super) fn left_behind(&mut self, now: Micros, key: usize, node: NodeId, token: &Token) {
         let Some(book) = self.tokens.get(token) else {
             return self.violate(Claim::Ghost, key, format!("{} was never asked for", label(token)));
         };
         let released = book.released_through & (1 << book.proxy) != 0;
-        // Never granted: withdrawn everywhere, unless a take-over went. Released through the proxy that took it,
-        // whose links keep the order of both. (Through another proxy a late SET may stay behind, and ends with its
-        // ttl.)
+        // A token that was never granted must be withdrawn everywhere, unless a take-over was sent. A granted token
+        // must be gone if it was released through the proxy that acquired it, whose links keep both requests in order.
+        // After a release through another proxy, a late SET may remain until its TTL expires.
         let ghost = if book.grant.is_some() { released } else { book.signed_on.is_empty() };
         if ghost {
             self.history.add(now, key, Actor::Primary(node.index()), "still holds", Some(token), None);
@@ -361,7 +360,7 @@ impl Checker {
         self.violation.get_or_insert(Violation { claim, key, what });
     }
 
-    /// Whether the owner that took `former` over certainly holds the key under its new token.
+    /// Returns whether the owner of `former` certainly holds the key under a new token after a take-over.
     fn successor_holds(&self, now: Micros, key: usize, former: &Grant) -> bool {
         let grants = self.holders[key].iter().filter_map(|token| self.tokens.get(token)?.grant.as_ref());
         grants.into_iter().any(|grant| grant.certainly_holds(now) && grant.same_holder(former))
@@ -387,10 +386,10 @@ impl Checker {
     }
 }
 
-/// What was known when a release was asked for.
+/// The state of a grant at the time its release was requested.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReleaseAsked {
-    /// It was the first, and the lock certainly held until then.
+    /// The end of the validity, if this was the first release and the lock certainly held.
     held_until: Option<Micros>,
     may_live: bool,
 }

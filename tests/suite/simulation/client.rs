@@ -1,8 +1,8 @@
-//! Clients: they take locks, hold them, extend them, take their own over, release them twice, late, through another
-//! proxy or never, and leave in the middle of things.
+//! Simulated clients. They acquire, hold, extend and take over locks, release them twice, late, through another proxy
+//! or never, and disconnect in the middle of commands.
 //!
-//! A reply is written when the task that waited for it says so, some time after the verdict (replies wait behind
-//! others): that is the moment at which validity is read, and from which the client counts.
+//! A reply is written after a random delay following the verdict, to model queueing behind other replies. The validity
+//! is computed at that moment, and the client counts from it.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -24,18 +24,18 @@ use super::test_bed::{Guard, TestBed, reply, wait};
 use super::values::{acquire, signers};
 use crate::common::Random;
 
-/// A lock in a client's hands.
+/// A lock held by a client.
 #[derive(Debug, Clone)]
 pub(super) struct Held {
     pub(super) key: usize,
     pub(super) token: Token,
     pub(super) proxy: usize,
-    /// Its place in the history: of two that came in one moment, one came first.
+    /// Position in the history, which orders grants that have the same timestamp.
     pub(super) place: usize,
     pub(super) validity_ms: u64,
 }
 
-/// An RLOCK under way.
+/// An in-flight RLOCK.
 struct UnderWay {
     id: RequestId,
     caller: Arc<ClientPresence>,
@@ -45,18 +45,20 @@ struct UnderWay {
 pub(super) struct Client {
     pub(super) number: usize,
     owner: Option<Owner>,
-    /// It has one value for all its attempts, as most lock code, and is refused what it holds itself.
+    /// A fixed lock value used for all attempts, as in most application lock code. Such a client is refused a lock that
+    /// it already holds.
     value: Option<Owner>,
-    /// It waits for its locks.
+    /// Whether the client waits in the queue for its locks.
     waits: bool,
-    /// It wants every lock alone: a word that somebody else is let in may be lost, and holds back for a while who shares.
+    /// Whether the client requests only exclusive locks. The notice that a waiter has been served may be lost, which
+    /// holds back shared requests for a while.
     alone: bool,
     pub(super) random: Random,
     pub(super) commands: u64,
     pub(super) around: Arc<TestBed>,
 }
 
-/// The longest ttl that clients ask for.
+/// Maximum TTL that clients request.
 pub(super) const LONGEST_TTL_MS: u64 = 3_000;
 
 impl Client {
@@ -82,7 +84,8 @@ impl Client {
         }
     }
 
-    /// Takes a free lock through one proxy, as a client does that asks once all is well again.
+    /// Acquires and releases a lock through one proxy, and returns whether it was granted. Used after faults have
+    /// healed.
     pub(super) async fn take_at_ease(&mut self, key: usize, proxy: usize) -> bool {
         self.commands += 1;
         self.alone = true;
@@ -92,7 +95,7 @@ impl Client {
         true
     }
 
-    /// Takes a lock through one proxy, waiting in the queue for it.
+    /// Acquires an exclusive lock through one proxy, waiting up to `wait_ms` in the queue.
     pub(super) async fn take_in_line(&mut self, key: usize, proxy: usize, wait_ms: u64) -> Option<Held> {
         self.commands += 1;
         self.alone = true;
@@ -100,7 +103,8 @@ impl Client {
         reply(taking.task.await)
     }
 
-    /// An RLOCK with SESSION that the client has let go of long since takes its lock over. Nobody reads the grant.
+    /// Simulates a delayed RLOCK with SESSION, long abandoned by the client, that takes over the client's lock. The
+    /// reply is never read.
     pub(super) async fn take_over_unheard(&mut self, key: usize, proxy: usize) -> Arc<LockSession> {
         let (world, coordinator) = (Arc::clone(&self.around.world), self.around.proxies.get(proxy));
         self.commands += 1;
@@ -127,7 +131,7 @@ impl Client {
         session
     }
 
-    /// One command: a try, and for the impatient another one through another proxy.
+    /// Runs one acquisition. An impatient client may time out and retry through another proxy.
     async fn take(&mut self, key: usize) -> Option<Held> {
         self.commands += 1;
         let ttl_ms = self.ttl();
@@ -144,7 +148,7 @@ impl Client {
         }
         let other = (proxy + 1) % self.around.proxies.count();
         match self.random.between(0, 3) {
-            // Both tries at once.
+            // Keep both attempts in flight.
             0 if self.owner.is_some() => {
                 let second = self.ask(key, other, ttl_ms, wait_ms, 1);
                 let (first, second) = (reply(first.task.await), reply(second.task.await));
@@ -171,7 +175,7 @@ impl Client {
         reply(self.ask(key, other, ttl_ms, wait_ms, 1).task.await)
     }
 
-    /// Sends an RLOCK. The reply is written some time after the verdict.
+    /// Sends an RLOCK. The reply is written after a random delay following the verdict.
     fn ask(&mut self, key: usize, proxy: usize, ttl_ms: u64, wait_ms: u64, attempt: u64) -> UnderWay {
         let around = Arc::clone(&self.around);
         let request = self.request(key, ttl_ms, wait_ms);
@@ -245,7 +249,7 @@ impl Client {
         UnderWay { id, caller, task }
     }
 
-    /// An RLOCK with the options that luck gives it.
+    /// Builds an RLOCK request with random options.
     fn request(&mut self, key: usize, ttl_ms: u64, wait_ms: u64) -> AcquireRequest {
         let around = &self.around;
         let ttl = Ttl::from_millis(ttl_ms).expect("a ttl in range");
@@ -258,7 +262,7 @@ impl Client {
         AcquireRequest { owner, shared, fence, wait: patience, ..plain }
     }
 
-    /// What a client does with its lock.
+    /// Holds the lock, randomly extending it, taking it over, releasing it or abandoning it.
     pub(super) async fn hold(&mut self, mut held: Held, end: Micros) {
         while self.now() < end && !self.around.world.is_over() {
             let Pace { long_holds, hold_us, .. } = self.around.pace;
@@ -285,13 +289,13 @@ impl Client {
                     }
                 }
                 35..=89 => return self.let_go(&held).await,
-                // Never released: it ends with its ttl.
+                // Abandon the lock, so that it expires with its TTL.
                 _ => return,
             }
         }
     }
 
-    /// Uses a token that was given up with a take-over: it must not work any more.
+    /// Extends or releases a token that a take-over has replaced, which must not succeed.
     async fn use_former(&mut self, former: &Held) {
         let proxy = self.random.below(self.around.proxies.count());
         if self.random.percent(50) {
@@ -301,7 +305,7 @@ impl Client {
         }
     }
 
-    /// Releases, through this proxy or another, perhaps twice, perhaps with an extension on its heels.
+    /// Releases through the same or another proxy, sometimes twice, and sometimes followed by an extension.
     async fn let_go(&mut self, held: &Held) {
         let same = self.random.percent(60);
         let proxy = if same { held.proxy } else { self.random.below(self.around.proxies.count()) };
@@ -316,7 +320,7 @@ impl Client {
         }
     }
 
-    /// Whether the lock lives on; `None` when that is not known.
+    /// Extends the lock. Returns whether it is still held, or `None` if the outcome is unknown.
     async fn extend(&mut self, held: &Held, proxy: usize, ttl_ms: u64) -> Option<bool> {
         let around = Arc::clone(&self.around);
         let (world, key, token, client) = (&around.world, held.key, &held.token, self.number);
@@ -359,7 +363,7 @@ impl Client {
         world.with(|state| state.checker.release_answered(state.now, key, client, token, (asked, deleted)));
     }
 
-    /// Waits until about the moment at which a majority is free, as the luckiest of all contenders would.
+    /// Sleeps until about when the key expires on a quorum, which is the worst-case timing for a competing request.
     async fn lie_in_wait(&mut self, key: usize, end: Micros) {
         let quorum = self.around.quorum;
         let free_at = self.around.world.with(|state| {

@@ -1,5 +1,5 @@
-//! Histories that are prescribed step by step, since luck would hardly bring them about: releases through
-//! another proxy that meet a renewal.
+//! Scripted scenarios that random faults would rarely produce, such as a release through another proxy racing with a
+//! renewal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,10 @@ use super::test_bed::TestBed;
 use super::{begin, keep_leases, on_a_paused_clock, restart_proxies};
 use crate::common::Random;
 
-/// The session's ttl: it is renewed every 200 ms.
+/// TTL of the session lock, which is renewed every 200 ms.
 const TTL_MS: u64 = 600;
 
-/// Three primaries and two proxies, near to each other, and a client of the first proxy's.
+/// Three primaries and two proxies with low latency between them, and a session client of the first proxy.
 struct Stage {
     around: Arc<TestBed>,
     client: SessionClient,
@@ -39,7 +39,7 @@ impl Stage {
         Self::of(Plan { total: 3, quorum, proxies: 2, keys: 1, pace, memory_loss: None, ..Plan::new(0, canary) }).await
     }
 
-    /// The same, with primaries that may forget, and at which nobody looks who has nothing else to ask.
+    /// Like `set`, but primaries can lose data, and idle links probe so rarely that they do not notice.
     async fn of_forgetful(canary: Option<Canary>) -> Self {
         let quorum = Quorum::majority(3).expect("a small set");
         let (memory_loss, probe_interval) = (Some(MemoryLoss::Steps), 5_000_000);
@@ -57,7 +57,7 @@ impl Stage {
         Self { client, began: around.world.now(), around, driver, keepers, plan }
     }
 
-    /// Asks for a lock of three seconds on behalf of another client.
+    /// Requests a three-second lock as client `number`, and returns whether it was granted.
     async fn take(&self, number: usize, proxy: usize) -> bool {
         let mut client = Client::new(number, false, Random::stream(1, 1), Arc::clone(&self.around));
         client.take_in_line(0, proxy, 0).await.is_some()
@@ -67,7 +67,7 @@ impl Stage {
         self.around.world.with(change)
     }
 
-    /// So many milliseconds after the beginning.
+    /// Returns the time `milliseconds` after the start of the scenario.
     fn at(&self, milliseconds: u64) -> Micros {
         self.began + milliseconds * 1_000
     }
@@ -78,12 +78,12 @@ impl Stage {
     }
 }
 
-/// The link of a proxy to a primary.
+/// Returns the index of a proxy's link to a primary.
 fn link(proxy: usize, primary: usize) -> usize {
     3 * proxy + primary
 }
 
-/// Stops what is sent on a link from now on in one direction: 0 to the primary, 1 back.
+/// Holds back all further messages on a link until `until`. `direction` is 0 for requests and 1 for replies.
 fn stop(state: &mut State, link: usize, direction: usize, until: Micros) {
     let connection = state.links[link].connection().expect("the link is open");
     state.connections[connection].stopped_until[direction] = until;
@@ -93,9 +93,11 @@ async fn sleep(milliseconds: u64) {
     tokio::time::sleep(Duration::from_millis(milliseconds)).await;
 }
 
-/// A lock is granted by two primaries while the first, which set its record too, is silent. A release through another
-/// proxy deletes on the first and on the second, and is answered 1; between the two deletions a renewal is won, and
-/// finds the record absent on the first. Which promise is broken by that.
+/// Scenario: a renewal must not restore a record that a release has deleted. Returns the violated property, if any.
+///
+/// Two primaries grant a lock. The first primary also sets the record, but its reply is delayed. A release through
+/// another proxy deletes the record on the first and second primaries and returns 1. Between the two deletions a
+/// renewal succeeds, and finds the record missing on the first primary.
 pub(super) fn put_back_behind_a_release(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
         let mut stage = Stage::set(canary).await;
@@ -104,7 +106,7 @@ pub(super) fn put_back_behind_a_release(canary: Option<Canary>) -> Option<Claim>
         let bound = stage.client.take_through(0, 0, TTL_MS, 0).await.expect("two have granted it");
         sleep(185).await;
         stage.with(|state| {
-            // The release reaches the second primary behind the renewal, and the third not at all.
+            // The release reaches the second primary after the renewal, and never reaches the third.
             stop(state, link(1, 1), 0, renewed);
             stop(state, link(1, 2), 0, healed);
             state.health[2].unreachable_until = healed;
@@ -116,9 +118,11 @@ pub(super) fn put_back_behind_a_release(canary: Option<Canary>) -> Option<Claim>
     })
 }
 
-/// A client's first request lies in a balancer that stands still, and its second, through another proxy, is granted.
-/// Then the first one arrives and takes the lock over, and its stream ends in good order, which releases locks here.
-/// Which promise is broken by who asks next.
+/// Scenario: a delayed take-over must not free the lock. Returns the violated property, if any.
+///
+/// A client's first request is stuck in a load balancer, and its retry through another proxy is granted. The first
+/// request then arrives and takes the lock over. Its connection closes gracefully, which releases locks in this
+/// configuration. Another client then requests the lock.
 pub(super) fn late_take_over(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
         let quorum = Quorum::majority(3).expect("a small set");
@@ -135,9 +139,10 @@ pub(super) fn late_take_over(canary: Option<Canary>) -> Option<Claim> {
     })
 }
 
-/// A lock is granted by two primaries. The clock of one of them steps an hour forward while the link of the other proxy
-/// is lost, and the proxy that has granted it does not hear of that. Which promise is broken by who asks the other
-/// proxy.
+/// Scenario: a clock step must be detected across a reconnect. Returns the violated property, if any.
+///
+/// Two primaries grant a lock. The clock of one jumps an hour forward while the second proxy's link to it is down, and
+/// the granting proxy does not see the jump. Another client then requests the lock through the second proxy.
 pub(super) fn step_while_the_link_is_lost(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
         let stage = Stage::of_forgetful(canary).await;
@@ -155,8 +160,10 @@ pub(super) fn step_while_the_link_is_lost(canary: Option<Canary>) -> Option<Clai
     })
 }
 
-/// A lock is granted by two primaries, of which one is flushed and marked again, while the other proxy asks for
-/// nothing. Which promise is broken by who asks that then.
+/// Scenario: a replaced marker must be detected. Returns the violated property, if any.
+///
+/// Two primaries grant a lock. One of them is flushed and marked again while the second proxy is idle. Another client
+/// then requests the lock through the second proxy.
 pub(super) fn flushed_and_marked_by_another(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
         let stage = Stage::of_forgetful(canary).await;
@@ -172,8 +179,10 @@ pub(super) fn flushed_and_marked_by_another(canary: Option<Canary>) -> Option<Cl
     })
 }
 
-/// A lock is granted by all primaries, and then all of them start again, empty. Which promise is broken by who asks a
-/// proxy that has never seen them.
+/// Scenario: restarted primaries must not be mistaken for a new set. Returns the violated property, if any.
+///
+/// All primaries grant a lock and then restart empty. Another client requests the lock through a proxy that has never
+/// seen them.
 pub(super) fn all_start_empty(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
         let mut stage = Stage::of_forgetful(canary).await;
@@ -190,8 +199,8 @@ pub(super) fn all_start_empty(canary: Option<Canary>) -> Option<Claim> {
     })
 }
 
-/// A lock is granted by two primaries, and the other never has it. A release through another proxy deletes on the
-/// first, and is on its way to the third when a renewal finds the record gone on two, and the lock lost.
+/// Two of three primaries hold a lock. A release through another proxy deletes it on the first, and is still in flight
+/// to the third when a renewal finds the record missing on two primaries and declares the lock lost.
 #[test]
 fn release_during_a_renewal_is_not_answered_not_held() {
     let claim = on_a_paused_clock(async {
@@ -211,7 +220,7 @@ fn release_during_a_renewal_is_not_answered_not_held() {
     assert_eq!(claim, None);
 }
 
-/// Primaries that are 80 ms away and more, as in another region, are waited for by default.
+/// The default timeouts tolerate primaries with a round trip of 80 ms or more, as in another region.
 #[test]
 fn distant_primaries_are_a_quorum() {
     on_a_paused_clock(async {

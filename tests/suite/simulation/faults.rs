@@ -1,12 +1,12 @@
-//! What goes wrong, and where: a bad network on the way to a primary, slow ways, a primary that stalls or is short of memory,
-//! a connection that breaks, a primary that nobody reaches, a proxy that is cut off from most of them.
+//! Fault injection: unreliable or slow networks, stalled primaries, memory pressure, broken connections, isolated
+//! primaries, and proxies partitioned from most primaries.
 
 use super::history::Actor;
 use super::network::{Direction, Event, State};
 use super::primary::Micros;
 
 impl State {
-    /// When a message sent now arrives.
+    /// Returns the arrival time of a message sent now.
     pub(super) fn arrival(&mut self, connection: usize, direction: Direction) -> Micros {
         let link = self.connections[connection].link;
         let mut delay = self.distance[link] + self.random.between(0, self.distance[link]);
@@ -35,7 +35,7 @@ impl State {
         *last
     }
 
-    /// Something goes wrong somewhere.
+    /// Injects one random fault.
     pub(super) fn inject_fault(&mut self) {
         self.has_faults = true;
         let link = self.random.below(self.links.len());
@@ -64,7 +64,7 @@ impl State {
         }
     }
 
-    /// No new fault begins; what is late still arrives late.
+    /// Stops injecting faults. Messages that are already delayed still arrive late.
     pub(super) fn heal(&mut self) {
         self.has_faults = false;
         self.slow.iter_mut().for_each(|slow| *slow = None);
@@ -72,7 +72,7 @@ impl State {
         self.health.iter_mut().for_each(|health| health.full_until = 0);
     }
 
-    /// Longer than a primary is waited for, shorter than the silence after which a link is given up.
+    /// Delays some of a proxy's links by enough to cause request timeouts, but not enough to reach the silence timeout.
     fn slow_down(&mut self, proxy: usize) {
         let lasts = self.random.between(50_000, 500_000);
         for link in 0..self.links.len() {
@@ -105,7 +105,7 @@ impl State {
         }
     }
 
-    /// Nobody can reach the primary for a while; it forgets nothing.
+    /// Makes the primary unreachable for a while, without data loss.
     fn isolate(&mut self, primary: usize) {
         let lasts = self.random.between(50_000, 400_000);
         self.checker.history.add_event(self.now, Actor::Primary(primary), "is isolated, us:", lasts);
@@ -118,7 +118,7 @@ impl State {
         }
     }
 
-    /// A proxy reaches few primaries for a while.
+    /// Partitions a proxy from most primaries for a while.
     fn cut_off(&mut self, proxy: usize) {
         let lasts = self.random.between(50_000, 400_000);
         self.checker.history.add_event(self.now, Actor::Proxy(proxy), "is cut off, us:", lasts);

@@ -1,9 +1,11 @@
-//! Watches fencing numbers, and breaks their rules where a canary says so.
+//! Checks the order of fencing numbers, and implements the canaries that break their rules.
 //!
-//! Of two grants of one key the later must have the larger number. Which one is the later is certain in three cases.
-//! They are of different owners, or of none: then they cannot overlap, and the later is the one that was delivered
-//! later. One was delivered before the other was asked for. Or one owner asked for both at the same time, and wherever
-//! both have had their record on a primary, the one's came first: the other took it over.
+//! Of two grants of one key, the later must have the larger number. The order is known in three cases:
+//!
+//! * The grants have different owners, or none. They cannot overlap, so they are ordered by delivery.
+//! * One was delivered before the other was requested.
+//! * One owner requested both concurrently, and one's record came first on every primary that stored both. The other
+//!   then took it over.
 
 use std::collections::HashMap;
 
@@ -20,44 +22,44 @@ use super::network::State;
 use super::plan::Plan;
 use super::primary::{Answer, Micros, Work};
 
-/// A grant with a number, as its client got it.
+/// A grant with a fencing number, as the client received it.
 #[derive(Debug)]
 pub(super) struct FenceGrant {
     pub(super) token: Token,
     pub(super) number: u64,
     pub(super) client: usize,
-    /// Whether the client gave its owner's name.
+    /// Whether the request named an owner.
     pub(super) owned: bool,
     pub(super) asked: Micros,
     pub(super) at: Micros,
 }
 
-/// What is known of one attempt's numbers.
+/// The fencing state of one attempt.
 #[derive(Debug, Default)]
 struct Numbers {
-    /// The largest that an answer has shown to the attempt.
+    /// The largest counter value that a reply has shown to the attempt.
     shown: Option<FenceNumber>,
-    /// The last that was drawn again.
+    /// The most recent number that the attempt sent in a separate raise.
     drawn: Option<FenceNumber>,
-    /// When its record came to be on each primary: events of this kind are counted.
+    /// For each primary, the sequence number of the event that set this attempt's record.
     recorded: [Option<u64>; PRIMARIES],
-    /// For each number, how many primaries accepted it that granted the lock, and how many that refused it.
+    /// For each number, how many primaries accepted it: first those that granted the lock, then those that refused it.
     accepted: HashMap<FenceNumber, [usize; 2]>,
 }
 
 #[derive(Debug)]
 pub(super) struct Fences {
     numbers: HashMap<Token, Numbers>,
-    /// Per key.
+    /// The grants of each key.
     grants: Vec<Vec<FenceGrant>>,
     records: u64,
-    /// When counters were lost last.
+    /// When a primary last lost its counters.
     lost_at: Micros,
     needed: usize,
     canary: Option<Canary>,
-    /// Numbers of grants that took a lock over.
+    /// Number of fenced grants that were take-overs.
     pub(super) of_take_overs: u64,
-    /// Numbers that were drawn in a third round or later.
+    /// Number of fencing numbers chosen in a third or later round.
     pub(super) drawn_again: u64,
 }
 
@@ -75,13 +77,14 @@ impl Fences {
         }
     }
 
-    /// A primary has lost its counters: numbers of before are not known everywhere any more.
+    /// Records that a primary has lost its counters. Earlier grants are no longer compared, because a quorum may not
+    /// know their numbers.
     pub(super) fn counters_lost(&mut self, now: Micros) {
         self.lost_at = now;
         self.grants.iter_mut().for_each(Vec::clear);
     }
 
-    /// A request of an attempt that wants a number.
+    /// Starts tracking an attempt that requests a fencing number.
     pub(super) fn begun(&mut self, token: &Token) {
         self.numbers.entry(token.clone()).or_default();
     }
@@ -94,7 +97,8 @@ impl Fences {
         }
     }
 
-    /// A number is raised that was drawn again; says what is wrong with that.
+    /// Records a separate raise to `number`. Returns a description of the violation if the attempt changed its number
+    /// without cause.
     pub(super) fn drawn_anew(&mut self, token: &Token, number: FenceNumber) -> Option<String> {
         let numbers = self.numbers.get_mut(token)?;
         let former = numbers.drawn.replace(number).filter(|former| *former != number)?;
@@ -103,7 +107,7 @@ impl Fences {
         (!shown).then(|| format!("{} goes from {former:?} to {number:?}, unasked", label(token)))
     }
 
-    /// The answer to a raise, as the attempt gets it; `granted`: where the lock was granted.
+    /// Returns the vote that the attempt receives for a raise. `granted` tells whether this primary granted the lock.
     pub(super) fn raise_answered(&mut self, raise: &Work, granted: bool, answer: &Answer) -> RaiseVote {
         let (Work::Raise { token, number, .. }, Answer::Raise(RaiseVote::Raised(before, ours))) = (raise, answer)
         else {
@@ -119,7 +123,7 @@ impl Fences {
             *(if granted { by_granters } else { by_refusers }) += usize::from(counts);
             return truth;
         }
-        // What the broken rule would have counted is reported as if this one had accepted.
+        // To simulate a broken rule, report an acceptance wherever that rule would have counted one.
         match self.canary {
             Some(Canary::RaiseCountedOnRefusers) if *by_refusers > 0 => {
                 *by_refusers -= 1;
@@ -132,14 +136,14 @@ impl Fences {
         }
     }
 
-    /// Whether the record of `one` came first wherever both attempts had theirs.
+    /// Returns whether the record of `one` came first on every primary that stored both records.
     fn came_first(&self, one: &Token, other: &Token) -> bool {
         let (Some(one), Some(other)) = (self.numbers.get(one), self.numbers.get(other)) else { return false };
         let mut both = one.recorded.iter().zip(&other.recorded).filter_map(|(one, other)| Some((*one)? < (*other)?));
         both.next() == Some(true) && both.all(|first| first)
     }
 
-    /// The former grant whose number does not fit to that of this one.
+    /// Returns a previous grant whose number is out of order with that of `grant`.
     fn out_of_order(&self, key: usize, grant: &FenceGrant) -> Option<&FenceGrant> {
         self.grants[key].iter().find(|former| {
             let same = grant.owned && former.owned && grant.client == former.client;
@@ -153,7 +157,7 @@ impl Fences {
 }
 
 impl State {
-    /// A client got a number.
+    /// Records and checks a fencing number that a client received.
     pub(super) fn fenced(&mut self, key: usize, grant: FenceGrant) {
         let actor = Actor::Client(grant.client);
         self.checker.history.add(self.now, key, actor, "RLOCK granted, fence:", Some(&grant.token), Some(grant.number));
@@ -169,7 +173,8 @@ impl State {
     }
 }
 
-/// Nobody answered in time; to a raise that stands alone the broken rule says that a larger number was shown.
+/// Casts the vote for a request that got no reply. With the `FenceStepAtEveryRepetition` canary, a separate raise is
+/// reported as rejected by the counter instead.
 pub(super) fn silent(ballot: Ballot, work: &Work, reason: NoVoteReason, canary: Option<Canary>) {
     match (work, canary) {
         (Work::Raise { number, .. }, Some(Canary::FenceStepAtEveryRepetition)) => {

@@ -1,6 +1,6 @@
-//! What happened, in order: to be compared between two runs of one seed, and to be read when a promise is broken.
+//! The event log of a run, used to check that a seed is deterministic and to debug violations.
 //!
-//! Lines are kept as small values and become text only when somebody reads them.
+//! Entries are stored in compact form and formatted only when they are printed.
 
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,7 +19,7 @@ pub(super) enum Actor {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Line {
     at: Micros,
-    /// `None` when it concerns all keys.
+    /// `None` if the event affects all keys.
     key: Option<usize>,
     actor: Actor,
     what: &'static str,
@@ -43,7 +43,7 @@ impl History {
         self.0.push(Line { at, key: Some(key), actor, what, token: token.cloned(), number });
     }
 
-    /// Equal for equal histories, as long as the compiler is the same.
+    /// Returns a hash of the history, which is stable for a given compiler version.
     pub(super) fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
@@ -54,12 +54,12 @@ impl History {
         self.0.len()
     }
 
-    /// Something that happened to a link or a primary as a whole.
+    /// Records an event that affects a whole link or primary.
     pub(super) fn add_event(&mut self, at: Micros, actor: Actor, what: &'static str, number: u64) {
         self.0.push(Line { at, key: None, actor, what, token: None, number: Some(number) });
     }
 
-    /// The last `most` lines that concern one key.
+    /// Formats the last `most` entries that affect `key`.
     pub(super) fn of_key(&self, key: usize, most: usize) -> String {
         let lines: Vec<&Line> = self.0.iter().filter(|line| line.key.is_none_or(|it| it == key)).collect();
         let mut text = String::new();
@@ -78,10 +78,10 @@ impl History {
     }
 }
 
-/// The last digits of a token: enough to distinguish it from the others.
+/// Returns the last digits of a token, enough to tell it from the others.
 pub(super) fn label(token: &Token) -> String {
     let digits = token.as_bytes().strip_suffix(b".shared").unwrap_or(token.as_bytes());
-    // An adopted lock's record ends in its ballots.
+    // The record of an adopted lock ends in its ballot numbers, so skip those.
     let digits = if Token::value_in(digits).is_some() { &digits[..digits.len() - STATE_DIGITS] } else { digits };
     digits[digits.len().saturating_sub(8)..].escape_ascii().to_string()
 }

@@ -1,8 +1,10 @@
-//! One proxy's link to one primary, as the coordinator needs it: what is submitted leaves in order over one connection
-//! at a time; a link that stays silent is given up and opened again; withdrawals are pending until they are answered.
+//! A model of one proxy's link to one primary.
 //!
-//! A new connection first ends the former ones that were lost with commands unanswered (the production code's
-//! [`StaleConnections`] says which), then sends the pending withdrawals, then new work.
+//! Operations are sent in order over one connection at a time. A connection that stays silent is dropped and reopened.
+//! Withdrawals stay pending until they are answered.
+//!
+//! A new connection first kills the previous ones that were lost with commands in flight (the production
+//! [`StaleConnections`] tracks them). It then sends the pending withdrawals, and then new work.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,19 +20,19 @@ use super::fences;
 use super::network::{Event, Request, State};
 use super::primary::{Answer, Micros, Seen, Work};
 
-/// The number of no connection.
+/// Placeholder that matches no connection ID.
 const NOBODY: i64 = -1;
 
 #[derive(Debug)]
 pub(super) struct Item {
     pub(super) number: u64,
     pub(super) work: Work,
-    /// The raise that travels directly behind it, and the answer to the work itself, when that has come.
+    /// The raise pipelined directly after `work`. `answer` holds the reply to `work` until the raise's reply arrives.
     raise: Option<Work>,
     answer: Option<Answer>,
-    /// When it left.
+    /// When the request was sent.
     asked: Micros,
-    /// `None` when nobody waits for the answer, or not any more.
+    /// `None` if no caller is waiting for the reply, or the wait has timed out.
     pub(super) ballot: Option<Ballot>,
 }
 
@@ -40,11 +42,11 @@ impl Item {
     }
 }
 
-/// What has left, and will be answered.
+/// A request in flight.
 #[derive(Debug)]
 pub(super) enum Sent {
     Item(Box<Item>),
-    /// A probe, or a marking.
+    /// A probe or marker write, with the time it was sent.
     Look(Micros),
 }
 
@@ -60,9 +62,9 @@ impl Sent {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Phase {
     Down,
-    /// Said hello, at that moment.
+    /// The handshake was sent on this connection at this time.
     Greeting(usize, Micros),
-    /// Ends a former connection.
+    /// Killing a previous connection, whose ID is the second field.
     Killing(usize, i64),
     Up(usize),
 }
@@ -74,27 +76,27 @@ pub(super) struct Link {
     pub(super) primary: usize,
     pub(super) node: NodeId,
     pub(super) phase: Phase,
-    /// What has not left, in the order of submission.
+    /// Operations not yet sent, in order of submission.
     pub(super) queue: VecDeque<Item>,
-    /// What has left and is not answered, in the same order.
+    /// Requests in flight, in the order they were sent.
     pub(super) sent: VecDeque<Sent>,
-    /// A flush is scheduled.
+    /// Whether a flush is scheduled.
     pub(super) flushing: bool,
-    /// The last time something was heard, or first expected again.
+    /// Start of the silence timer: the last reply, or the first request after an idle period.
     pub(super) quiet_since: Micros,
-    /// A look at the silence is scheduled.
+    /// Whether a silence check is scheduled.
     pub(super) listening: bool,
     pub(super) stale: StaleConnections,
     numbers: u64,
-    /// What the primary's clock was seen to show when the connection was opened, and when that was.
+    /// The last reading of the primary's clock, and the simulation time at which it was taken.
     pub(super) clock_seen: Option<(Micros, Micros)>,
-    /// The process at the other end, and the marker that was read there last.
+    /// The run ID of the primary's process. `marker_read` is the marker last read from it.
     pub(super) run: Arc<str>,
     pub(super) marker_read: Option<Bytes>,
 }
 
 impl Link {
-    /// Not yet open: an [`Event::Open`] starts it.
+    /// Creates a disconnected link. An [`Event::Open`] connects it.
     pub(super) fn new(proxy: usize, primary: usize, node: NodeId) -> Self {
         Self {
             proxy,
@@ -121,13 +123,13 @@ impl Link {
         }
     }
 
-    /// Nothing is known any more of what it did.
+    /// Discards the queue and the stale connections, as a proxy restart does.
     pub(super) fn begin_anew(&mut self) {
         self.queue.clear();
         self.stale = StaleConnections::default();
     }
 
-    /// The connection over which it can send.
+    /// Returns the connection if the link is ready to send.
     pub(super) fn up(&self) -> Option<usize> {
         if let Phase::Up(connection) = self.phase { Some(connection) } else { None }
     }
@@ -137,7 +139,7 @@ impl Link {
         self.up().is_some() && self.sent.iter().all(is_look) && self.queue.is_empty()
     }
 
-    /// Whether an answer is due.
+    /// Returns whether a reply is outstanding.
     pub(super) fn is_owed(&self) -> bool {
         match self.phase {
             Phase::Down => false,
@@ -147,7 +149,7 @@ impl Link {
     }
 }
 
-/// Links, as the coordinator and the network drive them.
+/// The link operations that the coordinator and the network call.
 impl State {
     pub(super) fn submit(&mut self, link: usize, operation: Operation, timeout: Duration) {
         let (work, raise, ballot) = self.receive(link, operation);
@@ -171,15 +173,14 @@ impl State {
         self.flush_soon(link);
     }
 
-    /// What the primary's clock shows: as it was last seen, carried on by the proxy's.
-    /// The primary's clock as this link has last seen it.
+    /// Estimates the primary's clock from its last reading and the time elapsed since.
     pub(super) fn wall_clock_of(&mut self, link: usize) -> Option<WallClock> {
         let (shown, at) = self.links[link].clock_seen?;
         let votes = self.links[link].up().is_some() && self.is_sound(link);
         Some(WallClock { micros: shown + (self.now - at), votes })
     }
 
-    /// The link is not up: nothing leaves, and only withdrawals are kept.
+    /// Fails an operation because the link is down. Only releases stay queued.
     pub(super) fn refuse(&mut self, link: usize, mut item: Item) {
         if let Some(ballot) = item.ballot.take() {
             ballot.unsent(NoVoteReason::NotConnected, self.canary);
@@ -189,7 +190,7 @@ impl State {
         }
     }
 
-    /// Whether the SET that this withdraws has left and was not answered.
+    /// Returns whether the SET that `withdrawal` undoes is still in flight.
     fn unanswered(&self, link: usize, withdrawal: &Item) -> bool {
         let Work::Release { token: withdrawn, .. } = &withdrawal.work else { return false };
         let is_its_set = |sent: &Sent| match sent {
@@ -208,7 +209,7 @@ impl State {
         }
     }
 
-    /// Sends what waits.
+    /// Sends the queued operations.
     pub(super) fn flush(&mut self, link: usize) {
         self.links[link].flushing = false;
         let Phase::Up(connection) = self.links[link].phase else { return };
@@ -240,7 +241,7 @@ impl State {
         this.sent.push_back(sent);
     }
 
-    /// Sends what only looks, or marks.
+    /// Sends a probe or a marker write.
     pub(super) fn send_look(&mut self, link: usize, request: Request) {
         let connection = self.links[link].up().expect("the link is up");
         self.send(connection, request);
@@ -268,7 +269,7 @@ impl State {
         }
     }
 
-    /// Something arrived from a primary.
+    /// Handles a reply from a primary.
     pub(super) fn answered(&mut self, connection: usize, answer: Answer, seen: &Seen) {
         if self.connections[connection].given_up {
             return;
@@ -304,7 +305,7 @@ impl State {
         }
     }
 
-    /// All that was sent for an operation has been answered.
+    /// Casts the votes of an operation once all its replies have arrived.
     fn deliver(&mut self, item: Item, last: Answer, wrong: Option<NoVoteReason>) {
         let Some(mut ballot) = item.ballot else { return };
         let mut raised = |raise: &Work, granted: bool, answer: &Answer| match &wrong {
@@ -324,7 +325,7 @@ impl State {
     }
 }
 
-/// Whether the primary set or taken over the record.
+/// Returns whether the primary set or took over the record.
 pub(super) fn is_grant(answer: &Answer) -> bool {
     matches!(answer, Answer::Acquire(AcquireVote::Granted, _) | Answer::TakeOver(TakeOverVote::TakenOver))
 }

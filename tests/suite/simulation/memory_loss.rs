@@ -1,5 +1,5 @@
-//! How primaries forget: they start again with nothing or from an old snapshot, are flushed, follow another for a
-//! while, and their clocks are moved. And how a proxy forgets what it knew of them.
+//! Data loss faults. Primaries restart empty or from an old snapshot, are flushed, temporarily become replicas, or have
+//! their clocks stepped. Proxies crash and lose what they knew about the primaries.
 
 use redlock_proxy::lock::NodeId;
 
@@ -8,8 +8,10 @@ use super::link::Link;
 use super::network::{Event, State};
 use super::primary::Micros;
 
-/// What may be forgotten in a world. A step that nobody else has marked yet is not seen by a proxy that starts then:
-/// the contract excepts that, so one world has steps, and another has proxies that restart.
+/// Whether a world with data loss also has clock steps or proxy crashes.
+///
+/// A newly started proxy cannot detect a clock step that no other proxy has recorded in the marker yet. The guarantees
+/// exclude that case, so no world has both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemoryLoss {
     Steps,
@@ -17,7 +19,7 @@ pub(super) enum MemoryLoss {
 }
 
 impl State {
-    /// Some primary forgets, or some proxy.
+    /// Injects a random data loss fault into the link's primary or proxy.
     pub(super) fn lose_memory(&mut self, memory_loss: MemoryLoss, link: usize) {
         let Link { primary, proxy, .. } = self.links[link];
         match self.random.between(0, 99) {
@@ -45,7 +47,7 @@ impl State {
         }
     }
 
-    /// A second to an hour.
+    /// Returns a random clock step between a second and an hour.
     fn step_forward(&mut self) -> i64 {
         let longest = self.random.pick(&[1_000_000, 5_000_000, 3_600_000_000]);
         i64::try_from(self.random.between(1_000_000, longest)).expect("short")
@@ -65,7 +67,7 @@ impl State {
             connection.severed |= is_its;
         }
         for link in 0..self.links.len() {
-            // The others find out by the silence.
+            // The remaining links detect the restart through their silence timeout.
             if self.links[link].primary == primary && self.random.percent(70) {
                 self.lose(link);
             }
@@ -77,8 +79,8 @@ impl State {
         self.primaries[primary].flush(self.now);
     }
 
-    /// Moves a clock, by microseconds. All proxies must have seen it before: who sees it for the first time sees no
-    /// step.
+    /// Steps a primary's clock by `by` microseconds. Does nothing unless every proxy has read that clock before,
+    /// because a step cannot be detected from a first reading.
     pub(super) fn step(&mut self, primary: usize, by: i64) {
         let mut links = self.links.iter().filter(|link| link.primary == primary);
         if links.any(|link| link.run.is_empty()) {
@@ -90,7 +92,7 @@ impl State {
         self.incidents.steps += 1;
     }
 
-    /// It becomes a replica, and forgets what it knew for what its master does.
+    /// Makes the primary a replica for a while, so that its data is replaced by its master's.
     pub(super) fn demote(&mut self, primary: usize) {
         let others = self.primaries.len() - 1;
         let master = (primary + 1 + self.random.below(others)) % self.primaries.len();
@@ -102,7 +104,7 @@ impl State {
 
     pub(super) fn promote(&mut self, primary: usize, master: usize) {
         if !self.primaries[primary].is_replica {
-            // It was started again meanwhile.
+            // The primary has restarted in the meantime.
             return;
         }
         self.forget(primary, "is a primary again");
@@ -111,12 +113,12 @@ impl State {
             let [primary, master] = self.primaries.get_disjoint_mut([primary, master]).expect("two of them");
             primary.copy(self.now, master);
         } else {
-            // Its master had just copied it itself, or has nothing.
+            // The master is empty, or has itself just copied this primary.
             self.primaries[primary].flush(self.now);
         }
     }
 
-    /// The proxy's process ends: all that it knew is gone, and its pending releases. Another one is to take its place.
+    /// Crashes a proxy, which loses all its state including pending releases, and queues it for a restart.
     pub(super) fn crash(&mut self, proxy: usize) {
         let life = self.trackers.lives[proxy];
         self.checker.history.add_event(self.now, Actor::Proxy(proxy), "ends, after so many former lives:", life);
@@ -141,7 +143,8 @@ impl State {
         self.fences.counters_lost(self.now);
     }
 
-    /// Reports who still has a record on a primary, though nothing is under way. Not where a memory may have brought it back.
+    /// Reports the records that remain on a primary after the system has become idle. Skips the check if a recent data
+    /// loss or proxy crash could explain them.
     pub(super) fn look_for_ghosts(&mut self, key: usize, node: NodeId, longest_ttl: Micros) {
         let primary = self.primary_of(node);
         if !self.may_be_haunted(primary, longest_ttl) {
@@ -152,9 +155,9 @@ impl State {
         }
     }
 
-    /// Whether a record may lie on the primary to which nobody has a right.
+    /// Returns whether the primary may legitimately still hold a withdrawn or released record.
     fn may_be_haunted(&self, primary: usize, longest_ttl: Micros) -> bool {
-        // Nobody withdraws what was pending when a proxy ended, and its last requests may arrive late.
+        // A crashed proxy's pending withdrawals are never sent, and its last requests may arrive late.
         let ended_at = self.ended_at.map(|at| at + longest_ttl);
         let forgot_at = self.primaries[primary].forgot_at.max(ended_at);
         forgot_at.is_some_and(|at| at + longest_ttl > self.now)

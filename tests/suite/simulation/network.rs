@@ -1,10 +1,10 @@
-//! The world between the proxies and the model primaries: connections that keep the order of their bytes and promise
-//! nothing else.
+//! The simulated network between proxies and model primaries. Connections preserve byte order and guarantee nothing
+//! else.
 //!
-//! Everything that will happen lies in one queue, ordered by time; [`drive`] runs it on tokio's paused clock. A message
-//! is late by a little, now and then by much, and behind a bad network the rest of a connection's bytes in one
-//! direction may stop at any message, to arrive long after, whatever has become of the connection. A stalled primary
-//! runs what it was sent when it wakes: each connection's bytes in order, the connections in any order.
+//! This is a discrete-event simulation: [`drive`] runs a time-ordered event queue on tokio's paused clock. Every
+//! message has a small delay, and occasionally a large one. During a network fault, one direction of a connection may
+//! stop at any message and deliver the rest much later, even after the connection has been dropped. A stalled primary
+//! runs its backlog when it wakes, in order within each connection and in random order across connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,17 +29,17 @@ use super::quarantine::Trackers;
 use super::sessions::Books;
 use crate::common::Random;
 
-/// What travels to a primary.
+/// A message to a primary.
 #[derive(Debug, Clone)]
 pub(super) enum Request {
-    /// The first word on a connection.
+    /// The handshake, which is the first message on a connection.
     Hello,
-    /// End that connection.
+    /// Kill the connection with this ID.
     Kill(i64),
     Work(Work),
-    /// Only what every request ends with.
+    /// Only read the marker and the clock, as every request does at its end.
     Probe,
-    /// Replace the marker, if it still is what was found.
+    /// Compare-and-set the marker from `found` to `written`.
     Mark {
         found: Box<Marks>,
         written: Box<Marks>,
@@ -55,15 +55,15 @@ pub(super) enum Event {
     Answer {
         connection: usize,
         answer: Answer,
-        /// The marker and the clock, as they were right behind it.
+        /// The marker and the clock, read directly after the request ran.
         seen: Seen,
     },
-    /// A link that is up may have been idle for long.
+    /// A link's periodic probe is due.
     Probe {
         link: usize,
         connection: usize,
     },
-    /// There may be something to do about the marker.
+    /// The link should check for a pending marker task.
     MarkerTask {
         link: usize,
     },
@@ -89,12 +89,12 @@ pub(super) enum Event {
     Wake {
         primary: usize,
     },
-    /// What a primary sends to a proxy that listens to it.
+    /// A pub/sub notice arrives at a subscribed proxy.
     Notice {
         link: usize,
         notice: Bytes,
     },
-    /// A proxy's subscription has broken, which it notices now.
+    /// A proxy detects that its subscription has broken.
     Deaf {
         link: usize,
     },
@@ -109,45 +109,45 @@ pub(super) enum Direction {
     ToProxy,
 }
 
-/// One connection, from its opening to the last of its bytes.
+/// One connection. It is kept after it closes, because its messages may still arrive.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) link: usize,
-    /// The proxy has given it up: no answer is read from it any more. What it sent may still arrive.
+    /// The proxy has dropped the connection and ignores its replies. Requests already sent may still arrive.
     pub(super) given_up: bool,
-    /// It broke so that what was on its way is lost.
+    /// The connection broke and its in-flight requests are lost.
     pub(super) severed: bool,
-    /// The primary has ended it, from this moment on.
+    /// When a kill by the primary takes effect.
     pub(super) killed_at: Option<Micros>,
-    /// When the last message in each direction arrives: none overtakes it.
+    /// Arrival time of the last message in each direction. Later messages cannot arrive before it.
     pub(super) last: [Micros; 2],
-    /// Until when each direction is stopped.
+    /// For each direction, the time until which delivery is blocked.
     pub(super) stopped_until: [Micros; 2],
 }
 
-/// How a primary fares.
+/// The faults that currently affect a primary.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     pub(super) stalled_until: Micros,
     pub(super) unreachable_until: Micros,
-    /// Its memory is nearly full: it refuses to set anything now and then.
+    /// Until this time the primary is nearly out of memory and rejects some writes.
     pub(super) full_until: Micros,
     pub(super) backlog: Vec<(usize, Request)>,
 }
 
-/// What went on, for those who want to know whether a simulation was worth its time.
+/// Counts of faults and their effects, which show whether a run exercised the failure paths.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Incidents {
     pub(super) links_lost: u64,
     pub(super) kills: u64,
-    /// Requests of killed connections that arrived and were not run.
+    /// Requests that were discarded because their connection had been killed.
     pub(super) bytes_of_the_killed: u64,
-    /// Requests that were run although their link had been given up.
+    /// Requests that ran although the proxy had dropped their connection.
     pub(super) late_requests: u64,
     pub(super) timed_out: u64,
     pub(super) unsent: u64,
     pub(super) notices_lost: u64,
-    /// Memories lost, and clocks moved.
+    /// Number of data losses. `steps` is the number of clock steps.
     pub(super) losses: u64,
     pub(super) steps: u64,
 }
@@ -167,31 +167,31 @@ pub(super) struct State {
     pub(super) incidents: Incidents,
     pub(super) canary: Option<Canary>,
     pub(super) memory_loss: Option<MemoryLoss>,
-    /// How often an idle link looks.
+    /// Interval between a link's probes.
     pub(super) probe_interval: Micros,
     pub(super) silence_timeout: Micros,
-    /// How many messages in a hundred are late by a little.
+    /// Percentage of messages that get a small extra delay.
     pub(super) late_messages: u64,
-    /// By how much a primary's clock is seen too late at most.
+    /// Maximum lag of a proxy's reading of a primary's clock.
     pub(super) clock_error: Micros,
     pub(super) random: Random,
-    /// Proxies that have ended, until others are in their places; and when one did last.
+    /// Crashed proxies that have not been restarted yet. `ended_at` is the time of the last crash.
     pub(super) ended: Vec<usize>,
     pub(super) ended_at: Option<Micros>,
-    /// Things go wrong now.
+    /// Whether faults are currently being injected.
     pub(super) has_faults: bool,
-    /// Commands whose futures have not ended.
+    /// Number of commands whose futures have not completed.
     pub(super) under_way: usize,
     pub(super) health: Vec<Health>,
-    /// Per link, until when its network is behind a bad network.
+    /// For each link, when its current network fault ends.
     pub(super) foul_until: Vec<Micros>,
-    /// Per link, until when its messages take longer, and by how much.
+    /// For each link, the end time and the extra delay of its current slowdown.
     pub(super) slow: Vec<Option<(Micros, Micros)>>,
-    /// The usual travel time of each link, in microseconds.
+    /// The base one-way delay of each link, in microseconds.
     pub(super) distance: Vec<u64>,
     events: BTreeMap<(Micros, u64), Event>,
     scheduled: u64,
-    /// When the driver will look again, if nobody wakes it.
+    /// When the driver will next run unless it is woken.
     next_look: Micros,
 }
 
@@ -238,14 +238,14 @@ impl State {
         self.events.insert((at.max(self.now), self.scheduled), event);
     }
 
-    /// What is waited for now is not given up before then, as by a proxy that stands still.
+    /// Moves all pending request timeouts to `until`, as if the proxy were paused.
     pub(super) fn postpone_time_outs(&mut self, until: Micros) {
         for ((at, number), event) in std::mem::take(&mut self.events) {
             self.events.insert((if matches!(event, Event::TimeOut { .. }) { until } else { at }, number), event);
         }
     }
 
-    /// A new connection of a link; `None` when the primary does not accept any.
+    /// Opens a new connection for a link. Returns `None` if the primary is unreachable.
     pub(super) fn connect(&mut self, link: usize) -> Option<usize> {
         if self.health[self.links[link].primary].unreachable_until > self.now {
             return None;
@@ -266,15 +266,15 @@ impl State {
         self.schedule(at, Event::Arrive { connection, request });
     }
 
-    /// The model primary that stands for a node.
+    /// Returns the index of the model primary for a node.
     pub(super) fn primary_of(&self, node: NodeId) -> usize {
         self.links[node.index()].primary
     }
 
-    /// Everything has arrived, every link is up and flows, and nothing is pending.
+    /// Returns whether the network is idle: every link is up and unblocked, and no work is queued or in flight.
     pub(super) fn is_at_rest(&self) -> bool {
         let travels = |event: &Event| match event {
-            // These never end.
+            // Probes and marker writes continue forever, so they do not count.
             Event::Arrive { request: Request::Probe | Request::Mark { .. }, .. }
             | Event::Answer { answer: Answer::Probed, .. } => false,
             Event::Arrive { .. }
@@ -291,7 +291,7 @@ impl State {
         self.links.iter().all(|link| link.is_at_rest() && flows(link)) && !self.events.values().any(travels)
     }
 
-    /// Runs all that is due.
+    /// Runs all events that are due.
     fn run_due(&mut self) {
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= self.now) {
             match entry.remove() {
@@ -313,7 +313,7 @@ impl State {
     }
 }
 
-/// The state, shared by the links, the clients and the driver.
+/// The simulation state, shared by the links, the clients and the driver.
 #[derive(Debug)]
 pub(super) struct World {
     state: Mutex<State>,
@@ -334,7 +334,7 @@ impl World {
         self.clock
     }
 
-    /// Looks at the state, or changes it, at this moment.
+    /// Runs `change` on the state at the current time, and wakes the driver if it scheduled an earlier event.
     pub(super) fn with<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.now = self.now();
@@ -346,14 +346,14 @@ impl World {
         result
     }
 
-    /// Whether a promise was broken, so that the rest is of no interest.
+    /// Returns whether a violation has been found, which ends the run.
     pub(super) fn is_over(&self) -> bool {
         self.with(|state| state.checker.violation.is_some())
     }
 }
 
-/// Lets things happen when their time has come, to the microsecond: tokio's timers know whole milliseconds, so the last
-/// bit of the way to an event the clock is moved by hand.
+/// Runs events at their due times, with microsecond precision. Tokio's timers have millisecond resolution, so the clock
+/// is advanced manually for the last stretch before an event.
 pub(super) async fn drive(world: Arc<World>) {
     loop {
         let next = world.with(|state| {
@@ -362,7 +362,7 @@ pub(super) async fn drive(world: Arc<World>) {
             state.next_look = next;
             next
         });
-        // A task that was woken acts before time goes on.
+        // Let woken tasks run before time advances.
         tokio::task::yield_now().await;
         let wait_us = next.saturating_sub(world.now());
         if next == Micros::MAX {

@@ -1,4 +1,4 @@
-//! The seam: what a proxy's coordinator takes for its primaries.
+//! The simulation's implementation of `LockNode`, through which the production coordinator reaches the model primaries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use super::network::{State, World};
 use super::permits;
 use super::primary::Work;
 
-/// A proxy's end of a link: what its coordinator submits to.
+/// A proxy's end of a link, to which its coordinator submits operations.
 pub(super) struct Node {
     world: Arc<World>,
     link: usize,
     address: String,
-    /// Which of its proxy's lives it belongs to.
+    /// The incarnation of the proxy that owns this node. After a restart, the old node ignores submissions.
     life: u64,
 }
 
@@ -54,9 +54,9 @@ impl LockNode for Node {
     }
 }
 
-/// What is submitted, as it travels.
+/// Conversion of submitted operations to simulated requests.
 impl State {
-    /// Takes an operation apart, and notes what the checker must know of it.
+    /// Splits an operation into its request, optional raise and ballot, and reports it to the checker.
     pub(super) fn receive(&mut self, link: usize, operation: Operation) -> (Work, Option<Work>, Option<Ballot>) {
         let (proxy, node) = (self.links[link].proxy, self.links[link].node);
         self.look_at_session(proxy, &operation);
@@ -112,7 +112,7 @@ impl State {
         }
     }
 
-    /// The raise behind a request, as it travels, and the right to report it.
+    /// Splits the raise that follows a request into its message and the ticket for its vote.
     fn take_apart(
         &mut self,
         key: usize,
@@ -126,7 +126,7 @@ impl State {
     }
 }
 
-/// The name of a key: `lock-` and its number, or that of a permit.
+/// Returns the resource for a key index: `lock-<index>`, or a permit of the lock `permits::LOCK`.
 pub(super) fn resource_of(key: usize) -> Resource {
     if let Some(permit) = key.checked_sub(permits::LOCK + 1) {
         return resource_of(permits::LOCK).permit(permit.try_into().expect("few"));

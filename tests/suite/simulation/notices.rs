@@ -1,5 +1,5 @@
-//! Notices from primaries to the proxies that listen to them, on connections of which nobody makes sure: notices get
-//! lost, and a subscription breaks some time before its proxy notices.
+//! Pub/sub notices from primaries to proxies. Delivery is unreliable: notices get lost, and a proxy detects a broken
+//! subscription only after a delay.
 
 use std::sync::Weak;
 
@@ -10,13 +10,13 @@ use redlock_proxy::primary::{Notice, NoticeReceiver};
 use super::history::Actor;
 use super::network::{Event, State};
 
-/// Each proxy's subscription to each primary, in the order of the links.
+/// Each proxy's subscription to each primary, indexed by link.
 #[derive(Debug)]
 pub(super) struct Notices {
     subscribed: Vec<bool>,
-    /// Who listens on behalf of each link, and to which node.
+    /// For each link, the coordinator that receives its notices and the primary's node ID.
     listeners: Vec<(Weak<Coordinator>, redlock_proxy::lock::NodeId)>,
-    /// How many in a hundred are lost.
+    /// Percentage of notices that are lost.
     loss: u64,
 }
 
@@ -25,12 +25,12 @@ impl Notices {
         Self { subscribed: vec![false; links], listeners: Vec::new(), loss: 0 }
     }
 
-    /// From here on nothing is heard, and the proxy does not know.
+    /// Stops delivering notices on the link, without telling the proxy.
     pub(super) fn muffle(&mut self, link: usize) {
         self.subscribed[link] = false;
     }
 
-    /// Another one listens from now on, and has to subscribe.
+    /// Replaces the listener after a proxy restart. The new listener starts unsubscribed.
     pub(super) fn replace(&mut self, link: usize, listener: Weak<Coordinator>) {
         self.subscribed[link] = false;
         self.listeners[link].0 = listener;
@@ -46,7 +46,7 @@ impl Notices {
 }
 
 impl State {
-    /// From here on proxies subscribe; one for each link.
+    /// Registers one listener per link and schedules their subscriptions.
     pub(super) fn listen_on_behalf(
         &mut self,
         listeners: Vec<(Weak<Coordinator>, redlock_proxy::lock::NodeId)>,
@@ -60,7 +60,7 @@ impl State {
         self.notices.loss = loss;
     }
 
-    /// A primary sends it to all subscribers.
+    /// Publishes a notice to all subscribers of a primary.
     pub(super) fn publish(&mut self, primary: usize, notice: &Bytes) {
         for link in 0..self.links.len() {
             if self.links[link].primary != primary || !self.notices.subscribed[link] {
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// A subscription breaks; its proxy notices some time later, and subscribes again.
+    /// Breaks a subscription. The proxy detects this after a delay and resubscribes.
     pub(super) fn deafen(&mut self, link: usize) {
         let Self { checker, links, now, .. } = self;
         checker.history.add_event(

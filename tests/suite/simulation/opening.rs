@@ -1,4 +1,4 @@
-//! How a link is opened, given up, and opened again.
+//! Connecting, dropping and reconnecting a simulated link.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::link::{Phase, Sent};
 use super::network::{Event, Request, State};
 
 impl State {
-    /// Ends the former connections, one after the other; then the link is up.
+    /// Kills the next stale connection, or brings the link up if none is left.
     pub(super) fn succeed(&mut self, link: usize, connection: usize) {
         let run = Arc::clone(&self.links[link].run);
         if let Some(id) = self.links[link].stale.next_to_kill(&run) {
@@ -48,7 +48,7 @@ impl State {
         }
     }
 
-    /// Gives the connection up when nothing was heard for too long.
+    /// Drops the connection if a reply has been outstanding for the silence timeout.
     pub(super) fn listen(&mut self, link: usize, connection: usize) {
         let this = &mut self.links[link];
         if this.connection() != Some(connection) {
@@ -62,7 +62,8 @@ impl State {
         }
     }
 
-    /// The link's connection is lost: what was sent is silent, what was not is unsent, withdrawals stay pending.
+    /// Handles the loss of the link's connection. In-flight operations vote as silent, queued ones as unsent, and
+    /// withdrawals stay pending.
     pub(super) fn lose(&mut self, link: usize) {
         let Some(connection) = self.links[link].connection() else { return };
         self.connections[connection].given_up = true;
@@ -74,7 +75,7 @@ impl State {
             "loses its link to primary",
             this.primary as u64,
         );
-        // A greeting alone leaves nothing behind.
+        // A connection that only sent the handshake has no commands that could run late.
         if this.is_owed() && !matches!(this.phase, Phase::Greeting(..)) && self.canary != Some(Canary::NoKill) {
             if self.canary == Some(Canary::OnlyTheLastKilled) {
                 this.stale = StaleConnections::default();

@@ -1,5 +1,5 @@
-//! Who came first to each proxy: nobody who came later may have the lock before a waiter that is still in the queue,
-//! and no waiter is left without an answer when its time is over.
+//! Checks the wait queues: on one proxy, no later request may get the lock before a waiter that is still queued, and
+//! every waiter is answered soon after its deadline.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use super::checker::Claim;
 use super::network::{State, World};
 use super::primary::Micros;
 
-/// How long after its time a waiter may be answered: an attempt that is under way then is finished, and so are those of
-/// which the answer to others depends.
+/// How long after its deadline a waiter may be answered. An attempt in flight at the deadline is completed first, and
+/// so are attempts on which the replies to other waiters depend.
 const LATENESS: Micros = 400_000;
 
-/// Everybody who waits in the queue.
+/// All queued waiters, numbered in order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     asked: u64,
@@ -28,24 +28,24 @@ struct Waiting {
 }
 
 impl Order {
-    /// The proxy has ended, and its waiters with it.
+    /// Removes the waiters of a crashed proxy.
     pub(super) fn forget(&mut self, proxy: usize) {
         self.waiting.retain(|waiting| waiting.proxy != proxy);
     }
 }
 
-/// An RLOCK from the moment when its proxy took it on, until it is answered or its future dropped.
+/// Tracks an RLOCK from when its proxy accepts it until it is answered or its future is dropped.
 pub(super) struct Asked {
     world: Arc<World>,
     number: u64,
     proxy: usize,
     key: usize,
-    /// It wants the lock together with others.
+    /// Whether the request is for a shared lock.
     shared: bool,
 }
 
 impl Asked {
-    /// `wait` of zero: it does not wait in the queue.
+    /// Registers a request. If `wait` is zero, it does not join the queue.
     pub(super) fn new(world: &Arc<World>, proxy: usize, key: usize, wait: Micros, shared: bool) -> Self {
         let number = world.with(|state| {
             let number = state.order.asked;
@@ -58,7 +58,8 @@ impl Asked {
         Self { world: Arc::clone(world), number, proxy, key, shared }
     }
 
-    /// It is answered. Who has a name may have taken its own lock over, or come back to its place.
+    /// Checks the reply. A request with an owner name is exempt from the order check, because it may have taken over
+    /// its own lock or returned to its previous queue position.
     pub(super) fn answered(self, granted: bool, has_name: bool) {
         self.world.with(|state| {
             if granted && !has_name {
@@ -76,10 +77,9 @@ impl Asked {
         let overtaken = state.order.waiting.iter().find(|waiting| {
             (waiting.proxy, waiting.key) == (self.proxy, self.key)
                 && waiting.number < self.number
-                // They go in together.
+                // Shared requests are granted together.
                 && !(waiting.shared && self.shared)
-                // A client that is answered late with what the queue said when its time was over is not in the queue
-                // any more.
+                // A waiter past its deadline has left the queue, even if its reply is still pending.
                 && waiting.until > state.now
         });
         if let Some(overtaken) = overtaken {

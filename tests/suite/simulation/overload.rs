@@ -1,8 +1,9 @@
-//! Clients ask for more than the primaries can serve: that costs them time, and nobody a lock.
+//! Overload tests: when clients request more than the primaries can serve, latency rises but no held lock is lost.
 //!
-//! The production coordinator, its gate and the links' windows over primaries that serve so many commands a second, on the
-//! paused clock. Clients come at a rate, whether those before have been served or not; each takes a lock of its own and
-//! releases it at once. Beside them others hold locks that their proxy renews.
+//! The production coordinator, its admission gate and the links' congestion windows run on the paused clock against
+//! primaries with limited throughput. The load is open-loop: clients arrive at a fixed rate, whether or not earlier
+//! ones have been served. Each acquires its own lock and releases it immediately. Other clients meanwhile hold session
+//! locks that their proxy renews.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,12 +23,12 @@ use super::on_a_paused_clock;
 use super::plan::{ORDINARY, Pace, Plan};
 use crate::common::Random;
 
-/// What a primary runs in a second: the way of the cases that were seen in practice took about as many.
+/// Commands per second that a primary serves, roughly as in the overload cases seen in practice.
 const COMMANDS: u64 = 3_000;
-/// Clients that hold locks meanwhile.
+/// Number of clients that hold locks throughout the test.
 const HOLDERS: usize = 12;
 
-/// How locks are asked for.
+/// The kind of lock that clients request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Plain,
@@ -48,11 +49,11 @@ struct Load {
     kind: Kind,
     ttl_ms: u64,
     proxies: usize,
-    /// How long clients come.
+    /// Duration of the load.
     seconds: usize,
 }
 
-/// What the coordinators draw from.
+/// A deterministic entropy source for the coordinators.
 #[derive(Debug, Default)]
 struct Numbers(AtomicU64);
 
@@ -65,7 +66,7 @@ impl Entropy for Numbers {
     }
 }
 
-/// The primaries, the proxies, and who holds locks.
+/// The primaries, the proxies and the long-lived lock holders.
 struct Stage {
     set: Arc<BusySet>,
     proxies: Vec<Arc<Coordinator>>,
@@ -103,7 +104,7 @@ impl Stage {
         stage
     }
 
-    /// Somebody takes a lock and keeps it; every second one is renewed several times a second.
+    /// Acquires a session lock and keeps it. Even-numbered locks are renewed several times per second.
     async fn hold(&mut self, number: usize) {
         let (proxy, resource) = (number % self.proxies.len(), name("held", number));
         let coordinator = &self.proxies[proxy];
@@ -119,7 +120,7 @@ impl Stage {
         self.holders.push((session, resource, token, proxy));
     }
 
-    /// Clients come for so many seconds, so many in each. How many got what they wanted in each second.
+    /// Starts `a_second` clients per second for the load's duration. Returns the number of successes in each second.
     async fn load(&self, load: Load, a_second: u64) -> Vec<u64> {
         let seconds = load.seconds;
         let granted: Arc<[AtomicU64]> = (0..=seconds).map(|_| AtomicU64::new(0)).collect();
@@ -145,7 +146,7 @@ impl Stage {
 }
 
 impl Stage {
-    /// What is granted in a second when as many clients ask as keep the primaries at work, each when it has been answered.
+    /// Measures peak throughput, in grants per second, with enough closed-loop clients to saturate the primaries.
     async fn best(&self, load: Load) -> u64 {
         const CLIENTS: usize = 60;
         let (end, granted) = (self.set.now() + 2_000_000, Arc::new(AtomicU64::new(0)));
@@ -163,10 +164,10 @@ impl Stage {
         granted.load(Ordering::Relaxed)
     }
 
-    /// A second after the load everybody is served at once, and who held a lock has it still.
+    /// Asserts that one second after the load ends, requests are served promptly and all held locks are intact.
     async fn ends_in_order(self, what: &str) {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // A renewal may just be under way.
+        // A renewal may be in flight.
         let end = self.set.now() + 10_000;
         while self.set.backlog() > 0 && self.set.now() < end {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -187,7 +188,7 @@ impl Stage {
     }
 }
 
-/// A client comes, takes its lock, releases it and goes. Whether it had it.
+/// Acquires and releases one lock. Returns whether the client held it.
 async fn visit(coordinator: &Arc<Coordinator>, Load { kind, ttl_ms, .. }: Load, number: usize) -> bool {
     let (coordinator, client, ttl) = (Arc::clone(coordinator), Arc::<ClientPresence>::default(), ttl(ttl_ms));
     let plain = AcquireRequest::plain(name("own", if kind == Kind::Shared { 0 } else { number }), ttl);
@@ -213,14 +214,14 @@ async fn visit(coordinator: &Arc<Coordinator>, Load { kind, ttl_ms, .. }: Load, 
     leave(&coordinator, grant).await
 }
 
-/// Reads the reply, and releases the lock. Whether it was held.
+/// Accepts a grant and releases it. Returns whether the lock was held.
 async fn leave(coordinator: &Arc<Coordinator>, grant: Grant) -> bool {
     if grant.validity(coordinator.clock().now()).is_none() {
         return false;
     }
     let (resources, token): (Vec<_>, _) = (grant.resources().cloned().collect(), grant.token().clone());
     grant.hand_over();
-    // Whether it is answered in time is another matter than whether it was granted.
+    // A release that times out does not mean that the lock was not held.
     let releases = resources.into_iter().map(|resource| Arc::clone(coordinator).release(resource, token.clone()));
     futures_util::future::join_all(releases).await.iter().all(|released| !matches!(released, Released::NotHeld))
 }
@@ -239,19 +240,19 @@ fn name(what: &str, number: usize) -> Resource {
     Resource::new(format!("{what}-{number}"), 64).expect("a short name")
 }
 
-/// What is granted in a second at best, and in each under so many times the load that the primaries can take.
+/// Returns the peak throughput, and the grants in each second under `times` that load.
 async fn granted_under_load(stage: &Stage, load: Load, times: u64) -> (u64, Vec<u64>) {
     let best = stage.best(load).await;
     (best, stage.load(load, times * best).await)
 }
 
-/// Room for the records of all who come. Each lock takes a command to be taken, and one to be released; one with permits has a
-/// record for each.
+/// Returns enough record capacity for all clients. A lock costs one command to acquire and one to release, and a lock
+/// with permits has one record per permit.
 fn records(load: Load, times: u64) -> usize {
     3 * load.seconds * usize::try_from(times * COMMANDS / 2).expect("small") + 1_000
 }
 
-/// In each second 0.8 of the best rate is granted at least.
+/// Asserts that throughput stays at or above 80% of the peak in every second.
 fn is_served(load: Load, times: u64) {
     on_a_paused_clock(async {
         let what = format!("{load:?}, {times} times as much as can be served");
@@ -265,7 +266,7 @@ fn is_served(load: Load, times: u64) {
 }
 
 #[test]
-fn ten_times_the_load_leaves_the_rate_and_every_held_lock() {
+fn tenfold_load_keeps_throughput_and_held_locks() {
     for (times, proxies) in [(2, 1), (2, 3), (10, 1), (10, 3)] {
         is_served(Load { kind: Kind::Plain, ttl_ms: 30_000, proxies, seconds: 3 }, times);
     }
@@ -280,9 +281,10 @@ fn every_kind_of_lock_is_served_under_load() {
     }
 }
 
-/// The canary: what is too much is written to the primaries at once, and they are busy with what nobody waits for any more.
+/// Canary: without the window, excess load goes straight to the primaries, which then spend their time on requests that
+/// have already timed out (congestion collapse).
 #[test]
-fn links_that_do_not_hold_back_end_all_locks_under_load() {
+fn throughput_collapses_without_the_window() {
     on_a_paused_clock(async {
         let load = Load { kind: Kind::Plain, ttl_ms: 30_000, proxies: 1, seconds: 3 };
         let stage = Stage::set(load, records(load, 5), false).await;

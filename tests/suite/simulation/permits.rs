@@ -1,5 +1,5 @@
-//! Clients of a lock that has permits. To the checker each permit is a lock by itself: when nobody has one beside another, never
-//! more clients have one than there are.
+//! Clients of a lock with permits (a semaphore). The checker treats each permit as a separate lock: if each is held
+//! exclusively, there are never more holders than permits.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -18,17 +18,17 @@ use super::primary::Micros;
 use super::test_bed::{Guard, TestBed};
 use crate::common::Random;
 
-/// The lock that has permits, behind those that have none. The permits are the next keys.
+/// Key index of the lock with permits. The ordinary locks come before it, and its permits directly after it.
 pub(super) const LOCK: usize = 3;
-/// Its clients' numbers begin here.
+/// First client number for permit clients.
 pub(super) const FIRST_CLIENT: usize = 700;
-/// How many it has.
+/// Number of permits.
 pub(super) const COUNT: usize = 2;
 
-/// How often they are asked for when all is well.
+/// Maximum number of attempts to acquire all permits after faults have healed.
 const TRIES: usize = 20;
 
-/// Those of a fault phase.
+/// Returns the permit clients for one fault phase.
 pub(super) fn clients(plan: &Plan, around: &Arc<TestBed>, phase: usize) -> impl Iterator<Item = Client> {
     (0..plan.permit_clients).map(move |number| {
         let number = FIRST_CLIENT + 100 * phase + number;
@@ -37,12 +37,12 @@ pub(super) fn clients(plan: &Plan, around: &Arc<TestBed>, phase: usize) -> impl 
 }
 
 impl Client {
-    /// Takes and leaves permits until `end`.
+    /// Acquires and releases permits until `end`.
     pub(super) async fn live_on_permits(mut self, end: Micros) {
         while self.now() < end && !self.around.world.is_over() {
             let proxy = self.random.below(self.around.proxies.count());
             let wait_ms = self.random.pick(&[0, 0, 200, 1_500]);
-            // Some leave in the middle of it.
+            // Some clients disconnect while their request is in flight.
             let patience = if self.random.percent(20) { self.random.between(500, 60_000) } else { Micros::MAX };
             let (ttl_ms, late) = (self.ttl(), self.reply_delay());
             let taking = self.take_permit(proxy, wait_ms, ttl_ms, late);
@@ -53,7 +53,7 @@ impl Client {
         }
     }
 
-    /// `late`: so long after the grant its reply comes.
+    /// Acquires one permit. `late` is the delay between the grant and its reply.
     async fn take_permit(&mut self, proxy: usize, wait_ms: u64, ttl_ms: u64, late: Duration) -> Option<Held> {
         self.commands += 1;
         let (world, client) = (Arc::clone(&self.around.world), self.number);
@@ -80,7 +80,7 @@ impl Client {
         let (key, token) = (key_of(grant.resource()), grant.token().clone());
         grant.hand_over();
         let place = world.with(|state| {
-            // Which one it asked for is known only now.
+            // The permit's key is known only after the grant.
             let id = state.checker.acquire_asked(state.now, key, client, false, proxy);
             state.checker.acquired(state.now, id, &token, validity);
             state.checker.history.length()
@@ -89,7 +89,7 @@ impl Client {
     }
 }
 
-/// When there were some, and a ttl after they have left, each proxy has all permits to give, and not one more.
+/// Checks that each proxy grants exactly `COUNT` permits. Call it one TTL after the permit clients have stopped.
 pub(super) async fn are_free(plan: &Plan, around: &Arc<TestBed>) {
     if plan.permit_clients == 0 {
         return;
@@ -109,7 +109,8 @@ pub(super) async fn are_free(plan: &Plan, around: &Arc<TestBed>) {
             if given >= COUNT {
                 break;
             }
-            // A release is answered when nobody can count on the lock any more: the last primaries may still have it.
+            // A release is answered as soon as the lock is no longer valid, so the slowest primaries may still have the
+            // record.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if given != COUNT && !around.world.is_over() {

@@ -1,4 +1,4 @@
-//! What a world is made of: all of it follows from the seed, and from the one rule that a canary breaks.
+//! The parameters of a simulated world, all derived from the seed and the optional canary.
 
 use std::time::Duration;
 
@@ -15,28 +15,27 @@ use super::primary::{Micros, Primary};
 use super::quarantine;
 use crate::common::Random;
 
-/// In parts per million of the ttl: the default.
+/// The default clock drift allowance, in parts per million of the TTL.
 const DRIFT_PPM: u32 = 10_000;
 
-/// How clients go about it, and the network.
+/// Parameters of client behaviour and network timing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
-    /// How many clients in a hundred give an owner's name.
+    /// Percentage of clients that name an owner.
     pub(super) owners: u64,
-    /// How many acquisitions in a hundred want the lock together with others.
+    /// Percentage of acquisitions that request a shared lock.
     pub(super) shared: u64,
-    /// How many of the others ask for a fencing number.
+    /// Percentage of exclusive acquisitions that request a fencing number.
     pub(super) fenced: u64,
-    /// How many times in a hundred a lock may be held for longer than its validity, and the longest time otherwise.
+    /// Percentage of holds that may outlast the validity. The others last at most `hold_us`.
     pub(super) long_holds: u64,
     pub(super) hold_us: Micros,
-    /// Of a hundred who were refused, how many wait for the moment at which the lock may be free; the others ask again
-    /// within that time.
+    /// Percentage of refused clients that retry just as the lock expires. The others retry within `retry_us`.
     pub(super) lies_in_wait: u64,
     pub(super) retry_us: Micros,
     pub(super) ttls_ms: [u64; 4],
     pub(super) node_timeout_ms: u64,
-    /// How many messages in a hundred are late by a little, faults or not.
+    /// Percentage of messages that get a small extra delay, even without faults.
     pub(super) late_messages: u64,
 }
 
@@ -54,13 +53,14 @@ pub(super) const ORDINARY: Pace = Pace {
 };
 
 impl Pace {
-    /// What nobody asks for a longer ttl than.
+    /// Returns the maximum TTL that clients request.
     pub(super) fn longest_ttl_ms(&self) -> u64 {
         self.ttls_ms.into_iter().max().expect("there are some")
     }
 }
 
-/// Many short locks on end, each with a number: a whole one may go by while the commands of another are on their way.
+/// Many short fenced locks in quick succession, so that one can be acquired and released while another's commands are
+/// in flight.
 const HASTY: Pace = Pace {
     owners: 20,
     shared: 0,
@@ -74,14 +74,14 @@ const HASTY: Pace = Pace {
     late_messages: 10,
 };
 
-/// Owners only, and a network that is late now and then by what a client does not wait for: they take their own locks over
-/// through two proxies at once.
+/// Every client names an owner, and network delays sometimes exceed a client's patience, so clients take over their own
+/// locks through two proxies concurrently.
 const IMPATIENT: Pace = Pace { owners: 100, node_timeout_ms: 110, late_messages: 10, ..ORDINARY };
 
-/// Short locks only: what a primary has forgotten is known to be over within a fault phase.
+/// Short TTLs only, so that the locks lost by a primary expire within one fault phase.
 const FOR_MEMORY_LOSS: Pace = Pace { ttls_ms: [300, 500, 1_000, 1_000], ..ORDINARY };
 
-/// A kind of worlds in which other things happen than in most.
+/// A special workload or fault profile that makes rare interleavings more likely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mood {
     Haste,
@@ -98,26 +98,26 @@ pub(super) struct Plan {
     pub(super) proxies: usize,
     pub(super) keys: usize,
     pub(super) clients: usize,
-    /// Clients whose locks are bound to their connections.
+    /// Number of clients that use session locks.
     pub(super) sessions: usize,
-    /// Clients that take permits.
+    /// Number of clients that acquire permits.
     pub(super) permit_clients: usize,
-    /// How many commands in a hundred their clients do not wait for patiently.
+    /// Percentage of commands that have a client-side timeout.
     pub(super) impatience: u64,
     pub(super) pace: Pace,
-    /// By how much proxies may be wrong about a primary's clock.
+    /// Maximum error of a proxy's reading of a primary's clock.
     pub(super) clock_error: Micros,
     /// The mean time between two faults.
     pub(super) fault_every: Micros,
-    /// Clients besides these that wait in the queue for their locks.
+    /// Number of additional clients that wait in the queue for their locks.
     pub(super) waiters: usize,
-    /// How many notices in a hundred are lost.
+    /// Percentage of notices that are lost.
     pub(super) notice_loss: u64,
-    /// Whether primaries forget, and proxies ask whether they have.
+    /// If set, primaries can lose data and proxies check for it.
     pub(super) memory_loss: Option<MemoryLoss>,
-    /// How often an idle link looks whether they have.
+    /// Interval at which an idle link probes for data loss.
     pub(super) probe_interval: Micros,
-    /// A link that gave no answer for so long, though it should have, is given up.
+    /// A connection is dropped when an expected reply takes this long.
     pub(super) silence_timeout: Micros,
     /// `session.release_on_close`
     pub(super) release_on_close: bool,
@@ -174,7 +174,7 @@ impl Plan {
         plan
     }
 
-    /// The same, with primaries that forget.
+    /// Returns this plan with data loss enabled.
     pub(super) fn with_memory_loss(self, memory_loss: Option<MemoryLoss>) -> Self {
         Self { pace: FOR_MEMORY_LOSS, memory_loss, fault_every: self.fault_every.max(100_000), ..self }
     }
@@ -186,7 +186,7 @@ impl Plan {
         }
     }
 
-    /// Primaries whose clocks run within the allowance, all fast in some worlds.
+    /// Creates the primaries. Their clocks drift within the allowance; in some worlds all of them run fast.
     pub(super) fn primaries(&self, random: &mut Random) -> Vec<Primary> {
         let slowest = random.pick(&[0, DRIFT_PPM, 2 * DRIFT_PPM]);
         let primaries = (0..self.total).map(|number| {
@@ -201,13 +201,14 @@ impl Plan {
         primaries.collect()
     }
 
-    /// One more than the clients fight for, which is free when a fault phase is over; and the permits.
+    /// Returns the number of keys: the contended ones, a spare one that is free after a fault phase, and the lock with
+    /// permits and its permits.
     pub(super) fn all_keys(&self) -> usize {
         debug_assert!(self.keys < permits::LOCK);
         permits::LOCK + 1 + permits::COUNT
     }
 
-    /// The links of all proxies, one proxy after the other.
+    /// Creates the links of all proxies, grouped by proxy.
     pub(super) fn links(&self) -> Vec<Link> {
         let mut links = Vec::new();
         for proxy in 0..self.proxies {
@@ -223,7 +224,7 @@ impl Plan {
         Rules {
             quorum: self.quorum,
             drift: self.drift(),
-            // Far longer than a world lives: a withdrawal is pending to the end, however late its SET was run.
+            // Far longer than a run, so a withdrawal stays pending to the end, however late its SET ran.
             max_ttl: Ttl::from_millis(MAX_TTL_MS_DEFAULT).expect("in range"),
             attempts: 3,
             retry_delay: Duration::from_millis(25),

@@ -1,7 +1,8 @@
-//! Whether a primary's answers count, as the links of a proxy share it: the production [`Membership`], fed with
-//! what every answer shows of the marker and the clock, and asked for its marker tasks.
+//! Connects the simulated links to the production [`Membership`], which decides whether a primary's replies count. Each
+//! proxy has one, called its tracker here. It receives the marker and clock readings from every reply, and returns
+//! marker tasks.
 //!
-//! Where a canary breaks a rule of it, that is done here, between the tracker and the link.
+//! Canaries that break a membership rule are implemented here, between the tracker and the link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +18,18 @@ use super::network::{Event, Request, State};
 use super::plan::Plan;
 use super::primary::{Answer, Micros, Primary, Seen};
 
-/// What each proxy knows of the primaries' memories; nothing, where none forgets and nobody asks.
+/// Each proxy's membership state. There is none in worlds without data loss.
 #[derive(Debug)]
 pub(super) struct Trackers {
     rules: Option<MemberRules>,
     of_proxies: Vec<Membership>,
-    /// How often each proxy has restarted.
+    /// Number of restarts of each proxy.
     pub(super) lives: Vec<u64>,
-    /// How often primaries were quarantined by proxies that have ended since.
+    /// Number of quarantines counted by proxies that have since crashed.
     ended: u64,
 }
 
-/// Which rules a proxy of such a world goes by.
+/// Returns the membership rules for the plan's proxies.
 pub(super) fn rules(plan: &Plan) -> MemberRules {
     MemberRules {
         set: "main".into(),
@@ -51,7 +52,7 @@ fn membership(rules: &MemberRules) -> Membership {
     Membership::new(rules.clone(), names(rules.quorum.total())).expect("a small set")
 }
 
-/// A primary of a set that was marked long ago.
+/// Initializes a primary as a sound member of a long-established set.
 pub(super) fn mark_as_sound(plan: &Plan, number: usize, primary: &mut Primary) {
     let MemberRules { set, max_ttl, .. } = rules(plan);
     let (total, run, epoch) = (plan.total, primary.run(), Epoch(0));
@@ -67,12 +68,12 @@ impl Trackers {
         Self { rules, of_proxies, lives: vec![0; plan.proxies], ended: 0 }
     }
 
-    /// How often a primary was quarantined by one of the proxies.
+    /// Returns the total number of quarantines across all proxies.
     pub(super) fn quarantines(&self) -> u64 {
         self.ended + self.of_proxies.iter().map(Membership::quarantines).sum::<u64>()
     }
 
-    /// Whether every primary votes, as far as every proxy knows.
+    /// Returns whether every proxy lets every primary vote.
     pub(super) fn all_are_sound(&self, now: Micros) -> bool {
         let Some(rules) = &self.rules else { return true };
         let now = Moment::from_micros(now);
@@ -80,12 +81,12 @@ impl Trackers {
         all.into_iter().all(|(tracker, node)| tracker.votes(node, now).is_ok())
     }
 
-    /// Whether anybody asks for markers.
+    /// Returns whether proxies track markers in this world.
     pub(super) fn are_kept(&self) -> bool {
         self.rules.is_some()
     }
 
-    /// The proxy starts again, and knows nothing.
+    /// Resets a proxy's membership state, as a restart does.
     pub(super) fn forget(&mut self, proxy: usize) {
         let Some(rules) = &self.rules else { return };
         let former = std::mem::replace(&mut self.of_proxies[proxy], membership(rules));
@@ -99,7 +100,7 @@ impl State {
         self.trackers.of_proxies.get_mut(proxy).map(|tracker| (node, tracker))
     }
 
-    /// What the primary showed, as the tracker is to see it.
+    /// Builds the tracker's observation from a primary's reply, applying any canary.
     fn look(&mut self, link: usize, asked: Micros, seen: &Seen, probed: bool) -> Observation {
         let exists = self.canary == Some(Canary::ExistsInsteadOfGet) && !probed && seen.marker.is_some();
         let this = &mut self.links[link];
@@ -114,7 +115,7 @@ impl State {
         }
     }
 
-    /// A link has been opened, and has had its first look.
+    /// Reports a newly connected link and its first observation to the tracker.
     pub(super) fn admit(&mut self, link: usize, asked: Micros, seen: &Seen) {
         self.links[link].run.clone_from(&seen.run);
         let look = self.look(link, asked, seen, true);
@@ -124,7 +125,7 @@ impl State {
         self.stir(link);
     }
 
-    /// A link has been lost that had been opened.
+    /// Reports the loss of an admitted link to the tracker.
     pub(super) fn forsake(&mut self, link: usize) {
         if let Some((node, tracker)) = self.tracker(link) {
             tracker.lost(node);
@@ -134,7 +135,8 @@ impl State {
         }
     }
 
-    /// The one canary: what was known of the primary is gone with its link.
+    /// Implements the `StepForgottenWithTheLink` canary: rebuilds the tracker from the other links, discarding what it
+    /// knew about the lost link's primary.
     fn look_at_the_others_again(&mut self, lost: usize) {
         let proxy = self.links[lost].proxy;
         self.trackers.forget(proxy);
@@ -149,7 +151,7 @@ impl State {
         }
     }
 
-    /// The primary says that it is a replica: the link is lost.
+    /// Handles a primary that reports being a replica, and drops the link.
     pub(super) fn finds_a_replica(&mut self, link: usize) {
         if let Some((node, tracker)) = self.tracker(link) {
             tracker.is_replica(node);
@@ -158,7 +160,7 @@ impl State {
         self.lose(link);
     }
 
-    /// What is wrong with what was answered together with this look; nothing, when it counts.
+    /// Validates the observation that came with a reply. Returns why the reply must not count, or `None` if it counts.
     pub(super) fn check_batch(
         &mut self,
         link: usize,
@@ -179,7 +181,8 @@ impl State {
         tail.err().filter(|_| canary != Some(Canary::QuarantineOff))
     }
 
-    /// What an operator does when all primaries are there, most have forgotten, and no proxy is left that remembers them.
+    /// Declares a fresh start, as an operator would when all primaries are reachable, most have lost their data, and no
+    /// remaining proxy remembers them.
     pub(super) fn begin_if_stuck(&mut self) {
         let now = Moment::from_micros(self.now);
         let start = |known: &Membership| known.fresh_start(now).ok().filter(|start| start.without.is_empty());
@@ -189,7 +192,7 @@ impl State {
         }
     }
 
-    /// What is wrong with this answer in particular.
+    /// Returns why this reply must not count. This is `wrong`, unless a canary lets "key absent" replies count.
     pub(super) fn wrong_with(&self, answer: &Answer, wrong: Option<NoVoteReason>) -> Option<NoVoteReason> {
         let is_absence = matches!(
             answer,
@@ -200,19 +203,19 @@ impl State {
         wrong.filter(|_| self.canary != Some(Canary::AbsenceCountedInQuarantine) || !is_absence)
     }
 
-    /// Whether the primary votes, as far as the link's proxy knows.
+    /// Returns whether the link's proxy lets the primary vote.
     pub(super) fn is_sound(&mut self, link: usize) -> bool {
         let now = Moment::from_micros(self.now);
         self.tracker(link).is_none_or(|(node, tracker)| tracker.votes(node, now).is_ok())
     }
 
-    /// Whether the link's proxy would refill the primary.
+    /// Returns the refill that the link's proxy would run for the primary, if any.
     pub(super) fn refill_order(&mut self, link: usize) -> Option<redlock_proxy::primary::RefillOrder> {
         let now = Moment::from_micros(self.now);
         self.tracker(link).and_then(|(node, tracker)| tracker.refill_order(node, now))
     }
 
-    /// Something may have changed for which other links of the proxy have marker tasks.
+    /// If the tracker's state has changed, schedules a marker task check on all of the proxy's links.
     fn stir(&mut self, link: usize) {
         if !self.tracker(link).is_some_and(|(_, tracker)| tracker.take_changed()) {
             return;
@@ -225,7 +228,7 @@ impl State {
         }
     }
 
-    /// The time of a probe has come.
+    /// Sends a periodic probe and schedules the next one.
     pub(super) fn probe(&mut self, link: usize, connection: usize) {
         if self.links[link].up() == Some(connection) {
             self.send_look(link, Request::Probe);
@@ -234,14 +237,14 @@ impl State {
         }
     }
 
-    /// From now on the link, which is up, looks now and then.
+    /// Starts periodic probing on a link that has come up.
     pub(super) fn begin_to_probe(&mut self, link: usize, connection: usize) {
         if self.trackers.are_kept() {
             self.schedule(self.now, Event::Probe { link, connection });
         }
     }
 
-    /// Does what there is to be done about the primary's marker.
+    /// Runs the tracker's next marker task for the link's primary.
     pub(super) fn run_marker_task(&mut self, link: usize) {
         if self.links[link].up().is_none() {
             return;
@@ -252,7 +255,7 @@ impl State {
         match tracker.task(node, now, epoch) {
             MarkerTask::Nothing => {}
             MarkerTask::At(at) => {
-                // What lies further ahead is asked for again with the next probe.
+                // A later task is picked up by the next probe.
                 let at = at.as_micros().max(self.now + 1);
                 if at < self.now + self.probe_interval {
                     self.schedule(at, Event::MarkerTask { link });
@@ -275,7 +278,7 @@ impl State {
     }
 }
 
-/// The marker that would be written when its quarantine has ended.
+/// Returns `marker` as it would be written after its quarantine has ended.
 fn at_once(marker: &[u8]) -> Bytes {
     let marker = Marker::parse(marker).expect("what a tracker writes");
     Marker { state: MarkerState::Sound, ..marker }.encode()

@@ -1,31 +1,32 @@
-//! What lies under one key of a model primary: nothing, one client's record, or those of all who share the lock.
+//! The value of one key on a model primary: nothing, one exclusive record, or the records of all holders of a shared
+//! lock.
 
 use redlock_proxy::lock::{Holder, Token};
 use redlock_proxy::primary::refill::Stored;
 
-/// One holder's.
+/// One holder's record.
 #[derive(Debug, Clone)]
 pub(super) struct Record {
     pub(super) value: Token,
-    /// On the primary's clock.
+    /// Expiry time on the primary's clock.
     pub(super) expires_ms: u64,
 }
 
-/// Records that share a key are all shared ones.
+/// The records under one key. If there are several, all of them are shared.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Slot {
     records: Vec<Record>,
-    /// When the key is gone, whoever is in it.
+    /// Expiry time of the key as a whole.
     end_ms: u64,
 }
 
 impl Slot {
-    /// One record that nobody shares.
+    /// Creates a slot with a single record.
     pub(super) fn of(value: Token, expires_ms: u64) -> Self {
         Self { records: vec![Record { value, expires_ms }], end_ms: expires_ms }
     }
 
-    /// Drops what has ended by now.
+    /// Removes expired records.
     pub(super) fn sweep(&mut self, clock_ms: u64) {
         if self.end_ms <= clock_ms {
             self.records.clear();
@@ -33,8 +34,8 @@ impl Slot {
         self.records.retain(|record| record.expires_ms > clock_ms);
     }
 
-    /// Sets a record, unless somebody is in its way: then that one, and when the key ends. `last_counts`: the key ends with who
-    /// came last, which is wrong.
+    /// Adds a record, or returns the conflicting holder and the key's expiry. `last_counts` enables a deliberate bug:
+    /// the key expires with the most recently added record.
     pub(super) fn take(&mut self, value: &Token, expires_ms: u64, last_counts: bool) -> Result<(), (Holder, u64)> {
         match self.records.first() {
             Some(found) if !(found.value.is_shared() && value.is_shared()) => {
@@ -53,7 +54,8 @@ impl Slot {
         Ok(())
     }
 
-    /// Sets a record in place of whatever is in its way. A reader that is there already keeps the later end.
+    /// Adds a record, replacing any that conflict with it. An existing shared record with the same token keeps the
+    /// later expiry.
     pub(super) fn put(&mut self, value: Token, expires_ms: u64) {
         self.records.retain(|record| record.value.is_shared() && value.is_shared());
         match self.find(&value) {
@@ -63,7 +65,7 @@ impl Slot {
         self.set_end();
     }
 
-    /// As a refill reads it.
+    /// Returns the contents as a refill reads them.
     pub(super) fn stored(&self, clock_ms: u64) -> Stored {
         let read = |record: &Record| (record.value.as_bytes().to_vec().into(), record.expires_ms - clock_ms);
         match self.records.first() {
@@ -75,22 +77,22 @@ impl Slot {
         }
     }
 
-    /// The record with this token.
+    /// Returns the record with this token.
     pub(super) fn find(&mut self, token: &Token) -> Option<&mut Record> {
         self.records.iter_mut().find(|record| record.value == *token)
     }
 
-    /// The record, if it is one that nobody shares.
+    /// Returns the record if it is exclusive.
     pub(super) fn exclusive(&mut self) -> Option<&mut Record> {
         self.records.first_mut().filter(|record| !record.value.is_shared())
     }
 
-    /// The key ends with the last of its holders.
+    /// Sets the key's expiry to the latest expiry of its records.
     pub(super) fn set_end(&mut self) {
         self.end_ms = self.records.iter().map(|record| record.expires_ms).max().unwrap_or(0);
     }
 
-    /// Whether there was such a record.
+    /// Removes the record with this token, and returns whether it existed.
     pub(super) fn remove(&mut self, token: &Token) -> bool {
         let before = self.records.len();
         self.records.retain(|record| record.value != *token);
@@ -98,7 +100,7 @@ impl Slot {
         self.records.len() < before
     }
 
-    /// Who holds it, as an exclusive attempt sees it.
+    /// Returns the holder as reported to an exclusive attempt.
     pub(super) fn holder(&self) -> Option<Holder> {
         let first = self.records.first()?;
         Some(if first.value.is_shared() { Holder::Shared } else { value_of(first) })
@@ -113,7 +115,7 @@ impl Slot {
         self.end_ms
     }
 
-    /// Moves every end.
+    /// Applies `shift` to every expiry time.
     pub(super) fn shift(&mut self, shift: impl Fn(u64) -> u64) {
         self.records.iter_mut().for_each(|record| record.expires_ms = shift(record.expires_ms));
         self.end_ms = shift(self.end_ms);

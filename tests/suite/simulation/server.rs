@@ -1,5 +1,5 @@
-//! What goes on at a primary: requests arrive, wait while it stalls, are run one by one, each with a look at the marker and
-//! the clock right behind it, and are answered.
+//! Request handling on a simulated primary. Requests queue up while it is stalled and run one at a time. Each reply
+//! includes the marker and the clock, read directly after the request.
 
 use super::history::Actor;
 use super::link::is_grant;
@@ -65,8 +65,8 @@ impl State {
         self.schedule(at, Event::Answer { connection, answer, seen });
     }
 
-    /// Ends a connection. It goes on for a moment with what the primary has already read of it; until then, a further
-    /// kill finds it again.
+    /// Kills a connection. For a short time the primary still runs requests that it has already read from it, and a
+    /// repeated kill still finds it.
     fn kill(&mut self, id: i64) -> Answer {
         let connection = usize::try_from(id).ok().and_then(|index| self.connections.get_mut(index));
         let Some(connection) = connection else {

@@ -1,9 +1,10 @@
-//! Clients whose locks are bound to their connections: the proxy renews them, and they look whether it still says so.
+//! Simulated clients with session locks, which the proxy renews. The clients poll the proxy to see whether a lock is
+//! still held.
 //!
-//! They release through their own proxy or another, say goodbye, are cut off by a balancer or a broken network, or let
-//! it go on. What their proxy has confirmed counts like any holder's validity: nobody else may hold the lock meanwhile.
-//! Behind a release through it, it must ask no primary for anything more in the lock's name; and no renewal that begins
-//! behind a release which answered 1 may ever be won.
+//! They release through their own proxy or another one, quit, get disconnected by a load balancer or a network failure,
+//! or keep the lock. A renewal that the proxy has confirmed counts like any other validity: no other client may hold
+//! the lock during it. After a release through the renewing proxy, that proxy must not renew or restore the lock. No
+//! renewal that starts after a release has returned 1 may succeed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,31 +24,31 @@ use super::primary::Micros;
 use super::test_bed::{Guard, TestBed};
 use crate::common::Random;
 
-/// What is known of the locks of sessions.
+/// The checker's state for session locks.
 #[derive(Debug, Default)]
 pub(super) struct Books {
     of_tokens: HashMap<Token, Book>,
-    /// Confirmed renewals that clients have seen.
+    /// Number of confirmed renewals that clients have observed.
     pub(super) renewals: u64,
-    /// Records that were set again.
+    /// Number of requests to restore a missing record.
     pub(super) put_back: u64,
 }
 
 #[derive(Debug)]
 struct Book {
     proxy: usize,
-    /// What a renewal confirms, from its beginning on.
+    /// The validity that a renewal confirms, measured from its start.
     lasts: Micros,
-    /// Given up at the proxy that keeps it.
+    /// Whether the lock has ended on the proxy that renews it.
     is_over: bool,
-    /// When a release had answered 1.
+    /// When a release returned 1.
     gone_at: Option<Micros>,
-    /// Confirmed renewals that were seen.
+    /// End of the validity that the client last observed.
     until: Micros,
 }
 
 impl State {
-    /// Nothing may be asked for a session's lock behind its end.
+    /// Checks that a proxy does not renew or restore a session lock that has ended there.
     pub(super) fn look_at_session(&mut self, proxy: usize, operation: &Operation) {
         let (resource, token) = match operation {
             Operation::Acquire(acquire) => (&acquire.resource, &acquire.token),
@@ -63,14 +64,14 @@ impl State {
     }
 }
 
-/// A lock in a session's hands.
+/// A lock bound to a session.
 pub(super) struct Bound {
     key: usize,
     proxy: usize,
     ttl_ms: u64,
     token: Token,
     session: Arc<LockSession>,
-    /// Which of its proxy's lives it began in.
+    /// The incarnation of the proxy that granted the lock.
     life: u64,
 }
 
@@ -86,7 +87,7 @@ impl SessionClient {
         Self { number, random, commands: 0, around }
     }
 
-    /// Takes, keeps and leaves locks until `end`.
+    /// Acquires, holds and gives up locks until `end`.
     pub(super) async fn live(mut self, end: Micros) {
         while self.now() < end && !self.around.world.is_over() {
             if let Some(bound) = self.take().await {
@@ -106,7 +107,7 @@ impl SessionClient {
         self.take_through(proxy, key, ttl_ms, late).await
     }
 
-    /// `late`: how long after the verdict its reply is written.
+    /// Acquires a session lock through `proxy`. `late` is the delay between the verdict and the reply.
     pub(super) async fn take_through(&mut self, proxy: usize, key: usize, ttl_ms: u64, late: Micros) -> Option<Bound> {
         self.commands += 1;
         let (world, client) = (Arc::clone(&self.around.world), self.number);
@@ -155,7 +156,7 @@ impl SessionClient {
         Some(Bound { key, proxy, ttl_ms, token, session, life })
     }
 
-    /// Lets the proxy keep the lock for a while, and ends it in one way or another.
+    /// Lets the proxy renew the lock for a while, then ends it in a random way.
     async fn keep(&mut self, bound: &Bound, end: Micros) {
         let ttl = bound.ttl_ms * 1_000;
         let last = end.min(self.now() + self.random.between(ttl / 4, 5 * ttl));
@@ -171,7 +172,7 @@ impl SessionClient {
                 self.release(bound, bound.proxy).await;
             }
             30..=79 => self.release_elsewhere(bound).await,
-            // Something on the way has ended the connection in good order, while the client counts on its lock.
+            // A middlebox closes the connection gracefully while the client still relies on its lock.
             80..=84 => {
                 self.give_up(bound);
                 self.coordinator(bound.proxy).stream_ended(&bound.session);
@@ -195,12 +196,12 @@ impl SessionClient {
         self.coordinator(bound.proxy).bound_until(&resource_of(bound.key), &bound.token).is_some()
     }
 
-    /// Whether the proxy still says that the lock is held; reports to the checker until when.
+    /// Returns whether the proxy still reports the lock as held, and passes the confirmed validity to the checker.
     fn look(&self, bound: &Bound) -> bool {
         let confirmed = self.coordinator(bound.proxy).bound_until(&resource_of(bound.key), &bound.token);
         self.around.world.with(|state| {
             if state.trackers.lives[bound.proxy] != bound.life {
-                // Its connection is gone with the proxy, and nobody renews it.
+                // The proxy has crashed, so the connection is gone and the lock is no longer renewed.
                 return false;
             }
             let Some(until) = confirmed else {
@@ -221,14 +222,14 @@ impl SessionClient {
         })
     }
 
-    /// From here on the proxy that keeps it must do nothing more for it.
+    /// Records that the proxy must no longer renew or restore the lock.
     fn give_up(&self, bound: &Bound) {
         self.around.world.with(|state| {
             state.sessions.of_tokens.get_mut(&bound.token).expect("it was bound").is_over = true;
         });
     }
 
-    /// Releases through another proxy; the one that keeps it has to find that out.
+    /// Releases through another proxy. The renewing proxy must then detect the release.
     pub(super) async fn release_elsewhere(&mut self, bound: &Bound) {
         let other = (bound.proxy + 1) % self.around.proxies.count();
         let is_released = self.release(bound, other).await == Some(true);
@@ -244,7 +245,7 @@ impl SessionClient {
                 let claim = Claim::ReleasedIsGone;
                 return self.around.world.with(|state| state.checker.violate(claim, bound.key, what));
             } else if !is_released && self.now() > latest {
-                // Nobody knows whether it was released, and it is kept.
+                // The outcome of the release is unknown, and the proxy is still renewing the lock.
                 self.give_up(bound);
                 return self.coordinator(bound.proxy).abandon_all(&bound.session);
             }

@@ -1,4 +1,4 @@
-//! What went on, in numbers: whether the seeds exercised what they are there for.
+//! Coverage counters, which show whether the seeds exercised the intended code paths.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use super::network::State;
 
 macro_rules! tally {
     ($($name:ident),* $(,)?) => {
-        /// Of one world, or of many.
+        /// Event counts for one world, or summed over several.
         #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
         pub(super) struct Tally {
             $(pub(super) $name: u64,)*

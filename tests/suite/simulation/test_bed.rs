@@ -1,4 +1,4 @@
-//! What all clients of one simulated world share.
+//! State and helpers shared by the simulated clients.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::network::World;
 use super::node::resource_of;
 use super::plan::Pace;
 
-/// Counts a command until its future has ended, on whichever way.
+/// Counts a command as in flight until its future completes, is dropped or panics.
 pub(super) struct Guard(Arc<World>);
 
 impl Guard {
@@ -35,23 +35,24 @@ impl Drop for Guard {
     }
 }
 
-/// What all clients of one simulated world share.
+/// The state shared by all clients of one simulated world.
 pub(super) struct TestBed {
     pub(super) world: Arc<World>,
     pub(super) proxies: Proxies,
-    /// The same over again, where nobody waits in the queue: for the one canary that asks them.
+    /// A second set of proxies whose wait queues stay empty, used only by the `NewcomersPassTheLine` canary.
     pub(super) without_lines: Proxies,
     pub(super) keys: usize,
     pub(super) quorum: usize,
     pub(super) drift: Drift,
     pub(super) canary: Option<Canary>,
-    /// How many commands in a hundred their clients do not wait for patiently.
+    /// Percentage of commands that have a client-side timeout.
     pub(super) impatience: u64,
     pub(super) pace: Pace,
 }
 
 impl TestBed {
-    /// The one canary: a grant that nobody has read is deleted everywhere, though it took a lock over.
+    /// Implements the `TakeOverWithdrawnWhereSigned` canary: deletes an undelivered grant on all primaries, even if it
+    /// was a take-over.
     pub(super) fn withdraw_wrongly(&self, proxy: usize, key: usize, token: &Token) {
         if self.canary == Some(Canary::TakeOverWithdrawnWhereSigned) {
             tokio::spawn(self.proxies.get(proxy).release(resource_of(key), token.clone()));
@@ -59,7 +60,7 @@ impl TestBed {
     }
 }
 
-/// The coordinators: of a proxy that restarts, another one.
+/// The current coordinator of each proxy. A restart replaces it.
 pub(super) struct Proxies(Mutex<Vec<Arc<Coordinator>>>);
 
 impl Proxies {
@@ -88,7 +89,7 @@ impl Proxies {
     }
 }
 
-/// What a command's task ended with; its panic goes on here.
+/// Returns the result of a command's task, propagating its panic.
 pub(super) fn reply<T>(ended: Result<Option<T>, JoinError>) -> Option<T> {
     ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

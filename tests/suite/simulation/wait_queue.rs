@@ -1,6 +1,6 @@
-//! Wait queues when all is well: everybody in them is served, whatever notices get lost; and how long it takes until
-//! the waiter that is first notices that the lock is free, to the microsecond, which no test on real servers could
-//! measure.
+//! Wait queues without faults. Checks that every waiter is served even if notices are lost, and measures how quickly
+//! the head of a queue detects a free lock. The simulation measures this to the microsecond, which a test on real
+//! servers cannot.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -22,13 +22,14 @@ use super::test_bed::TestBed;
 use super::{begin, on_a_paused_clock};
 use crate::common::Random;
 
-/// How many wait in the queue of each proxy.
+/// Number of waiters on each proxy.
 const WAITERS: usize = 3;
-/// The longest that the lock may lie idle between two of them: no retry waits longer, whatever is not heard, and then
-/// it takes some round trips; two that come at one moment may be in each other's way.
+/// Maximum time that the lock may stay free between two waiters. It covers the longest retry interval when notices are
+/// lost, a few round trips, and a collision between two simultaneous attempts.
 const HAND_OVER: Duration = Duration::from_millis(1_500);
 
-/// Somebody holds the lock, and everybody else waits for it at once. Who has it lets it go.
+/// Checks that all waiters are served when one client holds the lock, the others queue for it, and each releases it as
+/// soon as it is granted.
 pub(super) async fn is_served(plan: &Plan, around: &Arc<TestBed>, first: usize) {
     let key = plan.keys;
     let client =
@@ -44,7 +45,7 @@ pub(super) async fn is_served(plan: &Plan, around: &Arc<TestBed>, first: usize) 
             waiter.release(&held, releases_through).await;
             true
         }));
-        // In the order of their numbers.
+        // Make the waiters queue up in order.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -64,7 +65,7 @@ pub(super) async fn is_served(plan: &Plan, around: &Arc<TestBed>, first: usize) 
     }
 }
 
-/// Waits for a lock in the queue, and takes it.
+/// Waits in the queue for a lock and returns the grant.
 async fn wait(around: &Arc<TestBed>, number: u64, proxy: usize, ttl_ms: u64) -> Grant {
     match ask(around, number, proxy, ttl_ms, None, Arc::default()).await {
         Acquired::Granted(grant) => grant,
@@ -88,8 +89,8 @@ async fn ask(
     COMMAND.scope(command, around.proxies.get(proxy).acquire(request, caller)).await
 }
 
-/// Two proxies of worlds in which nothing goes wrong. Each gets the longest time that a message may take, and how much
-/// a batch may be held back.
+/// Runs `body` in 60 fault-free worlds with two proxies. Its second argument is the maximum message delay, including
+/// the time that a batch may wait to be flushed.
 fn in_worlds_without_faults(body: &impl AsyncFn(&Arc<TestBed>, Micros)) {
     for seed in 0..60 {
         on_a_paused_clock(async {
@@ -97,7 +98,7 @@ fn in_worlds_without_faults(body: &impl AsyncFn(&Arc<TestBed>, Micros)) {
             let quorum = Quorum::majority(plan.total).expect("a handful");
             let plan = Plan { notice_loss: 0, proxies: 2, quorum, pace: ORDINARY, ..plan };
             let (around, driver) = begin(&plan, &mut Random::stream(seed, 3), &Arc::default());
-            // Every link is up, and every subscription there.
+            // Wait until all links are up and subscribed.
             tokio::time::sleep(Duration::from_millis(100)).await;
             let slowest = around.world.with(|state| 2 * state.distance.iter().copied().max().expect("there are links"));
             body(&around, slowest + 500).await;
@@ -106,7 +107,8 @@ fn in_worlds_without_faults(body: &impl AsyncFn(&Arc<TestBed>, Micros)) {
     }
 }
 
-/// A waiter of this owner leaves at once, and is back after so long. Whether it then stands before who came meanwhile.
+/// An owner's waiter disconnects and returns after `away`. Returns whether it is still ahead of a waiter that queued
+/// after it.
 async fn is_first_after(around: &Arc<TestBed>, number: u64, away: Duration) -> bool {
     let held = wait(around, 10 * number, 0, 30_000).await;
     let owner = Owner::new(Bytes::from(format!("owner-{number}"))).expect("a short name");
@@ -137,7 +139,7 @@ async fn is_first_after(around: &Arc<TestBed>, number: u64, away: Duration) -> b
 }
 
 #[test]
-fn a_place_is_kept_for_some_seconds_and_no_longer() {
+fn queue_position_is_kept_for_a_limited_time() {
     in_worlds_without_faults(&async |around, _| {
         assert!(is_first_after(around, 1, PLACE_KEPT_FOR.saturating_sub(Duration::from_millis(50))).await);
         assert!(!is_first_after(around, 2, PLACE_KEPT_FOR).await);
@@ -145,10 +147,10 @@ fn a_place_is_kept_for_some_seconds_and_no_longer() {
 }
 
 #[test]
-fn the_end_of_a_holder_that_never_releases_is_anticipated() {
+fn waiter_anticipates_the_expiry_of_the_lock() {
     in_worlds_without_faults(&async |around, message| {
         wait(around, 1, 0, 3_000).await.hand_over();
-        // A grant does not wait for the last primary.
+        // A grant does not wait for the slowest primary.
         tokio::time::sleep(Duration::from_millis(20)).await;
         let free_at = around.world.with(|state| {
             let mut free: Vec<Micros> = state.primaries.iter().map(|primary| primary.free_at(0)).collect();
@@ -157,8 +159,8 @@ fn the_end_of_a_holder_that_never_releases_is_anticipated() {
         });
         wait(around, 2, 1, 3_000).await.hand_over();
         let late_us = around.world.now().saturating_sub(free_at);
-        // What was foretold a second before is off by as much as clocks may drift in that time; whole milliseconds and
-        // timers add two, and the attempt there and back. The looks alone come half a second apart, and more.
+        // An expiry predicted a second earlier is off by up to one second's clock drift. Millisecond rounding and
+        // timers add 2 ms, and the attempt adds a round trip. Polling alone would take half a second or more.
         assert!(late_us < 10_000 + 3_000 + 3 * message, "{late_us} us late, messages take {message}");
     });
 }
@@ -172,7 +174,7 @@ fn release_without_a_notice_is_found_within_a_second() {
             let around = Arc::clone(around);
             async move { wait(&around, 1, 0, 3_000).await.hand_over() }
         });
-        // By then the looks are as far apart as they get.
+        // By then the polling interval has reached its maximum.
         tokio::time::sleep(Duration::from_millis(7_777)).await;
         assert!(!waiting.is_finished());
         let began = around.world.with(|state| {
@@ -203,8 +205,8 @@ fn release_hands_over_in_one_round_trip_or_two() {
             assert!(matches!(released, Released::Released));
             grant = next.expect("it is served");
             let took = around.world.now() - began;
-            // There and back; or there, to the other proxy, and there and back. Each time what is slow may be late
-            // twice.
+            // The same proxy needs one round trip. Another proxy needs the release, the notice and one round trip.
+            // Allow twice the maximum delay for each message.
             let messages = if releasing == waiting { 2 } else { 4 };
             assert!(took <= 2 * messages * message, "{took} us for {messages} messages of {message}");
         }
@@ -223,7 +225,7 @@ fn waiter_retries_after_resubscribing() {
             async move { wait(&around, 2, 1, 3_000).await.hand_over() }
         });
         tokio::time::sleep(Duration::from_millis(7_777)).await;
-        // The other proxy hears nothing of the release, and does not know.
+        // The other proxy misses the release notice without knowing it.
         let links = around.world.with(|state| {
             let links: Vec<usize> = (0..state.links.len()).filter(|link| state.links[*link].proxy == 1).collect();
             for link in &links {
@@ -233,7 +235,7 @@ fn waiter_retries_after_resubscribing() {
         });
         around.proxies.get(0).release(resource_of(0), token).await;
         if waiting.is_finished() {
-            // It had a look just now.
+            // The waiter happened to poll just now.
             return;
         }
         let again = around.world.with(|state| {
@@ -248,9 +250,9 @@ fn waiter_retries_after_resubscribing() {
     });
 }
 
-/// A client that is gone when its grant is to be written: the next one has not to wait for a look.
+/// If a client is gone when its grant is to be written, the next waiter gets the lock without waiting for a poll.
 #[test]
-fn a_grant_that_is_not_handed_over_goes_to_the_next_at_once() {
+fn undelivered_grant_passes_to_the_next_waiter() {
     in_worlds_without_faults(&async |around, message| {
         for waiting in [0, 1] {
             let grant = wait(around, 1, 0, 30_000).await;
@@ -258,7 +260,7 @@ fn a_grant_that_is_not_handed_over_goes_to_the_next_at_once() {
                 let around = Arc::clone(around);
                 async move { wait(&around, 2, waiting, 30_000).await }
             });
-            // The looks are far apart by then, and the other proxy has announced its queue.
+            // By then polls are far apart, and the other proxy has announced its queue.
             tokio::time::sleep(Duration::from_millis(4_321)).await;
             assert!(!next.is_finished());
             let began = around.world.now();
