@@ -19,10 +19,11 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Parser as _};
 
-use args::{Arguments, Command};
+use self::args::{Arguments, Command};
+use crate::config::Secret;
 
 /// How the process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,11 +52,34 @@ impl From<Exit> for ExitCode {
 ///
 /// There is nothing to run: the exit code says why.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Arguments, Exit> {
-    Arguments::try_parse_from(arguments).map_err(|error| {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    Arguments::try_parse_from(&arguments).map_err(|error| {
         let error = without_hidden(error);
         // A reader that is gone can be reported nowhere.
-        let _ = error.print();
+        let _ = match redacted(&error, &arguments) {
+            Some(message) => std::io::stderr().write_all(message.as_bytes()),
+            None => error.print(),
+        };
         if error.use_stderr() { Exit::Usage } else { Exit::Done }
+    })
+}
+
+/// The message without the rejected word, if that may hold a password or be the rest of one that the shell split at a space.
+fn redacted(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
+    let context = match error.kind() {
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        ErrorKind::InvalidSubcommand | ErrorKind::ArgumentConflict => ContextKind::InvalidSubcommand,
+        _ => ContextKind::InvalidValue,
+    };
+    let ContextValue::String(word) = error.get(context)? else { return None };
+    let mut earlier = arguments.iter().map(|argument| argument.to_string_lossy()).take_while(|other| other != word);
+    let is_stray = context != ContextKind::InvalidValue && !word.starts_with('-');
+    let follows_secret = is_stray && earlier.any(|other| other.contains("password") || other.contains("://"));
+    (follows_secret || Secret::redact(word) != word).then(|| {
+        let quotes = [("'", "'"), ("`", "`"), ("'-- ", "'")];
+        quotes.iter().fold(error.to_string(), |message, (open, close)| {
+            message.replace(&format!("{open}{word}{close}"), &format!("{open}{}{close}", Secret::REDACTED))
+        })
     })
 }
 

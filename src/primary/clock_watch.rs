@@ -26,6 +26,8 @@ pub struct ClockReading {
 pub(super) struct ClockWatch {
     drift: Drift,
     ceiling: Option<Ceiling>,
+    /// Set while the clock is gaining gradually: the offset below which it will have stopped doing so.
+    gaining: Option<Ceiling>,
 }
 
 /// An upper bound on how far the server's clock is ahead of the proxy's, from a single reading.
@@ -47,7 +49,7 @@ impl Ceiling {
 
 impl ClockWatch {
     pub(super) fn new(drift: Drift) -> Self {
-        Self { drift, ceiling: None }
+        Self { drift, ceiling: None, gaining: None }
     }
 
     /// Takes a reading. `Some`: the clock has gained at least this much beyond the allowance, which counts as a step. The
@@ -58,10 +60,22 @@ impl ClockWatch {
         let ceiling = *self.ceiling.get_or_insert(fresh);
         let excess = offset(reading.answered) - ceiling.at(reading.answered, self.drift);
         let has_stepped = excess > micros(CLOCK_STEP);
+        let threshold = micros(CLOCK_STEP) / 4;
+        if excess > threshold && (!has_stepped || self.gaining.is_some()) {
+            self.gaining =
+                Some(Ceiling { offset_micros: offset(reading.answered) - threshold, since: reading.answered });
+        }
+        self.gaining.take_if(|gaining| fresh.offset_micros < gaining.at(reading.asked, self.drift));
         if has_stepped || fresh.offset_micros < ceiling.at(reading.asked, self.drift) {
             self.ceiling = Some(fresh);
         }
         has_stepped.then(|| Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX)))
+    }
+
+    /// Whether the clock is on its way to a step, or to the next one. When the proxy's own clock is slow, all primaries gain,
+    /// but each reaches the limit at a different moment.
+    pub(super) fn is_gaining(&self) -> bool {
+        self.gaining.is_some()
     }
 }
 

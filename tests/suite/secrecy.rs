@@ -236,3 +236,19 @@ async fn a_reload_neither_drops_nor_logs_a_mistyped_password() {
     proxy.wait_exit().await;
     assert!(proxy.log().contains("connection string") && !proxy.log().contains("Xy7k"), "{}", proxy.log());
 }
+
+#[test]
+fn usage_errors_quote_no_password() {
+    for line in [
+        "redis://:Xy7k@h:1",
+        "--primary a:1 redis://:Xy7k@h:1",
+        "--set auth.password:Xy7k",
+        "check --set auth.password= Xy7k",
+        "dev --listen redis://:Xy7k@h:1",
+        "ping --redis://:Xy7k@h",
+    ] {
+        let output = Command::new(PROXY).args(line.split(' ')).output().expect("the program starts");
+        let shown = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(64) && !shown.contains("Xy7k"), "{line}: {shown}");
+    }
+}

@@ -390,7 +390,8 @@ impl Membership {
         if !steps().any(is_ripe) {
             return;
         }
-        let (is_loss, until) = (steps().count() < self.rules.quorum.blocking(), now.after(self.quarantine()));
+        let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
+        let (is_loss, until) = (ahead < self.rules.quorum.blocking(), now.after(self.quarantine()));
         for peer in self.peers.iter_mut().filter(|peer| peer.step.is_some()) {
             peer.step = None;
             if is_loss {

@@ -260,6 +260,11 @@ impl KnownPrimary {
         self.carried().is_none() && self.is_marked(MarkerState::Forgot)
     }
 
+    /// Whether its clock has stepped, or is gradually gaining on the proxy's.
+    pub(super) fn is_clock_ahead(&self) -> bool {
+        self.step.is_some() || self.is_reached == Some(true) && self.clock.is_gaining()
+    }
+
     /// Whether this proxy distrusts its clock, or its own.
     pub(super) fn is_clock_in_doubt(&self, now: Moment) -> bool {
         self.step.is_some() || self.discounted.is_some_and(|until| now < until)

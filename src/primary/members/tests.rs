@@ -497,6 +497,23 @@ fn step_of_too_many_clocks_marks_no_primary() {
 }
 
 #[test]
+fn slew_is_a_loss_unless_most_clocks_share_it() {
+    // Microseconds gained in 100 ms. The rates differ a little, so the clocks reach the limit at different readings.
+    for (gains, marked) in [([8_300, 7_000, 6_000], [false; 3]), ([8_300, 0, 900], [true, false, false])] {
+        let mut world = World::sound(3);
+        for _ in 0..100 {
+            world.pass(Duration::from_millis(100));
+            for (index, gain) in gains.into_iter().enumerate() {
+                world.ahead[index] += gain;
+                let _ = world.batch(index);
+            }
+        }
+        assert_eq!([0, 1, 2].map(|index| world.marker(index).state == MarkerState::Forgot), marked, "{gains:?}");
+        assert_eq!([0, 1, 2].map(|index| world.votes(index).is_err()), gains.map(|gain| gain > 1_000), "{gains:?}");
+    }
+}
+
+#[test]
 fn clock_step_in_quarantine_restarts_it() {
     let mut world = World::sound(3);
     world.ahead[0] = -3_600_000_000;
