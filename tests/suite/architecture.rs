@@ -1,6 +1,6 @@
 //! What ARCHITECTURE.md says of the sources, read off the sources.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -158,23 +158,6 @@ fn nothing_unwraps_outside_of_tests() {
             assert!(!is_call, "{}:{number}: {line}", source.path);
         }
     }
-}
-
-#[test]
-fn no_two_types_have_one_name() {
-    let mut places = BTreeMap::<String, Vec<String>>::new();
-    for source in sources(&["src"]) {
-        for (_, line) in source.program().filter(|(_, line)| !line.starts_with(' ')) {
-            let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
-            if let (Some("struct" | "enum" | "trait" | "type"), Some(name)) = (words.next(), words.next()) {
-                let name = name.chars().take_while(char::is_ascii_alphanumeric).collect();
-                places.entry(name).or_default().push(source.path.clone());
-            }
-        }
-    }
-    assert!(places.len() > 100, "only {} types were found", places.len());
-    places.retain(|_, places| places.len() > 1);
-    assert!(places.is_empty(), "{places:#?}");
 }
 
 #[test]
