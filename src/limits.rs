@@ -26,9 +26,9 @@ pub const ADOPTED_VALUE_BYTES: usize = HOLDER_BYTES - 1 - TOKEN_HEX_DIGITS;
 pub const ADOPTED_TAKING_MS: u64 = 50;
 /// How often they are extended for that. Each time they get more than twice the spare time.
 pub const ADOPTED_EXTENSIONS: usize = 4;
-/// How often it is looked again at an adopted lock that others change between a look and what follows from it.
-pub const ADOPTED_LOOKS: usize = 64;
-/// The longest pause before that.
+/// The minimum time for which lock code is retried while other clients change its key.
+pub const ADOPTED_RETRY_TIME: Duration = Duration::from_secs(2);
+/// The longest delay before the first retry.
 pub const ADOPTED_PAUSE: Duration = Duration::from_millis(4);
 /// The longest script, in bytes, that is looked at to see whether it is a lock's, where its key is not adopted.
 pub const LOCK_SCRIPT_BYTES: usize = 2_048;

@@ -194,6 +194,7 @@ impl Coordinator {
         self.attempt_with(token, request, first, number, asks_ttl)
     }
 
+    /// Like [`new_attempt`](Self::new_attempt), with a given token.
     pub(super) fn attempt_with(
         self: &Arc<Self>,
         token: Token,

@@ -1,4 +1,4 @@
-//! `admin.listen`: metrics that Prometheus reads, health that orchestrators ask for, a page that only shows.
+//! `admin.listen`: Prometheus metrics, health checks and the read-only status page.
 
 use std::fs;
 

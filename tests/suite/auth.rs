@@ -1,4 +1,4 @@
-//! Passwords: the one that clients send to the proxy, and those that the proxy sends to its primaries.
+//! Authentication of clients to the proxy, and of the proxy to its primaries.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! The command line: exit codes, what goes to which stream, `ping`, and a proxy's life from start to signal.
+//! The command line: exit codes, stdout and stderr, `ping`, startup and signals.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

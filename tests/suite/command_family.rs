@@ -1,4 +1,4 @@
-//! COMMAND and its subcommands: clients route by them, redis-cli makes hints and help of them.
+//! COMMAND and its subcommands, which clients use for routing and redis-cli for hints and help.
 //!
 //! A real Redis is the reference. The tests send it the same commands and record the *shape* of its replies: which RESP
 //! types occur at which positions. The proxy's replies must only have shapes that Redis also produces.

@@ -1,4 +1,4 @@
-//! The configuration is one table: the sample file, `check`, the errors and the program agree.
+//! The sample file, `check`, the error messages and the proxy agree on the configuration keys.
 
 use std::fs;
 use std::path::Path;

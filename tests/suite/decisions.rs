@@ -1,4 +1,4 @@
-//! What the log says of decisions about locks: at debug, who asked for what, what came of it, and each primary's vote.
+//! Debug logging of lock decisions: the request, its outcome and each primary's vote.
 
 use support::{Kind, Proxy, Value, eventually, shared, unique_key};
 

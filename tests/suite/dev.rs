@@ -1,4 +1,4 @@
-//! `redlock-proxy dev`: one command, and `redis-cli RLOCK job 30000` works; one signal, and nothing of it is left.
+//! `redlock-proxy dev`: one command starts a working setup, and one signal removes all of it.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,5 +1,4 @@
-//! What a client reads when it has made a mistake, to the byte; that the connection then goes on, unless the mistake
-//! was in the framing; and that no primary was asked.
+//! Invalid commands get exact error texts, reach no primary, and close the connection only after a framing error.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Mutual exclusion and progress, while primaries and links come and go.
+//! Mutual exclusion and progress while primaries and links fail and recover.
 //!
 //! Clients record their grants, and the checker in `support::history` verifies them. The ttls are much longer than the
 //! test, so a leaked record blocks its key. That shows up as a period without grants, and as a leftover key.

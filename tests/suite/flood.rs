@@ -1,5 +1,5 @@
-//! Thousands of clients that come together, lock, and go together; and clients that send and never read. Other clients
-//! are still served, and afterwards the proxy has freed its resources.
+//! Thousands of simultaneous clients, and clients that send but never read. Other clients are still served, and
+//! afterwards the proxy has freed its resources.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! Locks that are asked for together reach a primary as one call of a script. Each gets the same reply as it would on
-//! its own, even if others in the group fail.
+//! Concurrent lock requests reach a primary as one script call. Each gets the same reply as it would on its own, even
+//! if others in the group fail.
 
 use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value};

@@ -1,4 +1,4 @@
-//! One proxy follows another on the same address, and nobody who connects meanwhile is refused or reset.
+//! A new proxy takes over the address of an old one without any connection being refused or reset.
 
 use std::net::TcpListener;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What clients say on connecting, and what they get for an answer: the proxy passes for a server of its own.
+//! The proxy answers the handshake commands of clients as a Redis server would.
 
 use support::{ByteClient, Kind, Proxy, Value};
 

@@ -1,5 +1,4 @@
-//! Bytes that no well-meaning client sends: an error line or the end of the connection, bounded memory, and everybody
-//! else is served meanwhile.
+//! Malformed input gets an error or a closed connection, uses bounded memory, and does not affect other clients.
 
 use std::time::Duration;
 

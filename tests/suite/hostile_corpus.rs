@@ -1,6 +1,6 @@
-//! What the fuzz target `request` begins with, said to the running program: every malformed, oversized and cut-off
-//! stream that we could think of, at once, byte by byte, and from connections that break. Meanwhile another client
-//! locks and unlocks and must get every reply, and afterwards no connection or descriptor may be leaked.
+//! The seed corpus of the `request` fuzz target, replayed against the running proxy. Each malformed, oversized or
+//! truncated stream is sent whole, byte by byte, and over connections that break. Meanwhile another client locks and
+//! unlocks and must get every reply, and afterwards no connection or descriptor may be leaked.
 
 use std::fs;
 use std::path::Path;

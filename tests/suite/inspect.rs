@@ -1,4 +1,4 @@
-//! RINSPECT and RPRIMARIES: who holds a lock, and how the primaries are, without a token anywhere.
+//! RINSPECT and RPRIMARIES report lock holders and the state of the primaries, without revealing tokens.
 
 use support::{Fault, Kind, Value, eventually, unique_key};
 

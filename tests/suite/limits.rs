@@ -1,4 +1,4 @@
-//! Every `limits.*` key, set to something small: what happens there, and that it happens nowhere below.
+//! Each `limits.*` key is enforced at its limit, and not below.
 
 use std::time::{Duration, Instant};
 

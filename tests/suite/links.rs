@@ -1,4 +1,4 @@
-//! The connections to the primaries: how many, when they are given up, how they come back.
+//! Links to the primaries: their number, timeouts and reconnection.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where the proxy listens, and what it serves there.
+//! Listening addresses, and what the proxy serves on each.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;

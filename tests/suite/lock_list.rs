@@ -1,4 +1,4 @@
-//! RLOCKS, RBREAK and their subcommands: who holds what, over all proxies, and the end of what nobody releases.
+//! RLOCKS, RBREAK and their subcommands: listing locks across all proxies, and breaking stuck ones.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The lock as its users see it: through redis-cli and client libraries, and in bytes.
+//! Locks as users see them: through redis-cli, through client libraries, and on the wire.
 
 use support::{Fleet, Kind, Proxy, Value, eventually, redis_cli, run_program, shared, unique_key};
 

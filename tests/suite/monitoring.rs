@@ -1,5 +1,5 @@
-//! What deploy/ has for Prometheus, Grafana and Kubernetes: it names metrics and settings that there are, and alerts
-//! fire when they should.
+//! The Prometheus, Grafana and Kubernetes files in deploy/ use existing metrics and settings, and alerts fire when they
+//! should.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Several locks as one: RMLOCK, RMUNLOCK and RMEXTEND take, give back and keep all of them or none.
+//! RMLOCK, RMUNLOCK and RMEXTEND take, release and extend several locks as one.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! The reasons that a NOQUORUM error gives: a closed list, whatever words a server has for them.
+//! NOQUORUM errors map the various server errors to a fixed list of reasons.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! OWNER: a retry is safe, through whichever proxy, and nobody else's.
+//! OWNER makes a retry safe through any proxy, and never takes over another owner's lock.
 
 use std::time::Duration;
 

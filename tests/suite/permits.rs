@@ -1,5 +1,4 @@
-//! PERMITS: a lock with room for several holders, over a quorum: never more than that, and refused only when there is
-//! no room.
+//! PERMITS: a semaphore that never has more holders than permits, and refuses only when all are taken.
 
 use std::cell::Cell;
 use std::sync::Arc;

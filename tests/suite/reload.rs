@@ -1,4 +1,4 @@
-//! SIGHUP: what can change while the proxy runs does, and a configuration with a mistake in it changes nothing.
+//! SIGHUP applies the reloadable settings, and an invalid configuration changes nothing.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;

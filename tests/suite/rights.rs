@@ -1,4 +1,4 @@
-//! The least rights that the manual names: with them everything works, with one less the error says which.
+//! The minimal ACL permissions in the manual are sufficient, and a missing one is named in the error.
 
 use std::fs;
 

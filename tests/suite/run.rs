@@ -1,4 +1,4 @@
-//! `redlock-proxy run`: a command under its lock, as cron, deploys and people at a terminal use it.
+//! `redlock-proxy run`: running a command under a lock, from cron, deploy scripts or a terminal.
 
 mod arguments;
 mod container;

@@ -1,4 +1,4 @@
-//! SHARED: any number hold a lock together, and nobody holds it beside them who wants it alone.
+//! SHARED: any number of readers can hold a lock together, but never at the same time as a writer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};

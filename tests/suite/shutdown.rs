@@ -1,4 +1,4 @@
-//! SIGTERM, SIGINT and SIGHUP: what is under way is brought to its end, and the end comes in time.
+//! SIGTERM, SIGINT and SIGHUP: requests in flight are completed, and shutdown finishes within the grace period.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The upstream is the server that is a primary, also after another has become it.
+//! The proxy follows the upstream's primary through a failover.
 
 use std::time::Duration;
 

@@ -32,12 +32,9 @@ use super::retry::Settling;
 use super::{Backoff, ClientPresence, Coordinator, NoQuorum};
 use crate::command::CommandError;
 use crate::command::adopt::{Consulted, Evaluated, HeldKey, KeyChange, LockCode};
-use crate::limits::ADOPTED_PAUSE;
+use crate::limits::{ADOPTED_PAUSE, ADOPTED_RETRY_TIME};
 use crate::lock::{GrantState, KeyState, Moment, ReleaseVerdict, Resource, Token, Ttl};
 use crate::primary::Question;
-
-/// The minimum time for which lock code is retried under contention.
-const ADOPTED_RETRY_TIME: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Lock code has been run, and its change made.
 pub struct Served {

@@ -1,4 +1,4 @@
-//! FENCE: of two grants of one key the later carries the larger number, whichever proxies and primaries granted them.
+//! FENCE: a later grant of a key has a larger fencing number, whichever proxies and primaries granted it.
 //!
 //! * `cost`: one round trip, and a second one if a counter is ahead.
 //! * `owners`: a take-over counts as a later grant.

@@ -1,4 +1,4 @@
-//! The manual says what is so: README and docs are read by these tests, and their commands are run.
+//! The README and docs are checked against the product, and their commands are run.
 //!
 //! * `page` parses a Markdown file: headings, links, code blocks and their run directives.
 //! * `shell` provides a shell in its own network namespace, and `transcript` compares its output with the page.

@@ -1,4 +1,4 @@
-//! TLS on every side of the proxy, with real servers and real clients.
+//! TLS to clients, primaries and the upstream, with real servers and real clients.
 
 mod clients;
 mod mistakes;
