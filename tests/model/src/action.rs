@@ -1,50 +1,50 @@
-//! What may happen next in a world.
+//! The model's actions, and which of them are enabled in a state.
 
 use crate::hearing::{Decided, Decision};
 use crate::state::{Extension, Release, Stage, State};
 use crate::world::{Rules, World};
 
-/// Something that happens. Primaries and attempts are named by their places.
+/// A state transition. Primaries and attempts are identified by index.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// An attempt asks all primaries.
+    /// An attempt sends its request to all primaries.
     Begin(usize),
-    /// A primary runs a request of an attempt.
+    /// A primary (first field) runs a request of an attempt (second field).
     Run(usize, usize, Request),
-    /// An attempt hears of what was run, or waits no longer, and that decides.
+    /// An attempt receives replies or timeouts that decide one of its rounds.
     Hear(usize, Decision),
-    /// A grant's extension is asked of all primaries.
+    /// An extension of a grant is sent to all primaries.
     Extend(usize),
-    /// A grant's release is asked of all primaries.
+    /// A release of a grant is sent to all primaries.
     Release(usize),
     /// A tick passes.
     Tick,
-    /// A record ends whose ttl may be over.
+    /// The record on a primary expires, once its minimum lifetime has passed.
     Expire(usize),
-    /// A primary loses its memory.
+    /// A primary loses its data.
     Forget(usize),
 }
 
-/// What an attempt asks of a primary.
+/// A request from an attempt to a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
-    /// Take the lock, and raise the counter where numbers are wanted.
+    /// Acquire the lock, and raise the fencing counter if fencing is enabled.
     Set,
-    /// Take the lock; the raise behind it fails.
+    /// Acquire the lock, but the raise that follows fails.
     SetAlone,
-    /// Take over the record that was found, if it still is there.
+    /// Take over the record that was found, if it is still there.
     TakeOver,
-    /// Raise a new number.
+    /// Raise the fencing counter to a newly chosen number.
     Raise,
-    /// Delete what may have been set.
+    /// Delete the record that a failed attempt may have set.
     Withdraw,
-    /// Let the record live longer.
+    /// Extend the record's TTL.
     Extend,
     /// Delete the record.
     Release,
 }
 
-/// Everything that may happen next.
+/// Appends all actions that are enabled in `state`.
 pub(crate) fn possible(world: &World, decided: &Decided, state: &State, actions: &mut Vec<Action>) {
     let bounds = &world.bounds;
     if bounds.time {
@@ -64,7 +64,7 @@ pub(crate) fn possible(world: &World, decided: &Decided, state: &State, actions:
     for attempt in 0..bounds.attempts {
         decided.each(world, state, attempt, |decision| actions.push(Action::Hear(attempt, decision.clone())));
         let its = &state.attempts[attempt];
-        // Of attempts that are alike, the next to begin is the first that has not.
+        // Symmetry reduction: interchangeable attempts start in index order.
         let is_alike = |other: usize| {
             let clocks = bounds.clocks.is_none_or(|clocks| clocks[other] == clocks[attempt]);
             clocks && (world.is_kin(other, attempt) || !bounds.owner)
@@ -82,7 +82,7 @@ pub(crate) fn possible(world: &World, decided: &Decided, state: &State, actions:
     }
 }
 
-/// The requests of an attempt that a primary may run next.
+/// Calls `push` for each request of an attempt that the primary may run next.
 fn requests(world: &World, state: &State, place: usize, attempt: usize, mut push: impl FnMut(Request)) {
     let link = &state.primaries[place].links[attempt];
     if link.set.is_to_run() {

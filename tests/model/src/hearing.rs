@@ -1,9 +1,9 @@
-//! What may be heard of a round under way, and what that decides.
+//! Enumerates the replies that a round in progress can receive, and the decisions that they lead to.
 //!
-//! An answer that decides nothing changes nothing that others could see. So the moment in which it is heard is no step
-//! of the model: a step is everything that is heard up to a decision, in whatever order. The core is polled behind each
-//! vote, as the coordinator does it, and the vote that decides is the last. That loses no history: whether votes decide
-//! nothing depends on the time only where a quorum has answered too late, and those may all have been heard just now.
+//! This is a partial-order reduction. A reply that decides nothing has no effect visible to others, so receiving it is
+//! not a step of the model. One step covers all replies up to a decision, in any order. The core is polled after each
+//! vote, as in the coordinator, and the deciding vote is the last. No history is lost: timing affects whether votes
+//! decide only when a quorum replies too late, and those replies may all have been received at the last moment.
 
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
@@ -14,50 +14,50 @@ use crate::rounds::{Acquiring, Verdict};
 use crate::state::{self, Extension, Link, Stage, State};
 use crate::world::{PRIMARIES, World};
 
-/// What has been heard of one request.
+/// The outcome of one request, as the proxy sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// Nothing yet.
+    /// No outcome yet.
     Nothing,
-    /// It was waited for long enough; or its answer does not count.
+    /// The request timed out, or its reply does not count.
     Silence,
-    /// It has never left.
+    /// The request was never sent.
     Unsent,
-    /// Set, raised, extended, deleted.
+    /// The primary set, raised, extended or deleted as requested.
     Yes,
-    /// There was no record of this attempt.
+    /// The primary had no record of this attempt.
     No,
-    /// The record of that attempt was there.
+    /// The primary held the record of the given attempt.
     Held(u8),
 }
 
-/// What has been heard of each primary.
+/// The outcome for each primary.
 pub(crate) type AllHeard = [Heard; PRIMARIES];
 
-/// What was heard, and what it decides.
+/// A verdict and the outcomes that led to it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
     pub(crate) heard: AllHeard,
     pub(crate) verdict: Verdict,
 }
 
-/// One of the core's state machines.
+/// One of the lock core's state machines.
 pub(crate) trait Round: Clone {
-    /// What may be heard next of a primary, at most two things.
+    /// Returns the possible next outcomes for a primary, at most two.
     fn choices(&self, link: &Link) -> Vec<Heard>;
     fn count(&mut self, world: &World, node: NodeId, link: &Link, heard: Heard);
     fn decide(&mut self, world: &World, elapsed: u8, heard: &[Heard]) -> Option<Verdict>;
-    /// The verdict if the client has left, where that makes another one.
+    /// Returns the verdict if the client has disconnected, or `None` if that changes nothing.
     fn when_left(&self, _world: &World, _verdict: &Verdict) -> Option<Verdict> {
         None
     }
 }
 
-/// What the core has decided. The same rounds are under way in many states.
+/// A cache of the core's decisions. The same round is in progress in many states.
 #[derive(Default)]
 pub(crate) struct Decided(RwLock<HashMap<Question, Arc<[Decision]>>>);
 
-/// All that a round's decisions depend on.
+/// The cache key: all inputs that a round's decisions depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Question {
     kind: Kind,
@@ -74,7 +74,7 @@ enum Kind {
 }
 
 impl Decided {
-    /// The decisions that all rounds of an attempt may come to next.
+    /// Calls `push` for each decision that any round of the attempt can reach next.
     pub(crate) fn each(&self, world: &World, state: &State, attempt: usize, mut push: impl FnMut(&Decision)) {
         let its = &state.attempts[attempt];
         let mut ask = |kind, elapsed| self.ask(world, state, attempt, kind, elapsed).iter().for_each(&mut push);
@@ -124,9 +124,9 @@ fn decisions<R: Round>(world: &World, question: &Question, round: &R) -> Arc<[De
 struct Search<'a> {
     world: &'a World,
     question: &'a Question,
-    /// The order in which it was heard makes no difference as long as nothing is decided.
+    /// The combinations of outcomes already visited. Their order does not matter until a decision is reached.
     seen: Vec<AllHeard>,
-    /// The different decisions, each with an example of what was heard.
+    /// The distinct decisions, each with one example of the outcomes that lead to it.
     found: Vec<Decision>,
 }
 

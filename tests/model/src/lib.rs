@@ -1,42 +1,44 @@
-//! A model of the protocol, of which every history is searched.
+//! An exhaustive model check of the lock protocol, built on Stateright.
 //!
-//! One lock, up to four primaries, up to three attempts at it. What an attempt, an extension or a release decides is
-//! not modelled: the model asks the state machines of the lock core (`redlock_proxy::lock`), with the votes in the
-//! order in which they are heard. What is modelled is everything around them: primaries ([`State`]), and what may
-//! happen next ([`Action`]).
+//! The model has one lock, up to four primaries and up to three attempts. The decisions of acquisitions, extensions and
+//! releases are not modelled: they come from the production state machines (`redlock_proxy::lock`), which get the votes
+//! in order of arrival. The model supplies their environment: the primaries ([`State`]) and the possible transitions
+//! ([`Action`]).
 //!
 //! # What may happen
 //!
-//! - Any request is run at any time, or never, and its answer is heard at any time, or never. What was never sent may
-//!   turn out to be so.
-//! - Every attempt has a token, and links, of its own: it stands for a client, or for one more attempt of the same
-//!   client through any proxy. On its link to a primary the `SET`, a take-over and the withdrawal keep their order,
-//!   whatever becomes of the connection: that is what CLIENT KILL is for. Later raises, extensions and releases may
-//!   come in any order, and through another proxy.
-//! - Time passes in ticks, and only as far as something remembers it: how long a record certainly lives, how long a
-//!   holder is certain, how long a round has taken, how long a primary does not vote. All of these end, so that no
-//!   history is too long. A lock lives for three ticks. Its record may end after two, by a primary's clock that is as
-//!   fast as the drift allows, or at any time later.
-//! - A primary loses its memory, that of its counters included. It may be a restart or a FLUSHALL: requests on their
-//!   way may still be run, and what was answered before counts. From then on it is sent everything and votes for
-//!   nothing until `max_ttl` and the drift have passed; the model counts from the loss itself, which no proxy can see
-//!   sooner.
-//! - A grant that wants a number has it by the protocol's first or second round. The raise behind a `SET` may fail.
-//! - An owner's second attempt, through another proxy, takes over the records of the first, and a client may have left
-//!   when it is to get its grant.
+//! - Any request runs at any time or never, and its reply arrives at any time or never. A request that has not run may
+//!   also be reported as unsent.
+//! - Every attempt has its own token and links. It represents a client, or a retry by the same client through any
+//!   proxy. On its link to a primary, the `SET`, a take-over and the withdrawal keep their order even across
+//!   reconnects, which the proxy ensures with CLIENT KILL. Later raises, extensions and releases may run in any order,
+//!   and come through another proxy.
+//! - Time passes in ticks and is stored only in bounded counters: a record's minimum lifetime, a holder's validity, a
+//!   round's duration and a primary's quarantine. This keeps the state space finite. A lock's TTL is three ticks. Its
+//!   record may expire after two, on a clock that is as fast as the drift allowance permits, or at any later time.
+//! - A primary may lose its data, including its fencing counters, by a restart or a FLUSHALL. In-flight requests may
+//!   still run, and earlier replies still count. The primary then receives all requests, but does not vote until
+//!   `max_ttl` plus the drift allowance has passed. The model counts from the loss itself, which is the earliest that a
+//!   proxy could detect it.
+//! - A fenced grant gets its number in the protocol's first or second round. The raise that follows a `SET` may fail.
+//! - An owner's second attempt, through another proxy, takes over the records of the first. A client may disconnect
+//!   before its grant is delivered.
 //!
 //! # What is left out
 //!
-//! The bytes, connections, markers and clocks by which a proxy finds out what the model knows (`primary`): that a link
-//! must be succeeded, that a primary is another run, that half a batch was run. Lines and their notices, sessions and
-//! putting back, locks of several keys, RINSPECT. A raise with a look for an owner, and numbers on primaries that
-//! forget their counters (there the clocks must be right). The simulation (`tests/suite/simulation`) runs the
-//! coordinator itself against most of it, and the real servers all of it, but neither runs every history.
+//! - The bytes, connections, markers and clocks (`primary`) by which a proxy detects what the model knows directly:
+//!   that a connection must be replaced, that a primary has restarted, or that only half of a batch ran.
+//! - Wait queues and their notices, sessions and the restoring of their records, multi-key locks, and RINSPECT.
+//! - A raise that also reads an owner's record, and fencing on primaries that lose their counters (which requires
+//!   correct clocks).
+//!
+//! The simulation (`tests/suite/simulation`) tests the coordinator against most of these, and the tests on real servers
+//! cover all of them, but neither is exhaustive.
 //!
 //! # How far it is searched
 //!
-//! Primaries are alike, and so are attempts: worlds that differ in nothing else are one. What decides nothing is no
-//! step (see `hearing`).
+//! Symmetry reduction merges states that differ only by a permutation of the primaries or attempts. Replies that decide
+//! nothing are not separate steps (see `hearing`).
 //!
 //! | `tests/search/exhaustive.rs` | thousands of states | of steps |
 //! |---|---|---|
@@ -54,14 +56,15 @@
 //! | `numbers_of_four_primaries` | 539 | 3,091 |
 //! | `numbers_and_expiry` | 198 | 1,168 |
 //!
-//! Together 4.2 million states and 29 million steps. With the canaries, which break one rule each and end with the
-//! shortest history that breaks a promise, it takes 40 seconds of one core:
+//! In total there are 4.2 million states and 29 million steps. Together with the canaries, which each break one rule
+//! and find a shortest counterexample, the search takes 40 seconds on one core:
 //!
 //! ```text
 //! cargo test -p model -- --nocapture
 //! ```
 //!
-//! Further, by hand: 2.0 million states, 4.1 million, and one more canary, found after one or two.
+//! Larger searches can be run manually. The first below has 2.0 million states and the second 4.1 million. The third is
+//! another canary, whose violation is found after one or two million.
 //!
 //! ```text
 //! cargo run -p model -- --time --losses 2
@@ -94,16 +97,16 @@ pub use self::world::{ATTEMPTS, Bounds, LARGEST_CLOCK, PRIMARIES, Rules, TTL, Wo
 
 use self::hearing::Decided;
 
-/// A world, and all that the core decides in it.
+/// The Stateright model of the protocol: a world, and a cache of the core's decisions in it.
 pub struct Protocol {
     world: World,
     decided: Decided,
-    /// A broken promise has been found.
+    /// Set once a property violation has been found.
     is_broken: AtomicBool,
 }
 
 impl Protocol {
-    /// The protocol in this world.
+    /// Creates the model for `world`; panics if its bounds are not supported.
     pub fn new(world: World) -> Self {
         let Bounds { primaries, attempts, owner, losses, clocks, .. } = world.bounds;
         assert!((1..=PRIMARIES).contains(&primaries), "1 to {PRIMARIES} primaries, not {primaries}");
@@ -138,20 +141,20 @@ impl Model for Protocol {
     }
 }
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Debug)]
 pub struct Searched {
-    /// How many different states there are.
+    /// Number of distinct states.
     pub states: usize,
-    /// How many steps lead from one to another.
+    /// Number of transitions.
     pub steps: usize,
-    /// The longest of the shortest histories.
+    /// Maximum depth of the breadth-first search.
     pub depth: usize,
-    /// How long it took.
+    /// Duration of the search.
     pub took: Duration,
-    /// A history for each promise that is broken.
+    /// The name of each violated property, with a counterexample.
     pub broken: Vec<(&'static str, String)>,
-    /// What should happen somewhere, and does not.
+    /// The reachability properties that no state satisfied.
     pub missing: Vec<&'static str>,
 }
 
@@ -162,7 +165,7 @@ impl fmt::Display for Searched {
         for (promise, history) in &self.broken {
             write!(f, "\n\nbroken: {promise}\n{history}")?;
         }
-        // A search that was cut short may have seen less.
+        // A search that stopped at a violation may not have reached these states yet.
         for happening in self.missing.iter().filter(|_| self.broken.is_empty()) {
             write!(f, "\n\nnever: {happening}")?;
         }
@@ -170,7 +173,7 @@ impl fmt::Display for Searched {
     }
 }
 
-/// Searches a world, with so many threads: all of it, or up to the first broken promise.
+/// Searches a world on `threads` threads, exhaustively or up to the first violation.
 pub fn search(world: World, threads: usize) -> Searched {
     let primaries = world.bounds.primaries;
     let began = Instant::now();

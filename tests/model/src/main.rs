@@ -1,4 +1,4 @@
-//! A search by hand, with other bounds than the tests have: `cargo run -p model -- --help`.
+//! Runs the model checker with custom bounds: `cargo run -p model -- --help`.
 
 use clap::Parser;
 use model::{Bounds, Rules, World, search};

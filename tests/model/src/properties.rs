@@ -1,4 +1,4 @@
-//! What must always hold, and what must happen somewhere, or nothing was searched.
+//! The safety properties, and the reachability properties that show that a search was not vacuous.
 
 use std::sync::atomic::Ordering;
 
@@ -8,38 +8,38 @@ use crate::Protocol;
 use crate::state::{Attempt, Link, Primary, Slot, Stage, State};
 use crate::world::{Bounds, LARGEST_CLOCK};
 
-/// No two clients are certain to hold the lock.
+/// Safety: at most one client is certain to hold the lock.
 pub const ONE_HOLDER: &str = "at most one certain holder";
-/// A later grant has the larger number.
+/// Safety: a later grant has a larger fencing number.
 pub const LARGER_NUMBERS: &str = "a later grant has the larger number";
-/// After a release that was answered with 1, no quorum has the record, and no extension is confirmed.
+/// Safety: after a release has returned 1, no quorum has the record and no new extension succeeds.
 pub const RELEASED_FOR_GOOD: &str = "what RUNLOCK answered 1 for is held by nobody of that token";
-/// A record of a lost attempt is there only as long as its withdrawal, or the `SET` before it, is under way.
+/// Safety: a failed attempt's record exists only while its withdrawal, or the `SET` before it, is in flight.
 pub const NOTHING_LEFT: &str = "what was lost is withdrawn wherever it may be";
 
-/// Somebody holds the lock.
+/// Reachability: a client holds the lock.
 pub const GRANTED: &str = "a lock is granted";
-/// An extension is confirmed.
+/// Reachability: an extension succeeds.
 pub const EXTENDED: &str = "an extension is confirmed";
-/// A release is answered with 1.
+/// Reachability: a release returns 1.
 pub const RELEASED: &str = "a release is answered with 1";
-/// A lock is granted with a number of the second round.
+/// Reachability: a lock is granted with a fencing number chosen in the second round.
 pub const DRAWN_ANEW: &str = "a lock is granted with a new number";
-/// An owner's second attempt takes over what the first one holds.
+/// Reachability: an owner's second attempt takes over the lock from its first.
 pub const TAKEN_OVER: &str = "an owner takes its lock over";
-/// The same, and one of the primaries has lost its memory.
+/// Reachability: a take-over succeeds in a history in which a primary has lost its data.
 pub const TAKEN_OVER_BEHIND_A_LOSS: &str = "an owner takes its lock over behind a loss of memory";
-/// An attempt holds the lock after another one did.
+/// Reachability: an attempt holds the lock after another one did.
 pub const PASSED_ON: &str = "a lock passes on";
-/// A lock passes on, and a primary that had forgotten it is one of those that say so.
+/// Reachability: the lock passes to another attempt with the vote of a primary that had lost its data.
 pub const PASSED_ON_BEHIND_A_LOSS: &str = "a lock passes on behind a loss of memory";
-/// A withdrawal is behind a `SET` that has not been run.
+/// Reachability: a withdrawal is queued after a `SET` that has not run yet.
 pub const LATE_SET: &str = "a SET is late";
 
 type Happens = fn(&Protocol, &State) -> bool;
 
 impl Protocol {
-    /// What must always hold.
+    /// Returns the safety properties.
     pub(crate) fn promises() -> [Property<Self>; 4] {
         [
             Property::always(ONE_HOLDER, |model: &Self, state| model.keeps(model.has_one_owner(state))),
@@ -49,7 +49,7 @@ impl Protocol {
         ]
     }
 
-    /// What must happen somewhere in a world of these bounds.
+    /// Returns the reachability properties that apply to this world's bounds.
     pub(crate) fn happenings(&self) -> Vec<Property<Self>> {
         let Bounds { attempts, time, releases, extension, owner, losses, clocks, .. } = self.world.bounds;
         let mut happenings: Vec<(&'static str, Happens)> = vec![
@@ -82,7 +82,8 @@ impl Protocol {
         happenings.into_iter().map(|(name, happens)| Property::sometimes(name, happens)).collect()
     }
 
-    /// Notes a broken promise, the first one: breadth first, it has the shortest history. Later ones hide behind it.
+    /// Passes `promise` through, but reports only the first violation. In a breadth-first search it has the shortest
+    /// history.
     fn keeps(&self, promise: bool) -> bool {
         promise || self.is_broken.swap(true, Ordering::Relaxed)
     }
@@ -98,7 +99,7 @@ impl Protocol {
         !state.broken.release && attempts.all(|(number, its)| !its.is_released() || is_gone(number))
     }
 
-    /// Unless a take-over went: such an attempt is withdrawn from nowhere.
+    /// Checks `NOTHING_LEFT`. An attempt that sent a take-over is exempt, because it is never withdrawn.
     fn leaves_nothing(&self, state: &State) -> bool {
         self.primaries(state).iter().all(|primary| {
             let Some(record) = primary.record else { return true };
@@ -114,7 +115,7 @@ impl Protocol {
         self.holders(state).any(|holder| state.attempts[holder].stage == Stage::Granted { took_over: true })
     }
 
-    /// Without the vote of a primary that had forgotten, and was in quarantine, there would be no quorum.
+    /// Returns whether a later holder's quorum depends on a primary that lost its data and has left quarantine.
     fn has_passed_on_behind_a_loss(&self, state: &State) -> bool {
         self.holder_after_another(state).is_some_and(|holder| {
             let forgot = |primary: &Primary| primary.forgot && primary.quarantine == 0 && primary.bears(holder);
@@ -131,7 +132,7 @@ impl Protocol {
         self.primaries(state).iter().flat_map(|primary| &primary.links)
     }
 
-    /// Those who are certain to hold the lock.
+    /// Returns the attempts that are certain to hold the lock.
     fn holders(&self, state: &State) -> impl Iterator<Item = usize> {
         (0..self.world.bounds.attempts).filter(|attempt| state.attempts[*attempt].certain > 0)
     }

@@ -1,10 +1,12 @@
-//! A model of the refill: three primaries, one lock, two attempts at it, and proxies that refill a primary which has forgotten.
+//! A model of the refill: three primaries, one lock, two attempts, and proxies that refill a primary after it has lost
+//! its data.
 //!
-//! What is copied and what is swept is decided by the product's own code (`redlock_proxy::primary::refill`). Each request of a
-//! refill is a step, so a refiller may stop anywhere for any time. A round counts votes for one tick, and a refill waits for two.
-//! No quarantine ends by time here: that is in the model of [`crate`].
+//! The production code (`redlock_proxy::primary::refill`) decides what is copied and swept. Each request of a refill is
+//! a separate step, so a refiller may pause anywhere for any time. A round counts votes for one tick, and a refill
+//! waits two ticks before it starts. Quarantines never end by timeout here; the model in [`crate`] covers that.
 //!
-//! The promise is checked without a third client: beside a holder no quorum of voting primaries may be free.
+//! Safety is checked without a third client: while a client holds the lock, it must not be free on a quorum of voting
+//! primaries.
 
 use std::time::Duration;
 
@@ -12,86 +14,86 @@ use redlock_proxy::lock::Drift;
 use redlock_proxy::primary::refill::{Edit, Stored, agreed, leftovers};
 use stateright::{Model, Property};
 
-/// The promise.
+/// Safety: no other client holds or can acquire a lock that is held.
 pub const KEPT: &str = "nobody else has or can get a lock that is held";
-/// What must happen in some history, or the search shows nothing.
+/// Reachability: a refilled primary votes with a copy of a held lock.
 pub const COPIED: &str = "a primary votes with the copy of a held lock";
 
-/// In ticks: how long a round counts votes, how long a refill waits, and how long a holder is certain.
+/// Durations in ticks: how long a round counts votes, how long a refill waits, and how long a grant is valid.
 const ROUND: u8 = 1;
 const WAIT: u8 = 2;
 const VALIDITY: u8 = 4;
 const TICK_MS: u64 = 100;
 
-/// The protocol, or the one rule of it that is made simpler.
+/// The refill rules: the real protocol, or a variant with one rule simplified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillRules {
-    /// As it is.
+    /// The real protocol.
     Protocol,
     /// The sources are read as soon as the loss is marked.
     ReadAtOnce,
-    /// They are read while a round may still live.
+    /// The sources are read while a round may still be counting votes.
     ShortWait,
-    /// A vote counts however late it comes.
+    /// A vote counts no matter how late it arrives.
     LateVotes,
-    /// A request that ran in quarantine counts when its batch ends behind it.
+    /// A request that ran during the quarantine counts if its batch ends after the quarantine.
     TornBatches,
-    /// An attempt that took over is withdrawn where no take-over went.
+    /// An attempt that sent take-overs is withdrawn from the primaries that got none.
     TakeOverWithdrawn,
-    /// N - quorum sources are enough.
+    /// Reading N - quorum sources is enough.
     FewSources,
     /// A source may be in quarantine.
     QuarantinedSource,
-    /// Of several values the first is taken.
+    /// If the sources disagree, the first value is used.
     OneOfSeveral,
-    /// A copy does not replace what is there.
+    /// A copy does not replace an existing record.
     SetIfAbsent,
-    /// A copy is written beside any marker.
+    /// A copy is written without checking the marker.
     PutUnguarded,
-    /// Any marker is made sound.
+    /// The marker is set to sound without checking that it is unchanged.
     MarkUnguarded,
-    /// The sweep asks one source.
+    /// The sweep consults only one source.
     SweepByOne,
-    /// The sweep deletes what the same owner has taken over.
+    /// The sweep deletes a record that the same owner has taken over.
     SweepTakenOver,
-    /// A copy lives as long as on the first source.
+    /// A copy gets the TTL of the first source.
     FirstTime,
-    /// A copy gets no drift.
+    /// A copy's TTL has no allowance for clock drift.
     NoDrift,
 }
 
-/// Who makes the attempts.
+/// The clients that make the attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Clients {
-    /// Two that want the lock alone.
+    /// Two clients that want an exclusive lock.
     Rivals,
-    /// One owner, which asks again while it holds the lock.
+    /// One owner that requests the lock again while holding it.
     Owner,
-    /// Two that share it.
+    /// Two clients that share the lock.
     Readers,
-    /// One that would share it, and one that would not.
+    /// One shared and one exclusive request.
     ReaderAndWriter,
-    /// One that extends its lock. Only here do records end, on clocks that may run fast.
+    /// One client that extends its lock. Only in this case do records expire, on clocks that may run fast.
     Extender,
 }
 
-/// The bounds of a search.
+/// The parameters of the model.
 #[derive(Debug, Clone, Copy)]
 pub struct Refill {
-    /// What is kept.
+    /// The rules to apply.
     pub rules: RefillRules,
-    /// Who asks.
+    /// The clients.
     pub clients: Clients,
-    /// How often a primary may forget.
+    /// Maximum number of data losses.
     pub losses: u8,
-    /// How many proxies refill: one or two.
+    /// Number of refilling proxies: one or two.
     pub refillers: usize,
 }
 
-/// For each attempt, the ticks that its record has left; 0 where there is none.
+/// The remaining ticks of each attempt's record, or 0 if it has none.
 type Records = [u8; 2];
 
-/// Everything at one moment.
+/// The model's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct RefillState {
     servers: [Server; 3],
@@ -103,9 +105,9 @@ pub struct RefillState {
 struct Server {
     records: Records,
     epoch: u8,
-    /// Ticks since its loss, while it does not vote.
+    /// Ticks since the data loss, or `None` if the primary votes.
     forgot: Option<u8>,
-    /// Its clock has used up the record's drift.
+    /// Whether the clock has already used up the current record's drift allowance.
     hurried: bool,
 }
 
@@ -114,9 +116,9 @@ struct Attempt {
     phase: Phase,
     asked: [Asked; 3],
     took_over: [bool; 3],
-    /// Ticks since its round began.
+    /// Ticks since the round started.
     age: u8,
-    /// Ticks for which its client is certain.
+    /// Remaining ticks for which the client is certain to hold the lock.
     certain: u8,
 }
 
@@ -128,7 +130,7 @@ enum Phase {
     Granted,
     Extending,
     Extended,
-    /// Given up, released or replaced: its records may be deleted.
+    /// Abandoned, released or taken over, so its records may be deleted.
     Ended,
 }
 
@@ -144,7 +146,7 @@ enum Asked {
 struct Filling {
     server: usize,
     epoch: u8,
-    /// The place in [`STEPS`].
+    /// Index into [`STEPS`].
     next: usize,
     found: [Records; 2],
     own: Records,
@@ -153,15 +155,15 @@ struct Filling {
 /// One request of a refill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillStep {
-    /// The first or the second source is read.
+    /// Read the first or second source.
     Read(usize),
-    /// What they agree on is written.
+    /// Write the records that the sources agree on.
     Put,
-    /// The primary itself is read.
+    /// Read the primary being refilled.
     ReadOwn,
-    /// What no source has is deleted.
+    /// Delete the records that no source has.
     Sweep,
-    /// It is marked as sound.
+    /// Mark the primary as sound.
     Mark,
 }
 
@@ -170,28 +172,28 @@ const STEPS: [RefillStep; 8] = {
     [Read(0), Read(1), Put, ReadOwn, Read(0), Read(1), Sweep, Mark]
 };
 
-/// What happens next. An attempt or a refiller stands first, then the primary.
+/// A state transition. With two indices, the first is the attempt or refiller and the second is the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillAction {
-    /// A SET, a take-over or an extension is run.
+    /// A primary runs a SET, take-over or extension.
     Ask(usize, usize),
-    /// The end of a batch is run, long behind its request.
+    /// A primary runs the marker read that ends a batch, long after the batch's request.
     Tail(usize, usize),
-    /// The client asks for an extension.
+    /// The client requests an extension.
     Extend(usize),
-    /// The client gives up, or releases.
+    /// The client abandons its attempt or releases the lock.
     End(usize),
-    /// A withdrawal or a release is run.
+    /// A primary runs a withdrawal or release.
     Delete(usize, usize),
-    /// A primary loses its memory.
+    /// A primary loses its data.
     Forget(usize),
     /// A primary's clock gains a tick.
     Hurry(usize),
-    /// Time passes.
+    /// A tick passes.
     Tick,
-    /// A refiller begins.
+    /// A refiller starts.
     Begin(usize, usize),
-    /// It goes on.
+    /// A refiller runs its next request.
     Step(usize, RefillStep),
 }
 
@@ -274,7 +276,7 @@ impl Refill {
         }
     }
 
-    /// The refiller's state behind this request; `None` when it has ended, or must begin again.
+    /// Runs the refiller's next request. Returns its new state, or `None` if it has finished or must restart.
     fn step(&self, servers: &mut [Server; 3], mut filling: Filling) -> Option<Filling> {
         let (rules, server) = (self.rules, &mut servers[filling.server]);
         let is_same = server.forgot.is_some() && server.epoch == filling.epoch;
@@ -337,7 +339,7 @@ impl Attempt {
         matches!(self.phase, Phase::Taking | Phase::Extending)
     }
 
-    /// Votes that decide nothing any more make no other state.
+    /// Clears votes that can no longer decide anything, so that they do not create distinct states.
     fn forget_votes(&mut self) {
         self.asked = self.asked.map(|asked| if asked == Asked::Not { asked } else { Asked::Uncounted });
     }
@@ -377,7 +379,7 @@ impl Model for Refill {
             }
         }
         for (place, server) in state.servers.iter().enumerate() {
-            // The primaries are alike until one has forgotten.
+            // Symmetry reduction: the primaries are interchangeable until one has lost its data.
             may(losses < self.losses && (place == 0 || losses > 0), Forget(place));
             may(extends && !server.hurried && server.records[0] > 0, Hurry(place));
             may(state.refillers[0].is_none() && server.forgot >= Some(wait), Begin(0, place));
@@ -415,7 +417,7 @@ impl Model for Refill {
             }
             RefillAction::Step(refiller, _) => refillers[refiller] = self.step(servers, refillers[refiller]?),
         }
-        // Refillers are alike: one that is idle stands first.
+        // Symmetry reduction: sort the refillers, which puts an idle one first.
         state.refillers[..self.refillers].sort_unstable();
         (state != *before).then_some(state)
     }
@@ -430,7 +432,7 @@ impl Model for Refill {
             Property::sometimes(COPIED, |_, state: &RefillState| {
                 let ([refilled, _, third], [attempt, _]) = (state.servers, state.attempts);
                 let is_back = refilled.epoch > 0 && refilled.forgot.is_none() && refilled.records[0] > 0;
-                // Its own request never ran there, so the record is a copy.
+                // The attempt's own request never ran there, so the record is a copy.
                 attempt.certain > 0 && is_back && attempt.asked[0] == Asked::Not && third.records[0] > 0
             }),
         ]

@@ -1,4 +1,4 @@
-//! The rounds of the lock core, given what was heard and asked what follows, as the coordinator does it with each vote.
+//! Drives the lock core's state machines as the coordinator does: passes in each vote, then polls for a verdict.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use crate::hearing::{Heard, Round};
 use crate::state::{Answer, Link, Raised, Slot};
 use crate::world::{ATTEMPTS, Rules, TTL, World, ttl_of};
 
-/// What a round decides.
+/// The decision of a round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// With a number, where one is wanted, and whether the owner's records were taken over.
+    /// Granted, with the fencing number if one was requested, and whether the owner's records were taken over.
     Granted(Option<u16>, bool),
-    /// And withdrawn from these.
+    /// The attempt failed and is withdrawn from these primaries.
     Lost(AcquireVerdict, NodeSet),
-    /// The records of these attempts are to be taken over.
+    /// On each listed primary, take over the record of the given attempt.
     TakeOver(Arc<Acquiring>, Vec<(NodeId, u8)>),
-    /// Won, and a number is raised, drawn again, on these.
+    /// A quorum granted the lock, but a new fencing number must be raised on these primaries.
     Raise(Arc<Acquiring>, u16, NodeSet),
     Extend(ExtendVerdict),
     Release(ReleaseVerdict),
 }
 
-/// The cores of an attempt.
+/// The core state machines of one acquisition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Acquiring {
     acquire: AcquireTally,
@@ -34,7 +34,8 @@ pub(crate) struct Acquiring {
 }
 
 impl Acquiring {
-    /// An attempt that has just asked all primaries, and raised its clock there, where numbers are wanted.
+    /// Returns the state of an attempt that has just sent its requests. With fencing, they raise the counters to its
+    /// clock value.
     pub(crate) fn new(world: &World, attempt: usize) -> Self {
         let fence = world.bounds.clocks.map(|clocks| Fence::new(world.acceptances(), number(clocks[attempt])));
         Self { acquire: AcquireTally::new(world.quorum(), world.owner(attempt)), fence }
@@ -42,7 +43,7 @@ impl Acquiring {
 }
 
 impl Round for Acquiring {
-    /// A `SET` and the raise behind it are heard together, a later raise by itself.
+    /// The replies to a `SET` and to the raise that follows it arrive together. A later raise has its own reply.
     fn choices(&self, link: &Link) -> Vec<Heard> {
         match (link.set, link.raise) {
             (Slot::Ran((answer, _)), _) => heard_of(answer),
@@ -119,7 +120,7 @@ impl Round for Acquiring {
         }
     }
 
-    /// The grant cannot be delivered, and is withdrawn.
+    /// A grant that cannot be delivered is withdrawn.
     fn when_left(&self, world: &World, verdict: &Verdict) -> Option<Verdict> {
         let is_granted = matches!(verdict, Verdict::Granted(..));
         let left = (world.bounds.owner && is_granted).then_some(AcquireVerdict::Abandoned)?;
@@ -174,7 +175,7 @@ fn choices(slot: Slot<Answer>) -> Vec<Heard> {
     }
 }
 
-/// What may be heard of an answer: it may get lost.
+/// Returns the possible outcomes of a reply: it either arrives or is lost.
 fn heard_of(answer: Answer) -> Vec<Heard> {
     match answer {
         Answer::Unsound => vec![Heard::Silence],
@@ -184,7 +185,7 @@ fn heard_of(answer: Answer) -> Vec<Heard> {
     }
 }
 
-/// Where the token of a lost attempt is withdrawn.
+/// Returns the primaries from which a failed attempt is withdrawn.
 fn withdrawn(world: &World, core: &AcquireTally, heard: &[Heard]) -> NodeSet {
     let targets = core.withdraw_from();
     if world.rules == Rules::TakenOverWithdrawn {
@@ -196,7 +197,7 @@ fn withdrawn(world: &World, core: &AcquireTally, heard: &[Heard]) -> NodeSet {
     targets
 }
 
-/// The attempt whose token it is.
+/// Returns the attempt that a token belongs to.
 fn attempt_of(world: &World, token: &[u8]) -> u8 {
     let attempt = (0..ATTEMPTS).find(|attempt| world.token(*attempt).as_bytes() == token);
     attempt.and_then(|attempt| u8::try_from(attempt).ok()).expect("one of the attempts set it")

@@ -1,93 +1,93 @@
-//! A model of locks that several clients hold: readers beside each other, writers alone, permits.
+//! A model of locks with several holders: reader-writer locks and permits.
 //!
-//! Three primaries, three clients, each of which asks once. What a request does on a primary is modelled as the proxy's
-//! scripts do it; a lock is granted by two votes. Requests are run at any time, also when their client has given up long ago;
-//! what is sent to one primary for one client keeps its order. A primary may lose its memory, and does not vote then until
-//! every lock that it may have forgotten has ended.
+//! There are three primaries and three clients, each of which makes one attempt. Requests behave as the proxy's scripts
+//! do, and two votes grant a lock. A request may run at any time, even long after its client has given up, but one
+//! client's requests to one primary run in order. A primary may lose its data, and is then quarantined until every lock
+//! that it may have lost has expired.
 //!
-//! A shared lock's record is a set: each reader and when its lock ends, and an end of its own that frees the key. That must
-//! be the latest of its readers' ends at any time: with an earlier one a writer gets in beside a reader, with a later one
-//! nobody gets in although nobody is there.
+//! A shared lock's record is a set of readers with their expiry times, and the key has an expiry of its own. The key's
+//! expiry must always equal the latest reader's. If it is earlier, a writer can get the lock while a reader holds it.
+//! If it is later, writers are refused although the lock has no holder.
 //!
-//! Time passes in ticks. Clocks run alike here: what drift does is the other model's matter.
+//! Time passes in ticks. Clocks do not drift here; the main model covers drift.
 //!
-//! There are too many histories for all of them: `tests/sharing/` goes through those of up to eleven steps. Without one of the rules a
-//! promise breaks within ten.
+//! The state space is too large to search exhaustively, so `tests/sharing/` checks histories of up to eleven steps.
+//! Each broken rule causes a violation within ten.
 
 use std::array;
 
 use stateright::{Model, Property};
 
-/// Who asks.
+/// Number of clients.
 const CLIENTS: usize = 3;
-/// Of which two are a quorum.
+/// Number of primaries. Two are a quorum.
 const PRIMARIES: usize = 3;
-/// Most permits.
+/// Number of permits.
 const PERMITS: usize = 2;
 
-/// A writer is alone.
+/// Safety: a writer excludes all other holders.
 pub const ALONE: &str = "no writer beside another holder";
-/// Permits are kept to.
+/// Safety: there are never more holders than permits.
 pub const ENOUGH: &str = "no more holders than permits";
-/// A key is free when its readers are gone.
+/// Safety: a key is free once it has no readers.
 pub const LIVING: &str = "who is refused meets somebody whose time is not over";
-/// Readers share.
+/// Reachability: two clients hold the lock at the same time.
 pub const TOGETHER: &str = "two clients hold it at once";
-/// Everybody gets in.
+/// Reachability: the last client gets the lock.
 pub const LAST: &str = "the last client gets in";
 
-/// The rules by which locks are shared: the protocol's, or all of them but one.
+/// The rules for sharing: the real protocol, or a variant with one rule broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SharingRules {
-    /// Those of the protocol.
+    /// The real protocol.
     Protocol,
-    /// Each primary lets in as many as there are permits, instead of one for each permit.
+    /// Each primary counts holders up to the number of permits, instead of having one key per permit.
     CountedPerPrimary,
-    /// The key's end stays when a reader is removed.
+    /// The key's expiry is not updated when a reader is removed.
     EndStays,
-    /// The key's end is that of the reader who came last.
+    /// The key's expiry is that of the most recently added reader.
     EndOfTheLast,
-    /// When a reader's lock ends is reckoned by its proxy's clock, which is a tick behind.
+    /// A reader's expiry is computed from its proxy's clock, which is one tick slow.
     ClockOfTheProxy,
-    /// A reader's vote counts although its primary may have forgotten a writer.
+    /// A vote for a reader counts although the primary may have lost a writer's record.
     QuarantineIgnored,
 }
 
-/// What a client wants, for how many ticks.
+/// The kind of lock that a client requests, with its TTL in ticks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Want {
-    /// The lock, with others.
+    /// A shared lock.
     Read(u8),
-    /// The lock, alone.
+    /// An exclusive lock.
     Write(u8),
     /// One of the permits.
     Permit(u8),
 }
 
-/// What is searched.
+/// The parameters of the model.
 pub struct Sharing {
-    /// What each client wants.
+    /// Each client's request.
     pub wants: [Want; CLIENTS],
-    /// By which rules.
+    /// The rules to apply.
     pub rules: SharingRules,
-    /// Whether a lock may be extended once, by its whole time.
+    /// Whether a lock may be extended once, to its full TTL.
     pub extensions: bool,
-    /// How often some primary loses its memory.
+    /// Maximum number of data losses.
     pub losses: u8,
 }
 
-/// What lies under a key. Who has no ticks left is not there.
+/// The value of a key. A reader with no ticks left is absent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Record {
     #[default]
     Free,
-    /// One client's, for so long.
+    /// An exclusive record: the client and the remaining ticks.
     Of(u8, u8),
-    /// How long each reader's lock goes on, and the key.
+    /// The remaining ticks of each reader, and of the key.
     Shared([u8; CLIENTS], u8),
 }
 
-/// What is on its way from a client to a primary.
+/// The requests in flight from one client to one primary.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Sent {
     take: bool,
@@ -95,57 +95,57 @@ struct Sent {
     release: bool,
 }
 
-/// A primary, and what is on its way to it.
+/// A primary and the requests in flight to it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Primary {
-    /// Of each permit; any other lock is the first.
+    /// One record per permit. Other kinds of lock use the first.
     records: [Record; PERMITS],
-    /// For how long it does not vote.
+    /// Remaining ticks of quarantine.
     quarantine: u8,
     sent: [Sent; CLIENTS],
-    /// Whether it has voted for what each client asked last.
+    /// Whether the primary voted for each client's latest request.
     votes: [bool; CLIENTS],
 }
 
-/// How far a client has come.
+/// A client's progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Client {
-    /// The key that it asks for.
+    /// Index of the requested key.
     key: u8,
-    /// Ticks since it asked, while there is no verdict.
+    /// Ticks since the request was sent, or `None` if no verdict is pending.
     asking: Option<u8>,
-    /// For how long it is certain to hold its lock.
+    /// Remaining ticks for which the client is certain to hold its lock.
     certain: u8,
     begun: bool,
     granted: bool,
     extended: bool,
 }
 
-/// The set at one moment. Primaries are alike, so they stand in an order of their own.
+/// The model's state. Primaries are interchangeable, so they are kept sorted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Moment {
     primaries: [Primary; PRIMARIES],
     clients: [Client; CLIENTS],
     losses: u8,
-    /// Somebody was refused by nobody.
+    /// Whether a request was refused by a key that had no holder.
     haunted: bool,
 }
 
-/// Something that happens. Clients and primaries by their places.
+/// A state transition. Clients and primaries are identified by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are what the sentence is about")]
 pub enum Event {
-    /// A client asks for its lock, or for this permit.
+    /// A client requests its lock, or the permit `key`.
     Ask { client: usize, key: u8 },
-    /// A client that holds its lock asks for more time.
+    /// A client that holds its lock requests an extension.
     Extend { client: usize },
-    /// A client gives its lock back, or up.
+    /// A client releases its lock or abandons its attempt.
     Leave { client: usize },
     /// A primary runs the next request of a client.
     Run { client: usize, primary: usize },
-    /// A primary loses its memory.
+    /// A primary loses its data.
     Forget { primary: usize },
-    /// Time passes.
+    /// A tick passes.
     Tick,
 }
 
@@ -157,12 +157,12 @@ impl Want {
 }
 
 impl Sharing {
-    /// The protocol, without extensions and losses.
+    /// Creates a model without extensions or data losses.
     pub fn new(wants: [Want; CLIENTS], rules: SharingRules) -> Self {
         Self { wants, rules, extensions: false, losses: 0 }
     }
 
-    /// Whether this client is let in beside others.
+    /// Returns whether this client uses a shared record.
     fn shares(&self, client: usize) -> bool {
         match self.wants[client] {
             Want::Read(_) => true,
@@ -171,7 +171,8 @@ impl Sharing {
         }
     }
 
-    /// Runs a request to take the lock. `None`: refused by nobody.
+    /// Runs an acquire request and returns whether it succeeded, or `None` if it was refused by a key that has no
+    /// holder.
     fn take(&self, record: &mut Record, client: usize) -> Option<bool> {
         let (ticks, is_counted) = (self.wants[client].ticks(), matches!(self.wants[client], Want::Permit(_)));
         match record {
@@ -196,7 +197,7 @@ impl Sharing {
         Some(true)
     }
 
-    /// Runs a request to extend it.
+    /// Runs an extension request.
     fn extend(&self, record: &mut Record, client: usize) -> bool {
         let ticks = self.wants[client].ticks();
         match record {
@@ -210,7 +211,7 @@ impl Sharing {
         true
     }
 
-    /// Runs a request to give it back.
+    /// Runs a release request.
     fn release(&self, record: &mut Record, client: usize) {
         match record {
             Record::Of(holder, _) if usize::from(*holder) == client => *record = Record::Free,
@@ -258,7 +259,7 @@ impl Sharing {
         }
         for (client, want) in next.clients.iter_mut().zip(self.wants) {
             client.certain = client.certain.saturating_sub(1);
-            // Too late: nothing would be left of it.
+            // The request times out once no validity would be left.
             client.asking = client.asking.map(|elapsed| elapsed + 1).filter(|elapsed| *elapsed < want.ticks());
         }
     }

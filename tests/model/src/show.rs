@@ -1,4 +1,4 @@
-//! Histories in words.
+//! Formats counterexamples for humans.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use crate::hearing::Heard;
 use crate::rounds::Verdict;
 use crate::state::State;
 
-/// A history, a line for each thing that happened, and how the world stood behind it.
+/// Formats a history with one line per action, followed by the resulting state.
 pub(crate) fn history(path: Path<State, Action>, primaries: usize) -> String {
     let steps = path.into_vec();
     let mut text = String::new();
@@ -94,8 +94,8 @@ fn verdict(verdict: &Verdict) -> String {
     }
 }
 
-/// The records, and the ticks for which they certainly live; the counters; who does not vote; who is certain for how
-/// long.
+/// Formats a state: each primary's record with its minimum lifetime, its counter and its quarantine, then each holder
+/// with its remaining validity.
 fn standing(state: &State, primaries: usize) -> String {
     let mut text = String::new();
     for (place, one) in state.primaries[..primaries].iter().enumerate() {

@@ -1,4 +1,4 @@
-//! One moment of a world.
+//! The state of the main model.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use crate::rounds::Acquiring;
 use crate::world::{ATTEMPTS, PRIMARIES};
 
-/// A request on its way to one primary, and its answer on the way back.
+/// The status of one request to one primary, and of its reply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Slot<A> {
-    /// There is nothing.
+    /// No request is pending.
     #[default]
     Idle,
-    /// Sent, and waited for.
+    /// Sent, and the proxy is waiting for the reply.
     Sent,
-    /// Sent, and waited for no longer: it may be run yet.
+    /// Sent, but the proxy has stopped waiting. The request may still run.
     GivenUp,
-    /// Run, and not heard of.
+    /// The request has run, and its reply has not been received yet.
     Ran(A),
 }
 
@@ -25,74 +25,74 @@ impl<A> Slot<A> {
         matches!(self, Self::Sent | Self::GivenUp)
     }
 
-    /// It is run: those that still wait will hear of it.
+    /// Marks the request as run, keeping the reply only if the proxy is still waiting for it.
     pub(crate) fn run(&mut self, answer: A) {
         *self = if matches!(self, Self::Sent) { Self::Ran(answer) } else { Self::Idle };
     }
 
-    /// It is waited for no longer.
+    /// Stops waiting for the reply.
     pub(crate) fn give_up(&mut self) {
         *self = if self.is_to_run() { Self::GivenUp } else { Self::Idle };
     }
 }
 
-/// What a primary answered.
+/// A primary's reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Answer {
-    /// It is quarantined: whatever was done counts for nothing.
+    /// The primary is quarantined, so the result does not count.
     Unsound,
-    /// Done: set, extended, deleted.
+    /// The primary set, extended or deleted the record.
     Yes,
-    /// There is no record of this attempt.
+    /// The primary has no record of this attempt.
     No,
-    /// The record of that attempt is there.
+    /// The primary holds the record of the given attempt.
     Held(u8),
 }
 
-/// What was heard of the raise behind a `SET`.
+/// The result of the raise that follows a `SET`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Raised {
-    /// It failed, or none was asked for.
+    /// The raise failed, or none was sent.
     Unknown,
-    /// The counter as it was.
+    /// The counter's previous value.
     Over(Option<u16>),
 }
 
-/// One attempt's requests to one primary. Only the order of `SET`, take-over, raise and withdrawal is kept; extensions
-/// and releases may go through other proxies.
+/// One attempt's requests to one primary. Only `SET`, take-over, raise and withdrawal keep their order, because
+/// extensions and releases may go through other proxies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Link {
     pub(crate) set: Slot<(Answer, Raised)>,
-    /// Whose record was to be taken over here, and the take-over.
+    /// The attempt whose record `take_over` is meant to replace.
     pub(crate) found: Option<u8>,
     pub(crate) take_over: Slot<Answer>,
-    /// The raise of the latest number that was drawn again.
+    /// The most recently chosen fencing number, which `raise` carries.
     pub(crate) number: u16,
-    /// The counter as it was, and whether the record was the attempt's.
+    /// The reply holds the counter's previous value, and whether the record belonged to this attempt.
     pub(crate) raise: Slot<(Option<u16>, bool)>,
-    /// A withdrawal is pending.
+    /// Whether a withdrawal is pending.
     pub(crate) withdraw: bool,
     pub(crate) extend: Slot<Answer>,
     pub(crate) release: Slot<Answer>,
 }
 
-/// The record of the lock.
+/// The lock's record on a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Record {
-    /// Whose it is.
+    /// The attempt that the record belongs to.
     pub(crate) attempt: u8,
-    /// The ticks for which it certainly lives. From then on it may end at any time.
+    /// Minimum remaining lifetime in ticks. After that, the record may expire at any time.
     pub(crate) left: u8,
 }
 
-/// A primary, and what is under way to it and back.
+/// A primary, with its in-flight requests and replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Primary {
     pub(crate) record: Option<Record>,
     pub(crate) counter: Option<u16>,
-    /// The ticks for which it does not vote.
+    /// Remaining ticks of quarantine.
     pub(crate) quarantine: u8,
-    /// It has forgotten once.
+    /// Whether the primary has ever lost its data.
     pub(crate) forgot: bool,
     pub(crate) links: [Link; ATTEMPTS],
 }
@@ -103,53 +103,53 @@ impl Primary {
     }
 }
 
-/// How far an attempt has come.
+/// An attempt's progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Stage {
     #[default]
     Unbegun,
     Asking,
-    /// Something was heard, and asked behind it: a take-over, or the raise of another number.
+    /// The first replies led to a follow-up request: a take-over, or a raise to another number.
     Further(Arc<Acquiring>),
-    /// By taking over its owner's records, or not.
+    /// The lock was granted, possibly by taking over the owner's records.
     Granted {
         took_over: bool,
     },
     Lost,
 }
 
-/// A grant's extension.
+/// The status of a grant's extension.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Extension {
     #[default]
     Unused,
     UnderWay {
         elapsed: u8,
-        /// It began after a release had been answered with 1.
+        /// Whether the extension started after a release had returned 1.
         is_late: bool,
     },
     Confirmed,
     Failed,
 }
 
-/// A grant's release.
+/// The status of a grant's release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Release {
     #[default]
     Unused,
     UnderWay,
-    /// Answered with 1.
+    /// The release returned 1.
     Released,
     Failed,
 }
 
-/// One attempt, and what becomes of its grant.
+/// One attempt, and the extension and release of its grant.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Attempt {
     pub(crate) stage: Stage,
-    /// Ticks since it began, while it is under way; no more than the ttl.
+    /// Ticks since the attempt started, while it is in progress. Capped at the TTL.
     pub(crate) elapsed: u8,
-    /// The ticks for which its client is certain to hold the lock, this one included.
+    /// Remaining ticks, including the current one, for which the client is certain to hold the lock.
     pub(crate) certain: u8,
     pub(crate) extension: Extension,
     pub(crate) release: Release,
@@ -173,31 +173,31 @@ impl Attempt {
     }
 }
 
-/// A promise about the past that was broken.
+/// Flags for violations that depend on the history and not only on the current state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Broken {
-    /// A grant got a number that is no larger than that of an earlier one.
+    /// A grant's fencing number was not larger than an earlier grant's.
     pub(crate) order: bool,
-    /// An extension that began after a release was answered with 1 was confirmed.
+    /// An extension succeeded that started after a release had returned 1.
     pub(crate) release: bool,
 }
 
-/// One moment of a world.
+/// A state of the main model.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
     pub(crate) primaries: [Primary; PRIMARIES],
     pub(crate) attempts: [Attempt; ATTEMPTS],
-    /// How often primaries may still forget.
+    /// Remaining number of data losses.
     pub(crate) losses: u8,
-    /// How often raises may still fail.
+    /// Remaining number of raises that may fail.
     pub(crate) lost_raises: u8,
-    /// The number of the latest grant.
+    /// The fencing number of the latest grant.
     pub(crate) latest: Option<u16>,
     pub(crate) broken: Broken,
 }
 
-/// Worlds that differ only in which primary is which are one to the search, as long as nobody has heard anything: what
-/// has been heard is distinguished by the primaries' places.
+/// Symmetry reduction: states that differ only by a permutation of the primaries hash alike. It is disabled while an
+/// attempt holds votes in `Stage::Further`, because those refer to primaries by index.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let mut primaries = self.primaries.each_ref();

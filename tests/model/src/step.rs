@@ -1,4 +1,4 @@
-//! How a world changes when something happens.
+//! The transition function of the main model.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::rounds::{Acquiring, Verdict};
 use crate::state::{Answer, Attempt, Extension, Link, Primary, Raised, Record, Release, Slot, Stage, State};
 use crate::world::{Rules, TTL, World, certain_life};
 
-/// The world behind `action`.
+/// Returns the state after `action`.
 pub(crate) fn next(world: &World, state: &State, action: &Action) -> State {
     let mut next = state.clone();
     let primaries = world.bounds.primaries;
@@ -40,14 +40,14 @@ pub(crate) fn next(world: &World, state: &State, action: &Action) -> State {
             primary.quarantine = world.quarantine();
         }
     }
-    // Places beyond the bounds are never used.
+    // Reset the unused primaries beyond the world's bounds.
     next.primaries[primaries..].fill(Primary::default());
     next.forget_what_is_idle(world);
     next
 }
 
 impl State {
-    /// All links of one attempt.
+    /// Returns the attempt's links to all primaries.
     fn links(&mut self, attempt: usize) -> impl Iterator<Item = &mut Link> {
         self.primaries.iter_mut().map(move |primary| &mut primary.links[attempt])
     }
@@ -170,7 +170,7 @@ impl State {
         }
     }
 
-    /// The attempt keeps what it has heard, and waits for what it has not.
+    /// Continues the attempt: keeps the votes received so far, and keeps waiting for the others.
     fn go_on(&mut self, attempt: usize, cores: &Arc<Acquiring>, heard: &[Heard]) {
         self.attempts[attempt].stage = Stage::Further(Arc::clone(cores));
         for (link, heard) in self.links(attempt).zip(heard).filter(|(_, heard)| **heard != Heard::Nothing) {
@@ -201,7 +201,7 @@ impl State {
         }
     }
 
-    /// Requests that are waited for no longer, and would change nothing, are as good as run.
+    /// State reduction: drops abandoned requests that would have no effect, as if they had run.
     fn forget_what_is_idle(&mut self, world: &World) {
         for primary in &mut self.primaries {
             for attempt in 0..world.bounds.attempts {
@@ -229,7 +229,7 @@ impl State {
 }
 
 impl Primary {
-    /// Raises the counter; returns it as it was.
+    /// Raises the counter to at least `number`, and returns its previous value.
     fn raise(&mut self, number: u16) -> Option<u16> {
         let before = self.counter;
         self.counter = before.max(Some(number));
@@ -237,7 +237,7 @@ impl Primary {
     }
 }
 
-/// A round has ended: what is under way is waited for no longer, and what has never left never will.
+/// Ends a round: stops waiting for in-flight requests, and discards those that were never sent.
 fn drop_unsent<'a, A: 'a>(slots: impl Iterator<Item = &'a mut Slot<A>>, heard: &[Heard]) {
     for (slot, heard) in slots.zip(heard) {
         slot.give_up();

@@ -1,31 +1,31 @@
-//! What is searched: how large a world is, and which rules it follows.
+//! The parameters of the main model: its bounds and its rules.
 
 use clap::ValueEnum;
 use redlock_proxy::lock::{Drift, Moment, Owner, Quorum, Token, Ttl, Validity};
 
-/// The most primaries of a world.
+/// Maximum number of primaries.
 pub const PRIMARIES: usize = 4;
-/// The most attempts of a world.
+/// Maximum number of attempts.
 pub const ATTEMPTS: usize = 3;
 
-/// A lock's time to live, in ticks. No lock of a world lives longer: it is `max_ttl` as well.
+/// The TTL of a lock, in ticks. It is also `max_ttl`.
 pub const TTL: u8 = 3;
-/// For how long primaries that have forgotten do not vote: `max_ttl` and the drift.
+/// Length of the quarantine after a data loss: `max_ttl` plus the drift allowance.
 const QUARANTINE: u8 = TTL + 1;
 
 const TICK_MS: u64 = 1_000;
-/// A little more than a third: of three ticks a primary's clock may lose one.
+/// Slightly more than a third, so a fast clock can shorten a three-tick TTL by one tick.
 const DRIFT_PPM: u32 = 334_000;
 
-/// The largest clock that an attempt may have: new numbers are larger.
+/// Maximum value of an attempt's fencing clock. Numbers chosen in later rounds are larger.
 pub const LARGEST_CLOCK: u16 = 1_000;
 
-/// How large a world is.
+/// The bounds of a search.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// How many primaries there are.
+    /// Number of primaries.
     pub primaries: usize,
-    /// How many attempts are made at the lock: by different clients, or one after the other by the same.
+    /// Number of attempts to acquire the lock, by different clients or successively by the same one.
     pub attempts: usize,
     /// Whether time passes.
     pub time: bool,
@@ -33,19 +33,19 @@ pub struct Bounds {
     pub releases: bool,
     /// Whether each grant is extended once, by this many ticks.
     pub extension: Option<u8>,
-    /// Whether the first two attempts are of one owner, through two proxies, and clients may leave before they are
-    /// told.
+    /// Whether the first two attempts come from one owner through two proxies, and clients may disconnect before their
+    /// reply.
     pub owner: bool,
-    /// How often some primary loses its memory.
+    /// Maximum number of data losses.
     pub losses: u8,
-    /// The fence clocks of the attempts, where numbers are wanted.
+    /// The attempts' fencing clocks, or `None` to disable fencing.
     pub clocks: Option<[u16; ATTEMPTS]>,
-    /// How often a primary runs a `SET`, and not the raise behind it.
+    /// Maximum number of times that a primary runs a `SET` but not the raise that follows it.
     pub lost_raises: u8,
 }
 
 impl Bounds {
-    /// Three primaries and two attempts, whose grants last for ever.
+    /// Three primaries and two attempts, whose grants never expire.
     pub const SMALLEST: Self = Self {
         primaries: 3,
         attempts: 2,
@@ -59,7 +59,7 @@ impl Bounds {
     };
 }
 
-/// The rules of a world: the protocol's, or all of them but one.
+/// The rules of a world: the real protocol, or a variant with one rule broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Rules {
     /// Those of the protocol.
@@ -91,34 +91,34 @@ pub enum Rules {
     NoKill,
 }
 
-/// A world to be searched.
+/// A configuration to search.
 #[derive(Debug, Clone, Copy)]
 pub struct World {
-    /// How large it is.
+    /// The bounds of the search.
     pub bounds: Bounds,
-    /// What it does.
+    /// The rules to apply.
     pub rules: Rules,
 }
 
 impl World {
-    /// Who makes an attempt, where that is shown.
+    /// Returns the owner that an attempt names, if any.
     pub(crate) fn owner(&self, attempt: usize) -> Option<Owner> {
         let name = (self.bounds.owner && attempt < 2).then_some(b"owner".as_slice())?;
         Owner::new(name).ok()
     }
 
-    /// Whether two attempts are of one owner.
+    /// Returns whether two attempts have the same owner.
     pub(crate) fn is_kin(&self, attempt: usize, other: usize) -> bool {
         attempt == other || self.bounds.owner && attempt < 2 && other < 2
     }
 
-    /// The token of an attempt.
+    /// Returns the token of an attempt.
     pub(crate) fn token(&self, attempt: usize) -> Token {
         let random = [u8::try_from(attempt).expect("few attempts"); 20];
         Token::sign(self.owner(attempt).as_ref(), random)
     }
 
-    /// How many must agree.
+    /// Returns the quorum for lock operations.
     pub(crate) fn quorum(&self) -> Quorum {
         let total = self.bounds.primaries;
         let majority = Quorum::majority(total).expect("one to four primaries");
@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    /// How many must accept a number.
+    /// Returns the quorum that must accept a fencing number.
     pub(crate) fn acceptances(&self) -> Quorum {
         let needed = self.quorum().needed();
         match self.rules {
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// The allowance for clocks that run at different rates.
+    /// Returns the clock drift allowance.
     pub(crate) fn drift(&self) -> Drift {
         match self.rules {
             Rules::NoDrift => Drift::unsound_none(),
@@ -145,7 +145,7 @@ impl World {
         }
     }
 
-    /// For how long a primary does not vote after it has forgotten, in ticks.
+    /// Returns the length of the quarantine after a data loss, in ticks.
     pub(crate) fn quarantine(&self) -> u8 {
         match self.rules {
             Rules::NoQuarantine => 0,
@@ -154,13 +154,13 @@ impl World {
         }
     }
 
-    /// The time that the core gets, so many ticks after it began.
+    /// Returns the time to pass to the core, `elapsed` ticks after a round started.
     pub(crate) fn moment(&self, elapsed: u8) -> Moment {
         let ticks = if self.rules == Rules::NoElapsed { 0 } else { u64::from(elapsed) };
         Moment::from_micros(ticks * TICK_MS * 1_000)
     }
 
-    /// For how many ticks, this one included, a holder may be certain of what it began so many ticks ago.
+    /// Returns the validity in ticks, including the current one, of a request that was sent `elapsed` ticks ago.
     pub(crate) fn certainty(&self, elapsed: u8, ttl: u8) -> u8 {
         let validity = Validity::at(self.moment(elapsed), Moment::from_micros(0), ttl_of(ttl), self.drift());
         let ticks = validity.map_or(0, |validity| validity.as_millis().div_ceil(TICK_MS));
@@ -173,12 +173,12 @@ fn unsound(needed: usize, total: usize) -> Quorum {
     Quorum::unsound(small(needed), small(total))
 }
 
-/// A ttl of so many ticks, as the core knows it.
+/// Converts ticks to the core's TTL type.
 pub(crate) fn ttl_of(ticks: u8) -> Ttl {
     Ttl::from_millis(u64::from(ticks) * TICK_MS).expect("some seconds")
 }
 
-/// For how many ticks a record of this ttl certainly lives, on the primary whose clock is the fastest.
+/// Returns the minimum lifetime in ticks of a record with this TTL, which is its lifetime on the fastest clock allowed.
 pub(crate) fn certain_life(ttl: u8) -> u8 {
     let millis = u64::from(ttl) * (TICK_MS - u64::from(DRIFT_PPM) / 1_000);
     u8::try_from(millis.div_ceil(TICK_MS)).expect("no longer than the ttl")

@@ -1,8 +1,8 @@
-//! Proxies with different lists of primaries meet, and nobody has written a record yet.
+//! Bootstrap model: proxies with different lists of primaries start before any membership record has been written.
 //!
-//! Each proxy looks at any primary at any time, or never, and writes by compare-and-set what
-//! `redlock_proxy::primary::members`'s [`Membership`] says, given what it has read, which may be old. How long a quarantine
-//! lasts does not matter here: it may end at any time.
+//! Each proxy reads any primary at any time, or never. It then writes, by compare-and-set, what the production
+//! [`Membership`] from `redlock_proxy::primary::members` decides from those possibly stale reads. The length of a
+//! quarantine does not matter here, so it may end at any time.
 
 use std::time::Duration;
 
@@ -11,53 +11,54 @@ use redlock_proxy::primary::members::{MarkerTask, Marks, MemberRules, Membership
 use redlock_proxy::primary::{ClockReading, Epoch, Marker, MarkerState, Observation};
 use stateright::{Model, Property};
 
-/// All proxies that can grant locks go by the same record.
+/// Safety: all proxies that can grant locks use the same membership record.
 pub const ONE_SET: &str = "all who can grant locks have the same members";
-/// A proxy can grant locks.
+/// Reachability: a proxy can grant locks.
 pub const GRANTS: &str = "a proxy can grant locks";
 
-/// The rules by which a set begins: the protocol's, or all of them but one.
+/// The bootstrap rules: the real protocol, or a variant with one rule broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BeginningRules {
-    /// Those of the protocol.
+    /// The real protocol.
     Protocol,
     /// A primary of a new set votes as soon as it is marked.
     WithoutTheOthers,
 }
 
-/// What is searched.
+/// The parameters of the model.
 pub struct Beginning {
-    /// What each proxy has configured, a letter for each primary.
+    /// Each proxy's configured primaries, one letter per primary.
     pub lists: [&'static str; 2],
-    /// Who has a sound marker of a set from before there were records.
+    /// The primaries that have a sound marker from a legacy set, which predates membership records.
     pub marked: &'static str,
-    /// Whether a proxy may act on a set from before while it cannot reach some of it. (In a new set it does not matter why
-    /// somebody was not looked at.)
+    /// Whether a proxy may act on a legacy set while some of its primaries are unreachable. In a new set it does not
+    /// matter why a primary has not been read.
     pub away: bool,
-    /// By which rules.
+    /// The rules to apply.
     pub rules: BeginningRules,
 }
 
-/// All looks are taken at this moment, so that the states are finite.
+/// The time of all reads. Fixing it keeps the state space finite.
 const START: Moment = Moment::from_micros(0);
-/// All writes are decided at this one: a quarantine is over, and a quorum is still remembered.
+/// The time at which all writes are decided: late enough that a quarantine has ended, early enough that a quorum is
+/// still remembered.
 const LATER: Moment = Moment::from_micros(10_000_000);
 
-/// All primaries, by their letters, and both proxies.
+/// The model's state: the primaries in alphabetical order, and both proxies.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct World {
     primaries: Vec<Marks>,
     proxies: [Membership; 2],
 }
 
-/// Something that a proxy does.
+/// An action by a proxy (first field) on a primary (second field).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deed {
-    /// It looks at a primary.
+    /// The proxy reads the primary's marker and record.
     Look(usize, char),
-    /// It cannot reach a primary.
+    /// The proxy fails to reach the primary.
     Miss(usize, char),
-    /// It writes what is to be written there.
+    /// The proxy performs its pending write on the primary.
     Write(usize, char),
 }
 
@@ -100,7 +101,8 @@ impl Beginning {
         self.lists[proxy].find(letter).and_then(NodeId::new).expect("it is configured")
     }
 
-    /// Whether a quorum votes for this proxy, as far as it knows, and in truth.
+    /// Returns whether the proxy would count the votes of a quorum, given its own state and the primaries' actual
+    /// contents.
     fn grants(&self, state: &World, proxy: usize) -> bool {
         let mut its = state.proxies[proxy].clone();
         let needed = its.quorum().needed();
@@ -111,7 +113,8 @@ impl Beginning {
         self.lists[proxy].chars().filter(counts).count() >= needed
     }
 
-    /// What lies on the primary when the proxy has written there; `None` when it has nothing to write, or is too late.
+    /// Returns the primary's contents after the proxy's write, or `None` if there is nothing to write or the
+    /// compare-and-set fails.
     fn written(&self, state: &World, proxy: usize, letter: char) -> Option<Marks> {
         let there = &state.primaries[self.primary(letter)];
         let marker = |marks: &Marks| marks.marker.as_deref().and_then(Marker::parse);

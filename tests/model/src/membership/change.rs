@@ -1,153 +1,154 @@
-//! A change of members on its way through the set, while a lock is granted, extended and expires.
+//! Models a membership change propagating through the set while a lock is granted, extended and expires.
 //!
-//! Generations are chosen when a majority of the members carries the one before (that there is one record of each is
-//! `choice`'s matter). From then on anybody may write any generation that was chosen on any primary, at any time, also one
-//! that is out of date: the proxies of this model know as little, and as old things, as a proxy can. What is written is
-//! `redlock_proxy::primary::members`'s [`duty`].
+//! A generation can be chosen once a majority of the members stores the previous one. (`choice` checks that each
+//! generation has a single record.) From then on, any chosen generation, even an outdated one, may be written to any
+//! primary at any time, so the proxies in this model are as uninformed and as stale as a real proxy can be. The
+//! production [`duty`] from `redlock_proxy::primary::members` decides what is written.
 //!
-//! Some proxy remembers every quorum that has voted, for [`MEMORY`] ticks, and gives its record to who has none. Another one
-//! watches who has the next record, and lets the newcomer in at the first moment that the rules allow.
+//! One proxy remembers every quorum that has voted for [`MEMORY`] ticks, and restores its record on primaries that have
+//! none. Another watches which primaries have the next record, and admits the newcomer as early as the rules allow.
 //!
-//! A vote counts for an attempt when its proxy may have read the attempt's generation together with the marker that is there
-//! now: so a proxy that has heard of nothing since the beginning is among them. Proxies that know no records count by the
-//! marker's version alone.
+//! A vote counts for an attempt if its proxy could have read the attempt's generation together with the primary's
+//! current marker. This includes a proxy that has learned nothing since the start. Legacy proxies, which do not know
+//! membership records, check only the marker's version.
 //!
-//! Time passes in ticks. A lock lives for [`TTL`] of them from its `SET`, its holder is certain for so long from the first
-//! request on, and who has forgotten does not vote for as long. Clocks run alike here: what drift does is the other model's
-//! matter.
+//! Time passes in ticks. A record lives for [`TTL`] ticks from its `SET`, its holder relies on it for as long from the
+//! first request, and a primary that has lost its data is quarantined for as long. Clocks do not drift here; the main
+//! model covers drift.
 
 use redlock_proxy::primary::members::{Duty, Members, Memory, Name, Newest, Support, duty};
 use stateright::{Model, Property};
 
-/// A lock's time to live, and a quarantine, in ticks.
+/// The TTL of a lock and the length of a quarantine, in ticks.
 pub const TTL: u8 = 2;
-/// For how many ticks a quorum is remembered.
+/// Number of ticks for which a proxy remembers a quorum.
 pub const MEMORY: u8 = 1;
-/// Most primaries, members at one time or another.
+/// Maximum number of primaries across all generations.
 const PRIMARIES: usize = 5;
-/// Most generations.
+/// Maximum number of generations.
 const GENERATIONS: usize = 3;
-/// Who may ask for the lock.
+/// Number of clients that compete for the lock.
 const CLIENTS: usize = 2;
 
-/// No two clients are certain to hold the lock.
+/// Safety: at most one client is certain to hold the lock.
 pub const ONE_HOLDER: &str = "at most one certain holder";
-/// The newcomer's vote decides.
+/// Reachability: a grant depends on the newcomer's vote.
 pub const NEWCOMER_DECIDES: &str = "a lock is granted that rests on the newcomer";
-/// The lock is held across a change.
+/// Reachability: the lock is held during or after a change.
 pub const HELD_ACROSS: &str = "a lock is held while the members change";
 
-/// The rules by which members change: the protocol's, or all of them but one.
+/// The rules for membership changes: the real protocol, or a variant with one rule broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeRules {
-    /// Those of the protocol.
+    /// The real protocol.
     Protocol,
-    /// The newcomer is marked before the former members have stopped.
+    /// The newcomer is marked before the previous generation has stopped voting.
     NewcomerFirst,
-    /// A member with any older record follows as if it had never been away.
+    /// A member with an arbitrarily old record is updated without a quarantine.
     OlderFollows,
-    /// The marker's epoch stays when the record changes.
+    /// The marker's epoch is not changed when the record changes.
     EpochKept,
-    /// The marker's version stays, so that proxies that know no records go on.
+    /// The marker's version is not changed, so legacy proxies keep granting locks.
     VersionKept,
-    /// An answer counts whatever record its primary carries.
+    /// A reply counts regardless of the record that its primary stores.
     RecordIgnored,
-    /// The next change comes as soon as a majority carries the one before.
+    /// The next change starts as soon as a majority stores the previous one.
     ChangedAtOnce,
-    /// One member that votes by a record is enough to give it back.
+    /// A single voting member is enough evidence to restore its record on another primary.
     OneWitness,
-    /// A newcomer that replaces somebody does not wait for the former generation to be over.
+    /// A newcomer that replaces a member does not wait until the previous generation can no longer be restored.
     ReplacesAtOnce,
 }
 
-/// What is searched.
+/// The parameters of the model.
 pub struct Changing {
-    /// The generations, one after the other.
+    /// The membership records, in order of generation.
     pub generations: Vec<Members>,
-    /// By which rules.
+    /// The rules to apply.
     pub rules: ChangeRules,
-    /// Whether the first client's proxy knows no records.
+    /// Whether the first client uses a legacy proxy, which does not know membership records.
     pub former_proxy: bool,
     /// Whether a grant may be extended once.
     pub extension: bool,
-    /// How often some primary loses its memory.
+    /// Maximum number of data losses.
     pub losses: u8,
-    /// Whether only the first primary forgets, and clients begin when it votes again: a far smaller world.
+    /// If set, only the first primary loses its data, and clients start when it votes again. This makes the state space
+    /// much smaller.
     pub loss_first: bool,
     names: Vec<Name>,
 }
 
-/// A primary.
+/// The state of one primary.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Primary {
-    /// The generation that it carries; 0: none.
+    /// The generation of the stored record, or 0 if there is none.
     carries: u8,
-    /// The generations that a proxy may have read together with the marker that is there now.
+    /// Bitmask of the generations that a proxy could have read together with the current marker.
     readable: u8,
-    /// The ticks for which it does not vote; `None`: it has no marker.
+    /// Remaining ticks of quarantine, or `None` if the primary has no marker.
     quarantine: Option<u8>,
-    /// Whose record it has, and for how many ticks.
+    /// The lock record: the client that holds it and the remaining ticks.
     lock: Option<(u8, u8)>,
 }
 
-/// An attempt at the lock, or its extension.
+/// A client's attempt to acquire or extend the lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Attempt {
-    /// The generation by which it counts; 0: it has not begun.
+    /// The generation whose members vote, or 0 if no request is in flight.
     under: u8,
-    /// Whose votes count.
+    /// Bitmask of the primaries whose votes have counted.
     votes: u8,
-    /// Ticks since it began.
+    /// Ticks since the request was sent.
     elapsed: u8,
-    /// The ticks for which its client is certain to hold the lock.
+    /// Remaining ticks for which the client is certain to hold the lock.
     certain: u8,
-    /// It was granted, and may be extended.
+    /// Whether the lock was granted, and so may be extended.
     granted: bool,
     extended: bool,
 }
 
-/// The set at one moment.
+/// The model's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Moment {
     primaries: [Primary; PRIMARIES],
     attempts: [Attempt; CLIENTS],
     chosen: u8,
-    /// For how many ticks the generation before the newest has been unable to make a quorum.
+    /// Number of ticks for which the previous generation has been unable to form a quorum.
     settled: u8,
-    /// For how many ticks a quorum of each generation is still remembered.
+    /// For each generation, the remaining ticks for which a proxy remembers its quorum.
     remembered: [u8; GENERATIONS],
     losses: u8,
 }
 
-/// Something that happens.
+/// A state transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     /// The next generation is chosen.
     Choose,
-    /// Somebody who knows this generation looks at a primary, and does what is to be done there.
+    /// A proxy that knows this generation reads a primary and performs the resulting write.
     Write {
-        /// What it knows of.
+        /// The newest generation that the proxy knows.
         generation: u8,
         /// The primary.
         at: char,
     },
-    /// A client asks for the lock, or for its extension, by the members of a generation.
+    /// A client requests the lock or an extension from the members of a generation.
     Begin {
-        /// Who asks.
+        /// The client.
         client: usize,
         /// The generation.
         under: u8,
     },
-    /// A primary runs the request.
+    /// A primary runs a client's request.
     Run {
-        /// Whose it is.
+        /// The client.
         client: usize,
         /// The primary.
         at: char,
     },
     /// A tick passes.
     Tick,
-    /// A primary loses its memory.
+    /// A primary loses its data.
     Forget {
         /// The primary.
         at: char,
@@ -155,7 +156,7 @@ pub enum Event {
 }
 
 impl Changing {
-    /// The generations are records, as they would stand on the members.
+    /// Creates a model from membership records in their stored format, one per generation.
     pub fn new(generations: &[&str], rules: ChangeRules) -> Self {
         let parsed = |text: &&str| Members::parse(text.as_bytes()).expect("a record");
         let generations: Vec<Members> = generations.iter().map(parsed).collect();
@@ -167,7 +168,7 @@ impl Changing {
         Self { generations, rules, former_proxy: false, extension: false, losses: 0, loss_first: false, names }
     }
 
-    /// How many vote by this generation.
+    /// Returns the number of primaries that vote under this generation.
     fn voters(state: &Moment, generation: u8) -> usize {
         state.primaries.iter().filter(|primary| primary.carries == generation && primary.quarantine == Some(0)).count()
     }
@@ -176,7 +177,7 @@ impl Changing {
         Self::voters(state, generation) >= self.members(generation).quorum().needed()
     }
 
-    /// Whether so many of the former members have the newest record that the others are no quorum.
+    /// Returns whether enough previous members store the newest record that the rest cannot form a quorum.
     fn is_former_blocked(&self, state: &Moment) -> bool {
         let former = state.chosen - 1;
         let has_next =
@@ -230,7 +231,7 @@ impl Changing {
         }
     }
 
-    /// Whether the answer of a primary counts for this client now.
+    /// Returns whether the primary's reply currently counts for this client.
     fn counts(&self, client: usize, attempt: Attempt, place: usize, primary: Primary) -> bool {
         let is_sound = primary.quarantine == Some(0) && self.is_member(place, attempt.under);
         if self.former_proxy && client == 0 {
@@ -290,7 +291,7 @@ impl Model for Changing {
             primaries: [Primary::default(); PRIMARIES],
             attempts: [Attempt::default(); CLIENTS],
             chosen: 1,
-            // There was none before.
+            // The first generation has no predecessor to wait for.
             settled: TTL,
             remembered: [MEMORY, 0, 0],
             losses: self.losses,
@@ -371,7 +372,7 @@ impl Model for Changing {
 }
 
 impl Changing {
-    /// Somebody holds the lock on a bare quorum, of which the newcomer is one.
+    /// Returns whether a client holds the lock on a minimal quorum that includes the newcomer.
     fn newcomer_decides(&self, state: &Moment) -> bool {
         let is_held = |primary: &Primary| {
             primary.lock.is_some_and(|(holder, _)| state.attempts[usize::from(holder)].certain == TTL)
@@ -383,7 +384,7 @@ impl Changing {
 }
 
 impl Moment {
-    /// The newest generation that anybody carries.
+    /// Returns the newest generation that any primary stores.
     fn newest(&self) -> u8 {
         self.primaries.iter().map(|primary| primary.carries).max().unwrap_or(0)
     }
@@ -399,7 +400,7 @@ impl Moment {
             if attempt.under > 0 {
                 attempt.elapsed += 1;
                 if attempt.elapsed == TTL {
-                    // Nothing could be left of it.
+                    // The attempt times out, since no validity would be left.
                     (attempt.votes, attempt.elapsed, attempt.under) = (0, 0, 0);
                 }
             }

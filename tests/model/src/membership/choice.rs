@@ -1,87 +1,88 @@
-//! Several operators change one set at the same time: who of them has the change?
+//! Models concurrent membership changes by several operators, who must agree on one change. This is single-decree
+//! Paxos.
 //!
-//! Each driver asks the members in any order, hears what they promise and accept, and may die at any moment, or begin
-//! again. What a member answers is not modelled: it is `redlock_proxy::primary::members`'s [`Promise`].
+//! Each driver (proposer) contacts the members in any order, collects their promises and acceptances, and may crash or
+//! restart at any time. The members' replies come from the production [`Promise`] in `redlock_proxy::primary::members`.
 
 use redlock_proxy::primary::members::{BallotNumber, MemberChange, Members, Name, Outbid, Promise};
 use stateright::{Model, Property};
 
-/// Of one generation there is one record.
+/// Safety: each generation has a single record.
 pub const ONE_RECORD: &str = "every operator learns the same change";
-/// A change is chosen that its driver did not want: it completes another's.
+/// Reachability: a driver completes another driver's change instead of its own.
 pub const COMPLETED: &str = "an operator completes another one's change";
-/// Both operators know of a change.
+/// Reachability: both operators learn the chosen change.
 pub const BOTH_KNOW: &str = "both operators know what was chosen";
 
-/// The rules by which a change is chosen: the protocol's, or all of them but one.
+/// The rules for choosing a change: the real protocol, or a variant with one rule broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChoiceRules {
-    /// Those of the protocol.
+    /// The real protocol.
     Protocol,
-    /// Half of the members is enough.
+    /// Half of the members count as a quorum.
     HalfIsEnough,
-    /// Who drives proposes its own change, whatever it has heard.
+    /// A driver proposes its own change even if members have already accepted another.
     OwnChange,
-    /// A member accepts every choice, whatever it has promised.
+    /// A member accepts every proposal, regardless of its promises.
     PromisesBroken,
 }
 
-/// What is searched.
+/// The parameters of the model.
 pub struct Choice {
-    /// How many members there are: one for each letter.
+    /// Number of members, which are named by letters.
     pub members: usize,
-    /// How often the two drivers may begin.
+    /// Maximum number of ballots that each of the two drivers starts.
     pub tries: u8,
-    /// By which rules.
+    /// The rules to apply.
     pub rules: ChoiceRules,
 }
 
-/// How far a driver has come.
+/// A driver's progress.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Stage {
     Idle,
-    /// What the members have promised.
+    /// Phase 1: the promises received so far, by member.
     Asking(Vec<Option<Promise>>),
-    /// What is proposed, and who has accepted it.
+    /// Phase 2: the proposal, and a bitmask of the members that have accepted it.
     Proposing(Members, u8),
     Knows(Members),
 }
 
-/// One operator.
+/// The state of one operator's driver.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Driver {
     ballot: BallotNumber,
-    /// The highest ballot that it has met.
+    /// The highest ballot that has outbid this driver.
     met: BallotNumber,
     tries: u8,
     stage: Stage,
 }
 
-/// What the members keep, and how far both drivers have come.
+/// The model's state: the members' promises and both drivers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Choosing {
     promises: Vec<Option<Promise>>,
     drivers: [Driver; 2],
 }
 
-/// Something that a driver does.
+/// An action by the driver in the first field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Move {
-    /// It begins with a ballot above all that it has met, whatever it did before.
+    /// The driver abandons any previous ballot and starts one higher than all it has seen.
     Begin(usize),
-    /// A member hears it.
+    /// The member in the second field handles the driver's current request.
     Ask(usize, usize),
-    /// It has heard enough to propose.
+    /// The driver has a quorum of promises and makes its proposal.
     Propose(usize),
 }
 
 impl Choice {
-    /// The members before the change: a, b, c, …
+    /// Returns the members before the change: a, b, c, …
     fn former(&self) -> Members {
         Members::first((0..self.members).map(letter)).expect("a small set")
     }
 
-    /// Each operator replaces another member by a newcomer of its own.
+    /// Returns the record that a driver wants. Each replaces a different member with its own newcomer.
     fn wanted(&self, driver: usize) -> Members {
         let change = MemberChange::Replace { going: letter(driver), coming: letter(self.members + driver) };
         self.former().after(&change).expect("it can be made")
@@ -188,7 +189,7 @@ impl Model for Choice {
 }
 
 impl Choosing {
-    /// Whether both drivers know the same change, once both know one.
+    /// Returns whether both drivers learned the same change, or `None` until both have learned one.
     fn both_know(&self) -> Option<bool> {
         match self.drivers.each_ref().map(|driver| &driver.stage) {
             [Stage::Knows(one), Stage::Knows(other)] => Some(one == other),

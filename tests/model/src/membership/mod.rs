@@ -1,23 +1,26 @@
-//! Models of how the members of a set change.
+//! Models of membership changes.
 //!
-//! Three questions, a model for each, so that each is small enough for every history:
+//! There are three separate models, so that each is small enough to search exhaustively:
 //!
-//! - [`choice`]: of several operators at once, who has the change?
-//! - [`change`]: what has been chosen reaches one member after the other, while locks are granted and expire. Is there ever a
-//!   second holder?
-//! - [`beginning`]: proxies with different lists meet a set that is new, or from before there were records. Do two begin?
+//! - [`choice`]: concurrent operators agree on one change.
+//! - [`change`]: there is never a second holder while a chosen change reaches the members one by one and locks are
+//!   granted and expire.
+//! - [`beginning`]: proxies with different lists never start two sets, whether the primaries are new or form a legacy
+//!   set that predates membership records.
 //!
-//! What is decided is the product's own code, `redlock_proxy::primary::members`.
+//! All decisions are made by the production code in `redlock_proxy::primary::members`.
 //!
-//! `cargo run -p model --example membership` searches larger ones: a member more, one that goes and comes again, two changes
-//! behind each other, a loss of memory meanwhile.
+//! `cargo run -p model --example membership` searches larger cases: an added member, a member that leaves and returns,
+//! two consecutive changes, and a data loss during a change.
 //!
 //! # What the search has shown
 //!
-//! - While a set from before gets its first record, all proxies must have one list, or reach the same primaries: two lists, of
-//!   which each sees another half, begin two sets (`Beginning` with `lists: ["abc", "abd"], marked: "abc", away: true`).
-//! - A member that had the record and has forgotten it since proves nothing: `a` and `c` go on under the former record, `b` and `d`
-//!   under the new one, unless `d` waits until nobody can give the former record back.
+//! - While a legacy set gets its first record, all proxies must have the same list or reach the same primaries. Two
+//!   proxies with different lists that each reach a different half start two sets (`Beginning` with
+//!   `lists: ["abc", "abd"], marked: "abc", away: true`).
+//! - That a member once stored the new record proves nothing if it has lost its data since. `a` and `c` continue under
+//!   the previous record and `b` and `d` under the new one, unless `d` waits until no proxy can restore the previous
+//!   record.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -31,7 +34,8 @@ pub mod beginning;
 pub mod change;
 pub mod choice;
 
-/// Searches every history, or up to the first broken promise, with one thread: the history is the shortest there is.
+/// Searches a model exhaustively or up to the first violation. Uses one thread, so the counterexample is a shortest
+/// one.
 pub fn explore<M>(model: M) -> Searched
 where
     M: Model + Send + Sync + 'static,
@@ -41,7 +45,7 @@ where
     explore_up_to(usize::MAX, model)
 }
 
-/// The same, for histories of so many steps at most.
+/// Like `explore`, limited to histories of at most `steps` steps.
 pub fn explore_up_to<M>(steps: usize, model: M) -> Searched
 where
     M: Model + Send + Sync + 'static,
@@ -49,7 +53,7 @@ where
     M::Action: Debug + Clone + PartialEq,
 {
     let began = Instant::now();
-    // The first state counts as well.
+    // The depth includes the initial state.
     let checker = model.checker().target_max_depth(steps.saturating_add(1));
     let checker = checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     let (mut broken, mut missing) = (Vec::new(), Vec::new());

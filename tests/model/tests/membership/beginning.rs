@@ -1,4 +1,4 @@
-//! Two lists of primaries, and no record yet.
+//! Bootstrapping a set from two different lists of primaries.
 
 use model::membership::beginning::{Beginning, BeginningRules, ONE_SET};
 use model::membership::explore;
@@ -13,11 +13,11 @@ fn two_lists_that_share_a_primary_begin_one_set() {
 }
 
 #[test]
-fn a_set_from_before_goes_on_as_one() {
+fn legacy_set_continues_as_one_set() {
     holds("from before", &explore(Beginning { lists: ["abc", "abd"], marked: "abc", ..STORY }));
 }
 
 #[test]
-fn without_the_others_two_sets_begin() {
+fn voting_as_soon_as_marked_starts_two_sets() {
     breaks(ONE_SET, "alone", &explore(Beginning { rules: BeginningRules::WithoutTheOthers, ..STORY }));
 }

@@ -1,4 +1,4 @@
-//! One change after the other, and a lock.
+//! Mutual exclusion during a sequence of membership changes.
 
 use model::membership::change::{ChangeRules, Changing, ONE_HOLDER};
 use model::membership::explore;
@@ -6,7 +6,7 @@ use model::membership::explore;
 use super::{breaks, holds};
 
 const REPLACED: [&str; 2] = ["1 1 a b c", "1 2 a b +d"];
-/// It goes and comes again.
+/// Member `c` leaves and returns.
 const RETURNED: [&str; 3] = ["1 1 a b c", "1 2 a b +d", "1 3 a b +c"];
 
 fn changing(generations: &[&str]) -> Changing {
@@ -14,14 +14,14 @@ fn changing(generations: &[&str]) -> Changing {
 }
 
 #[test]
-fn a_replaced_member_lets_nobody_in() {
+fn replacing_a_member_keeps_exclusion() {
     let mut replaced = changing(&REPLACED);
     replaced.extension = true;
     holds("replaced", &explore(replaced));
 }
 
 #[test]
-fn a_member_that_forgets_does_not_revive_a_replaced_one() {
+fn data_loss_does_not_revive_a_replaced_member() {
     let with_a_loss = |rules| {
         let mut changing = Changing::new(&REPLACED, rules);
         (changing.losses, changing.loss_first) = (1, true);
@@ -33,15 +33,15 @@ fn a_member_that_forgets_does_not_revive_a_replaced_one() {
 }
 
 #[test]
-fn a_removed_member_lets_nobody_in() {
+fn removing_a_member_keeps_exclusion() {
     holds("removed", &explore(changing(&["1 1 a b c d", "1 2 a b c"])));
 }
 
-/// A lock on two of three may rest on none of the last, when two have gone.
+/// After two removals, a lock granted by two of three members may have no record on the remaining one.
 const SHRINKING: [&str; 3] = ["1 1 a b c", "1 2 a b", "1 3 a"];
 
 #[test]
-fn two_members_that_go_let_nobody_in() {
+fn removing_two_members_in_turn_keeps_exclusion() {
     holds("two go", &explore(changing(&SHRINKING)));
     breaks(ONE_HOLDER, "two go at once", &explore(Changing::new(&SHRINKING, ChangeRules::ChangedAtOnce)));
 }
@@ -57,32 +57,32 @@ fn one_of_two_members_is_replaced() {
 }
 
 #[test]
-fn a_newcomer_marked_first_lets_a_second_client_in() {
+fn marking_the_newcomer_first_breaks_exclusion() {
     breaks(ONE_HOLDER, "newcomer first", &explore(Changing::new(&REPLACED, ChangeRules::NewcomerFirst)));
 }
 
 #[test]
-fn two_members_changed_in_one_step_let_a_second_client_in() {
+fn changing_two_members_at_once_breaks_exclusion() {
     breaks(ONE_HOLDER, "two at once", &explore(changing(&["1 1 a b c", "1 2 a d +e"])));
 }
 
 #[test]
-fn an_older_record_that_is_taken_over_lets_a_second_client_in() {
+fn trusting_an_outdated_member_breaks_exclusion() {
     breaks(ONE_HOLDER, "older record", &explore(Changing::new(&RETURNED, ChangeRules::OlderFollows)));
 }
 
 #[test]
-fn an_epoch_that_is_kept_lets_a_second_client_in() {
+fn keeping_the_epoch_breaks_exclusion() {
     breaks(ONE_HOLDER, "epoch kept", &explore(Changing::new(&REPLACED, ChangeRules::EpochKept)));
 }
 
 #[test]
-fn a_record_that_is_ignored_lets_a_second_client_in() {
+fn ignoring_the_record_breaks_exclusion() {
     breaks(ONE_HOLDER, "record ignored", &explore(Changing::new(&REPLACED, ChangeRules::RecordIgnored)));
 }
 
 #[test]
-fn a_former_proxy_must_read_no_marker_after_a_change() {
+fn legacy_proxy_must_reject_markers_after_a_change() {
     let changing = |rules| {
         let mut changing = Changing::new(&REPLACED, rules);
         changing.former_proxy = true;

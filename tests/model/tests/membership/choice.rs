@@ -1,4 +1,4 @@
-//! Several operators, one change.
+//! Concurrent operators must agree on one change.
 
 use model::Searched;
 use model::membership::choice::{Choice, ChoiceRules, ONE_RECORD};
@@ -22,11 +22,11 @@ fn half_of_the_members_choose_two_changes() {
 }
 
 #[test]
-fn who_ignores_what_was_proposed_makes_a_second_change() {
+fn ignoring_accepted_proposals_chooses_two_changes() {
     breaks(ONE_RECORD, "own change", &search(3, 1, ChoiceRules::OwnChange));
 }
 
 #[test]
-fn a_broken_promise_makes_a_second_change() {
+fn ignoring_promises_chooses_two_changes() {
     breaks(ONE_RECORD, "broken promise", &search(3, 1, ChoiceRules::PromisesBroken));
 }

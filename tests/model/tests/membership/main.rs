@@ -1,4 +1,5 @@
-//! How the members of a set change: every history of small worlds, and the shortest ones in which a missing rule breaks a promise.
+//! Model checks of membership changes: exhaustive searches of small worlds, and shortest counterexamples for broken
+//! rules.
 
 mod beginning;
 mod change;
@@ -11,7 +12,7 @@ fn holds(name: &str, searched: &Searched) {
     assert!(searched.broken.is_empty() && searched.missing.is_empty(), "{name}: {searched}");
 }
 
-/// The search ends with the shortest history that breaks the promise.
+/// Asserts that the search found a violation of `promise` and of no other property.
 fn breaks(promise: &str, name: &str, searched: &Searched) {
     println!("{name}: {searched}");
     let broken: Vec<_> = searched.broken.iter().map(|(promise, _)| *promise).collect();

@@ -1,8 +1,8 @@
-//! Rules that are missing one part each: the search must find the history in which that breaks a promise.
+//! Mutation tests: each breaks one rule of the protocol, and the search must find the resulting violation.
 
 use model::{Bounds, LARGER_NUMBERS, NOTHING_LEFT, ONE_HOLDER, RELEASED_FOR_GOOD, Rules, World, search};
 
-/// Searches until a promise is broken, and shows how.
+/// Asserts that the search finds a violation of `broken`, and prints the counterexample.
 fn finds(broken: &str, rules: Rules, bounds: Bounds) {
     let searched = search(World { bounds, rules }, 1);
     println!("{rules:?} in {bounds:?}: {searched}");
@@ -13,7 +13,7 @@ fn finds(broken: &str, rules: Rules, bounds: Bounds) {
 const TIME: Bounds = Bounds { time: true, ..Bounds::SMALLEST };
 
 #[test]
-fn without_quarantine_a_restart_lets_a_second_client_in() {
+fn restart_without_quarantine_breaks_exclusion() {
     finds(ONE_HOLDER, Rules::NoQuarantine, Bounds { losses: 1, ..TIME });
 }
 
@@ -38,7 +38,7 @@ fn validity_without_drift_outlives_the_records_of_a_fast_clock() {
 }
 
 #[test]
-fn an_extension_that_shortens_takes_the_lock_from_its_holder() {
+fn extension_that_shortens_the_ttl_breaks_exclusion() {
     finds(ONE_HOLDER, Rules::ExtensionShortens, Bounds { extension: Some(1), ..TIME });
 }
 
@@ -49,7 +49,7 @@ fn an_extension_that_creates_brings_a_released_lock_back() {
 }
 
 #[test]
-fn a_majority_of_the_granters_is_not_enough_for_a_number() {
+fn majority_of_granters_is_too_few_for_a_fence() {
     let bounds = Bounds { primaries: 4, releases: true, clocks: Some([2, 1, 1]), lost_raises: 1, ..Bounds::SMALLEST };
     finds(LARGER_NUMBERS, Rules::MajorityOfGranters, bounds);
 }
@@ -60,11 +60,11 @@ fn withdrawing_only_known_records_leaves_some_behind() {
 }
 
 #[test]
-fn a_take_over_that_is_withdrawn_takes_the_lock_from_its_owner() {
+fn withdrawing_a_take_over_breaks_exclusion() {
     finds(ONE_HOLDER, Rules::TakenOverWithdrawn, Bounds { attempts: 3, owner: true, ..Bounds::SMALLEST });
 }
 
 #[test]
-fn a_set_that_its_withdrawal_overtakes_is_left_behind() {
+fn withdrawal_overtaking_its_set_leaks_a_record() {
     finds(NOTHING_LEFT, Rules::NoKill, Bounds::SMALLEST);
 }

@@ -1,5 +1,4 @@
-//! The protocol keeps its promises in every history of these small worlds, and in each of them what is promised about
-//! happens.
+//! Exhaustive searches of small worlds, in which the protocol must satisfy all safety and reachability properties.
 
 use model::{Bounds, Rules, World, search};
 

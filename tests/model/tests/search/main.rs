@@ -1,4 +1,5 @@
-//! Searches, in one binary: of the protocol, which must find nothing, and of its canaries, which must find something.
+//! One test binary for the searches of the protocol, which must find no violation, and of its canaries, which must find
+//! one.
 
 mod canaries;
 mod exhaustive;

@@ -1,4 +1,5 @@
-//! The refill: every history, and the shortest ones in which a simpler rule frees a held lock.
+//! Model checks of the refill: exhaustive searches, and shortest counterexamples in which a simplified rule frees a
+//! held lock.
 
 use model::membership::explore;
 use model::refill::Clients::{Extender, Owner, ReaderAndWriter, Readers, Rivals};
@@ -12,12 +13,12 @@ fn holds(clients: Clients, losses: u8, refillers: usize) {
 }
 
 #[test]
-fn two_refillers_let_no_rival_in() {
+fn two_concurrent_refills_keep_exclusion() {
     holds(Rivals, 1, 2);
 }
 
 #[test]
-fn a_second_loss_lets_no_rival_in() {
+fn second_data_loss_keeps_exclusion() {
     holds(Rivals, 2, 1);
 }
 
@@ -38,7 +39,7 @@ fn a_copy_outlives_an_extension() {
     holds(Extender, 1, 1);
 }
 
-/// Each within bounds in which the protocol holds.
+/// Each case uses bounds within which the real protocol is safe.
 #[test]
 fn each_simpler_rule_frees_a_held_lock() {
     for (rules, clients, losses, refillers) in [

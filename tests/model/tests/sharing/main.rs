@@ -1,11 +1,11 @@
-//! Locks that several clients hold: every history up to some steps, and the shortest ones in which a missing rule breaks a promise.
+//! Model checks of shared locks and permits: bounded searches, and shortest counterexamples for broken rules.
 
 use model::Searched;
 use model::membership::{explore, explore_up_to};
 use model::sharing::Want::{Permit, Read, Write};
 use model::sharing::{ALONE, ENOUGH, LIVING, Sharing, SharingRules, Want};
 
-/// Each broken rule shows within ten.
+/// Search depth. Each broken rule causes a violation within ten steps.
 const STEPS: usize = 11;
 
 const READERS_AND_A_WRITER: [Want; 3] = [Read(3), Read(2), Write(2)];
@@ -16,7 +16,7 @@ fn holds(name: &str, sharing: Sharing) {
     assert!(searched.broken.is_empty() && searched.missing.is_empty(), "{name}: {searched}");
 }
 
-/// The search ends with the shortest history that breaks the promise.
+/// Asserts that the search finds a violation of `promise` and of no other property.
 fn breaks(promise: &str, rules: SharingRules, wants: [Want; 3], losses: u8) {
     let searched: Searched = explore(Sharing { losses, ..Sharing::new(wants, rules) });
     println!("{rules:?}: {searched}");
@@ -30,7 +30,7 @@ fn readers_share_and_a_writer_is_alone() {
 }
 
 #[test]
-fn a_primary_that_forgets_readers_lets_no_writer_in() {
+fn data_loss_does_not_admit_a_writer() {
     let sharing = Sharing::new([Read(2), Read(1), Write(2)], SharingRules::Protocol);
     holds("two readers, a writer and a loss", Sharing { losses: 1, ..sharing });
 }
@@ -52,21 +52,21 @@ fn permits_counted_on_each_primary_let_a_third_client_in() {
 }
 
 #[test]
-fn a_key_whose_end_stays_refuses_in_the_name_of_nobody() {
+fn stale_key_expiry_refuses_a_free_lock() {
     breaks(LIVING, SharingRules::EndStays, READERS_AND_A_WRITER, 0);
 }
 
 #[test]
-fn a_key_that_ends_with_the_last_reader_lets_a_writer_in() {
+fn expiry_of_the_newest_reader_admits_a_writer() {
     breaks(ALONE, SharingRules::EndOfTheLast, READERS_AND_A_WRITER, 0);
 }
 
 #[test]
-fn an_end_by_the_clock_of_the_proxy_lets_a_writer_in() {
+fn expiry_by_the_proxy_clock_admits_a_writer() {
     breaks(ALONE, SharingRules::ClockOfTheProxy, READERS_AND_A_WRITER, 0);
 }
 
 #[test]
-fn a_quarantined_vote_for_a_reader_lets_it_in_beside_a_writer() {
+fn quarantined_vote_admits_a_reader_with_a_writer() {
     breaks(ALONE, SharingRules::QuarantineIgnored, [Write(3), Read(2), Read(2)], 1);
 }
