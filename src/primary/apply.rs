@@ -1,9 +1,11 @@
-//! `RPRIMARIES APPLY`: makes the configured primaries the members of the set, one change at a time.
-//! `RPRIMARIES BEGIN`: gets a set going that cannot go on by itself.
+//! The commands that change the membership.
 //!
-//! Each call does the next step, or says what is waited for. What has been done lies on the primaries: so whoever calls
-//! again, through any proxy, goes on from there. What the next step is says [`ChangeStep`]; who of several has their change says
-//! [`Promise`].
+//! - `RPRIMARIES APPLY` makes the configured primaries the members of the set, one change at a time.
+//! - `RPRIMARIES BEGIN` restarts a set that cannot recover by itself.
+//!
+//! Each call performs the next step, or reports what it is waiting for. All progress is stored on the primaries, so the
+//! next call continues from there, through any proxy. [`ChangeStep`] plans the steps, and [`Promise`] decides between
+//! concurrent changes.
 
 use std::fmt;
 use std::time::Duration;
@@ -23,42 +25,42 @@ use crate::entropy::{Entropy as _, SystemEntropy};
 use crate::limits::{PRIMARIES, REFILL_WAIT, ROUND_LONGEST};
 use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
 
-/// How often a driver begins again when another one is at it.
+/// Maximum number of ballots that a proposer tries when another proposer competes with it.
 const TRIES: u32 = 8;
-/// How often a member is asked that has changed its mind meanwhile.
+/// Maximum number of compare-and-set attempts per member in one Paxos phase.
 const LOOKS: usize = 4;
 
-/// What a call has done, or what is waited for.
+/// The outcome of a call: what it did, or what it is waiting for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Applied {
     /// The configured primaries are the members, and all of them vote.
     Done,
-    /// The members were these and are to be those: they are told now. A newcomer gets its record after `wait`, and votes at
-    /// most `quarantine` later.
+    /// The change from `before` to `after` was chosen, and is being written on the members. A newcomer gets its record
+    /// after `wait`, and votes at most `quarantine` later.
     Changed { before: Members, after: Members, wait: Duration, quarantine: Duration },
-    /// This is how the set would begin again, and for how long no lock would be granted.
+    /// The plan for restarting the set, and how long no lock would be granted.
     Planned(FreshStart, Duration),
-    /// The set begins again with these members, and grants locks in so long.
+    /// The set is restarting with these members, and grants locks after this time.
     Begun(Members, Duration),
-    /// The primaries are told that locks may live so long.
+    /// The maximum ttl in the primaries' markers is being raised to this value.
     Raising(Ttl),
-    /// These are to vote first, in so long at the latest.
+    /// These members must vote first, which takes at most this long.
     Waiting(Vec<Name>, Duration),
-    /// The members before the last change, and their locks, are to be over first, in so long.
+    /// The previous generation and its locks must be over first, which takes this long.
     Settling(Duration),
-    /// It cannot go on.
+    /// The change cannot continue, for this reason.
     Blocked(String),
 }
 
 impl Applied {
-    /// The word by which an operator confirms this very plan, and no other.
+    /// The code with which an operator confirms exactly this plan. `None` if this is not a plan.
     pub fn confirmation(&self) -> Option<String> {
         let Self::Planned(start, _) = self else { return None };
         let digest = Sha256::new_with_prefix(start.members.encode()).chain_update(listed(&start.without)).finalize();
         Some(format!("{:08x}", u32::from_be_bytes(*digest.first_chunk()?)))
     }
 
-    /// One word for programs.
+    /// The outcome as one machine-readable word.
     pub const fn state(&self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -72,7 +74,7 @@ impl Applied {
     }
 }
 
-/// For people.
+/// The outcome as a message for operators.
 impl fmt::Display for Applied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -135,21 +137,23 @@ fn seconds(time: Duration) -> u128 {
     time.as_millis().div_ceil(1_000)
 }
 
-/// Why nothing could be agreed upon.
+/// Why a Paxos round failed.
 #[derive(Debug)]
 enum NoAgreement {
     Outbid(BallotNumber),
-    /// Fewer than must agree have answered.
+    /// Fewer than a quorum of the members agreed.
     Silence,
 }
 
 impl Primaries {
-    /// Does the next step towards the configured primaries, less those of the names or addresses `without`.
+    /// Performs the next step towards making the configured primaries the members, except for those whose name or
+    /// address is in `without`.
     pub async fn apply(&self, without: &[String]) -> Applied {
         self.next_step(without).await.unwrap_or_else(Applied::Blocked)
     }
 
-    /// Says how the set would begin again; with that plan's [confirmation](Applied::confirmation), does it.
+    /// Returns the plan for restarting the set or, given that plan's [confirmation](Applied::confirmation), executes
+    /// it.
     pub fn begin(&self, confirmation: Option<&str>) -> Applied {
         let begun = self.shared().and_then(|shared| {
             shared.change(|known| {
@@ -182,7 +186,7 @@ impl Primaries {
         self.all[0].inboxes[0].clock.now()
     }
 
-    /// The configured primaries, which have these `names`, less those that are to go.
+    /// Returns the target membership: the configured primaries' `names`, except for those in `without`.
     fn wanted(&self, names: &[Name], without: &[String]) -> Result<Vec<Name>, String> {
         if let Some(twice) = names.iter().enumerate().find(|(place, name)| names[..*place].contains(name)) {
             return Err(format!("two entries of `primaries` lead to one server: {}", twice.1));
@@ -204,7 +208,7 @@ impl Primaries {
         }
     }
 
-    /// The next step of [`Self::apply`], or what is in its way.
+    /// Performs the next step of [`Self::apply`], or returns what blocks it.
     async fn next_step(&self, without: &[String]) -> Result<Applied, String> {
         let shared = self.shared()?;
         let known = shared.read(Membership::clone);
@@ -251,7 +255,7 @@ impl Primaries {
         self.snapshot().iter().map(|primary| primary.quarantine).max().unwrap_or_default()
     }
 
-    /// Lets the members choose who they are to be next: `wanted`, or what another driver has already had chosen.
+    /// Runs Paxos to choose the next members. Returns `wanted`, or another proposer's value if that takes precedence.
     async fn choose(&self, quorum: Quorum, current: &Members, wanted: Members) -> Option<Members> {
         let mut number = BallotNumber { round: 1, driver: SystemEntropy.jitter() };
         for _ in 0..TRIES {
@@ -278,11 +282,13 @@ impl Primaries {
         let promises = self.agree(quorum, current, |found| Promise::after(found, generation, number)).await?;
         let proposal = Promise::proposed(&promises).unwrap_or(wanted).clone();
         self.agree(quorum, current, |found| Promise::accepting(found, &proposal, number)).await?;
-        // A member that agreed longer ago may have forgotten that, and been refilled before the others knew of it.
+        // A member that agreed longer ago may have lost its state, and been refilled before the sources had stored
+        // theirs.
         if self.now().since(began) > ROUND_LONGEST { Err(NoAgreement::Silence) } else { Ok(proposal) }
     }
 
-    /// Lets the members keep what `rule` makes of what each has kept; returns that when a quorum has.
+    /// Runs one Paxos phase: replaces each member's state by the result of `rule`, using compare-and-set. Returns the
+    /// new states once a quorum has stored them.
     async fn agree(
         &self,
         quorum: Quorum,
@@ -322,7 +328,7 @@ impl Primaries {
     }
 }
 
-/// What each member had kept. All that were asked are waited for.
+/// Collects each member's previous Paxos state. Never decides early, so it waits for every member that was asked.
 struct KeptVotes([KeptVote; PRIMARIES]);
 
 impl Count for KeptVotes {

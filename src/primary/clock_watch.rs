@@ -1,8 +1,10 @@
-//! Detects a primary's clock that gains on the proxy's by more than the drift allowance, at once or gradually. Pure.
+//! Detects when a primary's clock gains on the proxy's by more than the drift allowance, by a jump or gradually. No
+//! I/O.
 //!
-//! Records expire by the primary's clock. One that jumps forward or runs fast expires them early, which is a loss of memory
-//! like any other. A reading bounds that clock's offset from ours only to within a round trip. Each reading's *lower* bound is
-//! compared with the tightest *upper* bound of all earlier readings, widened by the drift allowed since (a one-sided CUSUM).
+//! Records expire by the primary's clock. A clock that jumps forward or runs fast expires them early, which is a data
+//! loss like any other. A reading bounds that clock's offset from ours only to within a round trip. Each reading's
+//! *lower* bound is compared with the tightest *upper* bound of all earlier readings, widened by the drift allowed
+//! since (a one-sided CUSUM).
 //!
 //! The difference is the largest excess over the allowance in any interval that ends now, so it bounds how early a lock
 //! of any ttl has expired. Drift within the allowance never adds to it, and a clock that was slow earns no credit.
@@ -12,7 +14,7 @@ use std::time::Duration;
 use crate::limits::CLOCK_STEP;
 use crate::lock::{Drift, Moment};
 
-/// What a server's clock showed, and between which moments.
+/// A reading of a server's clock, with the times at which the request was sent and answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockReading {
     /// Microseconds of unix time.
@@ -21,19 +23,19 @@ pub struct ClockReading {
     pub answered: Moment,
 }
 
-/// What is known of one primary's clock.
+/// The step detector for one primary's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct ClockWatch {
     drift: Drift,
     ceiling: Option<Ceiling>,
-    /// Set while the clock is gaining gradually: the offset below which it will have stopped doing so.
+    /// Set while the clock is gaining gradually. A reading with an offset below this bound clears it.
     gaining: Option<Ceiling>,
 }
 
 /// An upper bound on how far the server's clock is ahead of the proxy's, from a single reading.
 ///
-/// It is kept as it was read. Widening it at every reading would grant the allowance several times for overlapping round
-/// trips, and round it up each time.
+/// It is kept as it was read. Widening it at every reading would grant the allowance several times for overlapping
+/// round trips, and round it up each time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Ceiling {
     offset_micros: i128,
@@ -52,7 +54,7 @@ impl ClockWatch {
         Self { drift, ceiling: None, gaining: None }
     }
 
-    /// Takes a reading. `Some`: the clock has gained at least this much beyond the allowance, which counts as a step. The
+    /// Processes a reading. If the clock has stepped, returns a lower bound on its gain beyond the allowance. The
     /// excess then accumulates from zero again.
     pub(super) fn look(&mut self, reading: ClockReading) -> Option<Duration> {
         let offset = |moment: Moment| i128::from(reading.micros) - i128::from(moment.as_micros());
@@ -72,8 +74,8 @@ impl ClockWatch {
         has_stepped.then(|| Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX)))
     }
 
-    /// Whether the clock is on its way to a step, or to the next one. When the proxy's own clock is slow, all primaries gain,
-    /// but each reaches the limit at a different moment.
+    /// Whether the clock is gradually accumulating excess towards a step. When the proxy's own clock is slow, all
+    /// primaries gain, but each reaches the limit at a different moment.
     pub(super) fn is_gaining(&self) -> bool {
         self.gaining.is_some()
     }
@@ -92,8 +94,8 @@ mod tests {
     const DRIFT: Drift = Drift::from_parts_per_million(10_000);
     const EPOCH: u64 = 1_700_000_000_000_000;
 
-    /// At `at` ms of the proxy's clock, `round_trip` ms before the answer, the server shows `ahead` ms more than
-    /// before.
+    /// A reading taken at `at` ms on the proxy's clock, with the server's clock `ahead` ms ahead. The request and the
+    /// reply each take `round_trip` ms.
     fn reading(at: u64, round_trip: u64, ahead: i64) -> ClockReading {
         let micros = (EPOCH + at * 1_000).saturating_add_signed(ahead * 1_000);
         ClockReading {
@@ -154,7 +156,7 @@ mod tests {
                 let (asked, answered) = (Moment::from_micros(at - half_trip), Moment::from_micros(at + half_trip));
                 watch.look(ClockReading { micros, asked, answered })
             };
-            // The time before, in which the clock was slow, earns it no credit.
+            // The earlier period, in which the clock was slow, earns it no credit.
             let start = 1_000_000 + slow_hours * 3_600_000_000;
             read(1_000_000, EPOCH);
             let shown = EPOCH + (start - 1_000_000) / 100 * 99;
@@ -196,7 +198,7 @@ mod tests {
         }
 
         #[test]
-        fn a_step_beyond_all_doubt_is_always_seen(
+        fn a_step_larger_than_the_uncertainty_is_always_seen(
             before in prop::collection::vec((1_u64..2_000_000, 0_u64..20_000), 1..20), pause in 1_u64..2_000_000, step in 150_000_u64..1_000_000_000,
         ) {
             let mut watch = ClockWatch::new(DRIFT);

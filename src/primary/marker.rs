@@ -1,9 +1,11 @@
-//! The marker: a record without an end by which a primary's memory is known again. Pure.
+//! The marker: a key without an expiry by which proxies detect that a primary has lost data. No I/O.
 //!
-//! `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`, with a 2 in front where the members have changed: a proxy that does not
-//! know the record of them (`members`) reads no marker there, and must not count. A memory that was lost has lost it, too;
-//! one that came back from an old snapshot shows another run than the server's. Each loss gets a new epoch, so that one which
-//! another proxy has already marked is seen as well.
+//! The format is `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`. The version is 2 once the membership has changed, so
+//! that proxies that predate the membership record (`members`) cannot parse it, and do not count the primary.
+//!
+//! A primary that loses its data loses the marker too. One restored from an old snapshot has a marker whose run id
+//! differs from the server's. Each loss gets a new epoch, so a proxy also notices a loss that another proxy has already
+//! marked.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,43 +16,43 @@ use crate::config::is_set_name;
 use crate::limits::{MAX_TTL_MS, PRIMARIES};
 use crate::lock::Ttl;
 
-/// What stands first.
+/// The format version, which is the first field.
 const VERSION: &str = "1";
-/// What stands first where only those may count who know the members' record.
+/// The format version used when only proxies that understand the membership record may count the primary.
 const VERSION_WITH_RECORD: &str = "2";
 
-/// The name of one life of a primary's memory: 128 random bits.
+/// Identifies one incarnation of a primary's data: 128 random bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Epoch(pub u128);
 
-/// Whether a primary may vote, as far as its marker says.
+/// Whether a primary may vote, according to its marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MarkerState {
-    /// Every lock that it may have forgotten has expired, or it has forgotten none.
+    /// It has lost no lock that is still held: any that it lost have expired or been refilled.
     Sound,
-    /// It may have forgotten locks that still live.
+    /// It may have lost locks that are still held.
     Forgot,
 }
 
-/// What the proxies of a set have written about the memory of one primary.
+/// What the proxies of a set have recorded about one primary's data.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Marker {
     /// `set_name` of the proxies.
     pub set: Arc<str>,
-    /// How many primaries their set has.
+    /// Number of primaries in the set.
     pub total: usize,
-    /// The longest ttl that they may grant.
+    /// The longest ttl that the proxies may grant.
     pub max_ttl: Ttl,
-    /// The process that the server was when this was written.
+    /// The run id of the server process when the marker was written.
     pub run: Arc<str>,
     pub epoch: Epoch,
     pub state: MarkerState,
-    /// Whether the members are not those that every proxy has always been configured with.
+    /// Whether the membership has changed since the set began, so that a proxy's configured list cannot be relied on.
     pub needs_record: bool,
 }
 
 impl Marker {
-    /// `None` for what no proxy of this version has written.
+    /// Parses a stored value. Returns `None` if no proxy of this version could have written it.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(value).ok()?.split(' ');
         let mut next = || words.next().filter(|word| !word.is_empty());
@@ -72,12 +74,12 @@ impl Marker {
         (is_ours && words.next().is_none() && (1..=PRIMARIES).contains(&marker.total)).then_some(marker)
     }
 
-    /// Whether both are of one memory in one state: they differ in nothing but the ttl that they allow.
+    /// Whether both markers describe the same data in the same state, that is, differ at most in `max_ttl`.
     pub fn is_of_memory(&self, other: &Self) -> bool {
         *self == Self { max_ttl: self.max_ttl, ..other.clone() }
     }
 
-    /// The value as it is kept on the primary.
+    /// Encodes the value that is stored on the primary.
     pub fn encode(&self) -> Bytes {
         self.to_string().into_bytes().into()
     }
@@ -95,7 +97,7 @@ impl fmt::Display for Marker {
     }
 }
 
-/// A number in the one form in which it is written.
+/// Parses a number, accepting only its canonical form.
 fn number(word: &str) -> Option<u64> {
     word.parse().ok().filter(|number: &u64| number.to_string() == word)
 }

@@ -1,5 +1,5 @@
-//! Who may vote, as all tasks of a proxy share it: [`Membership`] under a lock, what follows from it where every command can
-//! read it without one, and what goes over the wire for it.
+//! Shares [`Membership`] between a proxy's tasks: the state machine behind a mutex, lock-free copies of the results
+//! that every command needs, and the encoding of its probes and writes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -22,16 +22,18 @@ use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
 use crate::protocol::Answer;
 use crate::protocol::encode_request;
 
-/// The marker's name, behind the configured prefix. No lock may have it.
+/// The marker's key, without the configured prefix. It is not a valid lock name.
 pub(super) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 
-/// The record of the members, behind the configured prefix. No lock may have its name.
+/// The membership record's key, without the configured prefix. It is not a valid lock name.
 const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 
-/// Replaces marker and record if they still are what was found. KEYS: the marker, the record, the promise. ARGV: what was
-/// found of the first two, empty for none; the new ones, where an empty record is left as it is.
+/// Compare-and-set of the marker and the membership record.
 ///
-/// A promise on a primary without a marker is left over from an earlier founding of the set.
+/// KEYS: the marker, the record, the promise. ARGV: the expected marker and record (empty if absent), then the new
+/// ones. An empty new record leaves the stored one unchanged.
+///
+/// A promise on a primary without a marker is left over from an earlier founding of the set, and is deleted.
 static MARK: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "for i = 1, 2 do if (redis.call('get', KEYS[i]) or '') ~= ARGV[i] then return 0 end end \
@@ -65,19 +67,19 @@ impl MaxTtl {
 #[derive(Debug)]
 pub(super) struct SharedMembers {
     known: Mutex<Membership>,
-    /// What the links sleep on.
+    /// The handles used to wake the links.
     wakes: Mutex<Vec<Arc<Notify>>>,
     max_ttl_limit: MaxTtl,
-    /// As [`Quorum::to_bits`] has it.
+    /// Encoded by [`Quorum::to_bits`].
     quorum: AtomicU64,
     revision: AtomicU64,
     counters: Arc<Counters>,
     key: Bytes,
     members_key: Bytes,
     change_key: Bytes,
-    /// `TIME` and `GET marker`, as every batch ends.
+    /// `TIME` and `GET marker`, which end every batch.
     tail: Bytes,
-    /// `TIME` and `GET members`, as a batch goes on whose marker vouches for no record that is known.
+    /// `TIME` and `GET members`, which follow the tail when the membership record must be read too.
     members_tail: Bytes,
 }
 
@@ -103,7 +105,8 @@ impl SharedMembers {
         let [key, members_key] = [MARKER_KEY, MEMBERS_KEY].map(|key| [&config.key_prefix, key].concat());
         let tail = |key: &[u8]| {
             let mut tail = BytesMut::new();
-            // What has no key is the point after which the question runs, also where keys are answered side by side.
+            // A keyless command is a barrier: the `GET` runs after everything before it, even on a server that handles
+            // different keys in parallel.
             encode_request(&[b"TIME"], &mut tail);
             encode_request(&[b"GET", key], &mut tail);
             tail.freeze()
@@ -123,7 +126,7 @@ impl SharedMembers {
         }
     }
 
-    /// From now on this link is woken when there may be something to do about its primary's marker.
+    /// Registers a link to be woken whenever its primary's marker task may have changed.
     pub(super) fn wakes(&self, wake: Arc<Notify>) {
         self.wakes.lock().unwrap_or_else(PoisonError::into_inner).push(wake);
     }
@@ -132,12 +135,12 @@ impl SharedMembers {
         self.max_ttl_limit.clone()
     }
 
-    /// What locks are decided by now.
+    /// The current quorum for lock operations.
     pub(super) fn quorum(&self) -> Quorum {
         Quorum::from_bits(self.quorum.load(Ordering::Acquire))
     }
 
-    /// Rises whenever there may be something new to do or to show for any link.
+    /// A counter that increases whenever any link's task or status may have changed.
     pub(super) fn revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)
     }
@@ -150,17 +153,18 @@ impl SharedMembers {
         &self.members_key
     }
 
-    /// What every batch ends with.
+    /// The commands that end every batch.
     pub(super) fn encoded_tail(&self) -> &[u8] {
         &self.tail
     }
 
-    /// What comes behind it where the record must be read; nothing where the marker vouches for the one that is known.
+    /// The commands to append after the tail if the membership record must be read. `None` if the marker implies that
+    /// the known record is current.
     pub(super) fn encoded_members_tail(&self, node: NodeId, has_marked: bool) -> Option<&[u8]> {
         (has_marked || self.read(|known| known.must_read_record(node))).then_some(&self.members_tail)
     }
 
-    /// The command that replaces marker and record.
+    /// Encodes the compare-and-set of the marker and the membership record.
     pub(super) fn encode_marking(&self, found: &Marks, written: &Marks, out: &mut BytesMut) {
         let value = |value: &Option<Bytes>| value.clone().unwrap_or_default();
         let [marker, members] = [&found.marker, &found.members].map(value);
@@ -170,7 +174,7 @@ impl SharedMembers {
         encode_request(&[&call[..], &[&marker, &members, &new_marker, &new_members]].concat(), out);
     }
 
-    /// What is to be done at this primary now.
+    /// Returns the next task for this primary.
     pub(super) fn task(&self, node: NodeId, now: Moment) -> MarkerTask {
         let [bytes @ .., _, _, _, _] = SystemEntropy.token_bytes();
         self.change(|known| known.task(node, now, Epoch(u128::from_be_bytes(bytes))))
@@ -180,7 +184,7 @@ impl SharedMembers {
         read(&self.known.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Feeds the state machine, and lets everybody know what follows.
+    /// Updates the state machine. If anything changed, publishes the derived values and wakes the links.
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> R {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let before = known.quarantines();
@@ -198,7 +202,7 @@ impl SharedMembers {
     }
 }
 
-/// Reads what a look at a primary was answered.
+/// Parses the replies to a probe.
 pub(super) fn look(answers: &TailAnswers<'_>, answered: Moment) -> Result<Observation, NoVoteReason> {
     let TailAnswers { clock, asked, marker, members } = *answers;
     let micros = match clock {
@@ -212,13 +216,13 @@ pub(super) fn look(answers: &TailAnswers<'_>, answered: Moment) -> Result<Observ
     })
 }
 
-/// The value of a marker or a record.
+/// Parses the reply to a `GET` of the marker or the membership record.
 fn value(answer: &Answer) -> Result<Option<Bytes>, NoVoteReason> {
     match answer {
         Answer::Null => Ok(None),
-        // In memory of its own: it outlives the read buffer.
+        // Copied, since it outlives the read buffer.
         Answer::Bulk(value) => Ok(Some(Bytes::copy_from_slice(value))),
-        // Not ours, and nothing that a set of ours could be marked over.
+        // A foreign value. The placeholder is not a valid marker, and no compare-and-set matches it.
         Answer::Oversized => Ok(Some(Bytes::from_static(b"?"))),
         Answer::Error(error) if is_wrong_type(error) => Ok(Some(Bytes::from_static(b"?"))),
         Answer::Error(error) => Err(classify(error)),

@@ -1,21 +1,22 @@
-//! How the members change: which change comes next, and who of several operators has theirs. Pure.
+//! Membership changes: planning the next change, and choosing between concurrent ones by Paxos. No I/O.
 //!
-//! There is no state but what lies on the primaries. So a client that asks again, on any proxy, goes on where the last one
-//! stopped. Each change must leave a quorum of members that vote while the newcomer waits for its own; only a set of one cannot
-//! grow without a pause.
+//! All state is stored on the primaries, so a client that retries, on any proxy, continues where the last attempt
+//! stopped. Each change must leave a quorum of voting members while the newcomer is quarantined. Only a set of one
+//! cannot grow without a pause in service.
 //!
-//! Two that change a set at once must not both succeed: in a set of four, half could follow the one and half the other.
-//! So a change is chosen before any member hears of it, as Paxos chooses a value: the proxy that drives a change asks each member
-//! to *promise* that it listens to no lower ballot, takes up what the highest one has already proposed, and lets the
-//! members *accept* it. What a majority has accepted is chosen, and no later ballot chooses anything else. Who dies on the way
-//! leaves nothing that would have to be tidied up, and holds nobody up.
+//! Two concurrent changes must not both succeed: in a set of four, half could follow each. So a change is chosen by
+//! single-decree Paxos before any member's record is updated. The proposer asks each member to *promise* to reject
+//! lower ballots, adopts the accepted proposal with the highest ballot if there is one, and asks the members to
+//! *accept* it. A proposal accepted by a majority is chosen, and no later ballot can choose another. A proposer that
+//! crashes leaves nothing to clean up and blocks no other proposer.
 //!
-//! What a member has promised and accepted stands beside its record, under `redlock-proxy:change`:
-//! `1 <generation> <promised> <accepted> <record>`, the last two only behind a proposal. It is changed by compare-and-set, so
-//! the rules are here and not in a script.
+//! Each member's acceptor state is stored next to its record, under `redlock-proxy:change`:
+//! `1 <generation> <promised> <accepted> <record>`. The last two fields are present only once a proposal was accepted.
+//! The value is updated by compare-and-set, so the acceptor's rules are here and not in a script.
 //!
-//! Generations restart at 1 when a set is founded again, so a promise must not outlive its founding. It is deleted when a primary
-//! without a marker is marked. Older versions left it behind, so it is also [checked](Promise::within) whenever it is read.
+//! Generations restart at 1 when a set is founded again, so a promise must not outlive its founding. It is deleted when
+//! a primary without a marker is marked. Older versions left it behind, so it is also [checked](Promise::within)
+//! whenever it is read.
 
 use std::fmt;
 
@@ -23,11 +24,11 @@ use bytes::Bytes;
 
 use super::record::{Members, Name};
 
-/// The version that stands first in a promise.
+/// The format version, which is the first field of a promise.
 const VERSION: &str = "1";
 
-/// What one generation changes: never more than one member comes, and never more than one goes. So any quorum before and
-/// any quorum behind it share a primary that remembers, as long as who comes does not vote.
+/// The difference between two consecutive generations: at most one member joins and at most one leaves. So any old
+/// quorum and any new quorum share a primary that has the locks, as long as the newcomer does not vote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum MemberChange {
     Add(Name),
@@ -36,14 +37,16 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// The next change on the way from `members` to the `wanted` names; `None` when these are the members. `votes` says of
-    /// whom a vote can be had: who has none goes first, and its successor is worth more than one more beside it.
+    /// Returns the next change from `members` towards the `wanted` names, or `None` if they are already equal.
+    ///
+    /// `votes` says whether a member currently votes. Members that do not vote leave first, and replacing one is
+    /// preferred to adding a member next to it.
     pub fn next(members: &Members, wanted: &[Name], votes: impl Fn(&Name) -> bool) -> Option<Self> {
         let coming = wanted.iter().find(|name| !members.contains(name)).cloned();
         let leaving = || members.names().iter().filter(|name| !wanted.contains(name));
         let going = leaving().find(|name| !votes(name)).or_else(|| leaving().next()).cloned();
         match (coming, going) {
-            // Who is alone has nobody to hand its memory to but who stands beside it.
+            // A sole member cannot be replaced directly: it has to stay until the newcomer has its locks.
             (Some(coming), Some(_)) if members.names().len() == 1 => Some(Self::Add(coming)),
             (Some(coming), Some(going)) => Some(Self::Replace { going, coming }),
             (Some(coming), None) => Some(Self::Add(coming)),
@@ -52,7 +55,8 @@ impl MemberChange {
         }
     }
 
-    /// This change, and where it is a replacement its first half: the newcomer beside all others, who go later.
+    /// Returns the alternatives for this step: the change itself and, for a replacement, only adding the newcomer, with
+    /// the removal left for later.
     pub fn ways(self) -> Vec<Self> {
         let half = match &self {
             Self::Replace { coming, .. } => Some(Self::Add(coming.clone())),
@@ -86,49 +90,50 @@ impl fmt::Display for MemberChange {
     }
 }
 
-/// What was found of a primary that is configured.
+/// The observed state of a configured primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CandidateState {
-    /// It cannot be reached.
+    /// Unreachable.
     Away,
-    /// It answers, and is no primary, or another set's.
+    /// Reachable, but a replica or part of another set.
     Unfit,
-    /// It answers, and does not vote: it is none of the members, or waits.
+    /// Reachable, but not voting: it is not a member, or is still waiting, for example in quarantine.
     Silent,
     Votes,
 }
 
-/// What is to be done next.
+/// The next step of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeStep {
-    /// The members are those that are wanted, and vote.
+    /// The members are the wanted ones, and all vote.
     Done,
-    /// Let the members choose this change; they are these then.
+    /// Propose this change, which results in these members.
     Choose(MemberChange, Members),
-    /// Ask again when these members vote.
+    /// Retry once these members vote.
     Wait(Vec<Name>),
     Blocked(Obstacle),
 }
 
-/// Why it cannot go on, until somebody does something about it.
+/// Why a membership change cannot continue without an operator's intervention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
-    /// So many members vote here, and so many must.
+    /// Fewer members vote than a quorum requires.
     NoQuorum { voting: usize, needed: usize },
-    /// The newcomer cannot be reached, or is none that could come.
+    /// The newcomer is unreachable or cannot become a member.
     Newcomer(Name, CandidateState),
     /// No lock could be granted until the newcomer votes.
     Pause(MemberChange),
-    /// More than nine members.
+    /// The set would have more than nine members.
     TooMany,
 }
 
 impl ChangeStep {
-    /// What leads from `members` to the `wanted` names. `state` says what was found of a configured primary.
+    /// Returns the next step from `members` towards the `wanted` names. `state` returns the observed state of a
+    /// primary, or `None` if it is not configured.
     pub fn next(members: &Members, wanted: &[Name], state: impl Fn(&Name) -> Option<CandidateState>) -> Self {
         let votes = |name: &Name| state(name) == Some(CandidateState::Votes);
         let Some(change) = MemberChange::next(members, wanted, votes) else { return Self::last(members, votes) };
-        // One newcomer at a time: it is worth something when it votes. Who is not wanted any more is not waited for.
+        // One newcomer at a time, since it only helps once it votes. Do not wait for one that is no longer wanted.
         let waiting = members.names().iter().find(|name| {
             members.is_newcomer(name) && wanted.contains(name) && state(name) == Some(CandidateState::Silent)
         });
@@ -146,7 +151,7 @@ impl ChangeStep {
         let goes_on = |next: &Members| next.names().iter().filter(|name| votes(name)).count() >= next.quorum().needed();
         let mut ways = change.clone().ways();
         if change.going().is_some_and(votes) {
-            // Who is replaced and still votes does so until its successor does.
+            // Prefer adding first, so that the outgoing member keeps voting until its successor does.
             ways.reverse();
         }
         let made: Vec<_> = ways.into_iter().filter_map(|way| members.after(&way).map(|next| (way, next))).collect();
@@ -159,7 +164,7 @@ impl ChangeStep {
         }
     }
 
-    /// Nobody has to come or go.
+    /// Returns the final step, when no member has to join or leave.
     fn last(members: &Members, votes: impl Fn(&Name) -> bool) -> Self {
         let silent: Vec<Name> = members.names().iter().filter(|name| !votes(name)).cloned().collect();
         if silent.is_empty() { Self::Done } else { Self::Wait(silent) }
@@ -185,7 +190,7 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// One try at a change. No two are equal: the driver's own number is random.
+/// A Paxos ballot number. `driver` is the proposer's random id, which makes ballots unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BallotNumber {
     pub round: u32,
@@ -193,7 +198,7 @@ pub struct BallotNumber {
 }
 
 impl BallotNumber {
-    /// Of the same driver, and higher than what it has met.
+    /// Returns a ballot of the same proposer that is higher than both this one and `met`.
     #[must_use]
     pub fn above(self, met: Self) -> Self {
         Self { round: self.round.max(met.round).saturating_add(1), ..self }
@@ -211,7 +216,7 @@ impl fmt::Display for BallotNumber {
     }
 }
 
-/// What one member has promised and accepted for the generation behind its own.
+/// A member's Paxos acceptor state: what it has promised and accepted for the next generation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Promise {
     generation: u64,
@@ -219,12 +224,12 @@ pub struct Promise {
     accepted: Option<(BallotNumber, Members)>,
 }
 
-/// The member listens to this higher ballot.
+/// A rejection: the member has promised this ballot, which takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outbid(pub BallotNumber);
 
 impl Promise {
-    /// `None` for what no proxy of this version has written.
+    /// Parses a stored value. Returns `None` if no proxy of this version could have written it.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(value).ok()?;
         let mut words = text.splitn(5, ' ');
@@ -238,7 +243,7 @@ impl Promise {
         (is_ours && promise.encode() == value).then_some(promise)
     }
 
-    /// The value as it is kept on the member.
+    /// Encodes the value that is stored on the member.
     pub fn encode(&self) -> Bytes {
         let Self { generation, promised, accepted } = self;
         let mut value = format!("{VERSION} {generation} {promised}").into_bytes();
@@ -249,10 +254,11 @@ impl Promise {
         value.into()
     }
 
-    /// The part of this promise that can belong to a set whose members are `current`; the rest is from an earlier founding.
+    /// Returns the part of this promise that can belong to a set whose members are `current`; the rest is from an
+    /// earlier founding.
     ///
-    /// Only the next generation is ever negotiated, and only a single change is ever proposed. The promised ballot is kept
-    /// when its proposal is dropped, since a driver of this founding may have raised it.
+    /// Only the next generation is ever negotiated, and only a single change is ever proposed. The promised ballot is
+    /// kept when its proposal is dropped, since a proposer of this founding may have raised it.
     pub fn within(self, current: &Members) -> Option<Self> {
         match self.generation.saturating_sub(current.generation()) {
             0 => Some(self),
@@ -261,7 +267,7 @@ impl Promise {
         }
     }
 
-    /// What a member keeps that promises `ballot` for this generation, having kept `found`.
+    /// Paxos phase 1: returns the state of a member that has stored `found` and promises `ballot` for `generation`.
     pub fn after(found: Option<&Self>, generation: u64, ballot: BallotNumber) -> Result<Self, Outbid> {
         match found.filter(|found| found.generation >= generation) {
             None => Ok(Self { generation, promised: ballot, accepted: None }),
@@ -272,14 +278,14 @@ impl Promise {
         }
     }
 
-    /// What a member keeps that accepts these members, proposed by `ballot`, having kept `found`.
+    /// Paxos phase 2: returns the state of a member that has stored `found` and accepts `members` under `ballot`.
     pub fn accepting(found: Option<&Self>, members: &Members, ballot: BallotNumber) -> Result<Self, Outbid> {
         let promise = Self::after(found, members.generation(), ballot)?;
         Ok(Self { accepted: Some((ballot, members.clone())), ..promise })
     }
 
-    /// What a member that has forgotten is to keep, given what the others keep: of the newest generation the highest promise,
-    /// and the proposal of the highest ballot.
+    /// Merges the other members' states for a member that has lost its own. Within the newest generation, keeps the
+    /// highest promise and the accepted proposal with the highest ballot.
     pub fn merged(promises: impl IntoIterator<Item = Self>) -> Option<Self> {
         promises.into_iter().reduce(|one, other| {
             if one.generation != other.generation {
@@ -290,13 +296,13 @@ impl Promise {
         })
     }
 
-    /// What has been accepted, and by which ballot.
+    /// The accepted proposal and its ballot.
     pub fn accepted(&self) -> Option<&(BallotNumber, Members)> {
         self.accepted.as_ref()
     }
 
-    /// What must be proposed behind these promises of a majority: what the highest ballot has proposed before, since it may
-    /// have been chosen. `None`: whatever one likes.
+    /// Given the promises of a majority, returns the value that must be proposed: the accepted one with the highest
+    /// ballot, since it may have been chosen. Returns `None` if the proposer is free to choose.
     pub fn proposed<'a>(promises: impl IntoIterator<Item = &'a Self>) -> Option<&'a Members> {
         let accepted = promises.into_iter().filter_map(Self::accepted);
         accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, members)| members)
@@ -311,7 +317,7 @@ mod tests {
         text.chars().map(|letter| Name::new(&letter.to_string()).expect("one word")).collect()
     }
 
-    /// All changes on the way from one set to another, where these have a vote.
+    /// Lists the changes that lead from one set to another, if only the members in `voting` vote.
     fn changes(from: &str, to: &str, voting: &str) -> String {
         let mut members = Members::first(names(from)).expect("a set");
         let mut way = Vec::new();
@@ -350,8 +356,8 @@ mod tests {
         }
     }
 
-    /// What `apply` does on the way, where the dead stay dead and newcomers vote when they have been waited for. Locks can be
-    /// granted all the time.
+    /// Lists the steps that `apply` takes if `dead` primaries stay down and newcomers vote once they have been waited
+    /// for. Asserts that a quorum votes throughout.
     fn way(from: &str, to: &str, dead: &str) -> String {
         let mut members = Members::first(names(from)).expect("a set");
         let mut voting: Vec<Name> = names(from).into_iter().filter(|name| !dead.contains(name.as_str())).collect();
@@ -403,13 +409,13 @@ mod tests {
         assert_eq!(way("abc", "ade", ""), "add d, add e, remove b, remove c");
         assert_eq!(way("abc", "abd", ""), "add d, remove c");
         assert_eq!(way("abcde", "abc", ""), "remove d, remove e");
-        // Replaced at once, the one that stays would be alone for a while.
+        // With a direct replacement, the member that stays would be the only voter for a while.
         assert_eq!(way("ab", "ac", ""), "add c, remove b");
         assert_eq!(way("a", "abc", ""), "add b, add c");
     }
 
     #[test]
-    fn what_cannot_go_on_says_why() {
+    fn blocked_change_reports_its_obstacle() {
         assert!(way("abc", "abcd", "c").contains("would stop all locks"));
         assert!(way("abc", "abd", "bc").starts_with("only 1 members vote, and 2 must"));
         assert!(way("abc", "abd", "cd").starts_with("d cannot be reached"));
@@ -471,25 +477,25 @@ mod tests {
     }
 
     #[test]
-    fn a_member_listens_to_no_lower_ballot() {
+    fn a_member_rejects_lower_ballots() {
         let promise = Promise::after(None, 2, HIGH).expect("nothing is in its way");
         assert_eq!(Promise::after(Some(&promise), 2, LOW), Err(Outbid(HIGH)));
         assert_eq!(Promise::accepting(Some(&promise), &members("1 2 a"), LOW), Err(Outbid(HIGH)));
         assert!(Promise::after(Some(&promise), 2, LOW.above(HIGH)).is_ok());
-        // What was promised for one generation says nothing of the next, but something of those before.
+        // A promise does not constrain the next generation, but rejects ballots for earlier ones.
         assert!(Promise::after(Some(&promise), 3, LOW).is_ok());
         assert_eq!(Promise::after(Some(&promise), 1, HIGH), Err(Outbid(HIGH)));
     }
 
     #[test]
-    fn what_may_have_been_chosen_is_proposed_again() {
+    fn a_possibly_chosen_value_is_proposed_again() {
         let accepted = |text, ballot| Promise::accepting(None, &members(text), ballot).expect("nothing is in its way");
         let (first, second) = (accepted("1 2 a +b", LOW), accepted("1 2 a +c", HIGH));
         let silent = Promise::after(None, 2, LOW).expect("nothing is in its way");
         assert_eq!(Promise::proposed([&silent]), None);
         assert_eq!(Promise::proposed([&first, &silent]), Some(&members("1 2 a +b")));
         assert_eq!(Promise::proposed([&first, &second, &silent]), Some(&members("1 2 a +c")));
-        // A further promise keeps what was accepted before.
+        // A later promise keeps the accepted proposal.
         let later = Promise::after(Some(&first), 2, HIGH.above(HIGH)).expect("it is higher");
         assert_eq!(Promise::proposed([&later]), Some(&members("1 2 a +b")));
     }

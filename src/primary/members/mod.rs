@@ -1,31 +1,35 @@
-//! Who may vote: one state machine over all that a proxy has read of its primaries. Pure.
+//! The membership state machine: decides which primaries may vote, from everything this proxy has read. No I/O.
 //!
-//! Looks go in: a primary's marker, the record of the members beside it, its clock, whether it can be reached. Out come
-//! whether it [votes](Membership::votes) and why not, [what is to be written](Membership::task) there, and the
-//! [quorum](Membership::quorum). Every write is a compare-and-set, so of several proxies one wins and the others read what
-//! it wrote. Proxies store nothing. docs/protocol.md has the history behind each rule.
+//! The inputs are observations of a primary: its marker, the membership record stored next to it, its clock, and
+//! whether it is reachable. The outputs are whether it [votes](Membership::votes) (or why not), [what to
+//! write](Membership::task) on it, and the [quorum](Membership::quorum). Every write is a compare-and-set, so one of
+//! several competing proxies wins and the others read its result. Proxies persist nothing. docs/protocol.md describes
+//! the failure that each rule prevents.
 //!
-//! # Memory
+//! # Data loss
 //!
-//! A primary that restarts, is flushed, was a replica or has its clock step may have forgotten locks that still live, and would
-//! vote twice. The loss shows in its [`Marker`] or its clock. It is marked `forgot` under a new epoch, and is *quarantined*
-//! until it has been [refilled](RefillOrder), or every lock that it may have forgotten has expired.
+//! A primary that restarts, is flushed, was a replica or has a clock step may have lost locks that are still held, and
+//! could grant them again. The loss shows in its [`Marker`] or its clock. The primary is marked `forgot` under a new
+//! epoch, and is *quarantined* until it has been [refilled](RefillOrder) or every lock that it may have lost has
+//! expired.
 //!
 //! # Members
 //!
-//! Proxies with the lists {a, b, c} and {a, d, e} would grant one lock twice. So each member carries a record of all
-//! ([`Members`]), and counts only while that is the newest record which the proxy has read. A [`MemberChange`] is chosen by the
-//! members ([`Promise`]) and then written on one after the other, by every proxy that has read it ([`duty`]).
+//! Proxies configured with {a, b, c} and {a, d, e} could both grant the same lock. So each member stores a record that
+//! lists all members ([`Members`]), and its votes count only while that is the newest record this proxy has read. Each
+//! version of the record is a *generation*, and the member that a generation adds is its *newcomer*. The members choose
+//! a [`MemberChange`] by Paxos ([`Promise`]). Every proxy that has read the new record then writes it on one member
+//! after another ([`duty`]).
 //!
-//! A member that was replaced and left running still shows the former record, so one witness is not enough to give a record
-//! back to who has forgotten it. It takes a proxy that has seen a quorum vote by it within
-//! [`members_memory`](MemberRules::members_memory). In turn a generation is *over* when it has been unable to make a quorum
-//! for that long; a newcomer that replaces somebody waits for that, and so does the next change.
+//! A member that was replaced but left running still shows the previous record, so one witness is not enough to restore
+//! the record on a member that has lost it. That requires a proxy that has seen a quorum vote under the record within
+//! [`members_memory`](MemberRules::members_memory). Conversely, a generation is *over* once it has been unable to form
+//! a quorum for that long. A newcomer that replaces a member waits for this, and so does the next change.
 //!
 //! # Names
 //!
-//! A member has the name by which the first proxy knew it, and shows it in its record. So a proxy that reaches it through a
-//! tunnel knows who it is, and gives it that name again when it has forgotten.
+//! A member keeps the name under which the first proxy knew it, and its copy of the record shows that name. So a proxy
+//! that reaches it through a tunnel can identify it, and restore the name after a data loss.
 
 mod change;
 mod peer;
@@ -47,135 +51,136 @@ use super::reason::{NoVoteReason, QuarantineReason};
 use crate::limits::{MARKING_REST, SECOND_LOOK};
 use crate::lock::{Drift, Moment, NodeId, NodeSet, Quorum, Ttl};
 
-/// What of the configuration decides whether a primary may vote.
+/// The configuration settings that determine whether a primary may vote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct MemberRules {
     pub set: Arc<str>,
-    /// Of the configured primaries.
+    /// The quorum of the configured primaries, which may differ from the members.
     pub quorum: Quorum,
     pub max_ttl: Ttl,
     pub drift: Drift,
     pub node_timeout: Duration,
     pub probe_interval: Duration,
     pub silence_timeout: Duration,
-    /// For how long a quorum that was seen to vote by a record vouches for it.
+    /// How long after seeing a quorum vote under a record a proxy may still restore that record on a member.
     pub members_memory: Duration,
-    /// A set that nobody has begun yet may vote at once.
+    /// Whether a new set may vote immediately, without an initial quarantine.
     pub at_once: bool,
 }
 
-/// One look at a primary.
+/// The result of one probe of a primary.
 #[derive(Debug, Clone)]
 pub struct Observation {
-    /// The value under the marker's name.
+    /// The value of the marker key.
     pub marker: Option<Bytes>,
-    /// The value under the record's name, where that was asked for behind the marker.
+    /// The value of the membership record's key, read after the marker. The outer `None` means it was not requested.
     pub record: Option<Option<Bytes>>,
     pub clock: ClockReading,
 }
 
-/// A marker and a record, as they lie on a primary.
+/// The raw values of a primary's marker and membership record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Marks {
     pub marker: Option<Bytes>,
     pub members: Option<Bytes>,
 }
 
-/// What a link is to do about its primary's marker and record.
+/// What a link must do next about its primary's marker and membership record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MarkerTask {
     Nothing,
-    /// Ask again then.
+    /// Ask for a task again at this time.
     At(Moment),
-    /// Look now, without waiting for the next probe: another primary waits for what is seen here.
+    /// Probe now instead of at the next interval: another primary is waiting for the result.
     Look,
-    /// Replace both if they still are what was found, and read both again.
+    /// Compare-and-set both values from `found` to `written`, then read both back.
     Write {
         found: Marks,
         written: Marks,
     },
 }
 
-/// A primary that has forgotten, and from whom it may get the locks back.
+/// Describes a primary that has lost data, and the members from which it can be refilled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefillOrder {
-    /// Its marker, which says `forgot`.
+    /// The primary's marker, which is in state `forgot`.
     pub marker: Marker,
-    /// When this proxy first read that marker's epoch beside the record.
+    /// When this proxy first read the membership record under that marker's epoch.
     pub since: Moment,
     /// The current members.
     pub members: Members,
-    /// How long a quarantine lasts: no lock is granted for longer.
+    /// The length of a quarantine. No lock is granted for longer.
     pub quarantine: Duration,
-    /// The other members that are connected and vote, each with the marker under which it does.
+    /// The other members that are connected and voting, each with its current marker.
     pub sources: Vec<(NodeId, Marker)>,
-    /// How many sources know every lock between them. With fewer the quarantine ends by time.
+    /// Number of sources that together are sure to have every lock. With fewer, the quarantine runs its full length.
     pub needed: usize,
 }
 
-/// How a set that cannot go on by itself begins again, on an operator's word.
+/// A plan for restarting a stuck set at an operator's request (`RPRIMARIES BEGIN`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FreshStart {
     pub members: Members,
-    /// Who cannot be asked, and might know better.
+    /// Previous members that are unreachable or left out, and may hold a newer record.
     pub without: Vec<Name>,
 }
 
-/// Why a set is not begun again.
+/// Why a set cannot be restarted with `RPRIMARIES BEGIN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoFreshStart {
-    /// A quorum votes, or will by itself.
+    /// A quorum is voting, or will vote without intervention.
     Needless,
-    /// No primary can be reached, or some were not tried yet.
+    /// No primary is reachable, or some have not been tried yet.
     Unreached,
 }
 
-/// What one proxy knows of all its primaries.
+/// One proxy's view of all its primaries.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Membership {
     rules: MemberRules,
-    /// In the order of configuration.
+    /// In configuration order.
     peers: Vec<KnownPrimary>,
     newest: Option<Generation>,
-    /// Another record of the newest generation by which somebody may count.
+    /// A conflicting record of the newest generation, under which other proxies may be counting votes.
     rival: Option<Members>,
-    /// How often a record has given way to its rival.
+    /// Number of times the newest record was replaced by a conflicting one of the same generation.
     reversals: u32,
-    /// The longest ttl that was configured or read.
+    /// The largest maximum ttl that was configured or read from a marker.
     longest: Ttl,
-    /// Whether any primary was ever seen to be sound: else a new set looks just like one that has lost everything.
+    /// Whether any primary was ever seen sound. Until then, a new set is indistinguishable from one that lost all data.
     has_seen_sound: bool,
-    /// Markers that allow less than `max_ttl` are to allow that.
+    /// Whether markers with a maximum ttl below the configured `max_ttl` are being raised to it.
     is_raising: bool,
-    /// A member waits for its record: looks from before this moment do not help it.
+    /// Set while a member is waiting for its record, which only probes sent at or after this time can justify.
     wants_looks_since: Option<Moment>,
     quarantines: u64,
     has_changed: bool,
 }
 
-/// The newest record that a proxy has read, and how far the change to it has come.
+/// The newest membership record this proxy has read, and the progress of the transition to it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Generation {
     members: Members,
-    /// How many members the generation before had, if its record was read.
+    /// Number of members in the previous generation, if its record was read.
     former_size: Option<usize>,
-    /// A sound member was seen to carry it: it is no mere proposal for a new set.
+    /// Whether a sound member was seen with this record, so that it is more than a proposal for a new set.
     is_established: bool,
-    /// When a quorum voted by an earlier record, or an operator began the set: this generation was not over then.
+    /// A time at which this generation was certainly not over: when a quorum voted under an earlier record, or an
+    /// operator restarted the set.
     vouched_at: Option<Moment>,
-    /// Its newcomer was seen with the record, so it has been let in before.
+    /// Whether the newcomer was seen with this record, which shows that it has already been admitted.
     is_newcomer_in: bool,
-    /// When the newest look was begun that showed its newcomer without the record.
+    /// Send time of the latest probe that found the newcomer without this record.
     newcomer_out_at: Option<Moment>,
-    /// The generation before is over, and has made no quorum since this moment.
+    /// Set once the previous generation is over: the time since which it has been unable to form a quorum.
     former_stopped: Option<Moment>,
-    /// The locks of former generations have ended, or lie on a quorum of this one.
+    /// Whether all locks of earlier generations have expired or are stored on a quorum of this one.
     is_settled: bool,
 }
 
-/// What goes in.
+/// Inputs.
 impl Membership {
-    /// `names`: of the configured primaries, in their order. `None` unless these are 1 to 9 different ones.
+    /// Takes the `names` of the configured primaries, in order. Returns `None` unless there are 1 to 9 distinct names.
     pub fn new(rules: MemberRules, names: Vec<Name>) -> Option<Self> {
         Members::first(names.iter().cloned())?;
         Some(Self {
@@ -193,16 +198,18 @@ impl Membership {
         })
     }
 
-    /// A link to this primary has been opened: to the process `run`, where it found this. Returns whether it votes.
+    /// Records a new link to the server process `run`, and its first observation. Returns whether the primary votes.
     pub fn admitted(&mut self, node: NodeId, run: &str, look: &Observation) -> Result<(), NoVoteReason> {
         self.peers[node.index()].meet(run);
         self.look(node, look);
         self.votes(node, look.clock.answered)
     }
 
-    /// The tail of a batch that was sent to the process `run`. Returns whether the answers of the batch count: they do when
-    /// the primary votes, and the batch was written after its marker had first been read. Else a part of it may have run on
-    /// another memory, before a refill, or under other members.
+    /// Records the clock and marker read at the end of a batch that was sent to the server process `run`.
+    ///
+    /// Returns whether the batch's replies count. They do if the primary votes and the batch was written after this
+    /// proxy first read that marker. Otherwise part of the batch may have run before a data loss, before a refill, or
+    /// under a different membership.
     pub fn tail(&mut self, node: NodeId, run: &str, look: &Observation) -> Result<(), NoVoteReason> {
         let ClockReading { asked, answered, .. } = look.clock;
         let peer = &self.peers[node.index()];
@@ -216,26 +223,26 @@ impl Membership {
         let is_whole = peer.sight.as_ref().is_some_and(|sight| sight.value == look.marker && asked >= sight.first);
         match before {
             Ok(()) if is_whole && peer.epoch == epoch => Ok(()),
-            // Its quarantine has just ended; the next batch counts.
+            // The quarantine has just ended; the next batch counts.
             Err(NoVoteReason::Quarantined(reason, _)) => Err(NoVoteReason::Quarantined(reason, Duration::ZERO)),
             _ => Err(NoVoteReason::MembersChanged),
         }
     }
 
-    /// A link to this primary has been lost, or could not be opened.
+    /// Records that a link to this primary was lost or could not be opened.
     pub fn lost(&mut self, node: NodeId) {
         let peer = &mut self.peers[node.index()];
         peer.is_busy = false;
         self.has_changed |= peer.is_reached.replace(false) != Some(false);
     }
 
-    /// The server says that it is a replica: what it remembers becomes another's.
+    /// Records that the server reports being a replica, so its data is being replaced by another server's.
     pub fn is_replica(&mut self, node: NodeId) {
         self.peers[node.index()].become_replica();
         self.has_changed = true;
     }
 
-    /// The members have chosen these to come next.
+    /// Switches to `members`, which were chosen as the next generation, unless that generation is already known.
     pub fn adopt(&mut self, members: &Members, now: Moment) {
         if self.newest().is_some_and(|newest| newest.generation() < members.generation()) {
             self.go_by(members.clone());
@@ -243,13 +250,14 @@ impl Membership {
         }
     }
 
-    /// An operator vouches that nobody grants locks by other members than these.
+    /// Restarts the set. The operator guarantees that no proxy grants locks under any other membership.
     pub fn begin(&mut self, start: FreshStart, now: Moment) {
         self.go_by(start.members).vouched_at = Some(now);
         self.reconsider(now);
     }
 
-    /// Lets the markers of all members allow what is configured. `None` when they do.
+    /// Starts raising every member's marker to the configured `max_ttl`, and returns that ttl. Returns `None` if no
+    /// marker needs raising.
     pub fn raise_max_ttl(&mut self) -> Option<Ttl> {
         self.is_raising = self.max_ttl_limit() < self.rules.max_ttl;
         self.has_changed |= self.is_raising;
@@ -260,10 +268,11 @@ impl Membership {
         let ClockReading { answered: now, .. } = look.clock;
         let (rules, newest, peer) = (&self.rules, self.newest.as_ref(), &mut self.peers[node.index()]);
         let (name, epoch, was_half_marked) = (peer.name.clone(), peer.epoch, peer.is_half_marked());
-        // What was to be done there meanwhile has waited for this answer.
+        // This primary's task was on hold until this reply.
         self.has_changed |= peer.is_busy;
         let is_news = peer.look(look, |marker, beside| {
-            // Where no record says more, the set has the configured size. A member gets its marker before its record.
+            // Unless a record says otherwise, the set has the configured size. A member gets its marker before its
+            // record.
             let is_named = marker.state == MarkerState::Forgot && newest.is_some_and(|it| it.members.contains(&name));
             let fits = beside.map_or(is_named, |members| members.fit(marker));
             marker.set == rules.set && (fits || marker.needs_record || marker.total == rules.quorum.total())
@@ -284,13 +293,13 @@ impl Membership {
         self.watch_former_generation(now);
     }
 
-    /// Goes by the record at this primary if it is the newest.
+    /// Processes the record read from this primary, and switches to it if it is the newest.
     fn read_record(&mut self, node: NodeId) {
         let peer = &self.peers[node.index()];
         let Some((read, own)) = peer.record().and_then(|kept| kept.parsed.clone()) else { return };
         let is_sound = peer.is_marked(MarkerState::Sound);
         let is_newer = |newest: &Generation| match read.generation().cmp(&newest.members.generation()) {
-            // Of two proposals the one counts that has become a set.
+            // Of two proposals for a new set, prefer the one that a sound member holds.
             Ordering::Equal => is_sound && !newest.is_established && read != newest.members,
             order => order.is_gt(),
         };
@@ -306,7 +315,7 @@ impl Membership {
         }
     }
 
-    /// From now on this is the newest record.
+    /// Makes `members` the newest record.
     fn go_by(&mut self, members: Members) -> &mut Generation {
         let (vouched_at, generation) = (self.quorum_seen_at(), members.generation());
         let former_size = self.newest.as_ref().and_then(|former| match generation - former.members.generation() {
@@ -331,13 +340,13 @@ impl Membership {
         })
     }
 
-    /// Draws what follows for all from something new.
+    /// Recomputes derived state after a new observation.
     fn reconsider(&mut self, now: Moment) {
         self.name_all();
         self.settle_rivals();
         let is_proposed = |peer: &KnownPrimary| peer.is_marked(MarkerState::Forgot) && self.holds_newest(peer);
         if self.is_founder() && self.peers.iter().all(is_proposed) && self.has_begun() {
-            // All were blank, and carry the record that was proposed: no lock can have been forgotten there.
+            // All primaries were empty and now hold the proposed record, so none can have lost a lock.
             self.peers.iter_mut().for_each(|peer| peer.begins_with = peer.epoch.map(|(epoch, _)| epoch));
         }
         let waits = self.members().any(|peer| peer.is_here() && !self.holds_newest(peer));
@@ -346,7 +355,7 @@ impl Membership {
         self.has_changed = true;
     }
 
-    /// Gives each primary the name that it shows, unless another one shows the same.
+    /// Assigns each primary the name shown in its record, unless another server shows the same name.
     fn name_all(&mut self) {
         for place in 0..self.peers.len() {
             let peer = &self.peers[place];
@@ -360,8 +369,10 @@ impl Membership {
         }
     }
 
-    /// Two changes get one generation when members have forgotten what they had promised. The record that a quorum of sound
-    /// members carries is right. Two *first* records are two sets, between which only an operator can decide.
+    /// Resolves conflicting records of the newest generation, which can arise when members lose their promises.
+    ///
+    /// The record held by a quorum of sound members wins. Two different records of generation 1 are two different sets,
+    /// and only an operator can choose between them.
     fn settle_rivals(&mut self) {
         let Some(newest) = self.newest().cloned() else { return };
         let sound = self.peers.iter().filter(|peer| peer.is_marked(MarkerState::Sound)).filter_map(KnownPrimary::held);
@@ -377,12 +388,14 @@ impl Membership {
         }
     }
 
-    /// Steps of clocks are judged when every other primary has been looked at since: those of a minority are losses; if more
-    /// have stepped, it is a clock that they share, or the proxy's own, and this proxy alone counts none of them for as long
-    /// as a loss would last.
+    /// Classifies pending clock steps once every other primary has been probed since, or the wait has timed out.
+    ///
+    /// If too few clocks are ahead to block a quorum, each step counts as a data loss. Otherwise the cause is a clock
+    /// that the primaries share, or the proxy's own. Then nothing is written, and only this proxy ignores their votes,
+    /// for the length of a quarantine.
     fn judge_steps(&mut self, now: Moment) {
         let is_ripe = |since: Moment| {
-            // Those that are away as well: where all links were lost together, it was the proxy that slept.
+            // Wait for unreachable primaries too: if all links were lost together, it was the proxy that was suspended.
             let mut others = self.peers.iter().filter(|peer| peer.run.is_some() && peer.step.is_none());
             now >= self.judged_at(since) || others.all(|peer| peer.clock_read >= Some(since))
         };
@@ -404,12 +417,12 @@ impl Membership {
         self.has_changed = true;
     }
 
-    /// When a step that was seen then is judged at the latest.
+    /// The deadline for classifying a clock step that was seen at `since`.
     fn judged_at(&self, since: Moment) -> Moment {
         since.after(self.rules.probe_interval + self.rules.silence_timeout)
     }
 
-    /// Remembers that the primary votes by the newest record, or that it is the newcomer and lacks it.
+    /// Records that the primary votes under the newest record, or that it is the newcomer and lacks that record.
     fn note_vote(&mut self, node: NodeId) {
         let peer = &self.peers[node.index()];
         let asked = peer.sight.as_ref().map(|sight| sight.asked);
@@ -423,7 +436,7 @@ impl Membership {
         {
             newest.newcomer_out_at = asked;
         }
-        // Links that wait for this look are to ask again.
+        // Every reachable primary has been probed again, so waiting links must recheck their tasks.
         if let Some(since) = self.wants_looks_since
             && self.peers.iter().all(|peer| !peer.is_here() || peer.was_read_since(since))
         {
@@ -431,7 +444,7 @@ impl Membership {
         }
     }
 
-    /// Takes note when the generation before the newest is over, and when its locks need no more care.
+    /// Detects when the previous generation is over, and when its locks no longer need special handling.
     fn watch_former_generation(&mut self, now: Moment) {
         let Some(newest) = self.newest.as_ref().filter(|newest| !newest.is_settled) else { return };
         let Some(stopped) = newest.former_stopped.or_else(|| self.former_blocked_for(self.memory_wait())) else {
@@ -439,7 +452,8 @@ impl Membership {
         };
         let newcomer = self.members().find(|peer| newest.members.is_newcomer(&peer.name));
         let votes = newcomer.is_some_and(|peer| self.holds_newest(peer) && peer.is_marked(MarkerState::Sound));
-        // A newcomer that got its record behind the former members' last grant knows all their locks when it votes.
+        // A newcomer that got its record after the previous generation's last grant has all of that generation's locks
+        // by the time it votes.
         let is_settled = (votes && newest.newcomer_out_at >= Some(stopped)) || now >= stopped.after(self.quarantine());
         if let Some(newest) = &mut self.newest {
             self.has_changed |= newest.former_stopped.replace(stopped).is_none();
@@ -448,9 +462,9 @@ impl Membership {
     }
 }
 
-/// What comes out: who votes.
+/// Outputs: which primaries vote.
 impl Membership {
-    /// Whether the primary votes as of `now`, or why not.
+    /// Returns whether the primary votes at `now`, or the reason why it does not.
     pub fn votes(&self, node: NodeId, now: Moment) -> Result<(), NoVoteReason> {
         let peer = &self.peers[node.index()];
         if self.rival.is_none() && peer.memory(now) == Memory::Sound && self.holds_newest(peer) {
@@ -459,7 +473,7 @@ impl Membership {
         Err(self.why_outside(peer, now).unwrap_or_else(|| self.why_waiting(peer, now)))
     }
 
-    /// What keeps a primary from voting that no waiting mends.
+    /// Returns the reason why a primary cannot vote, if it is one that waiting does not resolve.
     fn why_outside(&self, peer: &KnownPrimary, now: Moment) -> Option<NoVoteReason> {
         if let Some(sight) = peer.sight.as_ref().filter(|sight| sight.is_foreign) {
             let set = sight.marker.as_ref().map(|marker| format!("{}/{}", marker.set, marker.total));
@@ -488,7 +502,7 @@ impl Membership {
         (is_stuck && has_read_all && peer.is_here()).then_some(NoVoteReason::Unwitnessed)
     }
 
-    /// What a primary waits for that will vote by itself.
+    /// Returns what a primary is waiting for, given that it will vote without intervention.
     fn why_waiting(&self, peer: &KnownPrimary, now: Moment) -> NoVoteReason {
         if let Some(until) = peer.discounted.filter(|until| now < *until) {
             return NoVoteReason::Quarantined(QuarantineReason::ClockStepped, until.since(now));
@@ -515,21 +529,24 @@ impl Membership {
         since.after(self.quarantine()).since(now)
     }
 
-    /// What locks are decided by: the majority of the members, and those of them that are configured.
+    /// Returns the quorum for lock operations: its size follows from the members, and its nodes are the members that
+    /// this proxy has configured.
     pub fn quorum(&self) -> Quorum {
         let members = self.newest_or_configured();
         let nodes: NodeSet = members.names().iter().filter_map(|name| self.place_of(name)).collect();
-        // Somebody must be asked, or nobody would say why there is no answer.
+        // A round needs at least one node, or no vote would report why it failed.
         let nodes = if nodes.is_empty() { NodeSet::from_bits(1) } else { nodes };
-        // No round may add votes by a record to votes by its rival.
+        // A round must not combine votes cast under conflicting records.
         let generation = u32::try_from(members.generation()).unwrap_or(u32::MAX).saturating_add(self.reversals);
         let more = self.rules.quorum.needed().saturating_sub(self.rules.quorum.total() / 2 + 1);
         Quorum::of_members(members.names().len(), more, nodes, generation)
             .expect("1 to 9 members, each configured once")
     }
 
-    /// From whom the primary may be refilled. `None` unless it has its record and is marked as one that has forgotten, and
-    /// while this proxy distrusts a clock, which may be its own.
+    /// Returns the sources from which the primary may be refilled.
+    ///
+    /// Returns `None` unless the primary holds the newest record and is marked `forgot`. Also returns `None` while this
+    /// proxy distrusts any clock, since the faulty one may be its own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let (peer, newest) = (&self.peers[node.index()], self.newest.as_ref()?);
         let marker = peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot)?.clone();
@@ -545,7 +562,7 @@ impl Membership {
         let sources: Vec<_> = newest.members.names().iter().filter_map(source).collect();
         let mut needed = newest.members.quorum().blocking();
         if !newest.is_settled {
-            // Locks of the former members are known to those of them that have stayed.
+            // The previous generation's locks are only certain to be on the members that stayed.
             let is_newcomer = |(source, _): &(NodeId, _)| newest.members.is_newcomer(&self.peers[source.index()].name);
             needed = needed.max(newest.former_blocking() + usize::from(sources.iter().any(is_newcomer)));
         }
@@ -553,7 +570,8 @@ impl Membership {
         Some(RefillOrder { marker, since, members, quarantine: self.quarantine(), sources, needed })
     }
 
-    /// How the set could begin again. It keeps its members if a quorum of them is here; else they are who is here.
+    /// Plans a restart of the set. The members stay the same if a quorum of them is reachable; otherwise the reachable
+    /// primaries become the members.
     pub fn fresh_start(&self, now: Moment) -> Result<FreshStart, NoFreshStart> {
         if self.peers.iter().any(|peer| peer.is_reached.is_none()) {
             return Err(NoFreshStart::Unreached);
@@ -578,7 +596,7 @@ impl Membership {
         Ok(FreshStart { members, without })
     }
 
-    /// How long the next change has to wait at least; `None` when it need not.
+    /// Returns the minimum time until the next membership change is allowed, or `None` if it is allowed now.
     pub fn next_change_in(&self, now: Moment) -> Option<Duration> {
         let newest = self.newest.as_ref().filter(|newest| !newest.is_settled)?;
         let since = newest.former_stopped.or_else(|| self.former_blocked_for(Duration::ZERO)).unwrap_or(now);
@@ -587,7 +605,7 @@ impl Membership {
         Some(since.after(wait).since(now))
     }
 
-    /// How long the newcomer still waits for the generation before to be over.
+    /// Returns how much longer the newcomer must wait for the previous generation to be over.
     pub fn newcomer_in(&self, now: Moment) -> Duration {
         let waits = |it: &Generation| it.members.has_newcomer() && !it.is_newcomer_in && !it.is_addition();
         if !self.newest.as_ref().is_some_and(|newest| waits(newest) && newest.former_stopped.is_none()) {
@@ -596,34 +614,35 @@ impl Membership {
         self.former_blocked_for(Duration::ZERO).unwrap_or(now).after(self.memory_wait()).since(now)
     }
 
-    /// The members as the newest record has them; `None` when none was read yet.
+    /// The members according to the newest record, or `None` if no record has been read yet.
     pub fn newest(&self) -> Option<&Members> {
         self.newest.as_ref().map(|newest| &newest.members)
     }
 
-    /// Another record of the newest generation by which somebody may count: while there is one, nobody votes.
+    /// A conflicting record of the newest generation, if any. While one exists, no primary votes.
     pub fn rival(&self) -> Option<&Members> {
         self.rival.as_ref()
     }
 
-    /// By what name each configured primary is known, at its place.
+    /// The member name of each configured primary, in configuration order.
     pub fn names(&self) -> Vec<Name> {
         self.peers.iter().map(|peer| peer.name.clone()).collect()
     }
 
-    /// The members that are not configured.
+    /// The members that are missing from this proxy's configuration.
     pub fn not_configured(&self) -> Vec<Name> {
         let members = self.newest().into_iter().flat_map(Members::names);
         members.filter(|name| self.place_of(name).is_none()).cloned().collect()
     }
 
-    /// The longest ttl that may be granted: no member may be asked to remember longer than some proxy waits for it.
+    /// The longest ttl that may be granted: the minimum of the configured one and those in the members' markers. A
+    /// longer lock could outlast a quarantine timed by another proxy.
     pub fn max_ttl_limit(&self) -> Ttl {
         let members = self.peers.iter().filter(|peer| self.newest().is_none_or(|members| members.contains(&peer.name)));
         members.filter_map(KnownPrimary::marker).map(|marker| marker.max_ttl).fold(self.rules.max_ttl, Ttl::min)
     }
 
-    /// The longest ttl that the primary's marker allows, where it was read.
+    /// The maximum ttl in the primary's marker, if the marker has been read.
     pub fn max_ttl_of(&self, node: NodeId) -> Option<Ttl> {
         self.peers[node.index()].marker().map(|marker| marker.max_ttl)
     }
@@ -634,17 +653,18 @@ impl Membership {
         peer.own_marker().filter(|_| peer.is_here()).map(|marker| marker.epoch)
     }
 
-    /// How long a primary is kept out from the first sight of its loss on, unless it is refilled.
+    /// The length of a quarantine, counted from when the data loss was first seen. A refill ends it earlier.
     pub fn quarantine(&self) -> Duration {
         Duration::from_millis(self.longest.as_millis() + self.rules.drift.of(self.longest)) + self.rules.node_timeout
     }
 
-    /// How often a primary has been quarantined.
+    /// Number of times a primary has been quarantined.
     pub fn quarantines(&self) -> u64 {
         self.quarantines
     }
 
-    /// Whether the primary is of a new set that may vote at once, and waits for nothing but a few round trips.
+    /// Whether the primary belongs to a new set that skips the initial quarantine, and will vote within a few round
+    /// trips.
     pub fn is_beginning(&self, node: NodeId) -> bool {
         let peer = &self.peers[node.index()];
         let is_proposed =
@@ -652,29 +672,30 @@ impl Membership {
         peer.own_marker().is_some_and(is_proposed) || (self.is_founder() && self.missing().next().is_none())
     }
 
-    /// Whether, since this was asked last, something has changed for which all links should ask for their tasks.
+    /// Returns and clears the flag that says that all links should recheck their tasks.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Whether the record must be asked for with the next look. In steady state the marker vouches for the one that is known.
+    /// Whether the next probe must also read the membership record. In steady state, an unchanged marker implies an
+    /// unchanged record.
     pub fn must_read_record(&self, node: NodeId) -> bool {
         let peer = &self.peers[node.index()];
-        // A name is corrected without a new epoch.
+        // A duplicate name is corrected without a new epoch, so the marker would not show it.
         peer.record().is_none_or(|kept| kept.value.is_none()) || self.shows_anothers_name(peer)
     }
 
-    /// Whether this look has left something open: it showed another marker than is known and may be the older one, or the
-    /// record beside a new marker was not read yet.
+    /// Whether this observation was inconclusive: its marker differs from the known one and may be older, or the record
+    /// next to a new marker has not been read yet.
     pub fn must_look_again(&self, node: NodeId, look: &Observation) -> bool {
         let peer = &self.peers[node.index()];
         !peer.shows(look.marker.as_ref()) || peer.record().is_none()
     }
 }
 
-/// What comes out: what is to be written.
+/// Outputs: what to write on the primaries.
 impl Membership {
-    /// What is to be done at this primary now. `epoch` is random, for a new marker.
+    /// Returns the next task for this primary. `epoch` is a random value, used if a new epoch must be written.
     pub fn task(&mut self, node: NodeId, now: Moment, epoch: Epoch) -> MarkerTask {
         self.judge_steps(now);
         let peer = &self.peers[node.index()];
@@ -705,19 +726,21 @@ impl Membership {
         }
     }
 
-    /// What is to be written so that the primary has the newest record. `forgot` is a marker for it with a new epoch.
+    /// Returns the write that gives the primary the newest record, if one is needed and allowed. `forgot` is a marker
+    /// for this primary with a new epoch.
     fn for_the_record(&self, peer: &KnownPrimary, found: &Marks, forgot: &Marker, now: Moment) -> Option<Marks> {
         let record = || Some(self.newest_or_configured().encode_for(&peer.name));
         let marker = match self.duty(peer, now) {
-            // Only the name that it shows is another's.
+            // The record is current, but names another member as its owner.
             Duty::Nothing if self.holds_newest(peer) && self.shows_anothers_name(peer) && found.members != record() => {
                 found.marker.clone()?
             }
             Duty::Nothing => return None,
             Duty::Join => found.marker.clone()?,
             Duty::Follow => self.stamped(Marker { epoch: forgot.epoch, ..peer.marker()?.clone() }),
-            // Nothing looks like nothing, however much has happened while a write was on its way. So it gets a marker first,
-            // and the record from who still knows enough after having read that marker.
+            // Compare-and-set cannot tell one empty state from a later one (the ABA problem), however long the write
+            // was in flight. So write only a marker first. The record follows from a proxy that can still vouch for it
+            // after reading that marker.
             Duty::Quarantine if *found == Marks::default() && !self.is_proposal() => {
                 return Some(Marks { marker: Some(self.stamped(forgot.clone())), members: None });
             }
@@ -726,12 +749,13 @@ impl Membership {
         Some(Marks { marker: Some(marker), members: record() })
     }
 
-    /// The next marker of a primary whose record is in order, and when it is due.
+    /// Returns the next marker for a primary whose record needs no change, and the time at which to write it.
     fn for_the_memory(&self, peer: &KnownPrimary, forgot: Marker, now: Moment) -> Option<(Marker, Moment)> {
         if self.newest.is_some() {
             (self.rival.is_none() && self.holds_newest(peer)).then_some(())?;
         } else if peer.marker().is_none_or(|marker| marker.needs_record) {
-            // Of a set from before there were records too few are left to write one: the others come back as they did then.
+            // The set predates membership records, and too few sound primaries remain to write one. The others rejoin
+            // through a plain quarantine, as they did in that version.
             let is_whole = !self.is_new() && !self.is_from_before() && self.peers.iter().all(KnownPrimary::is_here);
             return is_whole.then_some((forgot, peer.sight.as_ref()?.first.after(SECOND_LOOK)));
         }
@@ -744,13 +768,13 @@ impl Membership {
         if peer.begins_with == Some(marker.epoch) {
             return Some((sound, now));
         }
-        // A marker that was not read yet may say that locks live longer.
+        // A marker that has not been read yet may have a larger maximum ttl.
         let has_read_enough = self.peers.iter().filter(|peer| peer.epoch.is_some()).count() >= self.quorum().needed();
         let due = now.after(self.quarantine_left(peer, now)).max(peer.discounted.unwrap_or(now));
         (has_read_enough && peer.step.is_none() && self.has_begun()).then_some((sound, due))
     }
 
-    /// A marker as the members have it: of their number, and in a version that says whether their record must be known.
+    /// Encodes `marker` with the current member count, and the format version that says whether the record is required.
     fn stamped(&self, marker: Marker) -> Bytes {
         let members = self.newest_or_configured();
         Marker { total: members.names().len(), needs_record: members.generation() > 1, ..marker }.encode()
@@ -763,7 +787,7 @@ impl Membership {
             return Duty::Nothing;
         }
         if self.is_proposal() && peer.is_unrecorded_voter() && self.is_from_before() {
-            // A proxy that knows no records was as fast as the one that has proposed one.
+            // A proxy that predates membership records began the set concurrently with this proposal.
             return Duty::Join;
         }
         let support = match (self.is_confirmed(members), newest.is_established) {
@@ -775,8 +799,10 @@ impl Membership {
         duty(&peer.name, peer.memory(now), peer.held(), Newest { members, support, is_witnessed, admits_newcomer })
     }
 
-    /// No record was read anywhere. The first one is written at the same primary by all proxies, whatever they call it: so
-    /// that of two lists, or of two names for one server, one is first, and the others read it.
+    /// Returns the duty of a primary while no record has been read anywhere.
+    ///
+    /// All proxies write the first record on the same server (the one with the lowest run id), whatever name they know
+    /// it by. So if their lists or names differ, one proxy wins and the others read its record.
     fn first_duty(&self, peer: &KnownPrimary) -> Duty {
         let is_first = |of: fn(&KnownPrimary) -> bool| {
             let first = self.peers.iter().filter(|other| other.is_here() && of(other)).min_by_key(|other| &other.run);
@@ -793,29 +819,33 @@ impl Membership {
         }
     }
 
-    /// Whether the newest record may be given to a primary that has none: its generation was not over when the marker which
-    /// lies there had been read. What was known before that does not count.
+    /// Whether the newest record may be written on a primary that has none.
+    ///
+    /// This requires evidence that the generation was not over when the primary's current marker was first read.
+    /// Knowledge from before that read is not enough.
     fn is_witnessed(&self, peer: &KnownPrimary, now: Moment) -> bool {
         let (Some(members), Some(sight)) = (self.newest(), &peer.sight) else { return false };
         let (total, others) = (members.names().len(), || self.members().filter(|other| other.name != peer.name));
         let remembers =
             self.quorum_seen_at().is_some_and(|at| now.max(sight.first).since(at) < self.rules.members_memory);
         let seen = others().filter(|other| other.voted_at >= Some(sight.first)).count();
-        // Where all members are there and all have forgotten, they begin together.
+        // If all members are reachable and all have lost their data, they restart together.
         let is_there =
             |other: &KnownPrimary| other.was_read_since(sight.first) || (self.is_proposal() && other.is_here());
         let forgotten = others().filter(|other| is_there(other) && !other.is_marked(MarkerState::Sound)).count();
         remembers || seen >= members.quorum().needed().min(total - 1) || forgotten == total - 1
     }
 
-    /// Whether enough members are here with a record to be witnesses, once they have followed or their quarantine is over.
+    /// Whether enough reachable members hold a record to act as witnesses, once they have moved to the newest
+    /// generation or left quarantine.
     fn expects_witnesses(&self) -> bool {
         let coming = self.members().filter(|peer| peer.is_here() && peer.held().is_some()).count();
         let needed = |members: &Members| members.quorum().needed().min(members.names().len() - 1);
         self.has_begun() && self.newest().is_some_and(|members| coming >= needed(members))
     }
 
-    /// When the first member was read of the latest quorum that voted by the newest record, or by one before it.
+    /// When a quorum was last seen voting under the newest record or an earlier one. A quorum is dated by its oldest
+    /// probe.
     fn quorum_seen_at(&self) -> Option<Moment> {
         let newest = self.newest.as_ref()?;
         let mut votes: Vec<Moment> = self.members().filter_map(|peer| peer.voted_at).collect();
@@ -823,18 +853,21 @@ impl Membership {
         votes.into_iter().nth_back(newest.members.quorum().needed() - 1).max(newest.vouched_at)
     }
 
-    /// Whether the newcomer may have the record: one that is only added as soon as the former members can make no quorum, one
-    /// that replaces somebody, or may do so, when they never will again.
+    /// Whether the newcomer may be given the record.
+    ///
+    /// A pure addition is admitted as soon as the previous generation cannot form a quorum. A newcomer that replaces a
+    /// member, or might, is admitted only once that generation is over.
     fn admits_newcomer(&self, newcomer: &KnownPrimary) -> bool {
         let Some(newest) = &self.newest else { return false };
-        // A majority of them, so that of two changes with one generation only one gets its newcomer.
+        // Require a majority, so that only one of two conflicting changes can admit its newcomer.
         let has_majority = self.stayers(true).count() >= newest.members.quorum().blocking();
         let is_blocked = self.former_blocked_for(Duration::ZERO).is_some_and(|since| newcomer.was_read_since(since));
         newest.is_newcomer_in || newest.former_stopped.is_some() || (newest.is_addition() && has_majority && is_blocked)
     }
 
-    /// Since when so many former members have had the newest record that the others can make no quorum, if all of them were
-    /// seen to have it, under the same epoch, `long` after that.
+    /// Returns the time since which so many previous members have held the newest record that the rest cannot form a
+    /// quorum. Each of them must have been seen to still hold it, under the same epoch, at least `long` after that
+    /// time.
     fn former_blocked_for(&self, long: Duration) -> Option<Moment> {
         let needed = self.newest.as_ref()?.former_blocking();
         let spans = || self.stayers(false).filter_map(|peer| Some((peer.record()?.since, peer.sight.as_ref()?.asked)));
@@ -843,106 +876,108 @@ impl Membership {
         spans().map(|(since, _)| since).filter(|from| holds(from) >= needed).min()
     }
 
-    /// How long it takes until nobody remembers a quorum any more: that one's clock may be slow, and this one's fast.
+    /// Time until no proxy can still remember a quorum. Drift counts twice: the other proxy's clock may be slow, and
+    /// this one's fast.
     fn memory_wait(&self) -> Duration {
         self.rules.members_memory + 2 * self.rules.drift.during(self.rules.members_memory)
     }
 }
 
-/// Who is who.
+/// Lookups and predicates.
 impl Membership {
-    /// Where the primary of this name is configured. Of two entries that lead to one server, the one that is connected.
+    /// Returns the configured primary with this name. If two entries lead to the same server, prefers the connected
+    /// one.
     fn place_of(&self, name: &Name) -> Option<NodeId> {
         let connected = self.peers.iter().position(|peer| peer.name == *name && peer.is_reached == Some(true));
         connected.or_else(|| self.peers.iter().position(|peer| peer.name == *name)).and_then(NodeId::new)
     }
 
-    /// Those of these members that are configured, each once.
+    /// The configured primaries that are in `members`, each once.
     fn peers_of<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = &'a KnownPrimary> {
         members.names().iter().filter_map(|name| Some(&self.peers[self.place_of(name)?.index()]))
     }
 
-    /// The newest members that are configured.
+    /// The configured primaries that are members of the newest generation.
     fn members(&self) -> impl Iterator<Item = &KnownPrimary> {
         self.newest().into_iter().flat_map(|members| self.peers_of(members))
     }
 
-    /// The members of the generation before that have the newest record.
+    /// The members that stayed from the previous generation and hold the newest record.
     fn stayers(&self, only_here: bool) -> impl Iterator<Item = &KnownPrimary> {
         let is_newcomer = |peer: &KnownPrimary| self.newest().is_some_and(|members| members.is_newcomer(&peer.name));
         self.members()
             .filter(move |peer| self.holds_newest(peer) && !is_newcomer(peer) && (peer.is_here() || !only_here))
     }
 
-    /// The configured primaries that cannot be reached.
+    /// The configured primaries that are unreachable.
     fn missing(&self) -> impl Iterator<Item = &KnownPrimary> {
         self.peers.iter().filter(|peer| peer.is_reached == Some(false))
     }
 
-    /// The members, or who is to be one.
+    /// The newest members or, if no record has been read, the configured primaries as generation 1.
     fn newest_or_configured(&self) -> Members {
-        // Two entries that lead to one server have one name between them.
+        // Two entries that lead to the same server have the same name, so deduplicate.
         let configured = || Members::first(self.names().into_iter().collect::<BTreeSet<_>>());
         self.newest().cloned().or_else(configured).expect("1 to 9 different names")
     }
 
-    /// Whether it is a member, and was given the newest record.
+    /// Whether the primary is a member and holds the newest record.
     fn holds_newest(&self, peer: &KnownPrimary) -> bool {
         self.newest().is_some_and(|members| peer.held() == Some(members) && members.contains(&peer.name))
     }
 
-    /// Whether a quorum of these members is sound and has their record.
+    /// Whether a quorum of `members` is sound and holds that record.
     fn is_confirmed(&self, members: &Members) -> bool {
         let votes = |peer: &&KnownPrimary| peer.is_marked(MarkerState::Sound) && peer.held() == Some(members);
         self.peers_of(members).filter(votes).count() >= members.quorum().needed()
     }
 
-    /// Whether two servers show one name: one has a copy of the other's record, beside a marker that a proxy has written there
-    /// which knows no records.
+    /// Whether another server shows the same name. This happens when one has a copy of the other's record, and a proxy
+    /// that predates membership records has written a new marker next to it.
     fn shows_anothers_name(&self, peer: &KnownPrimary) -> bool {
         let Some(name) = peer.shown_name().filter(|_| peer.is_here()) else { return false };
         self.peers.iter().any(|other| other.shown_name() == Some(name) && other.is_here() && other.run != peer.run)
     }
 
-    /// Whether nobody has a marker, as far as was seen.
+    /// Whether none of the primaries read so far has a marker.
     fn is_new(&self) -> bool {
         self.peers.iter().all(|peer| peer.sight.is_none() || peer.shows(None))
     }
 
-    /// Whether a quorum votes that proxies have marked who know no records.
+    /// Whether the set predates membership records: a majority of the primaries is marked sound and has no record.
     fn is_from_before(&self) -> bool {
         self.peers.iter().filter(|peer| peer.is_unrecorded_voter()).count() > self.peers.len() / 2
     }
 
-    /// Whether there is no record yet, or only a first one by which nobody was seen to vote.
+    /// Whether there is no record yet, or only a generation 1 under which no member has been seen to vote.
     fn is_proposal(&self) -> bool {
         self.newest.as_ref().is_none_or(|newest| newest.members.generation() == 1 && !newest.is_established)
     }
 
-    /// Whether quarantines may end. In a new set they may when all members have the record: else those of another list, of
-    /// which one is away, could begin as well.
+    /// Whether quarantines may end. In a new set this requires that all members hold the record: otherwise a set with a
+    /// different, overlapping list could also begin while a shared primary is unreachable.
     fn has_begun(&self) -> bool {
         !self.is_proposal() || self.newest().is_none_or(|members| self.stayers(false).count() == members.names().len())
     }
 
-    /// Whether this proxy has found only blank primaries, and may let them vote at once.
+    /// Whether this proxy has found only empty primaries, and may let them vote without an initial quarantine.
     fn is_founder(&self) -> bool {
         self.rules.at_once && self.is_proposal() && self.peers.iter().all(|peer| peer.was_blank != Some(false))
     }
 }
 
 impl Generation {
-    /// Whether it is known that nobody has left. The record does not say.
+    /// Whether this generation is known to have only added a member. The record alone does not show that.
     fn is_addition(&self) -> bool {
         self.former_size.is_some_and(|former| former < self.members.names().len())
     }
 
-    /// Without how many of its members the generation before can make no quorum, at most.
+    /// An upper bound on how many members the previous generation must lose to be unable to form a quorum.
     fn former_blocking(&self) -> usize {
         let size = self.members.names().len();
         let former = match (self.members.has_newcomer(), self.is_newcomer_in || self.is_addition()) {
             (false, _) => size + 1,
-            // If the newcomer that was let in has replaced somebody, that generation is over already.
+            // If the admitted newcomer replaced a member, the previous generation is already over.
             (true, true) => size - 1,
             (true, false) => size,
         };
@@ -950,17 +985,17 @@ impl Generation {
     }
 }
 
-/// What a primary's memory is worth.
+/// How far a primary's data can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Memory {
-    /// It has no marker of its own: it is new, has lost everything, or was filled from a disk or by another server.
+    /// It has no marker of its own: it is new, has lost all data, or loaded its data from disk or another server.
     Blank,
-    /// It may have forgotten locks that still live.
+    /// It may have lost locks that are still held.
     Forgot,
     Sound,
 }
 
-/// Who was seen to vote by a record.
+/// How many members were seen voting under a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     Nobody,
@@ -968,30 +1003,30 @@ pub enum Support {
     Quorum,
 }
 
-/// The newest record that a proxy has read, and what it knows of it.
+/// The newest record that a proxy has read, and what the proxy knows about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Newest<'a> {
     pub members: &'a Members,
     pub support: Support,
-    /// Its generation is known not to be over: who has no record may be given this one.
+    /// The generation is known not to be over, so the record may be written on a member that has none.
     pub is_witnessed: bool,
-    /// The generation before is far enough behind for the newcomer to come in.
+    /// The previous generation has been stopped for long enough to admit the newcomer.
     pub admits_newcomer: bool,
 }
 
-/// What is to be done about the record at a primary; always by compare-and-set against what was found.
+/// How to update a primary's membership record. Every write is a compare-and-set against the values last read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Duty {
     Nothing,
-    /// Write the record, and leave the marker: it is the set's first record, and says what has always been so.
+    /// Write the record and keep the marker. Used for the set's first record, which does not change the membership.
     Join,
-    /// Write the record with a new epoch; its memory is as good as before.
+    /// Write the record with a new epoch. The primary's data is still trusted.
     Follow,
-    /// Write the record with a new epoch, and a marker that says that it has forgotten.
+    /// Write the record with a new epoch, and mark the primary `forgot`.
     Quarantine,
 }
 
-/// What is to be done at the primary of this name, whose memory was given the record `held`.
+/// Decides how to update the record on the primary `name`. `held` is the record stored next to its own marker.
 pub fn duty(name: &Name, memory: Memory, held: Option<&Members>, newest: Newest<'_>) -> Duty {
     let Newest { members, support, is_witnessed, admits_newcomer } = newest;
     let (is_newcomer, is_first) = (members.is_newcomer(name), members.generation() == 1);
@@ -1001,7 +1036,7 @@ pub fn duty(name: &Name, memory: Memory, held: Option<&Members>, newest: Newest<
     let only_if = |may: bool, duty| if may { duty } else { Duty::Nothing };
     let Some(held) = held else {
         return match memory {
-            // Made sound by a proxy that knows no records.
+            // It was marked sound by a proxy that predates membership records.
             Memory::Sound if is_first => only_if(support != Support::Nobody, Duty::Join),
             Memory::Forgot if is_first => only_if(is_witnessed, Duty::Join),
             _ => only_if(is_witnessed, Duty::Quarantine),
@@ -1010,11 +1045,11 @@ pub fn duty(name: &Name, memory: Memory, held: Option<&Members>, newest: Newest<
     let has_stayed = held.generation() == members.generation() - 1 && held.contains(name) && !is_newcomer;
     match (held.generation().cmp(&members.generation()), memory) {
         (Ordering::Less, Memory::Sound) if has_stayed => Duty::Follow,
-        // It has forgotten, or has missed a change, in which it may have gone and come again.
+        // It has lost data, or has missed a change and so may have been removed and added again.
         (Ordering::Less, _) => Duty::Quarantine,
-        // Another change with the same generation gives way to a quorum.
+        // A conflicting record of the same generation yields only to one that a quorum holds.
         (Ordering::Equal, Memory::Sound) => only_if(support == Support::Quorum && !is_first, Duty::Quarantine),
-        // Another proposal gives way to a set that is none any more.
+        // A competing proposal yields to a record under which a member already votes.
         (Ordering::Equal, _) => only_if(support != Support::Nobody, Duty::Quarantine),
         (Ordering::Greater, _) => Duty::Nothing,
     }

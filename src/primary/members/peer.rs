@@ -1,4 +1,4 @@
-//! All that a proxy knows of one configured primary, and the steps by which that changes. Pure.
+//! A proxy's view of one configured primary, and how observations update it. No I/O.
 
 use std::sync::Arc;
 
@@ -10,79 +10,80 @@ use super::super::reason::QuarantineReason;
 use super::{Members, Memory, Name, Observation};
 use crate::lock::{Drift, Moment};
 
-/// One configured primary, whether or not the record names it.
+/// The state of one configured primary, whether or not it is a member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct KnownPrimary {
-    /// As configured, or as the primary is known to the others.
+    /// The member name: initially the configured one, then the one that its record shows.
     pub(super) name: Name,
-    /// Its name when no primary showed another's record last.
+    /// Its name as of the last time when all primaries had been read and no two showed the same name.
     pub(super) certain_name: Name,
-    /// Whether it can be reached; `None` until somebody has tried.
+    /// Whether it is reachable; `None` until the first connection attempt has ended.
     pub(super) is_reached: Option<bool>,
-    /// The process that it is.
+    /// The run id of its server process.
     pub(super) run: Option<Arc<str>>,
-    /// What the newest look has found. Of one that is away it still holds, as far as anybody knows.
+    /// The result of the latest probe. Kept while the primary is unreachable, as the best knowledge available.
     pub(super) sight: Option<MarkerSight>,
-    /// The epoch of this set that was read last, and when it was read first.
+    /// The epoch of the latest marker of this set, and when that epoch was first read.
     pub(super) epoch: Option<(Epoch, Moment)>,
-    /// When the newest look was begun that showed it voting by the newest record.
+    /// Send time of the latest probe that showed it voting under the newest record.
     pub(super) voted_at: Option<Moment>,
-    /// A loss that the marker does not show, and which marker that is.
+    /// A data loss that the marker does not reflect yet, and the marker that predates the loss.
     pub(super) loss: Option<(QuarantineReason, Unaware)>,
-    /// Why it does not vote, where the marker alone does not say.
+    /// The reason to report for its quarantine, which the marker does not record.
     pub(super) reason: QuarantineReason,
     clock: ClockWatch,
-    /// When the newest look at its clock was begun.
+    /// Send time of the latest probe that read its clock.
     pub(super) clock_read: Option<Moment>,
-    /// When its clock was seen to have stepped; not judged yet.
+    /// When a clock step was seen that has not been classified yet.
     pub(super) step: Option<Moment>,
-    /// Its clock has stepped with too many others for that to be a loss: until then it does not count for this proxy.
+    /// This proxy ignores its votes until this time, because its clock stepped together with too many others for the
+    /// step to count as a data loss.
     pub(super) discounted: Option<Moment>,
-    /// Whether it had no marker when this proxy saw it first, and has lost none since; `None` before the first look.
+    /// Whether it had no marker when first probed and has not lost one since; `None` before the first probe.
     pub(super) was_blank: Option<bool>,
-    /// The epoch with which a new set was proposed to it that may vote at once.
+    /// The epoch under which it was proposed as a member of a new set that skips the initial quarantine.
     pub(super) begins_with: Option<Epoch>,
-    /// A link was told to write or to look, and no answer has come since.
+    /// Whether a link was told to write or probe, and no reply has arrived since.
     pub(super) is_busy: bool,
-    /// Nothing is written before.
+    /// The earliest time for the next write.
     pub(super) rests_until: Option<Moment>,
 }
 
-/// The marker that was written before a loss and says nothing about it.
+/// Identifies the marker that was written before a data loss, and so does not reflect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Unaware {
-    /// Whatever will be found first.
+    /// Not known yet: it is whichever marker is read next.
     Unmet,
-    /// There was none.
+    /// There was no marker.
     Unmarked,
     Epoch(Epoch),
 }
 
-/// What lies under the marker's name, and the looks that have shown it.
+/// The value of the marker key, and the times of the probes that returned it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct MarkerSight {
     pub(super) value: Option<Bytes>,
-    /// `None` beside a value that no proxy has written.
+    /// `None` if the key is absent or its value is not a valid marker.
     pub(super) marker: Option<Marker>,
-    /// The value is no marker of this set.
+    /// Whether the value is something other than a marker of this set.
     pub(super) is_foreign: bool,
-    /// When the first answer came with this epoch and state.
+    /// When the first reply with this epoch and state arrived.
     pub(super) first: Moment,
-    /// When the newest look was begun.
+    /// When the latest probe was sent.
     pub(super) asked: Moment,
-    /// When the newest look was answered.
+    /// When the latest probe was answered.
     answered: Moment,
-    /// The record that the marker vouches for; `None` until it has been read.
+    /// The membership record that belongs to this marker; `None` until it has been read.
     pub(super) record: Option<KeptRecord>,
 }
 
-/// What lies under the record's name.
+/// The value of the membership record's key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct KeptRecord {
     pub(super) value: Option<Bytes>,
-    /// The members, and whose copy of their record it is.
+    /// The members, and the name of the member that owns this copy.
     pub(super) parsed: Option<(Members, Name)>,
-    /// When it was first read under this epoch.
+    /// When this value was first read under the current epoch.
     pub(super) since: Moment,
 }
 
@@ -109,20 +110,20 @@ impl KnownPrimary {
         }
     }
 
-    /// This process answers at its address.
+    /// Records that the server process `run` answers at this address. A new process invalidates the last observation.
     pub(super) fn meet(&mut self, run: &str) {
         if self.run.as_deref() != Some(run) {
             (self.run, self.sight, self.reason) = (Some(run.into()), None, QuarantineReason::Restarted);
         }
     }
 
-    /// It is a replica now: whatever is found there later, even in the same process, may be another's memory under its own
-    /// marker.
+    /// Records that it is a replica. Anything read from it later may be another server's data, even if the process is
+    /// the same and the marker is its own.
     pub(super) fn become_replica(&mut self) {
         (self.sight, self.loss) = (None, Some((QuarantineReason::RoleChanged, Unaware::Unmet)));
     }
 
-    /// Its clock has stepped alone: it may have forgotten locks, whatever its marker says.
+    /// Treats a clock step as a data loss: locks may have expired early, whatever the marker says.
     pub(super) fn lose_by_step(&mut self) {
         let unaware = match (&self.sight, self.epoch) {
             (Some(MarkerSight { marker: Some(marker), .. }), _) => Unaware::Epoch(marker.epoch),
@@ -135,8 +136,10 @@ impl KnownPrimary {
         }
     }
 
-    /// Takes note of a look; true when it shows something new. One that shows another marker than is known, and is not
-    /// certainly newer, tells only of the clock. `is_ours` judges a marker beside its record.
+    /// Applies an observation, and returns whether it showed anything new.
+    ///
+    /// If its marker differs from the known one and is not certainly newer, only the clock reading is used. `is_ours`
+    /// says whether a marker, given the record next to it, belongs to this set.
     pub(super) fn look(&mut self, look: &Observation, is_ours: impl Fn(&Marker, Option<&Members>) -> bool) -> bool {
         let (ClockReading { asked, answered, .. }, epoch) = (look.clock, self.epoch);
         let mut is_news = self.is_reached.replace(true) != Some(true);
@@ -156,7 +159,7 @@ impl KnownPrimary {
             }
         }
         self.clock_read = self.clock_read.max(Some(asked));
-        // A marker that is new, and says nothing of a loss, may be older than the step.
+        // Only a new `forgot` marker accounts for the step. Any other new marker may predate it.
         let is_marked_since = self.epoch != epoch && self.marker().is_some_and(|new| new.state == MarkerState::Forgot);
         if self.clock.look(look.clock).is_some() && !is_marked_since {
             self.step.get_or_insert(answered);
@@ -165,7 +168,7 @@ impl KnownPrimary {
         is_news
     }
 
-    /// Something else lies under the marker's name than was known.
+    /// Handles a value of the marker key that differs from the known one.
     fn find(&mut self, look: &Observation, is_ours: impl Fn(&Marker, Option<&Members>) -> bool) {
         let ClockReading { asked, answered, .. } = look.clock;
         let marker = look.marker.as_deref().and_then(Marker::parse);
@@ -183,7 +186,7 @@ impl KnownPrimary {
             && let Some(marker) = marker.as_ref().filter(|_| !is_foreign)
         {
             first = if marker.is_of_memory(&former) { since } else { answered };
-            // Whoever changes a record draws a new epoch in the same script.
+            // The script that changes a record also writes a new epoch, so the same epoch implies the same record.
             record = kept.filter(|_| (marker.epoch, &marker.run) == (former.epoch, &former.run));
         }
         self.sight =
@@ -191,7 +194,7 @@ impl KnownPrimary {
         self.rests_until = None;
     }
 
-    /// Takes note that it has no marker.
+    /// Handles an absent marker.
     fn miss_marker(&mut self) {
         if self.marker().is_some() {
             self.reason = QuarantineReason::Flushed;
@@ -200,18 +203,18 @@ impl KnownPrimary {
             *unaware = Unaware::Unmarked;
         }
         if self.epoch.is_some() {
-            // It has forgotten what somebody may have been granted meanwhile.
+            // It had a marker, so it may have lost locks granted since.
             self.was_blank = Some(false);
         }
     }
 
-    /// Takes note of a marker of this set.
+    /// Handles a marker of this set.
     fn read(&mut self, marker: &Marker, answered: Moment) {
         if self.epoch.is_none_or(|(epoch, _)| epoch != marker.epoch) {
             let is_of_same_run = self.marker().is_some_and(|former| former.run == marker.run);
             if marker.state == MarkerState::Forgot && is_of_same_run && self.step.is_none() && !self.is_half_marked() {
-                // Another proxy has seen the loss, and the marker does not show of what kind it was.
-                // But each proxy that has seen it as a replica marks it anew.
+                // Another proxy marked the loss, and the marker does not record the cause, so assume a flush. The
+                // exception is a former replica, which every proxy that saw the role change marks again.
                 let is_marked_again = self.marker().is_some_and(|former| former.state == MarkerState::Forgot);
                 if !is_marked_again || self.reason != QuarantineReason::RoleChanged {
                     self.reason = QuarantineReason::Flushed;
@@ -227,7 +230,7 @@ impl KnownPrimary {
         }
     }
 
-    /// Whether the newest look found exactly this under the marker's name.
+    /// Whether the latest probe found exactly this value under the marker key.
     pub(super) fn shows(&self, value: Option<&Bytes>) -> bool {
         self.sight.as_ref().is_some_and(|sight| sight.value.as_ref() == value)
     }
@@ -236,12 +239,12 @@ impl KnownPrimary {
         self.sight.as_ref().is_some_and(|sight| sight.is_foreign)
     }
 
-    /// The marker of the newest look, if it is of this set.
+    /// The latest marker, if it belongs to this set.
     pub(super) fn marker(&self) -> Option<&Marker> {
         self.sight.as_ref().filter(|sight| !sight.is_foreign)?.marker.as_ref()
     }
 
-    /// Its marker, unless that has come from a disk or from another server.
+    /// The latest marker, unless it was loaded from disk or replicated from another server.
     pub(super) fn own_marker(&self) -> Option<&Marker> {
         self.marker().filter(|marker| self.run.as_ref() == Some(&marker.run) && !self.was_replica())
     }
@@ -250,12 +253,12 @@ impl KnownPrimary {
         matches!(self.loss, Some((QuarantineReason::RoleChanged, _)))
     }
 
-    /// Whether its own marker says this.
+    /// Whether its own marker is in this state.
     pub(super) fn is_marked(&self, state: MarkerState) -> bool {
         self.own_marker().is_some_and(|marker| marker.state == state)
     }
 
-    /// Whether it was marked as one that has forgotten, and has no record yet.
+    /// Whether it is marked `forgot` and has no membership record yet.
     pub(super) fn is_half_marked(&self) -> bool {
         self.carried().is_none() && self.is_marked(MarkerState::Forgot)
     }
@@ -270,7 +273,7 @@ impl KnownPrimary {
         self.step.is_some() || self.discounted.is_some_and(|until| now < until)
     }
 
-    /// What its memory is worth.
+    /// Returns how far its data can be trusted.
     pub(super) fn memory(&self, now: Moment) -> Memory {
         match self.own_marker().map(|marker| marker.state) {
             None => Memory::Blank,
@@ -279,38 +282,38 @@ impl KnownPrimary {
         }
     }
 
-    /// What was read under the record's name, beside the marker of the newest look.
+    /// The membership record that was read with the latest marker.
     pub(super) fn record(&self) -> Option<&KeptRecord> {
         self.sight.as_ref()?.record.as_ref()
     }
 
-    /// The members by the record that lies there, wherever that has come from.
+    /// The members in its stored record, even if that was loaded from disk or replicated.
     pub(super) fn carried(&self) -> Option<&Members> {
         Some(&self.record()?.parsed.as_ref()?.0)
     }
 
-    /// The members by the record that a proxy has given to this very memory.
+    /// The members in its stored record, if its marker shows that the data is its own.
     pub(super) fn held(&self) -> Option<&Members> {
         self.own_marker().and(self.carried())
     }
 
-    /// The name by which the others know it. A copy of another's memory has that one's name, and does not tell.
+    /// The name that its record shows. `None` if its data is a copy, which would show the original's name.
     pub(super) fn shown_name(&self) -> Option<&Name> {
         self.own_marker()?;
         Some(&self.record()?.parsed.as_ref()?.1)
     }
 
-    /// Whether it can be reached, and marker and record have been read.
+    /// Whether it is reachable, and its marker and record have been read.
     pub(super) fn is_here(&self) -> bool {
         self.is_reached == Some(true) && self.record().is_some()
     }
 
-    /// Whether it is here, by a look that was begun at this moment or later.
+    /// Whether it is reachable and fully read, and its latest probe was sent at or after `since`.
     pub(super) fn was_read_since(&self, since: Moment) -> bool {
         self.is_here() && self.sight.as_ref().is_some_and(|sight| sight.asked >= since)
     }
 
-    /// Whether it votes for proxies that know no records, and has none.
+    /// Whether it is marked sound but has no record, so that it votes for proxies that predate membership records.
     pub(super) fn is_unrecorded_voter(&self) -> bool {
         self.record().is_some_and(|kept| kept.parsed.is_none()) && self.is_marked(MarkerState::Sound)
     }

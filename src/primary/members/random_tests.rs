@@ -1,5 +1,5 @@
-//! The state machine under random histories: answers of several links in any order, and primaries that forget, restart and copy
-//! each other's records beside proxies that know them by different names.
+//! Randomized tests of the membership state machine: replies of several links arrive in any order, and primaries lose
+//! data, restart and copy each other's records, while two proxies know them by different names.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use super::*;
 const RUN: &str = "run";
 const LINKS: usize = 4;
 
-/// Three primaries, what lies on them, and one proxy with several links to each.
+/// Three primaries with their markers and records, and one proxy with several links to each.
 struct Wires {
     state: Membership,
     pairs: [Marks; 3],
@@ -17,11 +17,11 @@ struct Wires {
     random: u64,
 }
 
-/// A connection, of which the server has read some batches, and the proxy some answers.
+/// A connection, with the batches that the server has yet to run and the replies that the proxy has yet to read.
 #[derive(Default)]
 struct Link {
     is_admitted: bool,
-    /// The first look of a connection: the marker was read, and the record is asked for when its answer is there.
+    /// A connection's first probe, half done: the marker has been read, and the record is read in a later step.
     half: Option<Observation>,
     sent: VecDeque<Batch>,
     answered: VecDeque<Observation>,
@@ -46,7 +46,7 @@ impl Wires {
         (self.random >> 33) % limit
     }
 
-    /// One link sends a batch, or is read by its server, or reads an answer.
+    /// Advances one random link: it sends a batch, its server runs a batch, or it reads a reply.
     fn step(&mut self) {
         self.now += 10 + self.below(100);
         let link = usize::try_from(self.below(self.links.len() as u64)).expect("few links");
@@ -119,7 +119,7 @@ impl Wires {
 }
 
 #[test]
-fn a_new_set_begins_in_whatever_order_answers_come() {
+fn a_new_set_begins_in_any_order_of_replies() {
     for seed in 0..500 {
         let mut world = Wires::new(seed);
         let began = world.now;
@@ -143,7 +143,7 @@ struct Server {
 
 struct Proxy {
     state: Membership,
-    /// The process that a link leads to.
+    /// For each primary, the run id of the process that the link is connected to.
     links: [Option<u64>; PRIMARIES],
 }
 
@@ -176,7 +176,7 @@ impl Faults {
         usize::try_from(self.random >> 33).expect("31 bits") % limit
     }
 
-    /// One proxy looks at one primary, and does there what is to be done.
+    /// A random proxy performs its task on a random primary, and probes it.
     fn look(&mut self) {
         self.now += 1_000 + self.below(20_000) as u64;
         let (proxy, place) = (self.below(2), self.below(PRIMARIES));
@@ -234,7 +234,7 @@ impl Faults {
                 "cannot be reached for a moment"
             }
             _ => {
-                // The other one knows them all.
+                // The first proxy keeps running, and still knows every member's name.
                 self.proxies[1] = Proxy::new("wxyz");
                 "sees the second proxy restart"
             }
@@ -269,7 +269,7 @@ fn after_faults_every_primary_votes_for_every_proxy() {
         let mut world = Faults::new(seed);
         world.settle(seed);
         if seed % 2 == 1 {
-            // One of them has come with the last change.
+            // Make one member the newcomer of the latest generation.
             let names = world.proxies[0].state.names();
             let [a, b, c, d] = [0, 1, 2, 3].map(|place| names[place].as_str());
             let record = format!("1 2 {a} {b} {c} +{d}");

@@ -1,8 +1,9 @@
-//! The members of a set, as the record `redlock-proxy:members` on each of them says it.
+//! The membership record, which every member stores under `redlock-proxy:members`.
 //!
-//! `1 <generation> <name> …`, the names in order. One may have a `+` in front: the one that this generation has brought,
-//! which is given the record only when the former members can make no quorum any more. And each member has an `=` before its
-//! own name: proxies that reach it under another address know it by that.
+//! The format is `1 <generation> <name> …`, with the names sorted. A `+` prefix marks the newcomer: the member added by
+//! this generation, which is given the record only once the previous members can no longer form a quorum. In each
+//! member's copy, an `=` prefix marks its own name, so that proxies that reach it under another address can identify
+//! it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,30 +18,31 @@ use crate::config::is_member_name;
 use crate::limits::PRIMARIES;
 use crate::lock::Quorum;
 
-/// The version that stands first.
+/// The format version, which is the first field.
 const VERSION: &str = "1";
 
-/// What stands before the name of the newcomer.
+/// Prefix of the newcomer's name.
 const NEWCOMER: char = '+';
 
-/// What stands before the name of the member that keeps the record.
+/// Prefix of the name of the member that stores this copy.
 const OWN: char = '=';
 
-/// What is written as a code in an address that is a name.
+/// Characters that are percent-encoded when an address is used as a name.
 const CODED: AsciiSet = CONTROLS.add(b' ').add(b'%').add(b'+').add(b'=');
 
-/// By what a primary is known to every proxy of its set: its address as it was configured, or the name given with it.
+/// The name by which all proxies of a set identify a primary: its configured address, or an explicit `name`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
 impl Name {
-    /// `None` for what cannot stand in a record: nothing, blanks, control characters, `+` or `=` in front, too many bytes.
+    /// Returns `None` if `name` is not valid in a record: it is empty or too long, contains whitespace or control
+    /// characters, or starts with `+` or `=`.
     pub fn new(name: &str) -> Option<Self> {
         is_member_name(name).then(|| Self(name.into()))
     }
 
-    /// The name of a primary that was given none: its address. What cannot stand in a record, as a blank in a socket's path,
-    /// is written as a code; of what would be too long the digest is taken.
+    /// Derives a primary's default name from its address. Invalid characters, such as a space in a socket path, are
+    /// percent-encoded. If the result is too long, the address's SHA-256 digest is used instead.
     pub fn of_address(address: &str) -> Self {
         let coded = utf8_percent_encode(address, &CODED).to_string();
         let digest =
@@ -59,17 +61,17 @@ impl fmt::Display for Name {
     }
 }
 
-/// Who belongs to a set, since one change and until the next.
+/// One generation of a set's membership.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Members {
     generation: u64,
-    /// In order, each once.
+    /// Sorted, without duplicates.
     names: Arc<[Name]>,
     newcomer: Option<Name>,
 }
 
 impl Members {
-    /// The first members of a set. `None` unless these are 1 to 9, all different.
+    /// Creates generation 1. Returns `None` unless there are 1 to 9 names, all distinct.
     pub fn first(names: impl IntoIterator<Item = Name>) -> Option<Self> {
         Self::new(1, names.into_iter().collect(), None)
     }
@@ -80,18 +82,19 @@ impl Members {
         (is_set && (1..=PRIMARIES).contains(&names.len())).then(|| Self { generation, names: names.into(), newcomer })
     }
 
-    /// Whether this marker may lie beside the record. Of a set that has changed either may be the newer one: they are read one
-    /// after the other.
+    /// Whether `marker` is consistent with this record. After generation 1 any member count is accepted: the two keys
+    /// are read one after the other, so either may be the newer.
     pub fn fit(&self, marker: &Marker) -> bool {
         self.generation > 1 || marker.total == self.names.len()
     }
 
-    /// `None` for what no proxy of this version has written.
+    /// Parses a record without an owner, as used in proposals. Returns `None` if no proxy of this version could have
+    /// written it.
     pub fn parse(value: &[u8]) -> Option<Self> {
         Self::read(value).filter(|(_, own)| own.is_none()).map(|(members, _)| members)
     }
 
-    /// The record as one of the members keeps it, and which of them that is.
+    /// Parses a member's copy of the record, and returns it with that member's name.
     pub fn parse_kept(value: &[u8]) -> Option<(Self, Name)> {
         Self::read(value).and_then(|(members, own)| Some((members, own?)))
     }
@@ -108,17 +111,17 @@ impl Members {
             own = own.or_else(|| bare.starts_with(OWN).then(|| name.clone()));
             names.push(name);
         }
-        // What is written has one form: two `+`, another order, a zero in front are not of ours.
+        // Accept only the canonical encoding: no second `+`, unsorted names or leading zeros.
         let members = Self::new(generation, names, newcomer)?;
         (is_ours && members.text(own.as_ref()) == value).then_some((members, own))
     }
 
-    /// The record where it belongs to nobody: in a proposal.
+    /// Encodes the record without an owner, for a proposal.
     pub fn encode(&self) -> Bytes {
         self.text(None)
     }
 
-    /// The record as the member of this name keeps it.
+    /// Encodes the copy of the record that the member `own` stores.
     pub fn encode_for(&self, own: &Name) -> Bytes {
         self.text(Some(own))
     }
@@ -134,12 +137,12 @@ impl Members {
         text.into_bytes().into()
     }
 
-    /// Which one this is: 1 for the first members of a set, one more with each change.
+    /// The generation number, which starts at 1 and increases with each change.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// In order.
+    /// The member names, sorted.
     pub fn names(&self) -> &[Name] {
         &self.names
     }
@@ -148,29 +151,31 @@ impl Members {
         self.names.binary_search(name).is_ok()
     }
 
-    /// Whether this generation has brought it.
+    /// Whether this generation added the member `name`.
     pub fn is_newcomer(&self, name: &Name) -> bool {
         self.newcomer.as_ref() == Some(name)
     }
 
-    /// Whether this generation has brought anybody.
+    /// Whether this generation added a member.
     pub fn has_newcomer(&self) -> bool {
         self.newcomer.is_some()
     }
 
-    /// The members with which the set begins again. A generation is left out, so that nobody takes the record over without a
-    /// quarantine. `None` unless these are 1 to 9 different names.
+    /// Returns the record with which the set is restarted. It skips a generation, so that no member can adopt it
+    /// without a quarantine. Returns `None` unless there are 1 to 9 distinct names.
     pub fn begun_again(&self, names: Vec<Name>) -> Option<Self> {
         Self::new(self.generation.checked_add(2)?, names, None)
     }
 
-    /// The majority of the members, not of the primaries that are configured or can be reached.
+    /// A majority of the members, regardless of which primaries are configured or reachable.
     pub fn quorum(&self) -> Quorum {
         Quorum::majority(self.names.len()).expect("1 to 9 members")
     }
 
-    /// The members behind one change: the next generation. `None` where it cannot be made: who is to come is there, who
-    /// is to go is not, nobody would be left, there would be too many, or everybody would change at once.
+    /// Returns the next generation, with `change` applied.
+    ///
+    /// Returns `None` if the newcomer is already a member, the outgoing name is not one, no current member would
+    /// remain, or there would be too many members.
     pub fn after(&self, change: &MemberChange) -> Option<Self> {
         let (coming, going) = (change.coming(), change.going());
         let stays = |name: &&Name| Some(*name) != going;
@@ -186,7 +191,7 @@ impl Members {
     }
 }
 
-/// For people: the names without the rest.
+/// Formats only the names, for messages.
 impl fmt::Display for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (place, name) in self.names.iter().enumerate() {
@@ -239,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_proxy_has_written_is_no_record() {
+    fn malformed_records_are_rejected() {
         for text in [
             "",
             "1",
@@ -270,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_cannot_be_made_is_none() {
+    fn an_impossible_change_returns_none() {
         let pair = members("1 7 a b");
         let (add, remove) = (|text| MemberChange::Add(name(text)), |text| MemberChange::Remove(name(text)));
         assert_eq!(pair.after(&add("c")), Some(members("1 8 a b +c")));
@@ -286,7 +291,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_and_in_one_way_only(
+        fn records_round_trip_and_have_one_encoding(
             names in prop::collection::btree_set("[a-z0-9:.\\[\\]/-]{1,12}", 1..=9), generation in 1_u64..,
             newcomer in any::<Option<usize>>(), own in any::<usize>(), garbled in any::<(usize, u8)>(),
         ) {

@@ -1,4 +1,5 @@
-//! The state machine beside primaries with markers, records and clocks: memories first, then members.
+//! Tests of the membership state machine against fake primaries with markers, records and clocks. The tests of data
+//! loss come first, then those of membership.
 
 use super::*;
 use crate::primary::NoVoteReason::{MembersChanged, MembersUnknown, Quarantined, Unwitnessed};
@@ -7,7 +8,7 @@ use crate::primary::NoVoteReason::{MembersChanged, MembersUnknown, Quarantined, 
 mod random;
 
 const SECOND: u64 = 1_000_000;
-/// The quarantine under these rules: 60 s, 1 % and 2 ms of drift, 50 ms of a round.
+/// The quarantine length under these rules: 60 s, plus 1 % and 2 ms for drift, plus 50 ms for a round.
 const QUARANTINE: Duration = Duration::from_millis(60_000 + 602 + 50);
 const ABC: &str = "1 1 a b c";
 const REPLACED: &str = "1 2 a b +d";
@@ -38,7 +39,7 @@ fn members(text: &str) -> Members {
     Members::parse(text.as_bytes()).expect(text)
 }
 
-/// Primaries, and one proxy that looks at them.
+/// Fake primaries, and one proxy that probes them.
 struct World {
     known: Membership,
     now: u64,
@@ -54,15 +55,17 @@ impl World {
         Self::found(&"abcde"[..total], &[])
     }
 
-    /// All connected, and sound.
+    /// A set whose primaries are all connected and sound.
     fn sound(total: usize) -> Self {
         let mut world = Self::found(&"abcde"[..total], &vec![('s', &"1 1 a b c d e"[..3 + 2 * total]); total]);
         (0..total).for_each(|index| assert_eq!(world.batch(index), Ok(())));
         world
     }
 
-    /// A proxy with this list, a letter for each primary, that has found these and has written nothing: `-` blank, `s` sound,
-    /// `f` forgot, `d` with what its disk had, each with a record or none; `?` is away, and at `.` nobody has looked.
+    /// Creates a proxy that has observed these primaries and written nothing yet.
+    ///
+    /// `list` has one letter per primary. `seen` gives each one's state and record (empty for none). The states are `-`
+    /// blank, `s` sound, `f` forgot, `d` restored from disk, `?` unreachable and `.` not probed yet.
     fn found(list: &str, seen: &[(char, &str)]) -> Self {
         let total = list.len();
         let mut world = Self {
@@ -78,7 +81,7 @@ impl World {
         world
     }
 
-    /// Somebody else has left this on the primary, in the letters of [`World::found`], and the proxy looks.
+    /// Sets a primary's state and record, in the notation of [`World::found`], and lets the proxy observe it.
     fn put(&mut self, index: usize, memory: char, record: &str) {
         let kept = match record {
             "" => None,
@@ -100,13 +103,13 @@ impl World {
         let _ = self.admit(index);
     }
 
-    /// Another proxy takes the place of this one, and looks at all.
+    /// Replaces the proxy by a new one, which connects to all primaries.
     fn start_proxy(&mut self, list: &str, at_once: bool) {
         self.known = Membership::new(MemberRules { at_once, ..rules(list.len()) }, names(list)).expect("a small set");
         (0..list.len()).for_each(|index| drop(self.admit(index)));
     }
 
-    /// The marker of a primary that has forgotten nothing.
+    /// The marker of a primary that has lost no data.
     fn sound_marker(&self, index: usize, max_ttl: u64) -> Marker {
         let max_ttl = Ttl::from_millis(max_ttl).expect("in range");
         let (set, run, epoch) = ("main".into(), self.runs[index].as_str().into(), Epoch(1 << 64 | index as u128));
@@ -145,7 +148,7 @@ impl World {
         self.reached().into_iter().for_each(|index| drop(self.admit(index)));
     }
 
-    /// A batch as a link writes it: with its marker task, and its tail.
+    /// Runs a batch as a link would: the marker task, then the tail.
     fn batch(&mut self, index: usize) -> Result<(), NoVoteReason> {
         if let MarkerTask::Write { found, written } = self.known.task(node(index), self.at(), Epoch(self.now.into()))
             && (&found.marker, &found.members) == (&self.markers[index], &self.records[index])
@@ -156,7 +159,7 @@ impl World {
         self.known.tail(node(index), &self.runs[index], &look)
     }
 
-    /// Batches to all that can be reached, a few in each second.
+    /// Lets time pass, sending a few batches per second to every reachable primary.
     fn live(&mut self, seconds: u64) {
         for _ in 0..seconds {
             let end = self.now + SECOND;
@@ -170,7 +173,8 @@ impl World {
         self.known.votes(node(index), self.at())
     }
 
-    /// A letter for each: it `v`otes, is `q`uarantined, `b`ehind, a `s`tranger, `d`isputed, `u`nwitnessed, or waits for a `n`ew set.
+    /// One letter per primary: it `v`otes, or is `q`uarantined, `b`ehind, a `s`tranger (not a member), `d`isputed,
+    /// `u`nwitnessed, or waiting for a `n`ew set.
     fn standings(&self) -> String {
         let letter = |index| match self.votes(index) {
             Ok(()) => 'v',
@@ -185,7 +189,7 @@ impl World {
         (0..self.runs.len()).map(letter).collect()
     }
 
-    /// The first letter of each one's [`Duty`].
+    /// The first letter of each primary's [`Duty`].
     fn duties(&self) -> String {
         let duty = |peer: &KnownPrimary| if peer.is_here() { self.known.duty(peer, self.at()) } else { Duty::Nothing };
         self.known.peers.iter().map(|peer| format!("{:?}", duty(peer)).remove(0)).collect()
@@ -237,10 +241,10 @@ fn new_set_votes_when_the_longest_lock_would_have_ended() {
     assert!((0..3).all(|index| world.votes(index) == Ok(())));
 }
 
-/// The marker is written behind a batch that is under way: what that one's answer shows is older, and the other's answer is
-/// not certainly newer.
+/// The marker is written while an earlier batch is in flight. That batch's reply shows the old marker, and the reply
+/// that shows the new one is not certainly newer.
 #[test]
-fn marker_that_one_look_cannot_settle_is_looked_at_again() {
+fn an_inconclusive_probe_is_repeated() {
     let mut world = World::new(3);
     (0..3).for_each(|index| drop(world.admit(index)));
     world.live(60);
@@ -264,7 +268,7 @@ fn marker_that_one_look_cannot_settle_is_looked_at_again() {
 }
 
 #[test]
-fn set_that_lost_everything_is_not_new_to_a_living_proxy() {
+fn set_that_lost_everything_is_not_new_to_a_running_proxy() {
     let mut world = World::sound(3);
     (0..3).for_each(|index| drop(world.restart(index, None)));
     world.live(2);
@@ -301,11 +305,11 @@ fn new_marker_of_another_proxy_hides_no_memory_loss() {
     let marker = Marker { epoch: Epoch(u128::MAX), state: MarkerState::Forgot, ..world.marker(0) };
     world.markers[0] = Some(marker.encode());
     assert!(matches!(world.batch(0), Err(Quarantined(QuarantineReason::Flushed, _))));
-    // Another proxy has known it for longer: its word is trusted, from the next batch on.
+    // Another proxy saw the loss earlier and ends the quarantine. That is trusted from the next batch on.
     world.markers[0] = Some(Marker { state: MarkerState::Sound, ..marker.clone() }.encode());
     assert_eq!(world.batch(0), Err(Quarantined(QuarantineReason::Flushed, Duration::ZERO)));
     assert_eq!(world.batch(0), Ok(()));
-    // The same with a marker that says sound and is another: no batch that was sent before has seen this memory.
+    // Likewise for a sound marker with a new epoch: a batch sent before it was read does not count.
     world.markers[0] = Some(Marker { epoch: Epoch(7), state: MarkerState::Sound, ..marker }.encode());
     assert_ne!(world.batch(0), Ok(()));
 }
@@ -340,7 +344,7 @@ fn a_primary_of_another_set_or_size_is_left_alone() {
 }
 
 #[test]
-fn a_set_of_another_size_is_ours_until_its_record_has_been_read() {
+fn a_resized_set_is_not_foreign_until_its_record_is_read() {
     let mut world = World::sound(3);
     let changed = Marker { total: 4, needs_record: true, epoch: Epoch(7), ..world.sound_marker(0, 60_000) };
     world.markers[0] = Some(changed.encode());
@@ -349,10 +353,11 @@ fn a_set_of_another_size_is_ours_until_its_record_has_been_read() {
     assert!(world.known.must_look_again(node(0), &look), "the record says whether it counts");
 }
 
-/// A set changes from three to four members while a batch is on its way that was sent before the former one was answered. What
-/// it shows does not count, nor does that the record which was read accounts for it.
+/// The set grows from three to four members while a batch is in flight that was sent before the previous one was
+/// answered. That batch does not count, and its marker is not taken for another set's although the known record does
+/// not match it.
 #[test]
-fn a_member_is_ours_while_batches_show_that_its_set_changes() {
+fn a_member_is_not_foreign_while_its_set_changes() {
     let mut world = World::new(5);
     let marker = Marker { total: 3, ..world.sound_marker(0, 60_000) };
     world.markers[0] = Some(marker.encode());
@@ -378,7 +383,7 @@ fn former_replica_is_quarantined_despite_its_own_marker() {
     let _ = world.batch(0);
     assert_eq!(world.marker(0).state, MarkerState::Forgot);
     assert_eq!(world.reason(0), Some(QuarantineReason::RoleChanged));
-    // Another proxy has seen the same.
+    // Another proxy has also seen the role change, and marks it again.
     world.markers[0] = Some(Marker { epoch: Epoch(u128::MAX), ..world.marker(0) }.encode());
     let _ = world.batch(0);
     assert_eq!(world.reason(0), Some(QuarantineReason::RoleChanged));
@@ -417,14 +422,14 @@ fn quarantine_does_not_end_before_a_quorum_was_read() {
 #[test]
 fn outdated_observation_is_ignored() {
     let mut world = World::sound(3);
-    // Two links: the answer to a batch on one is under way while the other sees the loss.
+    // Two links: a reply is in flight on one while the other sees the loss.
     let late = world.look(0);
     world.flush(0);
     assert_ne!(world.batch(0), Ok(()));
     let late = Observation { clock: ClockReading { answered: world.at(), ..late.clock }, ..late };
     assert_ne!(world.known.tail(node(0), &world.runs[0].clone(), &late), Ok(()));
     assert_eq!(world.reason(0), Some(QuarantineReason::Flushed));
-    // And one that still talks to the process that had this address before.
+    // A link that is still connected to the previous process at this address.
     let former = world.runs[1].clone();
     let _ = world.restart(1, None);
     let look = world.look(1);
@@ -435,7 +440,7 @@ fn outdated_observation_is_ignored() {
 fn marker_from_before_a_role_change_is_not_trusted() {
     let mut world = World::sound(3);
     world.known.lost(node(0));
-    // Another proxy marks it; then it is a replica for a while, of one that has that marker too.
+    // Another proxy marks it. Then it is briefly a replica of a server that has the same marker.
     let marker = Marker { epoch: Epoch(u128::MAX), ..world.marker(0) };
     world.markers[0] = Some(marker.encode());
     world.known.is_replica(node(0));
@@ -455,7 +460,7 @@ fn single_clock_step_is_a_loss_once_others_are_checked() {
     assert_eq!(world.marker(0), before, "it may be a clock that all share");
     let _ = world.batch(1);
     world.known.lost(node(0));
-    // The step is remembered over a reconnect, and so is the base line.
+    // Both the step and the clock's baseline survive a reconnect.
     assert_eq!(world.admit(0), Err(Quarantined(QuarantineReason::ClockStepped, QUARANTINE)));
     let _ = world.batch(2);
     let _ = world.batch(0);
@@ -532,7 +537,7 @@ fn clock_step_in_quarantine_restarts_it() {
 fn clock_step_seen_with_a_new_marker_still_counts() {
     let mut world = World::sound(3);
     world.known.lost(node(0));
-    // Flushed, marked and sound again, by another proxy; then its clock jumps, which that one does not see.
+    // Another proxy sees a flush and ends the quarantine. Then the clock jumps, which that proxy does not see.
     let marker = Marker { epoch: Epoch(u128::MAX), ..world.marker(0) };
     world.markers[0] = Some(marker.encode());
     world.pass(Duration::from_secs(100));
@@ -563,43 +568,43 @@ fn proxy_that_slept_marks_no_primary() {
 fn a_batch_from_before_its_marker_was_read_does_not_count() {
     let mut world = World::found("abc", &[('f', ABC), ('s', ABC), ('s', ABC)]);
     let asked = world.at();
-    // Refilled in the middle of that batch, which another link sees first.
+    // The refill ends in the middle of that batch, and another link sees that first.
     world.markers[0] = Some(Marker { state: MarkerState::Sound, ..world.marker(0) }.encode());
     assert_eq!(world.admit(0), Ok(()));
     let mut torn = world.look(0);
     torn.clock.asked = asked;
     assert_eq!(world.known.tail(node(0), &world.runs[0], &torn), Err(MembersChanged));
-    // A raised `max_ttl_ms` is no new marker.
+    // Raising `max_ttl_ms` does not count as a new marker.
     world.markers[0] =
         Some(Marker { max_ttl: Ttl::from_millis(90_000).expect("in range"), ..world.marker(0) }.encode());
     assert_eq!(world.batch(0), Ok(()));
 }
 
 #[test]
-fn what_was_found_says_who_counts_and_what_is_written() {
+fn observations_determine_votes_and_duties() {
     const ADE: &str = "1 1 a d e";
     let (blank, away, before) = (('-', ""), ('?', ""), ('s', ""));
     for (list, seen, standings, duties) in [
         // The newest record counts.
         ("abc", [('s', REPLACED), ('s', ABC), ('s', ABC)], "vbs", "NFN"),
         ("abd", [('s', REPLACED), ('s', ABC), blank], "vbq", "NFN"),
-        // A new set is proposed when all are there, to one first.
+        // A new set is proposed once all primaries are reachable, on one of them first.
         ("abc", [blank, blank, away], "nnn", "NNN"),
         ("abc", [blank, blank, blank], "qqq", "QNN"),
         ("abc", [('f', ABC), blank, blank], "qqq", "NQQ"),
-        // A set from before gets its record at one primary, when all were tried.
+        // A set that predates records gets its record on one primary first, once all have been tried.
         ("cab", [before, before, before], "bbb", "JNN"),
         ("cab", [before, ('s', ABC), before], "bvb", "JNJ"),
         ("cab", [('.', ""), before, before], "qbb", "NNN"),
         ("cab", [away, before, before], "qbb", "NJN"),
         ("cab", [before, ('f', ABC), before], "bqb", "JNJ"),
-        // Another list writes no record.
+        // A proxy with a different list writes no record.
         ("ade", [before, blank, blank], "bqq", "NNN"),
         ("ade", [('s', ABC), blank, blank], "vss", "NNN"),
-        // Nobody counts where two sets claim one primary; a proposal is no claim.
+        // No primary votes while two sets claim one of them. A mere proposal is not a claim.
         ("abc", [('s', ADE), ('s', ABC), ('s', ABC)], "ddd", "NNN"),
         ("abc", [('f', ADE), ('s', ABC), ('s', ABC)], "qvv", "QNN"),
-        // One witness is not enough, nor is a disk one.
+        // One witness is not enough, and a record restored from disk is not a witness.
         ("abc", [blank, away, ('s', ABC)], "uqv", "NNN"),
         ("abc", [('d', ABC), away, ('s', ABC)], "uqv", "NNN"),
         ("abc", [('f', ""), away, ('s', ABC)], "uqv", "NNN"),
@@ -608,7 +613,7 @@ fn what_was_found_says_who_counts_and_what_is_written() {
         ("abc", [blank, ('f', ABC), ('s', ABC)], "qqv", "NNN"),
         ("abc", [blank, ('s', ABC), ('s', ABC)], "qvv", "QNN"),
         ("abc", [blank, away, ('s', "1 2 a c")], "qsv", "QNN"),
-        // All are there, and all have forgotten.
+        // All are reachable, and all have lost their data.
         ("abd", [('d', REPLACED), blank, ('d', REPLACED)], "qqq", "QQQ"),
         // A newcomer that was filled from a member's snapshot waits like any other.
         ("abd", [('s', REPLACED), ('s', REPLACED), ('d', "1 2 =a b +d")], "vvq", "NNN"),
@@ -628,7 +633,7 @@ fn a_new_set_votes_only_when_all_have_its_record() {
 }
 
 #[test]
-fn a_new_set_that_may_vote_at_once_does_when_all_are_there() {
+fn at_once_set_votes_when_all_primaries_are_reachable() {
     let mut world = World::new(3);
     world.start_proxy("abc", true);
     world.known.lost(node(2));
@@ -638,14 +643,14 @@ fn a_new_set_that_may_vote_at_once_does_when_all_are_there() {
     world.live(1);
     assert_eq!((&*world.standings(), world.record(1), world.known.quarantines()), ("vvv", "1 1 a =b c", 0));
     assert!(!world.marker(0).needs_record && !world.known.is_beginning(node(0)), "former proxies go on");
-    // What is lost later is quarantined, also by the proxy that has begun the set.
+    // A later data loss leads to a quarantine, even on the proxy that founded the set.
     world.flush(0);
     world.live(1);
     assert_eq!(world.marker(0).state, MarkerState::Forgot);
 }
 
 #[test]
-fn a_new_set_that_has_forgotten_since_does_not_vote_at_once() {
+fn at_once_does_not_apply_after_a_data_loss() {
     for (is_flushed, standings) in [(false, "vvv"), (true, "vvq")] {
         let mut world = World::new(3);
         world.start_proxy("abc", true);
@@ -668,7 +673,7 @@ fn a_member_is_known_by_its_own_name() {
     let before = world.markers.clone();
     world.live(2);
     assert_eq!((&*world.standings(), world.known.not_configured(), &world.markers), ("vvv", vec![], &before));
-    // It is remembered when that server has forgotten it.
+    // The proxy restores the name after the server has lost it.
     let _ = world.restart(0, None);
     world.live(1);
     assert_eq!(world.record(0), "1 1 =a b c");
@@ -677,7 +682,8 @@ fn a_member_is_known_by_its_own_name() {
 #[test]
 fn a_copy_of_another_members_record_gives_no_name() {
     const OF_B: &str = "1 1 a =b c";
-    // The first one was a replica of the second for a while. Whoever is read first, and whatever the proxy calls them.
+    // The first primary was briefly a replica of the second. The outcome must not depend on the order of reads, or on
+    // the configured names.
     for (list, expected) in [("abc", "abc"), ("xyz", "xyc")] {
         for order in [[0, 1, 2], [1, 2, 0]] {
             let mut world = World::found(list, &[]);
@@ -688,7 +694,7 @@ fn a_copy_of_another_members_record_gives_no_name() {
             assert_eq!([0, 1, 2].map(|index| world.known.must_read_record(node(index))), [true, true, false]);
         }
     }
-    // One that has known them before knows them still, and corrects the copy.
+    // A proxy that knew the names before keeps them, and corrects the copy.
     for (memory, standings) in [('s', "vvv"), ('d', "qvv")] {
         let mut world = World::sound(3);
         world.start_proxy("xyz", false);
@@ -703,7 +709,7 @@ fn two_entries_for_one_server_are_one_member() {
     let mut world = World::found("axb", &[('s', "1 1 a b"), ('?', ""), ('s', "1 1 a b")]);
     let asked = |world: &World| world.known.quorum().nodes().map(NodeId::index).collect::<Vec<_>>();
     assert_eq!(asked(&world), [0, 2]);
-    // The first way to it is lost, and the second is let in.
+    // The first entry's link is lost, and the second entry's is admitted.
     world.known.lost(node(0));
     world.runs[1] = world.runs[0].clone();
     world.put(1, 's', "1 1 =a b");
@@ -722,7 +728,7 @@ fn a_second_list_follows_the_first() {
 }
 
 #[test]
-fn a_quorum_is_remembered_from_its_first_member_on() {
+fn a_quorum_is_dated_by_its_oldest_probe() {
     for (seconds, record) in [(595, "1 1 =a b c"), (601, "")] {
         let mut world = World::sound(3);
         (0..2).for_each(|index| world.known.lost(node(index)));
@@ -734,13 +740,13 @@ fn a_quorum_is_remembered_from_its_first_member_on() {
 }
 
 #[test]
-fn what_was_known_before_the_marker_gives_no_record() {
+fn knowledge_older_than_the_marker_restores_no_record() {
     let mut world = World::sound(3);
     let _ = world.restart(0, None);
     let MarkerTask::Write { written, .. } = world.known.task(node(0), world.at(), Epoch(1)) else {
         panic!("it remembers")
     };
-    // The proxy sleeps between knowing and writing.
+    // The proxy is suspended between deciding and writing.
     world.pass(Duration::from_secs(3_600));
     (world.markers[0], world.records[0]) = (written.marker, written.members);
     world.known.lost(node(1));
@@ -749,7 +755,7 @@ fn what_was_known_before_the_marker_gives_no_record() {
 }
 
 #[test]
-fn who_replaces_waits_until_the_former_generation_is_over() {
+fn replacement_waits_until_the_old_generation_is_over() {
     let mut world = World::found("abd", &[('s', REPLACED), ('?', ""), ('-', "")]);
     world.live(700);
     assert_eq!(world.markers[2], None, "the former members may still make a quorum");
@@ -758,7 +764,7 @@ fn who_replaces_waits_until_the_former_generation_is_over() {
     world.live(300);
     let stays = world.marker(1);
     assert!(stays.needs_record && stays.state == MarkerState::Sound && stays.epoch != former.epoch);
-    // It may have been given the former record in between: the wait begins again.
+    // A new epoch: it may have held the previous record in between, so the wait restarts.
     world.put(1, 's', REPLACED);
     world.live(610);
     assert_eq!((&world.markers[2], world.reason(2)), (&None, Some(QuarantineReason::NewMember)), "clocks drift");
@@ -776,7 +782,7 @@ fn who_replaces_waits_until_the_former_generation_is_over() {
     assert_eq!((world.record(2), world.reason(2)), ("1 2 a b +=d", Some(QuarantineReason::Restarted)));
 }
 
-/// Three members and a fourth primary, with locks of an hour.
+/// Three members and a fourth primary, with a maximum ttl of one hour.
 fn with_long_locks() -> World {
     let mut world = World::found("abcd", &[('s', ABC), ('s', ABC), ('s', ABC), ('-', "")]);
     world.known.longest = Ttl::from_millis(3_600_000).expect("in range");
@@ -785,7 +791,7 @@ fn with_long_locks() -> World {
 }
 
 #[test]
-fn who_is_added_comes_at_once_and_the_next_change_waits() {
+fn addition_is_immediate_and_the_next_change_waits() {
     for is_refilled in [true, false] {
         let mut world = with_long_locks();
         world.adopt("1 2 a b c +d");
@@ -801,9 +807,10 @@ fn who_is_added_comes_at_once_and_the_next_change_waits() {
     }
 }
 
-/// a forgets and is given the former record by who remembers it; a and c grant a lock that d, refilled before, never sees.
+/// Member a loses its data, and a proxy that remembers the previous record restores that. Then a and c grant a lock
+/// that d, which was refilled earlier, never sees.
 #[test]
-fn a_newcomer_is_no_source_for_locks_of_the_former_members() {
+fn a_newcomer_is_no_source_for_old_generation_locks() {
     const ADDED: &str = "1 2 a b c +d";
     let world = World::found("abcd", &[('f', ADDED), ('s', ADDED), ('?', ""), ('s', ADDED)]);
     assert_eq!(world.sources(0), Some((2, 3)));
@@ -815,7 +822,7 @@ fn after_a_member_has_left_its_locks_must_end_first() {
         let mut world = with_long_locks();
         world.adopt("1 2 a b");
         world.known.lost(node(1));
-        // While one of two carries it, no time counts.
+        // The wait does not start while only one of the two members has the new record.
         world.live(100);
         let _ = world.admit(1);
         world.live(seconds);
@@ -834,7 +841,7 @@ fn a_new_proxy_can_change_a_set_of_which_one_is_dead() {
 }
 
 #[test]
-fn of_two_changes_the_one_with_a_quorum_is_right() {
+fn of_two_conflicting_records_the_one_with_a_quorum_wins() {
     let (ours, theirs) = (('s', "1 2 a b c d +f"), ('s', "1 2 a b c d +g"));
     let mut world = World::found("abcdf", &[ours, theirs, theirs, ('?', ""), ('-', "")]);
     let before = world.known.quorum().generation();
@@ -846,7 +853,7 @@ fn of_two_changes_the_one_with_a_quorum_is_right() {
 }
 
 #[test]
-fn a_set_from_before_outlives_the_loss_of_its_majority() {
+fn a_set_without_records_survives_losing_its_majority() {
     let mut world = World::found("abc", &[('s', ""), ('-', ""), ('-', "")]);
     world.live(60);
     assert_eq!(world.standings(), "bqq");
@@ -855,7 +862,7 @@ fn a_set_from_before_outlives_the_loss_of_its_majority() {
 }
 
 #[test]
-fn a_set_that_is_stuck_begins_again_on_an_operators_word() {
+fn an_operator_can_restart_a_stuck_set() {
     let (blank, away) = (('-', ""), ('?', ""));
     for (seen, record, without, standings) in [
         ([blank, blank, away], "1 3 a b c", "c", "vvq"),
@@ -881,33 +888,33 @@ fn a_set_that_is_stuck_begins_again_on_an_operators_word() {
 }
 
 #[test]
-fn the_record_and_the_memory_say_what_is_to_be_done() {
+fn duty_follows_from_the_record_and_the_memory() {
     use Duty::{Follow, Join, Nothing, Quarantine};
     use Memory::{Blank, Forgot, Sound};
     for (name, memory, carried, newest, carriers, expected) in [
-        // It carries the newest record, or is no member.
+        // It holds the newest record, or is not a member.
         ("a", Sound, "1 3 a b c", "1 3 a b c", 2, Nothing),
         ("d", Sound, "1 2 a b d", "1 3 a b c", 2, Nothing),
         ("d", Blank, "-", "1 3 a b c", 2, Nothing),
-        // It has stayed.
+        // It is a member of both generations.
         ("a", Sound, "1 2 a b c", "1 3 a b +d", 0, Follow),
         ("a", Forgot, "1 2 a b c", "1 3 a b +d", 0, Quarantine),
-        // It has missed a change, in which it may have gone and come again.
+        // It has missed a change, so it may have been removed and added again.
         ("a", Sound, "1 1 a b c", "1 3 a b +d", 2, Quarantine),
         ("c", Sound, "1 1 a b c", "1 3 a b +c", 2, Quarantine),
         ("c", Sound, "1 1 a b c", "1 3 a b +c", 1, Nothing),
         ("a", Sound, "1 4 a b c", "1 3 a b +d", 2, Nothing),
-        // It comes when enough others carry the record.
+        // The newcomer is admitted once enough other members hold the record.
         ("d", Blank, "-", "1 3 a b +d", 1, Nothing),
         ("d", Blank, "-", "1 3 a b +d", 2, Quarantine),
-        // It has lost its memory; who is dead must not keep it out.
+        // It has lost its data, and a dead member must not keep it out.
         ("a", Blank, "-", "1 3 a b +d", 1, Quarantine),
         ("a", Blank, "-", "1 1 a b c", 0, Quarantine),
-        // It has been marked by a proxy that knows no records.
+        // It was marked by a proxy that predates membership records.
         ("a", Sound, "-", "1 1 a b c", 1, Join),
         ("a", Forgot, "-", "1 1 a b c", 1, Join),
         ("a", Sound, "-", "1 2 a b +d", 2, Quarantine),
-        // Two first records.
+        // Two different records of generation 1.
         ("a", Forgot, "1 1 a d e", "1 1 a b c", 2, Quarantine),
         ("a", Sound, "1 1 a d e", "1 1 a b c", 2, Nothing),
     ] {

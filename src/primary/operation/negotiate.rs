@@ -1,5 +1,5 @@
-//! *Negotiate*: what a member keeps of the choice of the next members, replaced if it still is what was found. Answers what
-//! was found, so that who was too late knows what there is now.
+//! *Negotiate*: a compare-and-set of a member's Paxos state for the next membership change. It returns the previous
+//! value, so that a proposer that lost the race learns the current state.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,7 +13,7 @@ use crate::primary::reason::{classify, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
-/// KEYS: what is kept. ARGV: what was found, empty for nothing; what is to be kept. Answers what there was.
+/// KEYS: the Paxos state. ARGV: the expected value (empty if absent), the new value. Returns the previous value.
 static REPLACE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "local found = redis.call('get', KEYS[1]) or '' \
@@ -22,14 +22,14 @@ static REPLACE: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// What a member had kept before; empty for nothing.
+/// The member's previous Paxos state, which is empty if it had none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptVote {
     Found(Bytes),
     Unknown,
 }
 
-/// Replace what the member keeps, if it is what was found.
+/// Replaces the member's Paxos state by `kept` if it equals `found`.
 #[derive(Debug)]
 pub struct Negotiate {
     pub resource: Resource,
