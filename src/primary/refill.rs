@@ -1,20 +1,23 @@
-//! The refill: a primary that has forgotten gets the records of the others, and votes again without waiting for them to end.
+//! Refill: copies lock records from the other members to a primary that has lost data, so that it can vote again
+//! without waiting for those locks to expire.
 //!
-//! A lock needs that primary's copy only if its former vote counted. No round takes longer than `ROUND_LONGEST`, so after
-//! [`REFILL_WAIT`] all other votes of such a lock were cast, on a quorum less one, and any N - quorum + 1 others include one of
-//! those. What was granted or extended later rests on a quorum without it.
+//! A lock needs a copy on that primary only if the primary's vote counted towards it before the loss. No round lasts
+//! longer than `ROUND_LONGEST`, so after [`REFILL_WAIT`] all other votes for such a lock have been cast, on at least
+//! quorum - 1 other members. Any N - quorum + 1 other members (the *sources*) include one of those. Locks granted or
+//! extended later have a quorum without this primary.
 //!
-//! 1. *Wait*. Meanwhile count the locks, and check that every key on the primary and the sources is [in scope](RefillScope). The
-//!    later steps check each key again before they touch it.
-//! 2. *Sweep*: delete what the primary has and [no source](leftovers).
-//! 3. *Copy*: for every name on a source, ask all sources, and write what they [agree](agreed) on. Where they disagree, ask again.
-//!    Sweep each copy a moment later: a release may have passed it.
-//! 4. *Mark* it as sound.
+//! 1. *Wait*. Meanwhile count the locks, and check that every key on the primary and the sources is [in
+//!    scope](RefillScope). The later steps check each key again before they touch it.
+//! 2. *Sweep*: delete the records that are on the primary but on [no source](leftovers).
+//! 3. *Copy*: read every key of any source from all sources, and write the value that they [agree](agreed) on. Retry
+//!    keys on which they disagree. Sweep each copy shortly afterwards, since a release may have overtaken it.
+//! 4. *Mark* the primary as sound.
 //!
-//! Every write compares the primary's marker first. So any number of proxies may do this at once, stop anywhere and go on an hour
-//! later; a claim on the primary only saves them the work. Whatever hinders a refill, the quarantine ends by time.
+//! Every write first compares the primary's marker. So any number of proxies may refill concurrently, pause at any
+//! point and resume an hour later; the claim stored on the primary only avoids duplicate work. If a refill cannot
+//! complete, the quarantine still ends after its full length.
 //!
-//! No I/O is done here: a [`RefillSet`] carries the requests, to servers (`refill_wire`) or to the simulation.
+//! This module does no I/O: a [`RefillSet`] sends the requests, to real servers (`refill_wire`) or to the simulation.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::fmt;
@@ -39,33 +42,34 @@ use crate::limits::{
 };
 use crate::lock::{Drift, FENCE_PREFIX, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource};
 
-/// The name of the claim, behind the configured prefix.
+/// The key, without the configured prefix, in which a proxy claims a primary's refill.
 pub(super) const CLAIM_KEY: &[u8] = b"redlock-proxy:refill";
 
-/// The primaries as a refill sees them. Names are without the configured prefix.
+/// The requests that a refill makes to the primaries. Key names do not include the configured prefix.
 ///
-/// The answer of a source is an error unless it counts as a vote would. A write is an error, and is not done, unless the primary
-/// has the marker that comes with it.
+/// A read from a source fails unless its reply would count as a vote. A write fails, and has no effect, unless the
+/// primary still has the given marker.
 pub trait RefillSet {
-    /// Whether this primary is to be refilled now, and from which sources.
+    /// Returns the sources for this primary if it should be refilled now.
     fn order(&self, node: NodeId) -> Option<RefillOrder>;
 
-    /// How messages name this primary.
+    /// The primary's address, for messages.
     fn address(&self, node: NodeId) -> String {
         node.index().to_string()
     }
 
-    /// An error when another user of these servers forbids a refill of `node`, or would be harmed by it.
+    /// Fails if another user of these servers forbids a refill of `node`, or would be harmed by it.
     fn check_users(&self, node: NodeId, sources: &[NodeId]) -> impl Future<Output = Refilled<()>> + Send;
 
-    /// Some names, and where the next ones begin; 0 is both the beginning and the end. They may be slices of a whole reply: one that
-    /// is kept for long is to be copied.
+    /// Returns one page of key names and the next cursor. As with `SCAN`, cursor 0 both starts and ends the iteration.
+    /// The names may be slices of the whole reply, so copy any that are kept for long.
     fn scan(&self, node: NodeId, cursor: u64) -> impl Future<Output = Refilled<(u64, Vec<Bytes>)>> + Send;
 
-    /// What lies under each of these names.
+    /// Reads the value and remaining ttl of each key.
     fn read(&self, node: NodeId, names: &[Bytes]) -> impl Future<Output = Refilled<Vec<Stored>>> + Send;
 
-    /// The string under each of these names, where that is much cheaper than reading them; else an empty list.
+    /// Reads only the string value of each key, if that is much cheaper than a full read. Otherwise returns an empty
+    /// list.
     fn strings(&self, _node: NodeId, _names: &[Bytes]) -> impl Future<Output = Refilled<Vec<Option<Bytes>>>> + Send {
         async { Ok(Vec::new()) }
     }
@@ -78,7 +82,8 @@ pub trait RefillSet {
         edits: &[(Bytes, Edit)],
     ) -> impl Future<Output = Refilled<()>> + Send;
 
-    /// Says on the primary that this proxy refills it, and how far it is. Where another one does, how far that is.
+    /// Claims the refill on the primary and publishes its progress. If another proxy holds the claim, returns that
+    /// proxy's progress instead.
     fn claim(
         &self,
         node: NodeId,
@@ -91,17 +96,17 @@ pub trait RefillSet {
         async {}
     }
 
-    /// Replaces `forgot` by `sound`.
+    /// Changes the marker's state from `forgot` to `sound`.
     fn mark(&self, node: NodeId, marker: &Marker) -> impl Future<Output = Refilled<()>> + Send;
 
-    /// What operators are to see from now on; `None` when there is nothing to refill.
+    /// Sets the status shown to operators; `None` if there is nothing to refill.
     fn show(&self, node: NodeId, status: Option<RefillStatus>);
 }
 
 /// The result of a step of a refill.
 pub type Refilled<T> = Result<T, Hindrance>;
 
-/// What lies under one name on one primary. Times are the milliseconds that are left, since clocks differ.
+/// The content of one key on one primary. Times are remaining milliseconds, since the servers' clocks differ.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Stored {
     /// No key.
@@ -109,76 +114,77 @@ pub enum Stored {
     /// A key that no lock could be: one without an expiry, or a string too long for a token.
     Data,
     Text(Bytes, u64),
-    /// The members of a sorted set, each with its own end, and the key's.
+    /// The members of a sorted set, each with its remaining time, and the key's remaining time.
     Set(Vec<(Bytes, u64)>, u64),
     /// Another type, or a set that is too large.
     Other(u64),
 }
 
-/// One change under one name. Times are milliseconds to live.
+/// A change to one key. Times are ttls in milliseconds.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Edit {
-    /// This record, in place of any other, which may be withdrawn later. If it is there already, it keeps the later expiry.
+    /// Sets this record, replacing any other value, since that one may yet be withdrawn. If the record is already
+    /// there, the later expiry is kept.
     Put(Bytes, u64),
-    /// One more holder of a shared lock, in place of an exclusive one.
+    /// Adds a holder to a shared lock, replacing an exclusive holder if there is one.
     PutReader(Bytes, u64),
-    /// A fencing counter, unless a higher one is there.
+    /// Sets a fencing counter, unless the stored one is higher.
     Raise(u64, u64),
-    /// What was promised of the next members; it has no end.
+    /// Sets the Paxos state for the next membership change, without an expiry.
     Promise(Bytes),
-    /// Deletes the record, if it is this one.
+    /// Deletes the key if it has this value.
     Delete(Bytes),
     DeleteReader(Bytes),
 }
 
-/// How a refill goes, or why it does not.
+/// A refill's progress, or the reason why it is not running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RefillStatus {
     Running(RefillProgress),
     Hindered(Hindrance),
 }
 
-/// How far a refill is.
+/// The progress of a refill.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RefillProgress {
     pub copied: u64,
-    /// As far as they were counted; never less than `copied`.
+    /// Number of locks counted so far; never less than `copied`.
     pub locks: u64,
-    /// Names on which the sources disagree for more than a moment.
+    /// Number of keys on which the sources persistently disagree.
     pub disputed: u64,
-    /// An estimate of when the primary votes.
+    /// Estimated time until the primary votes.
     pub left: Duration,
 }
 
-/// Why a primary is not refilled now.
+/// Why a primary is not being refilled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hindrance {
     /// `refill: off`
     Off,
     /// Another proxy has stored `refill: off` under this key.
     Vetoed(String),
-    /// The primary of this address has a key of this name that cannot be shown to be a lock. Only the log shows the name, which
-    /// may be a secret such as a session id.
+    /// The primary at this address has a key with this name that cannot be shown to be a lock. Only the log shows the
+    /// name, which may be a secret such as a session id.
     UnprovenKey(String, Bytes),
-    /// Clocks may differ by so much that a round outlasts the wait.
+    /// The configured clock drift is so large that a round could outlast the wait.
     Drift,
-    /// Applications' keys would be copied and deleted.
+    /// A primary is also an upstream, so application keys would be copied and deleted.
     Upstream,
-    /// A proxy is connected whose rounds have no limit.
+    /// A proxy of 0.2 or older is connected, whose rounds have no time limit.
     FormerVersion,
-    /// It is not known which proxies are connected.
+    /// `CLIENT LIST` does not show which proxies are connected.
     UnknownClients,
-    /// The keys of another set begin with this one's prefix.
+    /// Another set's key prefix starts with this set's prefix.
     InnerSet,
-    /// So many others vote, and so many must.
+    /// Too few other members vote: the number that do, and the number required.
     FewSources(usize, usize),
-    /// The sources disagree on more names than are kept in memory.
+    /// The sources disagree on more keys than can be tracked in memory.
     Disputes,
-    /// The primary or a source is not what it was when the refill began.
+    /// The marker or state of the primary or a source has changed since the refill began.
     Changed,
-    /// Another proxy does it.
+    /// Another proxy is refilling the primary.
     Claimed(RefillProgress),
-    /// The primary of this address gave no usable answer.
+    /// The primary at this address gave no usable reply.
     Failed(String, NoVoteReason),
 }
 
@@ -191,37 +197,38 @@ pub struct Refiller<S> {
     pub scope: RefillScope,
 }
 
-/// One try at a refill, from the same sources throughout.
+/// One refill attempt, which uses the same sources throughout.
 struct Filling<'a, S> {
     refiller: &'a Refiller<S>,
     node: NodeId,
     order: RefillOrder,
     progress: RefillProgress,
-    /// When copying begins or began.
+    /// When copying will begin, or began.
     begins: Moment,
     next_claim: Moment,
-    /// What was written and has not been looked at again, and when that is due.
+    /// Copies that have not been swept yet, with the time at which each batch is due.
     unswept: VecDeque<(Moment, Vec<(Bytes, Edit)>)>,
-    /// Names under which a source has another record of the same owner.
+    /// Keys for which a source has a different record of the same owner.
     outdated: Vec<Bytes>,
 }
 
-/// The names that a source has shown: most are on all of them, and are copied once.
+/// Deduplicates scanned key names: most keys are on every source, but need copying only once.
 ///
-/// A name is known by 128 bits of a hash with secret keys, so two are as unlikely to be taken for one as two epochs. Those for which
-/// there is no room are copied once for each source. The table has its size from the start: to grow it would hold up every lock.
+/// Names are stored as 128-bit keyed hashes, so a collision is as unlikely as one between two epochs. Once the table is
+/// full, further names are copied once per source. Its capacity is fixed up front, because rehashing would stall all
+/// lock operations.
 struct ScannedNames {
     hashers: [RandomState; 2],
     seen: HashSet<u128>,
 }
 
 impl<S: RefillSet> Refiller<S> {
-    /// Refills this primary whenever it has forgotten. Never ends.
+    /// Refills this primary whenever it has lost data. Never returns.
     pub async fn run(&self, node: NodeId) {
         let mut failures = 0_usize;
         let mut unproven = None;
         loop {
-            // A shorter quarantine is over before a refill could begin.
+            // A shorter quarantine ends before a refill could begin.
             let order = self.set.order(node).filter(|order| order.quarantine > REFILL_WAIT);
             let began = self.clock.now();
             let pause = match order {
@@ -243,7 +250,8 @@ impl<S: RefillSet> Refiller<S> {
                         }
                         self.set.show(node, Some(RefillStatus::Hindered(hindrance)));
                         failures = failures.wrapping_add(1);
-                        // A try that fails again and again leaves the servers alone for half of the time.
+                        // Pause for about as long as the attempt worked, so that repeated failures load the servers
+                        // only half of the time.
                         let worked = self.clock.now().since(began.max(order.since.after(REFILL_WAIT)));
                         worked.clamp(REFILL_RETRY_LONGEST, REFILL_WAIT)
                     }
@@ -253,8 +261,8 @@ impl<S: RefillSet> Refiller<S> {
         }
     }
 
-    /// One try. After `failures` others it takes other sources, where there is a choice. If the key `unproven` stopped the
-    /// previous try, it is checked first, which saves scanning the servers again.
+    /// Makes one refill attempt. `failures` counts earlier attempts, and rotates the choice of sources. If the key
+    /// `unproven` stopped the previous attempt, it is checked first, which saves scanning the servers again.
     async fn refill(
         &self,
         node: NodeId,
@@ -277,12 +285,12 @@ impl<S: RefillSet> Refiller<S> {
         let (unswept, outdated) = (VecDeque::new(), Vec::new());
         let mut filling = Filling { refiller: self, node, order, progress, begins, next_claim: now, unswept, outdated };
 
-        // Before the claim, which would keep a proxy waiting that may do it.
+        // Check before claiming: a claim would block another proxy that is allowed to refill.
         self.set.check_users(node, &others).await?;
         filling.require_locks(unproven.as_slice()).await?;
         filling.survey().await?;
         filling.wait().await?;
-        // Other proxies have had the wait to notice the loss and to object.
+        // Other proxies have had the whole wait to notice the loss and veto the refill.
         self.set.check_users(node, &others).await?;
         filling.look_for_inner_sets().await?;
         filling.sweep_own().await?;
@@ -299,8 +307,8 @@ impl<S: RefillSet> Filling<'_, S> {
         self.order.sources.iter().map(|(source, _)| *source).collect()
     }
 
-    /// Counts the locks of one source, and checks the keys of all sources and the primary before anything is written. Where
-    /// nothing needs checking, it counts only for as long as it would otherwise wait.
+    /// Counts the locks of one source, and checks the keys of all sources and the primary before anything is written.
+    /// If the scope requires no checks, counting stops when the wait ends.
     async fn survey(&mut self) -> Refilled<()> {
         let Refiller { clock, scope, .. } = self.refiller;
         let is_checking = *scope == RefillScope::Proven;
@@ -328,7 +336,7 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(())
     }
 
-    /// Those of these names that need a full read. One `MGET` clears the usual case, a token with its checksum.
+    /// Returns the names that need a full read. One `MGET` clears the usual case, a token with its checksum.
     async fn suspects(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
         let mut names: Vec<Bytes> = names.iter().filter(|name| !self.refiller.scope.trusts(name)).cloned().collect();
         if names.iter().any(|name| is_inner_marker(name)) {
@@ -341,7 +349,7 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(names)
     }
 
-    /// Fails if the primary or a source has a key of one of these names that cannot be shown to be a lock.
+    /// Fails if one of these keys, on the primary or a source, cannot be shown to be a lock.
     async fn require_locks(&self, names: &[Bytes]) -> Refilled<()> {
         if names.is_empty() {
             return Ok(());
@@ -366,7 +374,7 @@ impl<S: RefillSet> Filling<'_, S> {
         [self.sources(), vec![self.node]].concat()
     }
 
-    /// Waits until no round lives in which the primary's former vote counts.
+    /// Waits until every round has ended in which a vote cast before the data loss could count.
     async fn wait(&mut self) -> Refilled<()> {
         loop {
             self.report().await?;
@@ -378,7 +386,8 @@ impl<S: RefillSet> Filling<'_, S> {
         }
     }
 
-    /// Another set whose prefix begins with ours may count on this server already: its records are not ours to replace.
+    /// Fails if the primary has the marker of another set whose prefix starts with ours. That set may already be
+    /// counting this server's votes, so its records must not be replaced.
     async fn look_for_inner_sets(&mut self) -> Refilled<()> {
         let mut cursor = 0;
         loop {
@@ -394,7 +403,8 @@ impl<S: RefillSet> Filling<'_, S> {
         }
     }
 
-    /// Deletes what the primary has and no source: records of an old snapshot, and copies of a refill that was given up.
+    /// Deletes records that are on the primary but on no source: those from an old snapshot, and copies from an
+    /// abandoned refill.
     async fn sweep_own(&mut self) -> Refilled<()> {
         let (mut cursor, mut names) = (Some(0), Vec::new());
         while cursor.is_some() || !names.is_empty() {
@@ -409,13 +419,13 @@ impl<S: RefillSet> Filling<'_, S> {
             names.extend(page);
             self.report().await?;
         }
-        // The pace is that of copying.
+        // Exclude the sweep from the measured copy rate.
         self.begins = self.refiller.clock.now();
         Ok(())
     }
 
-    /// One round trip for each page of names: while it is scanned, the page before is read, the one before that written, and an
-    /// older one swept.
+    /// Copies all keys, pipelined at one round trip per page: while one page is scanned, the previous one is read, the
+    /// one before that written, and an older one swept.
     async fn copy_all(&mut self) -> Refilled<()> {
         let mut scans: Vec<_> = self.sources().into_iter().map(|source| (source, Some(0), 0)).collect();
         let mut scanned = ScannedNames::new(self.progress.locks);
@@ -444,7 +454,8 @@ impl<S: RefillSet> Filling<'_, S> {
         self.settle(disputed.into_iter().collect()).await
     }
 
-    /// Asks again until the sources agree. Which of two values is a held lock cannot be seen: the other one is withdrawn, or ends.
+    /// Retries the disputed keys with exponential backoff until the sources agree. There is no way to tell which of two
+    /// values is the held lock, but the other one will be withdrawn or expire.
     async fn settle(&mut self, mut disputed: Vec<Bytes>) -> Refilled<()> {
         let mut pause = REFILL_RETRY_FIRST;
         while !disputed.is_empty() {
@@ -460,7 +471,7 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(())
     }
 
-    /// Writes what the sources agree on, and returns the other names.
+    /// Copies the keys on which the sources agree, and returns the remaining names.
     async fn copy(&mut self, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
         let (edits, disputed) = self.compare(names).await?;
         self.write(&edits).await?;
@@ -468,7 +479,7 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(disputed)
     }
 
-    /// What the sources agree on, and the other names.
+    /// Returns the edits for the keys on which the sources agree, and the remaining names.
     async fn compare(&self, names: &[Bytes]) -> Refilled<(Vec<(Bytes, Edit)>, Vec<Bytes>)> {
         let read = try_join_all(self.sources().into_iter().map(|source| self.read(source, names))).await?;
         let mut read: Vec<_> = read.into_iter().map(Vec::into_iter).collect();
@@ -495,8 +506,8 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok((edits, disputed))
     }
 
-    /// These have just been written. A release that ran on the primary before its copy came has to reach the sources before they
-    /// are asked again.
+    /// Schedules a sweep of copies that were just written. The delay lets a release that ran on the primary before the
+    /// copy reach the sources before they are read again.
     fn note_copies(&mut self, edits: Vec<(Bytes, Edit)>) {
         self.unswept.push_back((self.refiller.clock.now().after(REFILL_LOOK), edits));
     }
@@ -512,10 +523,10 @@ impl<S: RefillSet> Filling<'_, S> {
         self.outdated.truncate(REFILL_DISPUTES);
     }
 
-    /// Sweeps the last copies as they become due, and what is outdated.
+    /// Sweeps the remaining copies as they become due, then the outdated records.
     async fn sweep_rest(&mut self) -> Refilled<()> {
         while let Some((due, edits)) = self.unswept.pop_front() {
-            // Even the shortest sleep takes a tick of the timer.
+            // Even a zero-length sleep takes one timer tick.
             if due > self.refiller.clock.now() {
                 sleep(due.since(self.refiller.clock.now())).await;
             }
@@ -523,8 +534,8 @@ impl<S: RefillSet> Filling<'_, S> {
             self.note_outdated(outdated);
             self.report().await?;
         }
-        // An owner's former record is safe, but no release deletes it. Each is looked at once more before it is replaced, since
-        // most are of owners that have just taken their lock again.
+        // An owner's previous record is safe to keep, but no release will delete it. Check each once more before
+        // replacing it, since most belong to owners that have just reacquired their lock.
         let mut outdated = std::mem::take(&mut self.outdated);
         for sweep in 0..REFILL_SWEEPS {
             if sweep % 2 == 1 {
@@ -538,7 +549,7 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(())
     }
 
-    /// [Sweeps](Self::sweep) the names under which this was written.
+    /// [Sweeps](Self::sweep) the keys that these edits wrote.
     async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
         records.dedup_by_key(|(name, _)| name);
@@ -549,7 +560,8 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(try_join_all(sweeps).await?.concat())
     }
 
-    /// [Sweeps](Self::sweep) these names, less those under which a source has the primary's `own` string: nearly all.
+    /// [Sweeps](Self::sweep) these keys, skipping those for which the first source has the same string as the primary
+    /// (`own`). That is nearly all of them.
     async fn sweep_changed(
         &self,
         names: &[Bytes],
@@ -563,11 +575,11 @@ impl<S: RefillSet> Filling<'_, S> {
         self.sweep(&changed, copies).await
     }
 
-    /// Deletes what no source has. Returns the names under which a source has another record of the same owner.
-    /// `copies` were written by this refill, so they need no further evidence.
+    /// Deletes the primary's records under `names` that no source has. Returns the names for which a source has a
+    /// different record of the same owner. `copies` were written by this refill, so they are known to be locks.
     async fn sweep(&self, names: &[Bytes], copies: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let quarantine = self.order.quarantine;
-        // The primary first: what the sources lack afterwards has ended.
+        // Read the primary first: a record that the sources lack afterwards has been released or has expired.
         let own = self.read(self.node, names).await?;
         let mut open: Vec<_> = names.iter().zip(own).map(|(name, own)| (name, own, Vec::new())).collect();
         let is_unproven = |name: &Bytes, own: &Stored| {
@@ -601,7 +613,7 @@ impl<S: RefillSet> Filling<'_, S> {
         Ok(outdated)
     }
 
-    /// The next names and where to go on; `None` behind the last.
+    /// Returns the next cursor and one page of names. The cursor is `None` after the last page.
     async fn scan(&self, node: NodeId, cursor: Option<u64>) -> Refilled<(Option<u64>, Vec<Bytes>)> {
         let Some(cursor) = cursor else { return Ok((None, Vec::new())) };
         let (next, names) = self.refiller.set.scan(node, cursor).await?;
@@ -619,7 +631,8 @@ impl<S: RefillSet> Filling<'_, S> {
         try_join_all(edits.chunks(REFILL_WRITES_AT_ONCE).map(write)).await.map(drop)
     }
 
-    /// Whether all memories are those with which this try began. No epoch comes twice, so they were in between as well.
+    /// Fails unless the primary and all sources still have the markers with which this attempt began, and the sources
+    /// still suffice. Epochs never repeat, so the markers cannot have changed in between either.
     fn check_order(&self) -> Refilled<()> {
         let now = self.refiller.set.order(self.node).ok_or(Hindrance::Changed)?;
         let RefillOrder { marker, sources, .. } = &self.order;
@@ -630,7 +643,7 @@ impl<S: RefillSet> Filling<'_, S> {
         if is_same { Ok(()) } else { Err(Hindrance::Changed) }
     }
 
-    /// Prolongs the claim and shows the progress, when that is due.
+    /// Renews the claim and publishes the progress, if that is due.
     async fn report(&mut self) -> Refilled<()> {
         let Refiller { set, clock, .. } = self.refiller;
         self.check_order()?;
@@ -655,14 +668,14 @@ impl<S: RefillSet> Filling<'_, S> {
 }
 
 impl ScannedNames {
-    /// With room for so many locks, and as many again: their counters, and locks that are taken meanwhile.
+    /// Reserves capacity for twice the number of `locks`, to allow for fencing counters and locks acquired meanwhile.
     fn new(locks: u64) -> Self {
         let expected = usize::try_from(locks).unwrap_or(usize::MAX).saturating_mul(2);
         let room = expected.clamp(REFILL_NAMES_LEAST, REFILL_NAMES_MOST);
         Self { hashers: Default::default(), seen: HashSet::with_capacity(room) }
     }
 
-    /// A source has shown these names. Those that are to be copied.
+    /// Records these scanned names, and returns those that were not seen before.
     fn new_ones(&mut self, names: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
         names.into_iter().filter(|name| {
             let [high, low] = self.hashers.each_ref().map(|hasher| u128::from(hasher.hash_one(name)));
@@ -679,16 +692,17 @@ impl Stored {
 }
 
 impl Edit {
-    /// The record that it puts, where that is a string.
+    /// The value that this edit writes, if it is an exclusive lock's record.
     fn string(&self) -> Option<&Bytes> {
         if let Self::Put(value, _) = self { Some(value) } else { None }
     }
 }
 
-/// What a primary gets under this name when the sources show this; `None` while they disagree.
+/// Returns the edits that copy the key `name`, given what was `found` on the sources, or `None` if they disagree.
 ///
-/// A copy lives for the longest time that a source shows, plus its drift. The drift alone is capped, or copies of copies would
-/// grow without end: at the length of a quarantine, or for a lock from before `max_ttl_ms` was lowered at that of any record.
+/// A copy gets the longest remaining ttl on any source, plus the drift allowance. Only the added drift is capped, or
+/// copies of copies would grow without bound. The cap is the length of a quarantine or, for a lock granted before
+/// `max_ttl_ms` was lowered, the maximum lifetime of any record.
 pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift) -> Option<Vec<Edit>> {
     if name.starts_with(FENCE_PREFIX) {
         let counter = |stored: &Stored| match stored {
@@ -727,15 +741,16 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
     }
 }
 
-/// What the primary gets of the sources' promises. One from an earlier founding must not displace the current one.
+/// Merges the sources' promises into one edit. A promise from an earlier founding must not displace the current one.
 fn merged_promise(found: &[Stored], members: &Members) -> Option<Edit> {
     let promises = found.iter().filter_map(|stored| Promise::parse(stored.text()?)?.within(members));
     Promise::merged(promises).map(|promise| Edit::Promise(promise.encode()))
 }
 
-/// What is to be deleted of a primary's `own` record when the sources show this afterwards.
+/// Returns the deletions for the primary's `own` record, given what was `found` on the sources afterwards.
 ///
-/// Where a source has a record of the same owner it stays: that may be a take-over which failed, and the former grant goes on.
+/// The record stays if a source has one of the same owner: that may be a failed take-over, in which case the previous
+/// grant is still valid.
 pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
     fn owner(value: &[u8]) -> &[u8] {
         value.iter().rposition(|byte| *byte == b':').map_or(value, |colon| &value[..=colon])
@@ -749,7 +764,7 @@ pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
             for stored in found {
                 match stored {
                     Stored::Set(others, _) => others.iter().for_each(|(token, _)| _ = left.remove(token)),
-                    // It may be a set that has grown too large to be read.
+                    // This may be a shared lock that has grown too large to read.
                     Stored::Other(_) => left.clear(),
                     Stored::Nothing | Stored::Data | Stored::Text(..) => {}
                 }
@@ -764,19 +779,19 @@ fn parts<T>(all: &[T]) -> std::slice::Chunks<'_, T> {
     all.chunks(REFILL_AT_ONCE)
 }
 
-/// Takes as many names as fill whole requests; all when no more are to come. A page of a scan has any length, and a request for its
-/// last few names would cost nearly as much as a full one.
+/// Removes and returns as many names as fill whole requests, or all of them if `is_last`. Scan pages vary in length,
+/// and a request for the last few names of a page would cost nearly as much as a full one.
 fn take_whole_parts(names: &mut Vec<Bytes>, is_last: bool) -> Vec<Bytes> {
     let rest = if is_last { 0 } else { names.len() % REFILL_AT_ONCE };
     names.drain(..names.len() - rest).collect()
 }
 
-/// Whether a holder's record may have this name.
+/// Whether a key with this name can be a lock record.
 fn is_record(name: &[u8]) -> bool {
     !name.starts_with(FENCE_PREFIX) && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
 }
 
-/// Whether this is the marker of another set, whose prefix begins with ours.
+/// Whether this is the marker of another set whose prefix starts with ours.
 fn is_inner_marker(name: &[u8]) -> bool {
     name.ends_with(MARKER_KEY) && name != MARKER_KEY
 }
@@ -884,7 +899,7 @@ mod tests {
     }
 
     #[test]
-    fn what_outlives_a_quarantine_is_copied_only_as_a_token() {
+    fn only_tokens_are_copied_if_they_outlive_a_quarantine() {
         assert!(gets("job", &[text("cached", 60_001), Stored::Other(60_001)]) == Some(vec![]));
         let token = format!("me:{:040}", 7);
         assert!(gets("job", &[text(&token, u64::MAX)]) == Some(vec![Edit::Put(token.into(), u64::MAX)]));
@@ -925,7 +940,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_rise_to_the_highest_and_claims_stay_behind() {
+    fn highest_counter_is_copied_but_claims_are_not() {
         let found = [text("9", 900_000), text("10", 5), text("spoilt", 5)];
         assert!(gets("redlock-proxy:fence:job", &found) == Some(vec![Edit::Raise(10, 900_000)]));
         assert!(gets("redlock-proxy:refill", &found) == Some(vec![]));
@@ -945,7 +960,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_copied_once_while_there_is_room_and_never_left_out() {
+    fn names_are_deduplicated_up_to_capacity_and_never_lost() {
         let mut scanned = ScannedNames::new(0);
         let room = scanned.seen.capacity();
         let names: Vec<Bytes> = (0..room + 10).map(|number| number.to_string().into()).collect();

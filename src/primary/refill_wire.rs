@@ -1,7 +1,9 @@
-//! What a refill says to the servers: its scripts, over connections of its own that are open only while it runs.
+//! The network side of a refill: its commands and scripts, sent over dedicated connections that are open only while it
+//! runs.
 //!
-//! Not over the links, where locks would wait behind its long replies. Every request ends as a link's batch does, with the clock
-//! and the marker, and is judged by the same rules. The scripts need no rights beyond those of locks, and `SCAN`.
+//! The links are not used, because lock operations would queue behind the refill's large replies. Like a link's batch,
+//! every request ends by reading the clock and the marker, and is validated by the same rules. Apart from `SCAN`, a
+//! refill needs no ACL permissions beyond those for locks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -34,16 +36,19 @@ use crate::lock::{NodeId, RESERVED_PREFIX, Resource};
 use crate::net::naming_command;
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 
-/// What a link calls itself in `CLIENT LIST`: its proxy keeps the rules on which a refill rests.
+/// A link's name in `CLIENT LIST`. It signals that the proxy follows the rules that refills depend on.
 pub(super) const CLIENT_NAME: &str = "redlock-proxy/2";
-/// What a link calls itself whose proxy lacks the rules on which a refill rests.
+/// The name of the links of older proxies, which do not follow those rules.
 const FORMER_CLIENT_NAME: &str = "redlock-proxy";
-/// How much of a key's name the log shows.
+/// Maximum number of bytes of a key name that are logged.
 const LOGGED_KEY_BYTES: usize = 64;
 
-/// KEYS: the names. ARGV: the one that counts without an expiry, the longest string, the largest set. Answers for each the time
-/// left, then a string, a set's members with their times left, 0 for no key, 1 for another type or a larger set, or 2 for a key
-/// without an expiry or a longer string.
+/// Reads keys of any type.
+///
+/// KEYS: the keys. ARGV: the one key that is read although it has no expiry, the maximum string length, the maximum set
+/// size. Returns two elements per key. The first is its remaining ttl. The second is the string, or the set's members
+/// with their remaining times, or a code: 0 for no key, 1 for another type or a larger set, 2 for a key without an
+/// expiry or a longer string.
 static READ: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "local answer, longest = {}, tonumber(ARGV[2])
@@ -68,13 +73,17 @@ static READ: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// KEYS: the marker, then a name for each edit. ARGV: the marker that must be there, the prefix of the keys that are locks whatever
-/// they hold, then kind, value and time of each edit. Answers null beside another marker, else a letter for each edit: `w` wrote,
-/// `d` deleted the key, `-` did neither. `x` ends the answer: that key is not a lock, and the script has stopped before it.
+/// Applies edits if the marker is unchanged.
+///
+/// KEYS: the marker, then one key per edit. ARGV: the expected marker, the prefix of the keys that count as locks
+/// whatever they hold, then the kind, value and ttl of each edit. Returns null if the marker differs, otherwise one
+/// character per edit: `w` wrote, `d` deleted the key, `-` did neither. A final `x` means that the key is not a lock,
+/// and the script stopped without changing it.
 ///
 /// A key may have changed since it was read, so the script repeats the checks of `refill_scope` before it replaces one;
-/// `is_proxy_token` mirrors the function of that name. A set that only gains or loses a reader is recognized by its first member,
-/// which keeps the work linear. No expiry is ever shortened, except that the set of a shared lock ends with its last holder.
+/// `is_proxy_token` mirrors the function of that name. When a set only gains or loses a reader, only its first member
+/// is checked, which keeps the work linear. No expiry is ever shortened, except that the set of a shared lock expires
+/// with its last holder.
 static WRITE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end
@@ -129,8 +138,11 @@ static WRITE: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// KEYS: the marker, the claim. ARGV: the marker that must be there, its epoch, who claims, the progress, for how long. Answers
-/// another proxy's claim of this epoch, else an empty string; null beside another marker.
+/// Takes or renews the claim on a refill.
+///
+/// KEYS: the marker, the claim. ARGV: the expected marker, its epoch, the claimant, the progress, the claim's ttl.
+/// Returns another proxy's claim for this epoch if there is one, otherwise an empty string, or null if the marker
+/// differs.
 static CLAIM: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end
@@ -141,7 +153,9 @@ static CLAIM: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// KEYS: the marker, the claim. ARGV: the marker that must be there, the next. Answers 1, or null beside another marker.
+/// Replaces the marker and deletes the claim.
+///
+/// KEYS: the marker, the claim. ARGV: the expected marker, the new marker. Returns 1, or null if the marker differs.
 static FINISH: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end
@@ -151,10 +165,10 @@ static FINISH: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// The servers, for the refills of one of them.
+/// The `RefillSet` that talks to real servers. Each primary has its own.
 #[derive(Debug)]
 pub(super) struct RefillWire {
-    /// The primary that is refilled: the only one whose answers need not count.
+    /// The primary being refilled. It is the only one whose replies are used even though it does not vote.
     node: NodeId,
     mode: Refill,
     upstream: Option<Upstream>,
@@ -163,15 +177,16 @@ pub(super) struct RefillWire {
     key_prefix: Bytes,
     members: Arc<SharedMembers>,
     clock: Clock,
-    /// By which this proxy knows its own claim.
+    /// A random id by which this proxy recognizes its own claim.
     claimant: u64,
-    /// The idle ones: to which primary, and the process at the other end. One whose request fails or is given up is closed.
+    /// Idle connections, each with its primary and the server's run id. A connection is closed if its request fails or
+    /// is cancelled.
     connections: Mutex<Vec<(NodeId, Wire, String)>>,
     turns: RefillTurns,
-    /// `MGET` was refused in this refill, or has met long values.
+    /// Set once `MGET` has been refused or has returned an oversized reply during this refill.
     needs_scripts: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
-    /// The reason that the log has given last in this quarantine.
+    /// The last reason logged during this quarantine.
     logged: Mutex<Option<String>>,
     changes: Mutex<KeyChanges>,
 }
@@ -194,7 +209,7 @@ struct KeyChanges {
     last_written: Option<Bytes>,
 }
 
-/// Who refills this primary.
+/// Creates the refiller for the primary `node`.
 pub(super) fn refiller(
     config: &Config,
     node: NodeId,
@@ -228,7 +243,8 @@ impl RefillWire {
         locked(&self.status).clone()
     }
 
-    /// The answers to `count` commands, of at most `longest` bytes each, with the clock and the marker behind them.
+    /// Sends `count` encoded commands, followed by reads of the clock and the marker. Returns the commands' replies,
+    /// each limited to `longest` bytes.
     async fn ask_all(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
         let _turn = self.turns.wait().await;
         let exchange = async {
@@ -254,7 +270,7 @@ impl RefillWire {
         }
     }
 
-    /// The answer to one command, which is no error.
+    /// Sends one command and returns its reply. An error reply becomes an `Err`.
     async fn ask(&self, node: NodeId, name: &str, command: &[u8]) -> Refilled<Answer> {
         match self.ask_all(node, command, 1, REFILL_REPLY_BYTES).await?.pop() {
             Some(Answer::Error(error)) => Err(self.failed(node, classify(&naming_command(&error, &[name])))),
@@ -280,7 +296,8 @@ impl RefillWire {
         Hindrance::Failed(self.address(node), reason)
     }
 
-    /// Appends a command: these words, the keys of these names, and the promise of so many arguments `more`.
+    /// Appends a command made of `words` and the prefixed `names`. Its header counts `more` further arguments, which
+    /// the caller must append.
     fn encode(
         &self,
         words: &[&[u8]],
@@ -297,7 +314,7 @@ impl RefillWire {
         }
     }
 
-    /// The call of a script that compares the marker first, but for its last so many arguments.
+    /// Encodes a call of a script that first compares the marker. The caller must append the last `more` arguments.
     fn guarded(
         &self,
         script: &Script,
@@ -320,7 +337,7 @@ impl RefillWire {
         Some(self.ask(node, "EVAL", call).await?).filter(|answer| *answer != Answer::Null).ok_or(Hindrance::Changed)
     }
 
-    /// The answers to commands of which the first is an `MGET`; none where only scripts will do.
+    /// Sends commands of which the first is an `MGET`. Returns no replies if this refill has fallen back to scripts.
     async fn ask_plainly(&self, node: NodeId, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
         if self.needs_scripts.load(Ordering::Relaxed) {
             return Ok(Vec::new());
@@ -330,7 +347,8 @@ impl RefillWire {
         Ok(answers)
     }
 
-    /// What plain commands show of each name, for a fraction of a script's work: the values before and behind the times left.
+    /// Reads keys with `MGET`, `PTTL` and `MGET` again, at a fraction of a script's cost. Returns `None` for each key
+    /// that needs the script.
     async fn read_plainly(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
         let mut commands = BytesMut::new();
         self.encode(&[b"MGET"], names.iter(), 0, &mut commands);
@@ -363,7 +381,7 @@ impl RefillWire {
         Ok(elements(self.ask(node, "EVAL", &call).await?))
     }
 
-    /// Fails if this proxy or another objects to a refill, and tells the others of this one's objection.
+    /// Fails if this proxy or another one vetoes the refill. Publishes this proxy's own veto to the others.
     async fn check_vetoes(&self, members: &[NodeId]) -> Refilled<()> {
         if self.mode == Refill::Off {
             self.veto(&[VETO_OFF]).await;
@@ -414,7 +432,7 @@ impl RefillWire {
         is_primary
     }
 
-    /// Sets this proxy's claim to expire after `life_ms`. Returns another proxy's claim instead, if there is one.
+    /// Sets this proxy's claim to expire after `life_ms`. If another proxy holds the claim, returns that claim instead.
     async fn set_claim(&self, marker: &Marker, progress: RefillProgress, life_ms: u64) -> Refilled<Bytes> {
         let RefillProgress { copied, locks, disputed, left } = progress;
         let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
@@ -426,7 +444,7 @@ impl RefillWire {
         bulk(self.ask_guarded(self.node, &call).await?).ok_or_else(|| self.failed(self.node, unexpected()))
     }
 
-    /// Counts what [`WRITE`] has answered for these edits.
+    /// Adds the outcomes that [`WRITE`] returned for these edits to the counts. Fails if the script stopped early.
     fn count_changes(&self, edits: &[(Bytes, Edit)], outcomes: &[u8]) -> Refilled<()> {
         let mut changes = locked(&self.changes);
         for ((name, _), outcome) in edits.iter().zip(outcomes) {
@@ -440,7 +458,7 @@ impl RefillWire {
         if outcomes.len() == edits.len() { Ok(()) } else { Err(self.failed(self.node, unexpected())) }
     }
 
-    /// Logs the reason, once for as long as it stays the same.
+    /// Logs why the primary is not being refilled, unless the reason is the same as last time.
     fn log_hindrance(&self, hindrance: &Hindrance) {
         let (primary, reason) = (self.address(self.node), hindrance.to_string());
         if locked(&self.logged).replace(reason.clone()).as_ref() == Some(&reason) {
@@ -481,7 +499,7 @@ impl RefillSet for RefillWire {
             if shows(FORMER_CLIENT_NAME) {
                 return Err(Hindrance::FormerVersion);
             }
-            // A list without this proxy's own link would not show the others' either.
+            // A list that lacks this proxy's own link would not show other proxies' links either.
             if !shows(CLIENT_NAME) {
                 return Err(Hindrance::UnknownClients);
             }
@@ -592,14 +610,15 @@ impl RefillSet for RefillWire {
     }
 }
 
-/// Lets a refill's requests go one at a time, for as long as that is fast enough.
+/// Paces a refill: its requests run one at a time as long as they keep to a schedule.
 ///
-/// Side by side they keep several servers at work, and on a small machine the locks wait for a core. But a primary that does not vote
-/// is worse: where servers are far or slow, requests fall behind their timetable, and then wait for nobody.
+/// Concurrent requests keep several servers busy, and on a small machine lock operations then wait for a core. But a
+/// primary that does not vote is worse. So when distant or slow servers make requests fall behind schedule, they run
+/// concurrently.
 #[derive(Debug)]
 struct RefillTurns {
     turn: tokio::sync::Mutex<()>,
-    /// When the latest request is due.
+    /// The scheduled start of the latest request.
     due: Mutex<Instant>,
 }
 
@@ -608,7 +627,7 @@ impl RefillTurns {
         Self { turn: ().into(), due: Instant::now().into() }
     }
 
-    /// Waits until the request before has ended, or this one is due. The next one waits for the guard.
+    /// Waits until the previous request has finished or this one is due. The next request waits for the returned guard.
     async fn wait(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         let now = Instant::now();
         let due = {
@@ -620,8 +639,8 @@ impl RefillTurns {
     }
 }
 
-/// What lies under a name, where `MGET`, `PTTL` and `MGET` again say it as surely as [`READ`]. Others may write between the three,
-/// and the time left of one record must not go with the value of another.
+/// Interprets the replies to `MGET`, `PTTL` and `MGET` for one key, or returns `None` if only [`READ`] is reliable.
+/// Other clients may write between the three commands, and one record's ttl must not be paired with another's value.
 fn steady(before: &Answer, left: &Answer, behind: &Answer) -> Option<Stored> {
     match (before, left) {
         (_, Answer::Integer(-2)) => Some(Stored::Nothing),
@@ -640,7 +659,7 @@ fn elements(answer: Answer) -> Vec<Answer> {
     if let Answer::Array(elements) = answer { elements } else { Vec::new() }
 }
 
-/// One name's part of the answer to [`READ`].
+/// Parses one key's part of the reply to [`READ`].
 fn stored(left: &Answer, found: Answer) -> Option<Stored> {
     let millis =
         |left: &Answer| if let Answer::Integer(left) = left { Some(u64::try_from(*left).unwrap_or(0)) } else { None };
@@ -688,7 +707,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_string_that_stays_is_read_without_the_script() {
+    fn only_unchanged_strings_are_read_without_the_script() {
         let [one, other, long] =
             ["a".to_owned(), "b".to_owned(), "c".repeat(HOLDER_BYTES + 1)].map(|text| Answer::Bulk(text.into()));
         let none = Answer::Null;
