@@ -1,8 +1,10 @@
-//! What a new connection must show before anything it answers counts.
+//! The handshake that a new connection to a primary must pass before its replies count.
 //!
-//! The questions go over the link itself, since another connection may reach another server: who is this connection
-//! (CLIENT ID, for a later CLIENT KILL), what process is it connected to, is that a primary, and does the same process
-//! answer under another primary's address already? What the server can do is `control`'s matter.
+//! The checks run on the link's own connection, since another connection may reach another server. They establish the
+//! connection's id (`CLIENT ID`, for a later `CLIENT KILL`), the server's process, that it is a primary, and that the
+//! same process does not already answer at another primary's address. `control` detects the server's capabilities.
+//!
+//! This module also has the permission checks, and ends the link's previous connections.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -20,34 +22,34 @@ use crate::lock::NodeId;
 use crate::net::naming_command;
 use crate::protocol::{Answer, parse_integer};
 
-/// How often one former connection is killed before the server's word is taken that it is gone.
+/// Maximum number of `CLIENT KILL` commands in one handshake. If previous connections remain, the handshake fails.
 const KILLS: usize = 1_000;
 
 /// A connection that may carry votes.
 #[derive(Debug)]
 pub(super) struct Admitted {
     pub(super) wire: Wire,
-    /// The server's number for this connection.
+    /// The server's `CLIENT ID` for this connection.
     pub(super) client_id: i64,
-    /// The process that the server is.
+    /// The run id of the server process.
     pub(super) run: String,
     pub(super) dialect: Dialect,
-    /// What the server's clock showed last, in microseconds of unix time.
+    /// The server's last clock reading, in microseconds of Unix time.
     pub(super) time: u64,
     /// The server's name and version.
     pub(super) server: String,
-    /// The policy by which it may drop live locks, where it may.
+    /// The server's eviction policy, if it may evict live locks.
     pub(super) eviction: Option<String>,
-    /// How it says that it is a primary.
+    /// The command that reports the server's role.
     pub(super) role_question: RoleQuestion,
 }
 
-/// How a server is asked whether it is a primary.
+/// The command used to check whether a server is a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RoleQuestion {
     /// `ROLE`.
     Role,
-    /// `INFO replication`: managed services may not have ROLE, and count it among the dangerous commands.
+    /// `INFO replication`, for managed services that disable `ROLE` as a dangerous command.
     Info,
 }
 
@@ -60,14 +62,14 @@ impl RoleQuestion {
     }
 }
 
-/// Opens a connection to the primary and asks it everything.
+/// Opens a connection to the primary and performs the whole handshake.
 pub(super) async fn admit(
     settings: &Settings,
     clock: Clock,
     stale: &mut StaleConnections,
 ) -> Result<Admitted, NoVoteReason> {
     let (identified, survey) = tokio::join!(identify(settings), Survey::take(settings));
-    // What the link says comes first: a replica refuses some of the survey's questions, too.
+    // Report the link's error first: a replica also refuses some of the survey's commands.
     let (mut wire, client_id, run, role_question) = identified?;
     let survey = survey?;
     if survey.run != run {
@@ -92,7 +94,7 @@ pub(super) async fn admit(
     let time = wire.demand(&[b"TIME"]).await?;
     if let Some(members) = &settings.members {
         let marker = wire.ask(&[b"GET", members.key()]).await?;
-        // Behind the marker: a record that is changed between the two is not the one that this marker vouches for.
+        // Read after the marker: a record that changes between the two reads does not belong to this marker.
         let record = wire.ask(&[b"GET", members.members_key()]).await?;
         let answers = TailAnswers { clock: &time, asked, marker: &marker, members: Some(&record) };
         let look = shared_members::look(&answers, clock.now())?;
@@ -115,8 +117,8 @@ pub(super) async fn admit(
     })
 }
 
-/// Connects, and asks who is at both ends of the connection: the wire, the server's number for it, the server's run, and
-/// how it says what it is.
+/// Connects and identifies both ends. Returns the connection, its client id, the server's run id, and the command that
+/// reports the server's role.
 async fn identify(settings: &Settings) -> Result<(Wire, i64, String, RoleQuestion), NoVoteReason> {
     let mut wire = Wire::connect(settings).await?;
     greet(&mut wire).await?;
@@ -129,8 +131,8 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, String, RoleQuestio
 }
 
 async fn greet(wire: &mut Wire) -> Result<(), NoVoteReason> {
-    // For who looks at CLIENT LIST there, as a refill does: a server that knows no names still votes. But a server that is full
-    // says so in place of the first answer, and closes.
+    // The name is for readers of `CLIENT LIST`, such as a refill. A server that does not support names may still vote.
+    // But a server at its client limit sends its error in place of the first reply, and closes the connection.
     match wire.ask(&[b"CLIENT", b"SETNAME", super::refill_wire::CLIENT_NAME.as_bytes()]).await? {
         Answer::Error(error) => match classify(&error) {
             NoVoteReason::Other(_) => Ok(()),
@@ -152,7 +154,7 @@ async fn require_primary(wire: &mut Wire) -> Result<RoleQuestion, NoVoteReason> 
     if is_primary(&answer) { Ok(question) } else { Err(other_role(&answer)) }
 }
 
-/// What a server is that is no primary, by its answer to ROLE.
+/// Classifies a server that is not a primary by its reply to `ROLE`.
 pub(super) fn other_role(role: &Answer) -> NoVoteReason {
     match role {
         Answer::Array(fields) if matches!(fields.first(), Some(Answer::Bulk(role)) if role.as_ref() == b"sentinel") => {
@@ -162,7 +164,7 @@ pub(super) fn other_role(role: &Answer) -> NoVoteReason {
     }
 }
 
-/// Whether an answer to a [`RoleQuestion`] says that the server is a primary (in the word that servers use).
+/// Whether a reply to a [`RoleQuestion`] says that the server is a primary, which servers call `master`.
 pub(super) fn is_primary(answer: &Answer) -> bool {
     match answer {
         Answer::Array(fields) => matches!(fields.first(), Some(Answer::Bulk(role)) if role.as_ref() == b"master"),
@@ -171,7 +173,7 @@ pub(super) fn is_primary(answer: &Answer) -> bool {
     }
 }
 
-/// The answer to TIME, in microseconds of unix time. Its parts are bulks, on Dragonfly integers.
+/// Parses a reply to `TIME` into microseconds of Unix time. Its parts are bulk strings, or integers on Dragonfly.
 pub(super) fn unix_micros(answer: &Answer) -> Option<u64> {
     let Answer::Array(parts) = answer else { return None };
     let [seconds, micros] = parts.as_slice() else { return None };
@@ -190,8 +192,8 @@ pub(super) async fn info(wire: &mut Wire) -> Result<InfoDict, NoVoteReason> {
     }
 }
 
-/// The name of the process: `run_id`, or where there is none (Dragonfly) the replication id, of which a primary
-/// draws a new one at each start as well.
+/// Returns the run id, which identifies the server process: `run_id` or, where there is none (Dragonfly), the
+/// replication id, which a primary also regenerates at each start.
 pub(super) fn run_of(info: &InfoDict) -> Result<String, NoVoteReason> {
     info.get::<String>("run_id")
         .or_else(|| info.get::<String>("master_replid"))
@@ -216,39 +218,40 @@ async fn end_former_connections(wire: &mut Wire, stale: &mut StaleConnections, r
     Err(NoVoteReason::Other("a former connection cannot be ended by CLIENT KILL".into()))
 }
 
-// Whether the proxy's user may do on a primary what locks need.
-//
-// Managed services hand out users with few rights, and a right that is missing shows late: without EVAL a new primary
-// never leaves its quarantine, without PEXPIRE a lock is lost when it is to be extended. So a link tries everything out
-// when it is opened, by commands that change nothing. The primary does not vote until it may take and release locks;
-// without the other rights it does, and the log says what will not work.
-
-/// What is published to try PUBLISH out: no notice, so nobody reacts to it.
+/// The message used to test `PUBLISH`. It is not a valid notice, so subscribers ignore it.
 pub(super) const NO_NOTICE: &[u8] = b"";
 
-/// How many questions there are.
+/// Number of commands in the permission check.
 pub(super) const QUESTIONS: usize = ASKED.len();
 const ASKED: [&str; 8] = ["EVAL", "EVALSHA", "GET", "DEL", "PTTL", "PEXPIRE", "PUBLISH", "MGET"];
 
-/// Adds the questions. `trial` is a key that is never there.
+/// Appends the permission check: commands that change nothing, but show whether the proxy's user may run what locks
+/// need. `trial` is a key that never exists.
+///
+/// Managed services hand out users with few permissions, and a missing one would otherwise show late: without `EVAL` a
+/// new primary never leaves quarantine, and without `PEXPIRE` a lock is lost at its first extension. So a link tests
+/// them all when it connects. The primary does not vote until it can acquire and release locks. If only other
+/// permissions are missing it votes, and the log says what will not work.
 pub(super) fn ask(questions: &mut Pipeline, trial: &[u8], key_prefix: &[u8]) {
     questions.cmd("EVAL").arg(Script::new("return 0").source()).arg(1).arg(trial).arg(0).arg(1);
     // No script has this digest; a user who may call it gets NOSCRIPT.
     questions.cmd("EVALSHA").arg("0".repeat(40)).arg(1).arg(trial).arg(0).arg(1);
     questions.cmd("GET").arg(trial);
     questions.cmd("DEL").arg(trial);
-    // Locks are taken and released without the last ones.
+    // Acquiring and releasing locks works without the remaining commands.
     questions.cmd("PTTL").arg(trial);
     questions.cmd("PEXPIRE").arg(trial).arg(1);
     questions.cmd("PUBLISH").arg([key_prefix, CHANNEL].concat()).arg(NO_NOTICE);
     questions.cmd("MGET").arg(trial);
 }
 
-/// What will not work, and the server's reason.
+/// A feature that will not work, and the server's reason.
 pub(super) type Missing = (&'static str, NoVoteReason);
 
-/// Reads the answers: the error is the first refusal of what locks cannot do without, in the server's words, which name the
-/// command. Else what will not work.
+/// Evaluates the replies to the permission check.
+///
+/// Fails with the server's message, which names the command, if an essential command was refused. Otherwise returns the
+/// features that will not work.
 pub(super) fn check(answers: &[RedisResult<Value>]) -> Result<Vec<Missing>, NoVoteReason> {
     const EXTENDING: &str = "locks of this primary cannot be extended";
     const PUBLISHING: &str = "other proxies do not hear of releases: their waiters find out by trying";
@@ -261,7 +264,8 @@ pub(super) fn check(answers: &[RedisResult<Value>]) -> Result<Vec<Missing>, NoVo
     Ok(consequences.into_iter().zip(refusals).filter_map(|(what, refusal)| Some((what, refusal?))).collect())
 }
 
-/// The server does not let this user do it, or nobody. What else may be wrong with an answer is no matter of rights.
+/// Returns the reason if `command` is forbidden for this user or unknown to the server. Other errors are not about
+/// permissions, and are ignored.
 pub(super) fn refusal(answer: &RedisResult<Value>, command: &str) -> Option<NoVoteReason> {
     match reason(answer.as_ref().err()?) {
         NoVoteReason::Other(words) if words.starts_with("NOPERM") || words.contains("unknown command") => {
@@ -271,22 +275,20 @@ pub(super) fn refusal(answer: &RedisResult<Value>, command: &str) -> Option<NoVo
     }
 }
 
-// Which process answers under which address: one server must not vote twice.
-
-/// The run of the server behind each primary of the set, as far as it has been seen.
+/// The last known run id of each primary, used to keep one server from voting under two addresses.
 #[derive(Debug)]
 pub(super) struct ServerRuns {
     runs: Mutex<Vec<Option<String>>>,
 }
 
-/// What the run of a newly opened link says.
+/// How a new link's run id compares with the known ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
     /// The same process as before, or the first one seen here.
     Same,
-    /// Another process than the last time.
+    /// A different process than last time.
     Changed,
-    /// The process that already answers under this other primary's address: it must not vote here as well.
+    /// The same process as this other primary, so it must not vote here as well.
     DuplicateOf(NodeId),
 }
 
@@ -295,20 +297,22 @@ impl ServerRuns {
         Self { runs: Mutex::new(vec![None; primaries]) }
     }
 
-    /// The run of each primary, in the order of configuration.
+    /// The run id of each primary, in configuration order.
     pub(super) fn snapshot(&self) -> Vec<Option<String>> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The server behind `node` says that it is the process `run`. Who says so first has the vote, and keeps it while
-    /// its link is down: in one round, the server must not be counted under both addresses.
+    /// Records that the server at `node` has the run id `run`.
+    ///
+    /// The first address to report a run id gets the vote, and keeps it while its link is down, so that no round counts
+    /// the server under both addresses.
     pub(super) fn claim(&self, node: NodeId, run: &str) -> Claim {
         let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
         let other = runs.iter().position(|claimed| claimed.as_deref() == Some(run));
         match other.and_then(NodeId::new) {
             Some(same) if same == node => Claim::Same,
             Some(other) => {
-                // The former server is not at this address any more.
+                // The previous server is no longer at this address.
                 runs[node.index()] = None;
                 Claim::DuplicateOf(other)
             }
@@ -320,15 +324,15 @@ impl ServerRuns {
     }
 }
 
-// Former connections of a link that must be ended before a new one is used.
-//
-// A link that is lost with commands unanswered may have bytes on their way that the server has yet to run. Withdrawals
-// sent over another connection can overtake them. So the successor first ends the former connections at the server,
-// by CLIENT KILL ID, each until the server answers that there is none of that number any more (a batch may go on
-// running for a moment after a kill has been acknowledged), and only then sends pending releases. A number is worth something only to the
-// process that gave it: of another run the connection died with its process, and the number may be somebody else's.
-
-/// The former connections of one link whose end has not been confirmed. Pure.
+/// A link's previous connections that must be confirmed closed before a new one is used. No I/O.
+///
+/// A connection that is lost with commands unanswered may have bytes in flight that the server has yet to run, and
+/// withdrawals sent over another connection could overtake them. So the new connection first ends the previous ones
+/// with `CLIENT KILL ID`, and only then sends pending releases. Each kill is repeated until the server reports no such
+/// connection, because a batch may keep running briefly after a kill is acknowledged.
+///
+/// A client id is only valid in the process that issued it. After a restart the connection is gone anyway, and its id
+/// may belong to another client.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct StaleConnections {
     former: Vec<Former>,
@@ -341,19 +345,19 @@ struct Former {
 }
 
 impl StaleConnections {
-    /// A connection was lost with commands unanswered: the server knew it as `client_id`, in the process `run`.
+    /// Records a connection that was lost with commands unanswered. It had the id `client_id` in the process `run`.
     pub fn add(&mut self, client_id: i64, run: &str) {
         self.former.push(Former { client_id, run: run.to_owned() });
     }
 
-    /// The connection to end next, on a server that is the process `run`. Those of other processes are forgotten.
+    /// Returns the next connection to kill in the server process `run`. Drops the entries of other processes.
     pub fn next_to_kill(&mut self, run: &str) -> Option<i64> {
         self.former.retain(|former| former.run == run);
         self.former.first().map(|former| former.client_id)
     }
 
-    /// The server's answer to the kill: how many it ended, or `None` when it answered an error, which settles nothing
-    /// but will not get better by asking again. Zero says that the connection is gone.
+    /// Records the reply to a kill: the number of connections `ended`, where zero confirms that the connection is gone.
+    /// `None` is an error reply, which confirms nothing but is not worth retrying.
     pub fn killed(&mut self, client_id: i64, ended: Option<i64>) {
         if ended.is_none_or(|ended| ended <= 0) {
             self.former.retain(|former| former.client_id != client_id);
@@ -415,7 +419,7 @@ mod server_runs_tests {
         assert_eq!(server_runs.claim(node(0), "b"), Claim::Changed);
         assert_eq!(server_runs.claim(node(1), "a"), Claim::Same);
         assert_eq!(server_runs.claim(node(0), "a"), Claim::DuplicateOf(node(1)));
-        // The duplicate gave its former claim up.
+        // The duplicate gave up its previous claim.
         assert_eq!(server_runs.claim(node(1), "b"), Claim::Changed);
     }
 }
@@ -438,7 +442,7 @@ mod stale_connections_tests {
     }
 
     #[test]
-    fn a_kill_is_repeated_until_the_server_knows_no_such_connection() {
+    fn kill_is_repeated_until_the_connection_is_gone() {
         let mut stale = StaleConnections::default();
         stale.add(7, "a");
         stale.killed(7, Some(1));
@@ -448,7 +452,7 @@ mod stale_connections_tests {
     }
 
     #[test]
-    fn an_error_is_not_repeated_for_ever() {
+    fn a_refused_kill_is_not_retried() {
         let mut stale = StaleConnections::default();
         stale.add(7, "a");
         stale.killed(7, None);

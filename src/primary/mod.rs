@@ -1,8 +1,8 @@
-//! The primaries: one ordered connection to each (or a few, by the key), and what is known of it.
+//! The primaries: one ordered connection to each (or a few, chosen by key), and each primary's state.
 //!
-//! A [`Primary`] is the coordinator's `LockNode`. Its operations go to a link's inbox and from there, in order, over
-//! the wire; see `link`. Before a connection counts, `admission` asks who is at the other end, and
-//! `control` what it can do; `dialect` is the answer. Nothing here decides about locks.
+//! A [`Primary`] is the coordinator's `LockNode`. Its operations are queued in a link's inbox and sent from there in
+//! order; see `link`. Before a connection's replies count, `admission` identifies the server and `control` detects its
+//! capabilities, which are stored as a `dialect`. Nothing here decides the outcome of a lock command.
 
 mod admission;
 mod apply;
@@ -66,69 +66,69 @@ use crate::counters::Counters;
 use crate::limits::LINKS_TO_THREADS;
 use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
 
-/// How often a drain looks whether every release has been answered.
+/// How often a drain checks whether every release has been answered.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
 
 /// All primaries of the set. Their links live as long as this does.
 #[derive(Debug)]
 pub struct Primaries {
     all: Vec<Arc<Primary>>,
-    /// Of each primary's links, whether they have tried to connect.
+    /// For each link of each primary, whether its first connection attempt has ended.
     tried: Vec<Vec<watch::Receiver<bool>>>,
     max_ttl_limit: MaxTtl,
     node_timeout: Duration,
     _lanes: JoinSet<()>,
 }
 
-/// One primary, as the coordinator submits to it.
+/// The handle through which the coordinator submits operations to one primary.
 #[derive(Debug)]
 pub struct Primary {
     address: Arc<str>,
     node: NodeId,
-    /// One for each link that there may be.
+    /// One per possible link, including links that are not in use.
     inboxes: Vec<Arc<Inbox>>,
     links: Arc<Links>,
     members: Option<Arc<SharedMembers>>,
     refiller: Option<Refiller<RefillWire>>,
 }
 
-/// What is shown of a primary.
+/// A primary's state and statistics at one moment, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PrimarySnapshot {
     pub address: String,
     pub state: PrimaryState,
-    /// Since when.
+    /// When it entered this state.
     pub since: Moment,
-    /// The server's name and version, as it said last.
+    /// The server's name and version, as last reported.
     pub server: Option<String>,
-    /// Its clock less the lower median of all that vote.
+    /// Its clock minus the lower median of the voting primaries' clocks.
     pub clock_offset_ms: Option<i64>,
-    /// For how long it is not to vote yet; zero when it is not quarantined.
+    /// Remaining quarantine time; zero if it is not quarantined.
     pub quarantine: Duration,
-    /// How the refill goes that ends the quarantine sooner.
+    /// The status of the refill, which can end the quarantine early.
     pub refill: Option<RefillStatus>,
-    /// What was wrong with it last.
+    /// The most recent error.
     pub last_error: Option<String>,
-    /// The longest ttl that its marker allows; `None` where there is none.
+    /// The maximum ttl in its marker; `None` if it has no marker.
     pub max_ttl: Option<Ttl>,
     /// Median of the latest round trips.
     pub round_trip: Duration,
     /// Operations submitted since start.
     pub operations: u64,
-    /// Of these, how many left and got no usable answer in time.
+    /// Operations that were sent but got no usable reply in time.
     pub unknown: u64,
-    /// Of these, how many never left.
+    /// Operations that were never sent.
     pub unsent: u64,
     /// Connections opened after the first of each link.
     pub reconnects: u64,
     /// Queued and unanswered operations.
     pub queue: usize,
-    /// What became of its votes, as [`VOTES`] names it.
+    /// Number of votes with each outcome in [`VOTES`].
     pub votes: [u64; VOTES.len()],
 }
 
 impl PrimarySnapshot {
-    /// A member of the set of which this proxy knows nothing but the name.
+    /// The snapshot of a member that is missing from this proxy's configuration, so that only its name is known.
     fn not_configured(name: String, now: Option<Moment>) -> Self {
         Self {
             address: name,
@@ -161,7 +161,7 @@ impl Primaries {
             .then(|| Arc::new(SharedMembers::new(config, Arc::clone(counters))));
         let max_ttl_limit =
             members.as_ref().map_or_else(|| MaxTtl::new(config.max_ttl), |members| members.max_ttl_limit());
-        // What is asked of one primary is asked of all: their links share a task, which is woken once for all of them.
+        // Every round goes to all primaries, so their links share a task that is woken once for all of them.
         let lanes: Vec<_> = (0..config.most_links()).map(|_| FuturesUnordered::new()).collect();
         let mut tried = Vec::new();
         let mut primaries = Vec::new();
@@ -233,7 +233,7 @@ impl Primaries {
         self.all.iter().map(|primary| primary.snapshot(median)).chain(absent).collect()
     }
 
-    /// How many of the members must agree; `None` where these are always the configured primaries.
+    /// The members' current quorum; `None` if membership is not tracked, so that the configured quorum applies.
     pub fn quorum(&self) -> Option<Quorum> {
         self.all.first()?.quorum()
     }
@@ -252,17 +252,17 @@ impl Primaries {
     pub async fn settled(&self) {
         for (primary, tried) in self.all.iter().zip(&self.tried) {
             for (place, tried) in tried.iter().enumerate() {
-                // The first one's try shows how many there are.
+                // The first link's attempt determines how many links are in use.
                 if place < primary.links.in_use() {
-                    // An error means that the link's task is gone, and with it anything to wait for.
+                    // An error means that the link's task has ended, so there is nothing to wait for.
                     let _ = tried.clone().wait_for(|tried| *tried).await;
                 }
             }
         }
     }
 
-    /// Waits until everything sent has been answered, and every pending release, too. A primary that cannot be
-    /// reached may come back.
+    /// Waits until all sent operations and all pending releases have been answered. This includes waiting for
+    /// unreachable primaries, which may come back.
     pub async fn drained(&self) {
         while !self.all.iter().flat_map(|primary| &primary.inboxes).all(|inbox| inbox.is_drained()) {
             tokio::time::sleep(DRAIN_LOOK).await;
@@ -277,12 +277,12 @@ impl Primary {
         }
     }
 
-    /// Those of the links that are in use.
+    /// The inboxes of the links that are in use.
     fn inboxes(&self) -> &[Arc<Inbox>] {
         self.inboxes.get(..self.links.in_use()).unwrap_or(&self.inboxes)
     }
 
-    /// A key always takes the same link.
+    /// Returns the inbox for this lock. A key always maps to the same link.
     fn inbox(&self, resource: &Resource) -> &Inbox {
         match self.inboxes() {
             [only] => only,
@@ -294,7 +294,7 @@ impl Primary {
         }
     }
 
-    /// Up when every link is, else what is wrong with the first that is not.
+    /// `Up` if every link is up, otherwise the state of the first link that is not.
     fn state(&self) -> PrimaryState {
         self.representative().state()
     }
@@ -307,7 +307,7 @@ impl Primary {
         }
     }
 
-    /// The status that represents the primary: of the first link that is not up, else of the first.
+    /// The status that represents the primary: that of the first link that is not up, or else of the first link.
     fn representative(&self) -> &Status {
         let mut statuses = self.inboxes().iter().map(|inbox| &inbox.status);
         statuses.find(|status| status.state() != PrimaryState::Up).unwrap_or(&self.inboxes[0].status)
@@ -317,7 +317,7 @@ impl Primary {
         self.wall_clock(now).filter(|clock| clock.votes)
     }
 
-    /// `median`: of the clocks of all that vote.
+    /// `median` is the lower median of the voting primaries' clocks.
     fn snapshot(&self, median: Option<u64>) -> PrimarySnapshot {
         let statuses = || self.inboxes().iter().map(|inbox| &inbox.status);
         let (state, since) = self.representative().state_since();
@@ -364,7 +364,7 @@ impl LockNode for Primary {
         self.inbox(operation.resource()).submit(operation, timeout);
     }
 
-    /// Of all links together: one that has none makes an operation wait for no longer than the others have room.
+    /// The sum over all links: an operation waits at a full link only for as long as the others have capacity.
     fn room(&self) -> Option<usize> {
         if self.inboxes().iter().any(|inbox| inbox.status.state() != PrimaryState::Up) {
             return None;
@@ -373,7 +373,7 @@ impl LockNode for Primary {
         let mut room = sum()?;
         if room <= 0 {
             self.inboxes().iter().for_each(|inbox| inbox.await_room());
-            // It may have come before anybody was to be told.
+            // Check again: capacity may have been freed before the notification was requested.
             room = sum()?;
         }
         Some(usize::try_from(room).unwrap_or(0))
@@ -407,55 +407,53 @@ impl LockNode for Primary {
     }
 }
 
-// A primary as the coordinator sees it.
-//
-// The coordinator hands a [`LockNode`] operations; each carries a [`Ticket`](super::Ticket) with which the node casts
-// exactly one vote, from whatever task the reply arrives in. In production the node is a [`Primary`](super::Primary); in
-// the simulation it is a model with a bad network.
-
 /// One independent server of the set, as the coordinator sees it.
+///
+/// The coordinator submits operations to it. Each carries a `Ticket` with which the node casts exactly one vote, from
+/// whichever task receives the reply. In production the node is a `Primary`; in the simulation it is a model with an
+/// unreliable network.
 pub trait LockNode: Send + Sync + 'static {
-    /// As error texts name it.
+    /// The address, as shown in error messages.
     fn address(&self) -> &str;
 
-    /// Takes `operation` on; its ticket is cast after `timeout` at the latest. Never blocks. Operations on one resource
-    /// take effect in the order in which they were submitted.
+    /// Queues `operation` without blocking. Its vote is cast within `timeout`. Operations on the same resource take
+    /// effect in submission order.
     fn submit(&self, operation: Operation, timeout: Duration);
 
-    /// How many operations more it would take on without making them wait for those before; unlimited where nothing
-    /// limits it. `None` while it has no say: whatever it is asked is answered at once, or counts for nothing.
+    /// Number of further operations that it can accept without queueing them; `usize::MAX` if there is no limit. `None`
+    /// while it does not vote, since its operations then fail immediately or do not count.
     fn room(&self) -> Option<usize> {
         Some(usize::MAX)
     }
 
-    /// For how long it has said nothing although something was asked.
+    /// How long it has sent nothing while requests were outstanding.
     fn silent_for(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// `on_room` is notified when [`room`](Self::room) may say something else than the 0 that it has said last.
+    /// Registers a `Notify` that is signalled when [`room`](Self::room), having returned 0, may return something else.
     fn notify_of_room(&self, _bell: Arc<Notify>) {}
 
-    /// What its clock shows at `now`; `None` when it was never seen.
+    /// Its estimated clock at `now`; `None` if the clock has never been read.
     fn wall_clock(&self, now: Moment) -> Option<WallClock>;
 
-    /// The quorum by which its set decides now; `None` where that never changes.
+    /// The current quorum of its set; `None` if the quorum never changes.
     fn quorum(&self) -> Option<Quorum> {
         None
     }
 
-    /// What is wrong with it, as far as that was seen.
+    /// Its most recent error, if any.
     fn last_error(&self) -> Option<String> {
         None
     }
 
-    /// The names of members of its set that are not configured here.
+    /// The names of the set's members that are missing from this proxy's configuration.
     fn not_configured(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
-/// A primary's clock as it was last seen, carried on.
+/// A primary's clock, extrapolated from the last reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WallClock {
     /// Unix time in microseconds.
@@ -465,7 +463,7 @@ pub struct WallClock {
 }
 
 impl WallClock {
-    /// The lower median, in microseconds, of the clocks of primaries that may vote; where none may, of all.
+    /// The lower median, in microseconds, of the voting primaries' clocks, or of all clocks if none votes.
     pub fn lower_median(clocks: impl IntoIterator<Item = Self>) -> Option<u64> {
         let mut clocks: Vec<Self> = clocks.into_iter().collect();
         if clocks.iter().any(|clock| clock.votes) {
@@ -476,37 +474,35 @@ impl WallClock {
     }
 }
 
-// How many links a primary has: as many as are configured, or as its server has a use for.
-//
-// Most servers run all commands one after the other. Dragonfly runs those of several connections beside each other, the scripts
-// of one connection one by one: there one link is a bottleneck for locks with a fencing token.
-//
-// A lock's name decides which link is used, and it must stay the same one: what was submitted first takes effect first. So the
-// number is settled once, before the first link takes any work, and holds whatever server is found there later.
-
-/// How many links a primary has.
+/// The number of links to one primary: the configured number, or one that suits the server.
+///
+/// Most servers run all commands sequentially. Dragonfly runs different connections in parallel but one connection's
+/// scripts one at a time, so a single link is a bottleneck for locks with a fencing token.
+///
+/// A lock's name selects its link, and that mapping must not change, or operations could be reordered. So the number is
+/// fixed once, before the first link accepts work, even if a different server answers there later.
 #[derive(Debug)]
 struct Links {
     in_use: SetOnce<usize>,
 }
 
 impl Links {
-    /// So many as configured; 0: that depends on the server.
+    /// Uses `configured` links. If that is 0, the number depends on the server.
     fn new(configured: usize) -> Self {
         Self { in_use: if configured == 0 { SetOnce::new() } else { SetOnce::new_with(Some(configured)) } }
     }
 
-    /// The server runs commands on so many threads. What was settled before stays.
+    /// Fixes the number of links from the server's thread count, unless it is already fixed.
     fn settle(&self, threads: usize) {
         let _ = self.in_use.set(if threads > 1 { LINKS_TO_THREADS } else { 1 });
     }
 
-    /// How many are in use; before that is settled the first.
+    /// Number of links in use; 1 until the number is fixed.
     fn in_use(&self) -> usize {
         self.in_use.get().copied().unwrap_or(1)
     }
 
-    /// Waits until it is known whether this one is in use, counted from 0. The first always is.
+    /// Waits until it is known whether the link with index `place` is in use. Link 0 always is.
     async fn uses(&self, place: usize) -> bool {
         place == 0 || *self.in_use.wait().await > place
     }

@@ -1,4 +1,4 @@
-//! What is known of a primary, for INFO and for logs.
+//! A primary's state and statistics, for INFO, metrics and logs.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,25 +19,25 @@ pub enum PrimaryState {
     Down,
     /// It answers, and says that it is a replica.
     Replica,
-    /// It answers, and is the same server as another primary.
+    /// It answers, and its marker belongs to another set.
     Duplicate,
     /// It answers, and is marked as one of another set.
     Foreign,
-    /// It answers, and does not count by the record of the set's members.
+    /// It answers, but the set's membership record excludes it, is disputed, or cannot be established.
     Outside,
-    /// It is a member of the set, and is not configured.
+    /// It is a member of the set, but missing from this proxy's configuration.
     NotConfigured,
-    /// It may have forgotten locks that still live: everything is sent to it, and its answers do not count.
+    /// It may have lost locks that are still held. It receives all operations, but its replies do not count.
     Quarantined,
 }
 
 impl PrimaryState {
-    /// Whether it answers, and as what it should be.
+    /// Whether it is reachable and a valid member, even if it is quarantined.
     pub const fn is_up(self) -> bool {
         matches!(self, Self::Up | Self::Quarantined)
     }
 
-    /// The word under which a reason is shown.
+    /// Returns the state to show for a primary that does not vote for this reason.
     pub(super) const fn after(reason: &NoVoteReason) -> Self {
         match reason {
             NoVoteReason::Replica => Self::Replica,
@@ -70,7 +70,7 @@ impl fmt::Display for PrimaryState {
     }
 }
 
-/// Round trips that are remembered; the median of them is shown.
+/// Number of recent round-trip times that are kept. Their median is reported.
 const ROUND_TRIPS: usize = 15;
 
 /// One link's state and counts, written by its task and read by INFO and RPRIMARIES.
@@ -78,9 +78,9 @@ const ROUND_TRIPS: usize = 15;
 pub(super) struct Status {
     seen: Mutex<LinkFacts>,
     pub(super) operations: Counter,
-    /// Operations that left and got no usable answer in time.
+    /// Operations that were sent but got no usable reply in time.
     pub(super) unknown: Counter,
-    /// Operations that never left.
+    /// Operations that were never sent.
     pub(super) unsent: Counter,
     /// Connections opened after the first.
     pub(super) reconnects: Counter,
@@ -90,16 +90,16 @@ pub(super) struct Status {
 #[derive(Debug)]
 struct LinkFacts {
     state: PrimaryState,
-    /// Since when it is in this state.
+    /// When it entered this state.
     since: Moment,
-    /// The server's name and version, as it said last.
+    /// The server's name and version, as last reported.
     server: Option<String>,
-    /// What was wrong with it last.
+    /// The most recent error.
     last_error: Option<String>,
     round_trips: [Duration; ROUND_TRIPS],
     /// How many round trips were measured.
     measured: usize,
-    /// The server's clock less the proxy's, in microseconds.
+    /// The server's clock minus the proxy's, in microseconds.
     clock_ahead: Option<i128>,
 }
 
@@ -127,7 +127,7 @@ impl Status {
         self.with(|seen| seen.state)
     }
 
-    /// Since when, too.
+    /// Returns the state and when it was entered.
     pub(super) fn state_since(&self) -> (PrimaryState, Moment) {
         self.with(|seen| (seen.state, seen.since))
     }
@@ -163,13 +163,13 @@ impl Status {
         });
     }
 
-    /// The server said `micros` of unix time at some moment between these two.
+    /// Records that the server's clock showed `micros` of Unix time at some point between `asked` and `answered`.
     pub(super) fn read_clock(&self, micros: u64, asked: Moment, answered: Moment) {
         let middle = i128::midpoint(asked.as_micros().into(), answered.as_micros().into());
         self.with(|seen| seen.clock_ahead = Some(i128::from(micros) - middle));
     }
 
-    /// What the server's clock shows at `now`, as far as it was ever seen.
+    /// Extrapolates the server's clock to `now`. Returns `None` if it has never been read.
     pub(super) fn wall_clock(&self, now: Moment) -> Option<WallClock> {
         let (ahead, votes) = self.with(|seen| (seen.clock_ahead, seen.state == PrimaryState::Up));
         let micros = u64::try_from(i128::from(now.as_micros()) + ahead?).ok()?;
@@ -188,9 +188,7 @@ impl Status {
     }
 }
 
-// How often a primary voted, and why it did not otherwise.
-
-/// What became of the votes that a primary was asked for, as metrics name it.
+/// The metric labels for the outcome of a vote: `counted`, or the reason why it did not count.
 pub const VOTES: [&str; 26] = [
     "counted",
     "timed_out",
@@ -220,7 +218,7 @@ pub const VOTES: [&str; 26] = [
     "unmarked",
 ];
 
-/// One number for each of [`VOTES`].
+/// One counter for each of [`VOTES`].
 #[derive(Debug)]
 pub(super) struct VoteCounts([Counter; VOTES.len()]);
 
@@ -231,7 +229,7 @@ impl Default for VoteCounts {
 }
 
 impl VoteCounts {
-    /// Counts a vote; `reason` is why it does not count.
+    /// Records a vote. `reason` is why it did not count, if it did not.
     pub(super) fn add(&self, reason: Option<&NoVoteReason>) {
         self.0[reason.map_or(0, place)].increment();
     }
@@ -241,7 +239,7 @@ impl VoteCounts {
     }
 }
 
-/// Where a reason stands among [`VOTES`].
+/// The index of a reason in [`VOTES`].
 fn place(reason: &NoVoteReason) -> usize {
     match reason {
         NoVoteReason::TimedOut(_) => 1,
@@ -289,17 +287,17 @@ mod tests {
     }
 
     #[test]
-    fn the_servers_clock_is_the_one_last_seen_carried_on() {
+    fn server_clock_is_extrapolated_from_the_last_reading() {
         let status = Status::new(Moment::from_micros(0));
         let at = Moment::from_micros;
         let shows = |micros| Some(WallClock { micros, votes: true });
         status.set_state(PrimaryState::Up, at(0));
         assert_eq!(status.wall_clock(at(5_000)), None, "it was not asked yet");
-        // Asked at 1,000 and answered at 3,000: what it said was so at 2,000, give or take the half of that.
+        // Sent at 1,000 and answered at 3,000: the reading is attributed to the midpoint, 2,000.
         status.read_clock(1_700_000_000_000_000, at(1_000), at(3_000));
         assert_eq!(status.wall_clock(at(2_000)), shows(1_700_000_000_000_000));
         assert_eq!(status.wall_clock(at(5_000)), shows(1_700_000_000_003_000));
-        // A clock that shows less than the proxy has been running.
+        // A server clock whose value is less than the proxy's uptime.
         status.read_clock(10, at(6_000), at(6_000));
         assert_eq!((status.wall_clock(at(6_005)), status.wall_clock(at(5_000))), (shows(15), None));
         status.set_state(PrimaryState::Down, at(7_000));
