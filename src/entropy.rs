@@ -1,4 +1,4 @@
-//! Randomness, passed in like the clock.
+//! The source of randomness, which is injected like the clock.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use crate::clock::system_nanos;
 use crate::limits::{ENTROPY_POOL_BYTES, ENTROPY_POOL_NANOS, TOKEN_RANDOM_BYTES};
 
-/// Where random bytes come from. Tokens stand and fall with it.
+/// A source of random bytes. Tokens are only as unique and unguessable as this source.
 pub trait Entropy: Send + Sync + fmt::Debug {
     fn fill(&self, bytes: &mut [u8]);
 
@@ -19,7 +19,7 @@ pub trait Entropy: Send + Sync + fmt::Debug {
         bytes
     }
 
-    /// A number for jitter.
+    /// A random number for jitter.
     fn jitter(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -27,10 +27,11 @@ pub trait Entropy: Send + Sync + fmt::Debug {
     }
 }
 
-/// The last four bytes of a token, computed from the others. They let a refill tell a lock from an application's SHA-1 digest.
+/// The last four bytes of a token, computed from the others. They let a refill tell a lock from an application's SHA-1
+/// digest.
 ///
-/// This is a stored format, and the refill's write script computes it too: hence a polynomial hash whose products fit Lua's
-/// doubles. It covers bytes 1 to 15, as five words of three bytes.
+/// This is a stored format, and the refill's write script computes it too: hence a polynomial hash whose products fit
+/// Lua's doubles. It covers bytes 1 to 15, as five words of three bytes.
 pub fn token_checksum(token: &[u8; TOKEN_RANDOM_BYTES]) -> [u8; 4] {
     let words = token[1..16].chunks_exact(3).map(|word| u32::from_be_bytes([0, word[0], word[1], word[2]]));
     let hash = words.fold(1, |hash: u64, word| (hash * 1_000_003 + u64::from(word)) % 4_294_967_291);
@@ -38,7 +39,7 @@ pub fn token_checksum(token: &[u8; TOKEN_RANDOM_BYTES]) -> [u8; 4] {
     checksum
 }
 
-/// The operating system's CSPRNG, asked once for the tokens of a batch.
+/// The operating system's CSPRNG, buffered so that one system call serves a batch of tokens.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemEntropy;
 
@@ -51,10 +52,10 @@ impl Entropy for SystemEntropy {
     }
 }
 
-/// Random bytes that were drawn ahead. Each is given once.
+/// A buffer of prefetched random bytes, each of which is handed out once.
 ///
-/// Copies of a running machine have the same pool, and nothing tells a process that it is a copy. So a pool is good for a
-/// millisecond, and within that the nanosecond at which bytes are taken goes into them.
+/// Clones of a running virtual machine have the same buffer, and a process cannot detect that it was cloned. So the
+/// buffer expires after a millisecond, and until then the current time in nanoseconds is mixed into the output.
 #[cfg_attr(test, derive(Clone))]
 struct EntropyPool {
     bytes: [u8; ENTROPY_POOL_BYTES],
@@ -68,8 +69,8 @@ impl EntropyPool {
     #[inline]
     fn take(&mut self, bytes: &mut [u8], nanos: u64) {
         if self.used + bytes.len() > ENTROPY_POOL_BYTES || nanos.wrapping_sub(self.drawn_at) >= ENTROPY_POOL_NANOS {
-            // It fails only where the system has no such source at all, and a proxy without unguessable tokens must not
-            // grant locks; `server` draws once at start, so this is known before the first client comes.
+            // This fails only if the system has no random source at all, and a proxy without unguessable tokens must
+            // not grant locks. `server` draws once at startup, so it fails before the first client connects.
             getrandom::fill(&mut self.bytes).expect("the operating system gives random bytes");
             (self.used, self.drawn_at) = (0, nanos);
         }
@@ -112,7 +113,7 @@ mod tests {
         token(&mut image, 5_000);
         let of_a_copy = |nanos| token(&mut image.clone(), nanos);
         assert_ne!(of_a_copy(5_001), of_a_copy(5_002));
-        // Later, or by a clock that has begun anew, they have nothing in common.
+        // Once the pool has expired, or the clock has gone back, the clones' tokens have nothing in common.
         for nanos in [5_000 + ENTROPY_POOL_NANOS, 4_999] {
             assert_ne!(of_a_copy(nanos)[..10], of_a_copy(nanos)[..10]);
         }

@@ -1,7 +1,7 @@
-//! The table of keys: the one list that the file, the environment, the flags, `check` and the sample file follow.
+//! The table of configuration keys, which drives the file, the environment, the flags, `check` and the sample file.
 //!
-//! A key is a path, a kind with its default and range, a unit and one line of explanation. The numbers come from
-//! `limits.rs`; the meaning of a value, and what must fit together, is the matter of `read.rs`.
+//! A key has a path, a kind with its default and range, a unit and a one-line description. The numbers come from
+//! `limits.rs`. `read.rs` interprets the values, and `mod.rs` checks the constraints between them.
 
 use std::fmt::Write as _;
 use std::ops::{Deref, RangeInclusive};
@@ -9,65 +9,65 @@ use std::ops::{Deref, RangeInclusive};
 use super::{LogFormat, NewSet, Quarantine, Refill, UpstreamDown};
 use crate::limits;
 
-/// What a key's value may be.
+/// The type of a key's value, with its range and default.
 #[derive(Debug, Clone)]
 pub enum Kind {
     /// A whole number.
     Integer {
         /// The smallest and the largest value.
         range: RangeInclusive<u64>,
-        /// What 0 says (`off`), where it is allowed besides the range.
+        /// The meaning of 0 (such as `off`), if it is allowed in addition to the range.
         zero: Option<&'static str>,
-        /// What holds when nobody gives a value.
+        /// The default value.
         default: u64,
     },
-    /// A share between 0 and 1 with at most six decimal places, kept in parts per million.
+    /// A fraction between 0 and 1 with at most six decimal places, stored in parts per million.
     Share {
         /// The smallest and the largest value, in parts per million.
         range: RangeInclusive<u32>,
-        /// What holds when nobody gives a value, in parts per million.
+        /// The default value, in parts per million.
         default: u32,
     },
-    /// A whole number, 0 with what that says, or `null`: then it follows from other keys.
+    /// A whole number in this range, 0 with the given meaning, or `null` to derive the value from other keys.
     Following(RangeInclusive<u64>, &'static str),
-    /// How many primaries must agree: a majority at least.
+    /// The number of primaries that must agree: at least a majority.
     Quorum,
-    /// Text of at most so many bytes; empty when nobody gives a value.
+    /// Text of at most this many bytes; empty by default.
     Text(usize),
     /// The name of a set of primaries, and its default.
     SetName(&'static str),
     /// `true` or `false`, and its default.
     Boolean(bool),
-    /// One of a few words, the first of which is the default.
+    /// One of these words, of which the first is the default.
     Choice(&'static [&'static str]),
     /// A tracing filter and its default.
     Filter(&'static str),
-    /// A secret, shown nowhere.
+    /// A secret, which is never displayed.
     Secret,
     /// The path of a file that holds a secret.
     SecretFile,
-    /// An address to listen on, or none; a port alone is one of this machine.
+    /// An optional address to listen on. A port alone means loopback.
     Address,
-    /// Addresses to listen on: how many at most, and the default.
+    /// Addresses to listen on: their maximum number, and the default.
     Listen(usize, &'static str),
-    /// The primaries: how many at most.
+    /// The list of primaries, with its maximum length.
     Primaries(usize),
-    /// The one server that ordinary commands go to, or none.
+    /// The optional upstream, to which ordinary commands are relayed.
     Upstream,
-    /// Text, none to so many of them.
+    /// A list of at most this many strings.
     Words(usize),
 }
 
 /// One key of the configuration.
 #[derive(Debug)]
 pub struct Key {
-    /// Its name, with the section in front: `limits.connections`.
+    /// The name, prefixed by its section: `limits.connections`.
     pub path: &'static str,
-    /// What its value may be.
+    /// The type of its value.
     pub kind: Kind,
-    /// What the value counts: `milliseconds`, `bytes`; empty where there is nothing to count.
+    /// The unit, such as `milliseconds` or `bytes`; empty if there is none.
     pub unit: &'static str,
-    /// One sentence that says what it is for.
+    /// A one-sentence description.
     pub doc: &'static str,
 }
 
@@ -82,7 +82,7 @@ impl Key {
         self.path.split_once('.').unwrap_or(("", self.path))
     }
 
-    /// The default as YAML has it; `None` where the value is required.
+    /// The default as YAML, or `None` if the key has no default.
     pub fn default(&self) -> Option<String> {
         match &self.kind {
             Kind::Integer { default, .. } => Some(default.to_string()),
@@ -135,16 +135,16 @@ pub(super) fn share(parts_per_million: u32) -> String {
     digits.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// What the name of every environment variable of ours begins with.
+/// The prefix of all the proxy's environment variables.
 pub const VARIABLE_PREFIX: &str = "REDLOCK_PROXY_";
-/// Where programs that ask a proxy find it: no key, though it begins like one.
+/// The variable from which client subcommands read the proxy's address. Despite its prefix, it is not a key.
 pub const URL_VARIABLE: &str = "REDLOCK_PROXY_URL";
 
-/// A key of which it is known by its type how it is read: nothing else takes it.
+/// A key whose type parameter determines which reader accepts it, so that it cannot be read as the wrong type.
 #[derive(Debug)]
 pub(super) struct Typed<V> {
     key: Key,
-    /// What its reader goes by.
+    /// The parameters for its reader, such as the range and the default.
     pub(super) value: V,
 }
 
@@ -160,7 +160,7 @@ impl<V> Deref for Typed<V> {
 #[derive(Debug)]
 pub(super) struct Integer {
     pub(super) range: RangeInclusive<u64>,
-    /// What 0 says, where it is allowed besides the range.
+    /// The meaning of 0, if it is allowed in addition to the range.
     pub(super) zero: Option<&'static str>,
     pub(super) default: u64,
 }
@@ -169,18 +169,18 @@ pub(super) struct Integer {
 #[derive(Debug)]
 pub(super) struct Boolean(pub(super) bool);
 
-/// One of a few words, the first of which is the default, and what each of them stands for.
+/// One of a few words, of which the first is the default, and the value that each word maps to.
 #[derive(Debug)]
 pub(super) struct Choice<T, const N: usize = 2> {
     pub(super) words: &'static [&'static str; N],
     pub(super) meanings: [T; N],
 }
 
-/// Texts, none to so many of them.
+/// A list of at most this many strings.
 #[derive(Debug)]
 pub(super) struct Texts(pub(super) usize);
 
-/// A kind that only one key is of, which its reader names itself.
+/// The kind of a key that has its own dedicated reader.
 #[derive(Debug)]
 pub(super) struct Special(Kind);
 
@@ -189,7 +189,7 @@ impl Integer {
         Self { range, zero: None, default }
     }
 
-    /// Within `range`, or 0, which says that it is off.
+    /// A value within `range`, or 0 for off.
     const fn or_off(range: RangeInclusive<u64>, default: u64) -> Self {
         Self { range, zero: Some("off"), default }
     }
@@ -230,7 +230,7 @@ macro_rules! keys {
             Typed { key: Key { path: $path, kind: VALUE.kind(), unit: $unit, doc: $doc }, value: VALUE }
         };)*
 
-        /// Every key there is, in the order in which `check` and the sample file show them.
+        /// All keys, in the order in which `check` and the sample file show them.
         pub static KEYS: &[&Key] = &[$(&$name.key),*];
     };
 }

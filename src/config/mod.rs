@@ -1,9 +1,11 @@
-//! What the program runs on: every value checked, every duration a `Duration`.
+//! The validated configuration, with every value in its final type.
 //!
-//! Four steps, each in its file. `keys` is the table of all keys. `settings` collects what was given by flag,
-//! environment and file (`raw` reads YAML), the stronger before the weaker. `read` and `servers` make a value of each. Here they are
-//! put together, and what must fit together is checked. A `Config` that exists is valid, and nothing else in the
-//! program asks where a value came from; `check` does, and gets it from [`Effective`].
+//! It is built in four steps. `keys` is the table of all keys. `settings` collects the values given by flags,
+//! environment and file (`raw` parses YAML), in order of precedence. `read` and `servers` convert each value. This
+//! module assembles them, checks the constraints between keys, and handles reloads.
+//!
+//! A `Config` is always valid, and does not record where its values came from. The `check` subcommand needs that, and
+//! gets it from [`Effective`].
 
 mod adopt;
 mod address;
@@ -39,11 +41,11 @@ use crate::tls::{ClientTls, Renewable, ServerTls};
 pub struct Config {
     /// `listen`: at least one.
     pub listen: Vec<Listen>,
-    /// `listen` has its default: sockets that are handed over take its place.
+    /// Whether `listen` has its default, in which case inherited sockets replace it.
     pub listens_by_default: bool,
     /// `reuse_port`
     pub reuse_port: bool,
-    /// `primaries`: one to nine, no address twice; none where the proxy only relays.
+    /// `primaries`: one to nine distinct addresses, or none if the proxy only relays.
     pub primaries: Vec<Endpoint>,
     /// `upstream`; `None`: the proxy serves locks only.
     pub upstream: Option<Upstream>,
@@ -57,7 +59,7 @@ pub struct Config {
     pub upstream_sharing: UpstreamSharing,
     /// `set_name`
     pub set_name: String,
-    /// `quorum`: of as many as there are primaries.
+    /// `quorum`, out of the number of configured primaries.
     pub quorum: Quorum,
     /// `key_prefix`
     pub key_prefix: Bytes,
@@ -79,7 +81,7 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// `probe_interval_ms`
     pub probe_interval: Duration,
-    /// `links_per_primary`; 0: as many as each server has a use for.
+    /// `links_per_primary`; 0: chosen to suit each server.
     pub links_per_primary: usize,
     /// `fence_retention_ms`: at least `max_ttl_ms`.
     pub fence_retention: Duration,
@@ -95,9 +97,9 @@ pub struct Config {
     pub shutdown_grace: Duration,
     /// `worker_threads`; 0: one for every two cores.
     pub worker_threads: usize,
-    /// `auth.password`, or what `auth.password_file` holds; never empty.
+    /// `auth.password`, or the content of `auth.password_file`; never empty.
     pub password: Option<Secret>,
-    /// `auth.second_password`, or what `auth.second_password_file` holds; only beside a first one.
+    /// `auth.second_password`, or the content of `auth.second_password_file`; requires a first password.
     pub second_password: Option<Secret>,
     /// `session.*`
     pub session: SessionConfig,
@@ -107,33 +109,33 @@ pub struct Config {
     pub tcp: Tcp,
     /// `limits.*`
     pub limits: Limits,
-    /// `admin.listen`; `None`: nowhere.
+    /// `admin.listen`; `None`: no admin endpoint.
     pub admin: Option<Address>,
     /// `log.*`
     pub log: Log,
 }
 
 impl Config {
-    /// The configuration that the sources add up to, and the warnings about it.
+    /// Loads the configuration from the sources, and returns it with any warnings.
     ///
     /// # Errors
     ///
-    /// Everything that is wrong with it, not only the first.
+    /// Returns all problems that were found, not only the first.
     pub fn load(sources: &Sources) -> Result<(Self, Vec<Warning>), Problems> {
         Effective::load(sources).map(|effective| (effective.config, effective.warnings))
     }
 
-    /// What clients may say with AUTH; none where nobody is asked.
+    /// The passwords that AUTH accepts. Empty if no authentication is required.
     pub fn passwords(&self) -> Vec<Secret> {
         self.password.iter().chain(&self.second_password).cloned().collect()
     }
 
-    /// How many links each primary may have.
+    /// Maximum number of links per primary.
     pub fn most_links(&self) -> usize {
         if self.links_per_primary == 0 { LINKS_TO_THREADS } else { self.links_per_primary }
     }
 
-    /// Every certificate and key that it names: they are renewed while the proxy runs.
+    /// All configured certificates and keys, which are reloaded while the proxy runs.
     pub fn certificates(&self) -> Vec<Arc<dyn Renewable>> {
         let upstream: Vec<Option<&Arc<ClientTls>>> = match &self.upstream {
             None => Vec::new(),
@@ -151,124 +153,125 @@ impl Config {
     }
 }
 
-/// One entry of `listen`: where clients connect, and to what.
+/// One entry of `listen`: an address that clients connect to, and its options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listen {
-    /// Where.
+    /// The address to listen on.
     pub address: Address,
-    /// Whether the proxy behaves there as if it had no upstream.
+    /// Whether this listener behaves as if the proxy had no upstream.
     pub locks_only: bool,
-    /// Whether commands go to the upstream's replicas there.
+    /// Whether this listener relays commands to the upstream's replicas.
     pub replicas: bool,
-    /// The permissions of a Unix socket's file; `None`: as the umask leaves them.
+    /// The permissions of a Unix socket's file; `None`: determined by the umask.
     pub mode: Option<u32>,
-    /// The number of that file's group; `None`: the proxy's own.
+    /// The group id of a Unix socket's file; `None`: the proxy's own group.
     pub group: Option<u32>,
-    /// With what to speak TLS there; `None`: not at all.
+    /// The TLS settings; `None`: plain text.
     pub tls: Option<Arc<ServerTls>>,
 }
 
 impl Listen {
-    /// Whether this is what holds when nobody says anything.
+    /// Whether this is the default listener.
     fn is_default(&self) -> bool {
         !self.locks_only && !self.replicas && self.tls.is_none() && self.address.to_string() == LISTEN_DEFAULT
     }
 }
 
 impl From<Address> for Listen {
-    /// An address where everything is served.
+    /// Creates a listener with default options, which serves all commands.
     fn from(address: Address) -> Self {
         Self { address, locks_only: false, replicas: false, mode: None, group: None, tls: None }
     }
 }
 
-/// `quarantine`: what becomes of a primary that may have forgotten locks.
+/// `quarantine`: how a primary that may have lost locks is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quarantine {
-    /// It does not vote until they have expired.
+    /// It does not vote until those locks have expired or it has been refilled.
     Auto,
-    /// None forgets any.
+    /// Primaries are assumed never to lose locks.
     Off,
 }
 
-/// `refill`: whether a primary that may have forgotten locks gets the records of the others.
+/// `refill`: whether a primary that may have lost locks gets copies of the other members' records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refill {
     /// Only if every key is shown to be a lock, no primary is an upstream, and no proxy of 0.2 or older is connected.
     Auto,
     /// Without those checks: the operator vouches that the primaries hold only locks under `key_prefix`.
     On,
-    /// Its quarantine ends by time. This is stored on the primaries, and binds the other proxies too.
+    /// No refill: the quarantine runs its full length. This is stored on the primaries, and binds the other proxies
+    /// too.
     Off,
 }
 
-/// `new_set`: what becomes of primaries that no proxy has ever marked.
+/// `new_set`: how primaries that no proxy has ever marked are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NewSet {
-    /// They are taken for ones that have lost everything.
+    /// They are quarantined, as if they had lost all data.
     Wait,
-    /// They vote: no lock can be held.
+    /// They vote immediately: the operator guarantees that no lock is held.
     AtOnce,
 }
 
-/// `upstream`: where every command goes that is not the proxy's own.
+/// `upstream`: where the commands go that the proxy does not handle itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Upstream {
     /// To one server, whatever its role.
     Server(Endpoint),
-    /// To the one of these that is a primary.
+    /// To whichever of these servers is a primary.
     Servers(Vec<Endpoint>),
     /// To the primary of a service that Sentinel watches.
     Service(SentinelService),
 }
 
 impl Upstream {
-    /// Whether one of its servers has the address of one of these.
+    /// Whether one of its servers has the same address as one of `primaries`.
     pub fn is_among(&self, primaries: &[Endpoint]) -> bool {
         let servers = match self {
             Self::Server(server) => std::slice::from_ref(server),
             Self::Servers(servers) => servers,
-            // Who they are is known when the sentinels say so.
+            // The addresses are not known until the sentinels are queried.
             Self::Service(_) => &[],
         };
         primaries.iter().any(|primary| servers.iter().any(|server| server.address == primary.address))
     }
 }
 
-/// Servers that Sentinel watches.
+/// A service whose servers are monitored by Sentinel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentinelService {
-    /// Whom to ask for the primary, with what to say to them: at least one.
+    /// The sentinels to query for the primary, with their credentials; at least one.
     pub sentinels: Vec<Endpoint>,
-    /// What the sentinels call it.
+    /// The service's name in Sentinel.
     pub name: String,
-    /// The user to say to its servers with AUTH.
+    /// The user name for authenticating to the service's servers.
     pub user: Option<String>,
-    /// The password.
+    /// The password for authenticating to the service's servers.
     pub password: Option<Secret>,
     /// The database to SELECT.
     pub database: u32,
-    /// Addresses as the sentinels announce them, each with the one at which the proxy reaches that server.
+    /// Maps addresses that the sentinels announce to those at which the proxy reaches the servers.
     pub address_map: Vec<(Address, Address)>,
-    /// With what to speak TLS to its servers; `None`: not at all.
+    /// The TLS settings for the service's servers; `None`: plain text.
     pub tls: Option<Arc<ClientTls>>,
 }
 
-/// `upstream_down`: what a client gets whose command needs an upstream that is away.
+/// `upstream_down`: what happens when a client's command needs the upstream and it is unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpstreamDown {
-    /// The end of its connection, as from a server that is away.
+    /// The client's connection is closed, as if the server itself were down.
     Close,
-    /// An `UPSTREAMDOWN` error.
+    /// The client gets an `UPSTREAMDOWN` error.
     Error,
 }
 
-/// `upstream_sharing`: whether plain commands of different clients go over one connection.
+/// `upstream_sharing`: whether plain commands of different clients are multiplexed over shared connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpstreamSharing {
-    /// Each client has its own.
+    /// Each client has its own upstream connection.
     Off,
-    /// They do.
+    /// Clients share upstream connections.
     On,
 }
 
@@ -289,7 +292,7 @@ pub struct SessionConfig {
     pub release_on_close: bool,
 }
 
-/// `tcp.*`: how a connection whose peer vanished is found.
+/// `tcp.*`: how dead peers are detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tcp {
     /// `tcp.keepalive_idle_ms`
@@ -298,14 +301,14 @@ pub struct Tcp {
     pub keepalive_interval: Duration,
     /// `tcp.keepalive_probes`
     pub keepalive_probes: u32,
-    /// `tcp.user_timeout_ms`; `None` leaves the system's own.
+    /// `tcp.user_timeout_ms`; `None` keeps the system's default.
     pub user_timeout: Option<Duration>,
 }
 
-/// `limits.*`; the fields are named as their keys.
+/// `limits.*`. Each field is a maximum, and is named after its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Clients at a time.
+    /// Concurrent clients.
     pub connections: usize,
     /// Bytes of a request.
     pub request_bytes: usize,
@@ -315,33 +318,33 @@ pub struct Limits {
     pub relayed_bulk_bytes: usize,
     /// Bytes of a lock's name.
     pub key_bytes: usize,
-    /// Lock commands of one client that are under way.
+    /// Lock commands in flight per client.
     pub pipeline_depth: usize,
     /// Bytes buffered per client and direction.
     pub buffer_bytes: usize,
     /// Bytes of replies that a client leaves unread; at least `buffer_bytes`.
     pub output_buffer_bytes: usize,
-    /// Bytes that have come over shared connections for clients that have not read them.
+    /// Bytes received over shared connections that their clients have not read yet, in total.
     pub unread_bytes: usize,
-    /// As many of those for one client.
+    /// Unread bytes from shared connections per client.
     pub unread_bytes_per_connection: usize,
-    /// `None` is off.
+    /// How long a client may send nothing before it is closed; `None` is off.
     pub idle_timeout: Option<Duration>,
     /// Arguments of a request before AUTH.
     pub unauthenticated_elements: usize,
     /// Bytes of one argument before AUTH.
     pub unauthenticated_bulk_bytes: usize,
-    /// Levels of aggregates within a reply of a primary or of the upstream.
+    /// Nesting depth of a reply from a primary or the upstream.
     pub reply_nesting: usize,
     /// Clients that wait for a lock.
     pub waiters: usize,
-    /// Clients that wait for one and the same lock.
+    /// Clients that wait for the same lock.
     pub waiters_per_key: usize,
     /// Locks that are bound to connections.
     pub session_locks: usize,
     /// Locks that are bound to one connection.
     pub session_locks_per_connection: usize,
-    /// Operations that wait for one primary or are unanswered by it.
+    /// Operations that are queued or in flight per primary.
     pub operations_per_primary: usize,
 }
 
@@ -350,16 +353,16 @@ pub struct Limits {
 pub struct Log {
     /// A tracing filter: `info`, `redlock_proxy=debug,warn`.
     pub level: String,
-    /// How a line is written.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
-/// A configuration that still knows where each of its values came from.
+/// A configuration together with the source of each value.
 #[derive(Debug)]
 pub struct Effective {
-    /// What the program runs on.
+    /// The validated configuration.
     pub config: Config,
-    /// The warnings about it.
+    /// The warnings found while loading it.
     pub warnings: Vec<Warning>,
     shown: Vec<(&'static Key, Shown, Location)>,
 }
@@ -371,7 +374,8 @@ impl Effective {
         let mut values = Values::new(settings, findings);
         let config = config(&mut values);
         let Values { settings, mut problems, mut warnings, shown } = values;
-        // Where something is wrong this may be why; where nothing is, a value may have a character too many.
+        // An unusual whitespace character may explain the problems. If there are none, it may still have ended up in a
+        // value, so warn.
         let odd_space = settings.odd_space();
         if problems.is_empty() { &mut warnings } else { &mut problems }.extend(odd_space);
         match (Problems::new(problems), config) {
@@ -381,19 +385,19 @@ impl Effective {
         }
     }
 
-    /// Every key with its value and where that came from, as YAML that loads again; passwords are left out.
+    /// Renders every key with its value and source, as YAML that can be loaded again. Passwords are omitted.
     pub fn to_yaml(&self) -> String {
         settings::document(KEYS, &self.shown)
     }
 }
 
-/// Puts the values together. `None` only when something has been found wrong.
+/// Assembles the configuration. Returns `None` only if a problem has been reported.
 fn config(values: &mut Values) -> Option<Config> {
     let listen = values.listen();
     let is_default = matches!(listen.as_slice(), [one] if one.is_default());
     let before = values.problems.len();
     let primaries = values.primaries();
-    // A quorum of primaries that are not all there cannot be judged.
+    // The quorum cannot be validated if some primaries failed to parse.
     let total = if values.problems.len() == before { primaries.len() } else { 0 };
     let upstream = upstream(values, &primaries);
     let adopt = values.adopt(upstream.is_some());
@@ -478,7 +482,7 @@ fn tcp(values: &mut Values) -> Tcp {
     let keepalive_idle = duration(values, &keys::TCP_KEEPALIVE_IDLE_MS);
     let keepalive_interval = duration(values, &keys::TCP_KEEPALIVE_INTERVAL_MS);
     let keepalive_probes = count(values, &keys::TCP_KEEPALIVE_PROBES);
-    // Where there is a user timeout, Linux ends a silent connection by that one, and counts no probes.
+    // With a user timeout, Linux closes a silent connection after that timeout and ignores the probe count.
     let vanished_after = keepalive_idle + keepalive_interval * keepalive_probes;
     let otherwise = u64::try_from(vanished_after.as_millis()).unwrap_or(u64::MAX);
     let user_timeout = Duration::from_millis(values.user_timeout(otherwise));
@@ -491,7 +495,7 @@ fn tcp(values: &mut Values) -> Tcp {
     Tcp { keepalive_idle, keepalive_interval, keepalive_probes, user_timeout }
 }
 
-/// The upstream; with a warning when it is a primary as well, since its clients can then write and delete locks.
+/// Reads the upstream. Warns if it is also a primary, since its clients could then overwrite and delete locks.
 fn upstream(values: &mut Values, primaries: &[Endpoint]) -> Option<Upstream> {
     let upstream = values.upstream()?;
     if upstream.is_among(primaries) {
@@ -500,14 +504,14 @@ fn upstream(values: &mut Values, primaries: &[Endpoint]) -> Option<Upstream> {
     Some(upstream)
 }
 
-/// How long one primary is waited for. The default makes room for a shorter `silence_timeout_ms`, which must be more.
+/// Reads `node_timeout_ms`. The default is lowered if necessary, to stay below `silence_timeout_ms`.
 fn node_timeout(values: &mut Values, silence_timeout: Duration) -> Duration {
     let longest = u64::try_from(silence_timeout.as_millis()).unwrap_or(u64::MAX).saturating_sub(1);
     let default = NODE_TIMEOUT_MS_DEFAULT.min(longest);
     Duration::from_millis(values.integer_or(&keys::NODE_TIMEOUT_MS, default))
 }
 
-/// The quorum of `total` primaries; `None` where it is wrong and reported, or there are none.
+/// Reads the quorum for `total` primaries. Returns `None` if there are none, or after reporting an invalid value.
 fn quorum(values: &mut Values, total: usize) -> Option<Quorum> {
     let asked = values.quorum();
     let majority = Quorum::majority(total)?;
@@ -530,7 +534,7 @@ fn quorum(values: &mut Values, total: usize) -> Option<Quorum> {
     Some(quorum)
 }
 
-/// What must fit together.
+/// Checks the constraints between keys.
 fn check_pairs(values: &mut Values, config: &Config) {
     if config.second_password.is_some() && config.password.is_none() {
         values.wrong(&keys::AUTH_SECOND_PASSWORD, "stands alone; give auth.password as well, or make it that");
@@ -574,7 +578,7 @@ fn check_pairs(values: &mut Values, config: &Config) {
     }
 }
 
-/// Reports at `larger`'s place, or, when that has its default, at `smaller`'s, that the two do not fit.
+/// Reports that two keys violate `rule`: at `larger` if that key was given, otherwise at `smaller`.
 fn wrong_pair<N: std::fmt::Display>(
     values: &mut Values,
     larger: &Key,
@@ -594,12 +598,12 @@ fn duration(values: &mut Values, key: &'static Typed<Integer>) -> Duration {
     Duration::from_millis(values.integer(key))
 }
 
-/// 0 is none.
+/// Reads a duration for which 0 means off.
 fn duration_or_none(values: &mut Values, key: &'static Typed<Integer>) -> Option<Duration> {
     Some(duration(values, key)).filter(|duration| !duration.is_zero())
 }
 
-/// Every range ends far below what a `usize` holds on any machine with 32 bits or more.
+/// Reads a `usize`. Every range fits in 32 bits, so the conversion never saturates.
 fn size(values: &mut Values, key: &'static Typed<Integer>) -> usize {
     usize::try_from(values.integer(key)).unwrap_or(usize::MAX)
 }
@@ -608,14 +612,12 @@ fn count(values: &mut Values, key: &'static Typed<Integer>) -> u32 {
     u32::try_from(values.integer(key)).unwrap_or(u32::MAX)
 }
 
-// What may change while the proxy runs.
-
-/// What became of the keys whose values have changed.
+/// The keys whose values changed in a reload.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// They are in force.
+    /// Keys whose new values are in effect.
     pub now: Vec<&'static str>,
-    /// They need a restart.
+    /// Keys whose new values need a restart.
     pub at_restart: Vec<&'static str>,
 }
 
@@ -623,18 +625,18 @@ pub struct Changes {
 fn is_live(key: &str) -> bool {
     match key {
         "max_wait_ms" | "rbreak" | "log.level" => true,
-        // Memory that is laid out, or a connection that is set up, by them.
+        // These size memory or configure connections at startup.
         "limits.operations_per_primary" | "limits.reply_nesting" => false,
         key => key.starts_with("limits.") || key.starts_with("auth."),
     }
 }
 
 impl Effective {
-    /// Takes over from `new` what can change while the proxy runs, and says what that was.
+    /// Applies the values of `new` that can change while the proxy runs, and returns which keys changed.
     pub fn reload(&mut self, new: Self) -> Changes {
         let mut changes = Changes::default();
         let (old, next) = (&self.config, &new.config);
-        // What still differs when the passwords are the same needs a restart.
+        // Passwords are updated first; any remaining difference needs a restart.
         let primaries =
             (renew(&of_servers(&old.primaries), &of_servers(&next.primaries)), old.primaries != next.primaries);
         let upstream = (renew(&of_upstream(old), &of_upstream(next)), old.upstream != next.upstream);
@@ -663,8 +665,8 @@ impl Effective {
     }
 }
 
-/// Gives servers that are in both their new passwords, which connections that are opened from now on will say. Whether there
-/// was another one.
+/// Updates the password of each server that is in both lists, for connections opened from now on. Returns whether any
+/// password changed.
 fn renew(old: &[(String, &Secret)], new: &[(String, &Secret)]) -> bool {
     let mut renewed = false;
     for (name, secret) in old {
@@ -676,7 +678,7 @@ fn renew(old: &[(String, &Secret)], new: &[(String, &Secret)]) -> bool {
     renewed
 }
 
-/// The passwords of servers, each with what it is for.
+/// The servers' passwords, each keyed by address and user.
 fn of_servers(servers: &[Endpoint]) -> Vec<(String, &Secret)> {
     let named = |server: &Endpoint| format!("{} {}", server.address, server.user.as_deref().unwrap_or_default());
     servers.iter().filter_map(|server| Some((named(server), server.password.as_ref()?))).collect()
