@@ -1,4 +1,4 @@
-//! A proxy in this process: real sockets in front, scripted primaries behind.
+//! An in-process proxy for tests, with real client sockets and scripted primaries.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,10 +28,10 @@ use crate::net::Listener;
 use crate::primary::operation::{Acquire, Extend, Release, TakeOver};
 use crate::primary::{LockNode, MaxTtl, NoVoteReason, Operation, Ticket, Vote, WallClock};
 
-/// How long a test waits for what must come. Nothing waits for so long unless it fails.
+/// Timeout for expected events. Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Three primaries that keep records in memory and answer at once, or on command.
+/// Three in-memory primaries that reply immediately, or when the test tells them to.
 pub(super) struct Script {
     state: Mutex<State>,
     submissions: watch::Sender<usize>,
@@ -40,12 +40,12 @@ pub(super) struct Script {
 #[derive(Default)]
 struct State {
     records: [HashMap<Resource, Bytes>; 3],
-    /// What the first primary was asked, in order: `rlock a`.
+    /// The operations submitted to the first primary, in order, such as `acquire a`.
     log: Vec<String>,
     held_keys: HashSet<Bytes>,
     hold_all: bool,
     held: Vec<(usize, Operation)>,
-    /// Whose next extension meets a bug.
+    /// The key whose next extension panics.
     panics: Option<Bytes>,
 }
 
@@ -58,17 +58,17 @@ impl Script {
         self.state.lock().expect("no test panics under this lock")
     }
 
-    /// From now on nothing is answered, until [`answer`](Self::answer).
+    /// Holds back all operations until [`answer`](Self::answer) is called.
     pub(super) fn hold(&self) {
         self.state().hold_all = true;
     }
 
-    /// From now on operations on this key are not answered, until [`answer`](Self::answer).
+    /// Holds back operations on this key until [`answer`](Self::answer) is called.
     pub(super) fn hold_key(&self, key: &'static str) {
         self.state().held_keys.insert(Bytes::from_static(key.as_bytes()));
     }
 
-    /// The next time that this key's lock is to be extended, the task that asks for it meets a bug.
+    /// Makes the task that submits the next extension of this key's lock panic.
     pub(super) fn panic_once(&self, key: &'static str) {
         self.state().panics = Some(Bytes::from_static(key.as_bytes()));
     }
@@ -77,7 +77,7 @@ impl Script {
         self.state().panics.is_some()
     }
 
-    /// Answers everything that was held back, and what comes from now on.
+    /// Runs all operations that were held back, and stops holding back new ones.
     pub(super) fn answer(&self) {
         let held = {
             let mut state = self.state();
@@ -90,12 +90,12 @@ impl Script {
         }
     }
 
-    /// What the first primary was asked so far.
+    /// The operations submitted to the first primary so far.
     pub(super) fn log(&self) -> Vec<String> {
         self.state().log.clone()
     }
 
-    /// Waits until the first primary has been asked this.
+    /// Waits until this operation has been submitted to the first primary.
     pub(super) async fn asked(&self, what: &str) {
         let mut submissions = self.submissions.subscribe();
         let asked = submissions.wait_for(|_| self.log().iter().any(|line| line == what));
@@ -185,7 +185,7 @@ impl Script {
     }
 }
 
-/// Answers with what `vote` does, unless the round has no use for it any more.
+/// Runs `vote` and casts its result, unless the round no longer needs the operation.
 fn answer<V: Vote>(ticket: Ticket<V>, vote: impl FnOnce() -> V) {
     if ticket.may_send() {
         let vote = vote();
@@ -245,7 +245,7 @@ pub(super) struct Proxy {
     pub(super) service: Arc<Service>,
     pub(super) script: Arc<Script>,
     pub(super) address: Address,
-    /// Ends when every session of a drained proxy has.
+    /// The accept loop, which ends once the proxy is draining and all sessions have ended.
     pub(super) accepting: JoinHandle<()>,
     keeper: JoinHandle<()>,
 }
@@ -308,8 +308,8 @@ impl Proxy {
         Client(TcpStream::connect((host.as_str(), *port)).await.expect("the proxy listens"))
     }
 
-    /// Returns when the proxy has noticed what happened to its connections before: another client has been served
-    /// since, and the system reports events in their order.
+    /// Waits until the proxy has processed earlier events on its connections. It does so by having other clients
+    /// served, since the system reports events in order.
     pub(super) async fn notice(&self) {
         for _ in 0..2 {
             let mut bystander = self.connect().await;
@@ -324,7 +324,7 @@ impl Proxy {
     }
 }
 
-/// A client that speaks in bytes.
+/// A client that sends and reads raw bytes.
 pub(super) struct Client(pub(super) TcpStream);
 
 impl Client {
@@ -332,7 +332,7 @@ impl Client {
         self.0.write_all(text.as_bytes()).await.expect("the connection lives");
     }
 
-    /// Reads exactly this.
+    /// Asserts that the next bytes received are `text`.
     pub(super) async fn expect(&mut self, text: &str) {
         let mut read = vec![0; text.len()];
         let result = patiently(self.0.read_exact(&mut read), text).await;
@@ -352,7 +352,7 @@ impl Client {
         token.into()
     }
 
-    /// Reads the end of the stream, and nothing in front of it.
+    /// Asserts that the stream ends cleanly, with no further data.
     pub(super) async fn expect_end(&mut self) {
         let mut rest = Vec::new();
         let end = patiently(self.0.read_to_end(&mut rest), "the end of the stream").await;
@@ -360,18 +360,18 @@ impl Client {
         end.expect("a clean end");
     }
 
-    /// Ends our half of the connection.
+    /// Shuts down the write half of the connection.
     pub(super) async fn half_close(&mut self) {
         self.0.shutdown().await.expect("the connection lives");
     }
 
-    /// Ends the connection by a reset.
+    /// Closes the connection with a TCP reset.
     pub(super) fn reset(self) {
         socket2::SockRef::from(&self.0).set_linger(Some(Duration::ZERO)).expect("the connection lives");
     }
 }
 
-/// Waits until this holds, looking each time that other tasks have run.
+/// Polls until the condition holds, letting other tasks run in between.
 pub(super) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = std::time::Instant::now() + PATIENCE;
     while !holds() {
@@ -380,7 +380,8 @@ pub(super) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Fails a test that waits in vain. On a clock of its own: a paused one would run ahead of the sockets.
+/// Awaits `future`, and fails the test on a timeout. Uses real time, since tokio's paused clock would run ahead of the
+/// sockets.
 pub(super) async fn patiently<F: Future>(future: F, what: &str) -> F::Output {
     let (_alive, dead) = std::sync::mpsc::channel::<()>();
     let watchdog = tokio::task::spawn_blocking(move || dead.recv_timeout(PATIENCE));

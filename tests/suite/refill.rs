@@ -1,4 +1,5 @@
-//! A primary that has forgotten gets the records of the others. `max_ttl_ms` is a day, so no quarantine ends here by time.
+//! A primary that has forgotten gets the records of the others. `max_ttl_ms` is a day, so no quarantine ends here by
+//! time.
 
 mod data;
 #[path = "../torture/src/rolling.rs"]
@@ -19,7 +20,7 @@ fn options(addresses: Vec<String>) -> ProxyOptions {
     patient(addresses).set("max_ttl_ms", DAY).set("probe_interval_ms", 100)
 }
 
-/// Waits until RPRIMARIES says this of the first primary's refill.
+/// Waits until the first primary's refill status in RPRIMARIES contains `words`.
 async fn says(proxy: &Proxy, words: &str) {
     let is_said =
         async || format!("{:?}", proxy.command(&["RPRIMARIES"]).await.items()[0].field("refill")).contains(words);
@@ -70,7 +71,7 @@ async fn copies_every_kind(kind: Kind) {
     for command in on_one {
         assert_eq!(fleet[2].command(command).await, Value::ok());
     }
-    // Nothing is refilled while the sources disagree on this.
+    // The refill cannot finish while the sources disagree on this key.
     fleet[1].command(&["SET", "a*:library", "a rival", "PX", HOUR]).await;
     proxy.pause();
     fleet[0].flushall().await;
@@ -167,7 +168,7 @@ async fn every_proxy_shows_the_progress_and_one_takes_over() {
 }
 
 #[tokio::test]
-async fn what_hinders_a_refill_is_named() {
+async fn a_blocked_refill_reports_its_reason() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     drop(start(options(fleet.addresses())).await);
     fleet[0].flushall().await;
@@ -181,9 +182,9 @@ async fn what_hinders_a_refill_is_named() {
     says(&proxy, "it takes 2 others that vote, and there are 1").await;
 }
 
-/// With the rights that the manual lists, less `CLIENT LIST`.
+/// The user has the permissions that the manual lists, except for `CLIENT LIST`.
 #[tokio::test]
-async fn without_the_list_of_clients_only_on_refills() {
+async fn without_client_list_only_refill_on_proceeds() {
     let mut fleet = Fleet::start(Kind::Redis, 3).await;
     let user = "ACL SETUSER redlock on >secret ~* &* -@all +info +time +client -client|list +eval +evalsha +set +get +mget +del \
                 +pttl +pexpire +scan +publish +subscribe +zadd +zcount +zrange +zrem +zremrangebyscore +zscore";

@@ -1,4 +1,5 @@
-//! `redlock-proxy primaries apply`: the list is changed while locks are taken, and nobody gets a lock that somebody has.
+//! `redlock-proxy primaries apply`: the list is changed while locks are taken, and nobody gets a lock that somebody
+//! has.
 
 use support::{Fleet, Kind, Proxy, Value, unique_key};
 
@@ -11,7 +12,7 @@ async fn a_dead_primary_is_replaced_under_load() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let former = proxy(&fleet, &[0, 1, 2]).await;
     fleet[2].kill();
-    // Configured anew, and started beside the other one.
+    // A proxy with the new list, started next to the old one.
     let changed = Proxy::start(PROXY, options(&fleet, &[0, 1, 3])).await;
     voters(&changed, 2).await;
     let load = Load::start(&[&former, &changed]).await;
@@ -24,9 +25,9 @@ async fn a_dead_primary_is_replaced_under_load() {
     load.goes_on().await;
     assert_eq!(load.end().await.concat(), [""; 0], "no client has noticed anything");
     voters(&changed, 3).await;
-    // The one with the former list goes on with the members that it has, and says whom it lacks.
+    // The proxy with the old list continues with the members that it has, and reports the missing one.
     assert!(states(&former).await.contains(&(new, "not_configured".to_owned())));
-    // The new one is worth something.
+    // The new member's vote is enough to complete a quorum.
     fleet[0].kill();
     granted(&changed.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
 }
@@ -67,7 +68,7 @@ async fn max_ttl_ms_is_raised_while_the_proxies_run() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_applied_says_why() {
+async fn apply_explains_why_it_is_blocked() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let _three = proxy(&fleet, &[0, 1, 2]).await;
     let other = Proxy::start(PROXY, options(&fleet, &[0, 3, 4])).await;
@@ -93,7 +94,7 @@ async fn one_primary_becomes_three_that_know_its_locks() {
 }
 
 #[tokio::test]
-async fn a_member_that_runs_leaves_when_its_successor_votes() {
+async fn a_running_member_leaves_once_its_successor_votes() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     drop(proxy(&fleet, &[0, 1, 2]).await);
     let all = Proxy::start(PROXY, options(&fleet, &[0, 1, 2, 3])).await;
@@ -110,7 +111,7 @@ async fn a_member_that_runs_leaves_when_its_successor_votes() {
 }
 
 #[tokio::test]
-async fn a_primary_that_is_only_configured_asks_for_apply() {
+async fn a_configured_non_member_prompts_for_apply() {
     const ADVICE: &str = "run redlock-proxy primaries apply\n";
     let fleet = Fleet::start(Kind::any(), 4).await;
     let _former = proxy(&fleet, &[0, 1, 2]).await;

@@ -1,5 +1,5 @@
-//! Two proxies with different lists of primaries never grant one lock twice: {1, 2, 3} and {1, 4, 5} share a primary, and
-//! their majorities need not.
+//! Two proxies with different lists of primaries never grant one lock twice: {1, 2, 3} and {1, 4, 5} share a primary,
+//! and their majorities need not.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::common::{PROXY, granted, reasons, relays, start};
 /// Longer than a quarantine.
 const LONG: Duration = Duration::from_millis(3_500);
 
-/// The second proxy says which primaries the others use, and grants nothing.
+/// Asserts that the proxy reports the members that it lacks, and grants no lock.
 async fn is_left_out(fleet: &Fleet, proxy: &Proxy) {
     let absent = async || {
         let states = states(proxy).await;
@@ -39,9 +39,9 @@ async fn a_second_list_grants_nothing_beside_the_first() {
     }
 }
 
-/// The one that both lists have is away while the second proxy starts.
+/// The primary that is in both lists is down while the second proxy starts.
 #[tokio::test]
-async fn a_second_list_waits_for_the_primary_that_both_have() {
+async fn a_second_list_waits_for_the_shared_primary() {
     let mut fleet = Fleet::start(Kind::any(), 5).await;
     let first = proxy(&fleet, &[0, 1, 2]).await;
     let shared = fleet[0].address();
@@ -52,7 +52,7 @@ async fn a_second_list_waits_for_the_primary_that_both_have() {
     let (head, why) = reasons(&second.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
     assert_eq!(head, "NOQUORUM 0 of 3 primaries answered, 2 needed");
     assert!(why.iter().any(|(_, reason)| reason.contains(&format!("begins when {shared} can be reached"))), "{why:?}");
-    // It comes back empty. The first proxy knows whose it is.
+    // It restarts empty. The first proxy knows which set it belongs to.
     fleet[0].restart().await;
     is_left_out(&fleet, &second).await;
 }

@@ -11,13 +11,13 @@ use tokio::task::JoinSet;
 use super::LONGEST;
 use crate::common::Lock;
 
-/// How many clients there are. Each lock is fought for through all proxies.
+/// Number of clients. Each lock is contended through all proxies.
 const CLIENTS: usize = 24;
 const LOCKS: usize = 8;
 
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
-    /// Grants, and errors in place of one, by the proxy.
+    /// Per proxy: the number of grants, and the errors returned instead of a grant.
     grants: Arc<Vec<AtomicUsize>>,
     errors: Arc<Vec<Mutex<Vec<String>>>>,
     clients: JoinSet<()>,
@@ -39,7 +39,7 @@ impl Load {
                     let (key, is_held) = &keys[lock];
                     let Some(reply) = ask(&mut client, &["RLOCK", key, LONGEST, "WAIT", "1000"]).await else { return };
                     if let Value::Error(text) = reply {
-                        // A machine that stands still says nothing of the members.
+                        // Errors caused by a stalled machine say nothing about the membership.
                         if !["timed out", "overloaded", "busy"].iter().any(|slow| text.contains(slow)) {
                             errors[proxy].lock().expect("no client fails here").push(text);
                         }
@@ -58,7 +58,7 @@ impl Load {
         load
     }
 
-    /// Waits until the proxy at this place grants locks.
+    /// Waits until the proxy with this index has granted more locks.
     pub(super) async fn goes_on_through(&self, proxy: usize) {
         let before = self.grants[proxy].load(Ordering::Relaxed);
         let goes_on = async || self.grants[proxy].load(Ordering::Relaxed) > before + 20;
@@ -72,7 +72,7 @@ impl Load {
         }
     }
 
-    /// The errors that came in place of a lock, through each proxy.
+    /// Stops the clients, and returns the errors that each proxy gave instead of a lock.
     pub(super) async fn end(mut self) -> Vec<Vec<String>> {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(client) = self.clients.join_next().await {
@@ -82,7 +82,7 @@ impl Load {
     }
 }
 
-/// `None` when the proxy has gone.
+/// Sends a command and returns its reply, or `None` if the proxy has exited.
 async fn ask(client: &mut ByteClient, command: &[&str]) -> Option<Value> {
     client.try_send_raw(encode_command(command)).await.ok()?;
     client.try_read_reply().await.ok()

@@ -14,14 +14,14 @@ async fn lock(proxy: &Proxy) -> Value {
     proxy.command(&["RLOCK", &unique_key("job"), LONGEST]).await
 }
 
-/// A set of the primaries at these places, with no proxy left that remembers it.
+/// Founds a set of the primaries with these indexes, then kills the proxy so that none remembers the set.
 async fn begun(fleet: &Fleet, places: &[usize]) {
     let first = proxy(fleet, places).await;
     first.kill();
     first.wait_exit().await;
 }
 
-/// Waits until the error and RPRIMARIES name the command that helps.
+/// Waits until both the error and RPRIMARIES recommend `primaries begin`.
 async fn is_stuck(proxy: &Proxy) {
     let names_it = |text: &str| text.contains("redlock-proxy primaries begin");
     eventually(async || matches!(lock(proxy).await, Value::Error(text) if names_it(&text)), "the error's advice").await;
@@ -29,7 +29,7 @@ async fn is_stuck(proxy: &Proxy) {
 }
 
 #[tokio::test]
-async fn a_replaced_member_that_runs_on_gives_no_record_back() {
+async fn a_replaced_member_left_running_restores_no_record() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     begun(&fleet, &[0, 1, 2]).await;
     let [to_first, to_second] = [0, 1].map(|place| Relay::start(fleet[place].address()));
@@ -37,7 +37,7 @@ async fn a_replaced_member_that_runs_on_gives_no_record_back() {
     voters(&changed, 2).await;
     assert_eq!(apply(&changed).await.0, Some(0));
 
-    // The network parts the first and the replaced one from the others, and the first restarts empty.
+    // A partition separates the first and the replaced primary from the others, and the first restarts empty.
     to_first.refuse();
     to_second.refuse();
     fleet[0].kill();
@@ -56,10 +56,11 @@ async fn a_replaced_member_that_runs_on_gives_no_record_back() {
 }
 
 #[tokio::test]
-async fn of_two_changes_with_one_generation_one_gives_way() {
+async fn one_of_two_conflicting_changes_yields() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     begun(&fleet, &[0, 1, 2, 3, 4]).await;
-    // What two operators leave behind who replace the last one, when members have forgotten what they promised the first.
+    // The state after two operators have each replaced the last member, because members lost their promises to the
+    // first operator.
     for (place, newcomer) in ["f", "g", "g", "g"].into_iter().enumerate() {
         let record = fleet[place].get(RECORD).await.expect("a record");
         let staying: Vec<&str> = record.split(' ').skip(2).filter(|name| *name != fleet[4].address()).collect();
@@ -80,7 +81,7 @@ async fn of_two_changes_with_one_generation_one_gives_way() {
 async fn a_set_without_records_outlives_a_lost_majority() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     begun(&fleet, &[0, 1, 2]).await;
-    // Release 0.1.0 writes the same marker, and nothing beside it.
+    // Release 0.1.0 writes the same marker, but no membership record.
     fleet[0].del(RECORD).await;
     fleet[1].flushall().await;
     fleet[2].flushall().await;
@@ -124,7 +125,7 @@ async fn one_command_begins_a_set_that_has_lost_too_much() {
 async fn a_new_set_with_several_links_waits_for_no_probe() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     for set in 0..10 {
-        // The next probe comes later than a test waits.
+        // The probe interval is longer than the test's timeout.
         let options = options(&fleet, &[0, 1, 2]).set("links_per_primary", 4).set("probe_interval_ms", 60_000);
         let proxy = start(options.set("key_prefix", format!("{set}:")).set("max_ttl_ms", 60_000)).await;
         granted(&lock(&proxy).await);

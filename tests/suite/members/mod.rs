@@ -15,15 +15,15 @@ use tokio::process::Command;
 
 use crate::common::{PROXY, patient, start};
 
-/// The longest lock, and so the length of a quarantine: short enough to wait for, long for a busy machine.
+/// The maximum ttl, and so the length of a quarantine: short enough to wait for, and long enough for a busy machine.
 const LONGEST: &str = "2000";
 
-/// A proxy with the primaries at these places.
+/// Options for a proxy with the primaries at these indexes.
 fn options(fleet: &Fleet, places: &[usize]) -> ProxyOptions {
     options_at(places.iter().map(|place| fleet[*place].address()))
 }
 
-/// A proxy with the primaries at these addresses, for which a generation is over soon.
+/// Options for a proxy with the primaries at these addresses, and a short wait for a generation to be over.
 fn options_at(addresses: impl IntoIterator<Item = String>) -> ProxyOptions {
     options_of_any_version(addresses).set("members_memory_ms", 3_000)
 }
@@ -36,12 +36,12 @@ async fn proxy(fleet: &Fleet, places: &[usize]) -> Proxy {
     start(options(fleet, places)).await
 }
 
-/// `redlock-proxy primaries apply`, to its end.
+/// Runs `redlock-proxy primaries apply` to completion.
 async fn apply(proxy: &Proxy) -> (Option<i32>, String) {
     primaries(proxy, &["apply"], "").await
 }
 
-/// `redlock-proxy primaries` with these words and this input: its exit code, and all that it printed.
+/// Runs `redlock-proxy primaries` with these arguments and this input. Returns its exit code and all its output.
 async fn primaries(proxy: &Proxy, words: &[&str], input: &str) -> (Option<i32>, String) {
     let mut command = Command::new(PROXY);
     command.arg("primaries").args(words).arg(proxy.address()).kill_on_drop(true);
@@ -57,7 +57,7 @@ async fn primaries(proxy: &Proxy, words: &[&str], input: &str) -> (Option<i32>, 
     (status.code(), String::from_utf8([stdout, stderr].concat()).expect("UTF-8"))
 }
 
-/// What the proxy says of each primary: its address and its state.
+/// Each primary's address and state, as the proxy reports them.
 async fn states(proxy: &Proxy) -> Vec<(String, String)> {
     let primaries = proxy.command(&["RPRIMARIES"]).await;
     let text = |primary: &Value, name| primary.field(name).map(Value::text).unwrap_or_default();

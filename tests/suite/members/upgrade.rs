@@ -11,7 +11,7 @@ use super::load::Load;
 use super::{LONGEST, apply, options, options_of_any_version, proxy};
 use crate::common::{PROXY, former, granted, voters};
 
-/// `redlock-proxy primaries apply`, killed when it has done its first step.
+/// Runs `redlock-proxy primaries apply` and kills it after its first step. Returns its first line of output.
 async fn apply_and_be_killed(proxy: &Proxy) -> String {
     let mut command = Command::new(PROXY);
     command.args(["primaries", "apply", &proxy.address()]).stdout(Stdio::piped()).kill_on_drop(true);
@@ -22,7 +22,7 @@ async fn apply_and_be_killed(proxy: &Proxy) -> String {
     first
 }
 
-/// Whether this program has the subcommand that changes the members: release 0.1.0 knows none.
+/// Whether this binary has the `primaries` subcommand, which release 0.1.0 lacks.
 async fn knows_members(program: &Path) -> bool {
     let help = Command::new(program).arg("--help").output().await.expect("the program starts");
     String::from_utf8_lossy(&help.stdout).lines().any(|line| line.trim_start().starts_with("primaries "))

@@ -1,8 +1,10 @@
-//! The members change under load while primaries forget: the production coordinator, [`Membership`] and [`Refiller`] together.
+//! The members change under load while primaries forget: the production coordinator, [`Membership`] and [`Refiller`]
+//! together.
 //!
-//! Here each proxy has its own list of primaries. Links are simpler than in the other worlds: batches go one at a time, late or
-//! not at all. Requests for locks are lost often, so that many locks rest on a bare quorum, and clients hold theirs across
-//! the changes. A second holder ends the test. That one change is chosen for a generation is the model's matter.
+//! Here each proxy has its own list of primaries. Links are simpler than in the other simulations: batches are sent one
+//! at a time, and may be delayed or dropped. Lock requests are dropped often, so that many locks have only a bare
+//! quorum, and clients hold their locks across the changes. A second holder fails the test. That only one change is
+//! chosen per generation is left to the model checker.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -32,7 +34,7 @@ use super::{on_a_paused_clock, permits, quarantine};
 use crate::common::{Random, from_environment};
 
 const KEYS: usize = permits::LOCK;
-/// Locks outlive a refill and a generation.
+/// Long enough for locks to outlive a refill and a generation.
 const MAX_TTL: Duration = Duration::from_secs(60);
 const MEMORY: Duration = Duration::from_secs(20);
 const PROBE: Duration = Duration::from_millis(500);
@@ -48,7 +50,7 @@ struct State {
     random: Random,
     /// a, b, c and d.
     primaries: Vec<Primary>,
-    /// Until when each lock's holder is certain of it.
+    /// For each lock, the time until which its holder may rely on it.
     held: [Moment; KEYS],
     second_holders: u64,
     grants: u64,
@@ -59,12 +61,12 @@ struct Proxy {
     world: Arc<World>,
     /// A letter for each primary.
     list: &'static str,
-    /// Those that it cannot reach.
+    /// The letters of the primaries that it cannot reach.
     cut: Mutex<&'static str>,
     known: Mutex<Membership>,
 }
 
-/// A proxy with its links, refillers and clients, which end with it.
+/// A proxy with its links, refillers and clients, which stop when it is dropped.
 struct Running {
     proxy: Arc<Proxy>,
     _tasks: JoinSet<()>,
@@ -72,7 +74,7 @@ struct Running {
 
 struct Node(Arc<Proxy>, Sender<Operation>);
 
-/// The primaries, for the refills of this one.
+/// A proxy's access to the primaries, for refilling the given node.
 struct Sources(Arc<Proxy>, NodeId);
 
 fn names(list: &str) -> Vec<Name> {
@@ -131,7 +133,7 @@ impl World {
         Running { proxy, _tasks: tasks }
     }
 
-    /// Asks for one lock again and again, and lets every grant run out.
+    /// Repeatedly acquires one lock, and lets every grant expire.
     async fn client(self: Arc<Self>, coordinator: Arc<Coordinator>, key: usize) {
         loop {
             self.pause(2_000).await;
@@ -163,7 +165,8 @@ impl Proxy {
         self.known().votes(NodeId::new(place).expect("a small set"), self.world.clock.now())
     }
 
-    /// One batch there and back: what it has done, and whether that counts. `None` when the primary is not reached.
+    /// Simulates the round trip of one batch. Returns its result and whether that counts, or `None` if the primary is
+    /// unreachable.
     async fn batch<T>(
         &self,
         node: NodeId,
@@ -219,7 +222,7 @@ impl Proxy {
         }
     }
 
-    /// Makes these the members, by the steps of `primaries apply`; returns the changes.
+    /// Changes the members to `wanted` by the steps of `primaries apply`, and returns the changes made.
     async fn apply(&self, wanted: &str) -> String {
         let mut changes = Vec::new();
         loop {
@@ -247,7 +250,7 @@ impl LockNode for Node {
     }
 
     fn submit(&self, operation: Operation, _timeout: Duration) {
-        // Nobody receives once the proxy has ended.
+        // The receiver is gone once the proxy has stopped.
         let _ = self.1.try_send(operation);
     }
 
@@ -317,8 +320,8 @@ impl RefillSet for Sources {
     fn show(&self, _node: NodeId, _status: Option<RefillStatus>) {}
 }
 
-/// Lives through the story with several seeds, each on a set of the `first` primaries whose proxy the story is given. Returns
-/// how often a lock had a second holder, and how many refills there were in a world on average.
+/// Runs the scenario `story` with several seeds. Each run founds a set of the `first` primaries, and passes its proxy
+/// to the scenario. Returns the total number of second holders, and the average number of refills per run.
 fn worlds(first: &'static str, story: &impl AsyncFn(&Arc<World>, Running)) -> (u64, u64) {
     let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(1_000).div_ceil(100);
     let seeds = from_environment("REDLOCK_SEED").map_or(0..seeds, |seed| seed..seed + 1);
@@ -345,7 +348,7 @@ fn one_member_becomes_two_and_three() {
     let outcome = worlds("a", &async |world, _founder| {
         let grown = world.start("abc", "");
         assert_eq!(grown.proxy.apply("abc").await, "add b, add c");
-        // Only the copies keep the locks that the first one has granted alone.
+        // Now only the copies protect the locks that the first member granted alone.
         *grown.proxy.cut.lock().expect("no panic") = "a";
         sleep(MAX_TTL).await;
     });
@@ -380,8 +383,9 @@ fn of_three_that_become_two_neither_refills_the_other() {
     assert_eq!(outcome, (0, 0));
 }
 
-/// c is replaced by d and runs on. At some moment the network parts a and c from b and d, and a restarts. On its side is a proxy
-/// with the former list that has slept through the change, and a new one; `begins`: an operator wrongly vouches for them.
+/// Member c is replaced by d but keeps running. At some point a partition separates a and c from b and d, and a
+/// restarts. On a's side are two proxies with the old list: one that missed the change, and a new one. With `begins`,
+/// an operator wrongly restarts the set on that side.
 fn replaced_and_left_running(begins: bool) -> u64 {
     let story = async |world: &Arc<World>, asleep: Running| {
         let cut = |running: &Running, cut| *running.proxy.cut.lock().expect("no panic") = cut;
@@ -401,7 +405,7 @@ fn replaced_and_left_running(begins: bool) -> u64 {
         }
         sleep(2 * MAX_TTL).await;
         if !begins {
-            // One side or the other has gone on, or neither could know; all come together again.
+            // Either one side has continued, or neither had enough evidence to. The partition heals.
             cut(&changed, "");
             sleep(4 * PROBE).await;
             let start = changed.proxy.known().fresh_start(world.clock.now());
@@ -416,7 +420,7 @@ fn replaced_and_left_running(begins: bool) -> u64 {
 }
 
 #[test]
-fn a_replaced_member_that_runs_on_splits_no_set() {
+fn a_replaced_member_left_running_splits_no_set() {
     assert_eq!(replaced_and_left_running(false), 0);
 }
 

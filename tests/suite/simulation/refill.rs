@@ -1,7 +1,8 @@
 //! Primaries that forget are refilled, by the production [`Refiller`] on the model primaries.
 //!
-//! Locks here live far longer than a refill waits. In the prescribed histories primary [`P`] forgets a lock that it shared with
-//! [`A`] alone; in the end `A` is away, and only the copy keeps a rival from the votes of `P` and [`B`].
+//! Locks here live far longer than a refill's initial wait. In the scripted scenarios, primary [`P`] loses a lock that
+//! only it and [`A`] had. At the end `A` is unreachable, so only the refilled copy keeps a rival from winning the votes
+//! of `P` and [`B`].
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -34,7 +35,7 @@ const A: usize = 1;
 const B: usize = 2;
 const LONGEST_MS: u64 = 40_000;
 
-/// The requests of a refill, for a history that stops at one.
+/// The kinds of request that a refill makes, so that a scenario can pause at one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Scan,
@@ -43,27 +44,27 @@ enum Step {
     Mark,
 }
 
-/// What a test does to one proxy's refills, and sees of them.
+/// Lets a test pause and observe one proxy's refills.
 #[derive(Debug, Default)]
 struct Controls {
-    /// It stands still before such a request.
+    /// The refill pauses before any request of this kind.
     stops_at: Mutex<Option<Step>>,
     stops: AtomicU64,
     marks: AtomicU64,
 }
 
-/// The primaries as one proxy reaches them. Nobody heeds a claim, so all proxies refill at once.
+/// One proxy's access to the model primaries. Claims are ignored, so all proxies refill concurrently.
 struct Reached {
     world: Arc<World>,
     first_link: usize,
-    /// Of each key its record, then of each its counter.
+    /// The names of all lock records, followed by the names of all fencing counters.
     names: Vec<Bytes>,
     refilled: NodeId,
     controls: Arc<Controls>,
 }
 
 impl Reached {
-    /// One request with its tail, there and back.
+    /// Simulates the round trip of one request and its tail.
     async fn ask<T>(
         &self,
         node: NodeId,
@@ -94,7 +95,7 @@ impl Reached {
         answer.filter(|_| counts || node == self.refilled).ok_or(Hindrance::Changed)
     }
 
-    /// The key of a name, and whether it is that of its counter.
+    /// Returns the lock's index for a key name, and whether the name is that of its fencing counter.
     fn key(&self, name: &Bytes) -> (usize, bool) {
         let (place, keys) =
             (self.names.iter().position(|known| known == name).expect("it was scanned"), self.names.len() / 2);
@@ -171,7 +172,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// Three primaries and two proxies, whose links outlast a standstill.
+    /// Three primaries and two proxies, whose links do not time out during a stall.
     async fn set() -> Self {
         let quorum = Quorum::majority(3).expect("a small set");
         Self::of(Plan { total: 3, quorum, proxies: 2, silence_timeout: 60_000_000, ..Plan::new(0, None) }).await
@@ -202,7 +203,7 @@ impl Stage {
                 refillers.spawn(async move { refiller.run(node).await });
             }
         }
-        // Losses are dealt here, far enough apart for a refill.
+        // Disable random data losses: the tests inject them, far enough apart for a refill.
         around.world.with(|state| state.memory_loss = None);
         sleep(500).await;
         Self { plan, around, controls, commands: AtomicU64::new(0), caller: Arc::default(), _refillers: refillers }
@@ -222,7 +223,7 @@ impl Stage {
         )
     }
 
-    /// What comes of `work` while nobody reaches this primary.
+    /// Runs `work` while no proxy can reach this primary.
     async fn without<T>(&self, primary: usize, work: impl Future<Output = T>) -> T {
         self.with(|state| {
             state.health[primary].unreachable_until = Micros::MAX;
@@ -234,7 +235,7 @@ impl Stage {
         done
     }
 
-    /// Asks the other two through the second proxy.
+    /// Acquires a lock through the second proxy while `primary` is unreachable.
     async fn take_without(&self, primary: usize, request: AcquireRequest) -> Option<Token> {
         let grant = self.without(primary, async { self.ask(1, request).await.expect("no panic") }).await?;
         let token = grant.token().clone();
@@ -296,7 +297,7 @@ async fn sleep(milliseconds: u64) {
     tokio::time::sleep(Duration::from_millis(milliseconds)).await;
 }
 
-/// After how many simulated milliseconds it was so.
+/// Waits until the condition holds, and returns the simulated milliseconds that took.
 async fn until(is_so: impl Fn() -> bool) -> u64 {
     let began = tokio::time::Instant::now();
     for _ in 0..LONGEST_MS / 5 {
@@ -312,7 +313,8 @@ fn play(history: impl AsyncFnOnce(&Stage)) {
     on_a_paused_clock(async { history(&Stage::set().await).await });
 }
 
-/// Clients of every kind and a bad network, while one primary after the other forgets. How many were refilled.
+/// Runs clients of every kind over a faulty network while one primary after another loses its data. Returns the number
+/// of refills.
 async fn under_load(seed: u64) -> u64 {
     let stage = Stage::of(Plan::new(seed, None)).await;
     let (mut random, end) = (Random::stream(seed, 9), stage.around.world.now() + 36_000_000);
@@ -349,7 +351,7 @@ fn restarts_under_load_hold_no_lock_twice() {
 }
 
 #[test]
-fn an_old_snapshot_gives_way_to_the_lock_of_today() {
+fn a_snapshots_record_is_replaced_by_the_current_lock() {
     play(async |stage| {
         let former = stage.take_without(B, plain()).await.unwrap();
         stage.take_without(B, AcquireRequest::plain(resource_of(1), plain().ttl)).await.unwrap();
@@ -372,7 +374,7 @@ fn an_old_snapshot_gives_way_to_the_lock_of_today() {
 }
 
 #[test]
-fn a_vote_behind_a_standstill_makes_no_second_holder() {
+fn a_vote_after_a_stall_makes_no_second_holder() {
     play(async |stage| {
         let wakes = stage.around.world.now() + 10_000_000;
         stage.with(|state| {
@@ -383,7 +385,7 @@ fn a_vote_behind_a_standstill_makes_no_second_holder() {
         });
         let first = stage.ask(0, plain());
         sleep(20).await;
-        // What has come is read before the timers run.
+        // Replies that have arrived are read before the timeouts fire.
         stage.with(|state| state.postpone_time_outs(wakes + 1_000_000));
         stage.forget(P).await;
         stage.is_refilled(P).await;
@@ -398,7 +400,7 @@ fn a_vote_behind_a_standstill_makes_no_second_holder() {
 }
 
 #[test]
-fn a_refiller_that_stood_still_replaces_nothing() {
+fn a_stalled_refiller_replaces_nothing() {
     play(async |stage| {
         let former = stage.take_without(B, plain()).await.unwrap();
         stage.forget(P).await;
@@ -415,7 +417,7 @@ fn a_refiller_that_stood_still_replaces_nothing() {
 }
 
 #[test]
-fn a_source_that_forgets_while_it_is_read_is_none() {
+fn a_source_that_loses_data_while_being_read_is_not_used() {
     play(async |stage| {
         stage.take_without(B, plain()).await.unwrap();
         stage.forget(P).await;
@@ -427,7 +429,7 @@ fn a_source_that_forgets_while_it_is_read_is_none() {
 }
 
 #[test]
-fn a_second_loss_before_the_mark_is_refilled_anew() {
+fn a_second_loss_before_the_mark_restarts_the_refill() {
     play(async |stage| {
         stage.take_without(B, plain()).await.unwrap();
         stage.forget(P).await;
@@ -441,7 +443,7 @@ fn a_second_loss_before_the_mark_is_refilled_anew() {
 }
 
 #[test]
-fn two_refillers_end_beside_hand_overs_without_a_pause() {
+fn two_refillers_finish_during_continuous_hand_overs() {
     play(async |stage| {
         let proxies = || Proxies::new(stage.around.proxies.all().into_iter());
         let (world, pace) = (Arc::clone(&stage.around.world), Pace { ttls_ms: [300; 4], ..ORDINARY });
@@ -469,8 +471,8 @@ fn two_refillers_end_beside_hand_overs_without_a_pause() {
 }
 
 #[test]
-fn a_retry_given_up_behind_its_take_over_frees_nothing() {
-    // The copy is of the retry's record, or of the one that the retry replaces before the sweep.
+fn a_retry_abandoned_after_its_take_over_frees_nothing() {
+    // The refill copies either the retry's record, or the record that the retry replaces before the sweep.
     for step in [Step::Read, Step::Write] {
         play(async |stage| {
             let owned = || AcquireRequest { owner: Owner::new("me").ok(), ..plain() };
@@ -478,7 +480,7 @@ fn a_retry_given_up_behind_its_take_over_frees_nothing() {
             stage.forget(P).await;
             stage.stopped_at(step).await;
             let unread = stage.ask(0, owned()).await.unwrap().expect("it takes over");
-            // The first grant never rested on this one.
+            // The first grant never depended on this primary.
             stage.with(|state| state.primaries[B].vacate(0));
             stage.stop_at(None);
             stage.is_refilled(P).await;
@@ -505,7 +507,7 @@ fn a_take_over_leaves_no_former_record_to_wait_for() {
 }
 
 #[test]
-fn a_take_over_that_never_left_spares_no_record() {
+fn an_unsent_take_over_does_not_prevent_withdrawal() {
     play(async |stage| {
         let owned = || AcquireRequest { owner: Owner::new("me").ok(), ..plain() };
         stage.take_without(B, owned()).await.unwrap();
@@ -539,7 +541,7 @@ fn an_extension_that_one_source_has_is_copied() {
 #[test]
 fn fence_numbers_rise_across_a_refill() {
     play(async |stage| {
-        // So far ahead of the clocks that only counters keep the order.
+        // So far ahead of the clocks that only the counters preserve the order.
         stage.with(|state| {
             let ahead = state.primaries[P].wall_clock(state.now) + 3_600_000_000;
             state.primaries[P].edit(state.now, 0, &Edit::Raise(ahead, 1));
@@ -567,11 +569,11 @@ fn readers_keep_a_writer_out_across_a_refill() {
 }
 
 #[test]
-fn without_agreement_or_sources_it_votes_by_time() {
+fn without_agreement_or_sources_the_quarantine_runs_out() {
     let by_time = async |stage: &Stage| {
         stage.forget(P).await;
         let took = until(|| stage.votes(P)).await;
-        // The second look, the drift, and a probe or two.
+        // The margin allows for the second probe, the drift, and another probe or two.
         assert!((LONGEST_MS..LONGEST_MS + 2_000).contains(&took) && stage.refills() == 0, "after {took} ms");
     };
     play(async |stage| stage.without(B, by_time(stage)).await);

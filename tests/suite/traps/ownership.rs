@@ -49,7 +49,7 @@ async fn extending_an_expired_lock_answers_null_and_sets_no_key() {
         rig.settled().await;
         assert_eq!(rig.fleet.holding(key).await, 0);
 
-        // Expired on a majority only: lost as well, and nothing is put back there.
+        // Expired on only a majority: the lock is lost too, and no record is restored there.
         let key = &unique_key("trap2");
         let lock = take(&mut client, rig.fleet, key, "30000").await;
         let majority = &rig.fleet[..=rig.fleet.len() / 2];
@@ -65,7 +65,7 @@ async fn extending_an_expired_lock_answers_null_and_sets_no_key() {
     }
 }
 
-/// Trap 3: keys of a failed try that stay, because the unlock did not know their value.
+/// Trap 3: a failed attempt's keys are left behind, because the unlock did not know their value.
 #[tokio::test]
 async fn a_failed_rlock_leaves_no_key_of_its_own_on_any_primary() {
     for rig in every_rig().await {
@@ -105,7 +105,7 @@ async fn a_wrong_token_releases_nothing() {
     }
 }
 
-/// Trap 4: an owner's own record taken for somebody else's.
+/// Trap 4: an owner's own record mistaken for another client's.
 #[tokio::test]
 async fn owner_takes_over_its_own_lock_at_once() {
     for rig in every_rig().await {
@@ -126,7 +126,7 @@ async fn owner_takes_over_its_own_lock_at_once() {
     }
 }
 
-/// Trap 4, through another proxy, while the withdrawal of the first attempt is still on its way.
+/// Trap 4, through another proxy, while the withdrawal of the first attempt is still in flight.
 #[tokio::test]
 async fn owner_retry_survives_the_first_attempts_withdrawal() {
     for (kind, count) in three_and_five() {
@@ -135,7 +135,7 @@ async fn owner_retry_survives_the_first_attempts_withdrawal() {
         let key = &unique_key("trap4");
         let retry = &["RLOCK", key, LONGEST_TTL, "OWNER", "worker"];
 
-        // The primaries get the first attempt and their answers are lost on the way; then its withdrawal is held up.
+        // The primaries receive the first attempt but their replies are held back, and then so is its withdrawal.
         for relay in &rig.relays {
             relay.set(Direction::ToClient, Fault::Hold);
         }
@@ -186,7 +186,7 @@ async fn every_grant_has_a_random_token_of_its_own() {
     const GRANTS: usize = 200;
     let mut seen = HashSet::new();
     let (mut ever_one, mut ever_zero) = ([0_u8; 20], [0_u8; 20]);
-    // Of several proxies: what was drawn from a seed that they share would repeat.
+    // Use several proxies: tokens drawn from a shared seed would repeat.
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let keys: Vec<String> = (0..GRANTS).map(|_| unique_key("trap6")).collect();
@@ -208,7 +208,7 @@ async fn every_grant_has_a_random_token_of_its_own() {
         }
         client.read_replies(GRANTS).await;
     }
-    // Of 400 tokens and more, a random bit is the same in all with a probability of 2^-399.
+    // With 400 or more tokens, a random bit is the same in all with a probability of at most 2^-399.
     assert_eq!((ever_one, ever_zero), ([0xff; 20], [0xff; 20]), "a bit never changes");
 }
 
@@ -226,7 +226,7 @@ fn from_hex(digits: &str) -> Option<[u8; 20]> {
 async fn every_attempt_of_one_command_has_a_new_token() {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
     for (number, node) in nodes.iter().enumerate() {
-        // Nobody holds a majority, so it is tried again.
+        // No rival holds a majority, so the attempt is retried.
         node.put("job", format!("rival {number}"), None);
         node.on("EVALSHA", Action::CompareAndDelete);
     }
