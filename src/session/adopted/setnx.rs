@@ -53,7 +53,7 @@ struct SetnxGrant {
 }
 
 /// The result of reading a tracked lock.
-enum GrantState {
+enum SetnxState {
     /// It has the same value and expiry, and its holder may rely on it until then.
     Unchanged(Instant),
     /// It has a later expiry.
@@ -128,35 +128,35 @@ impl SetnxLocks {
         let delays = std::iter::successors(Some(SETNX_READ_AHEAD), |delay| Some(*delay * 4));
         for delay in delays.take_while(|delay| *delay < near_end) {
             sleep_until(grant.at + delay).await;
-            if matches!(self.read(grant).await, GrantState::Extended | GrantState::Gone) {
+            if matches!(self.read(grant).await, SetnxState::Extended | SetnxState::Gone) {
                 return false;
             }
         }
         sleep_until(grant.at + near_end).await;
-        let GrantState::Unchanged(end) = self.read(grant).await else { return false };
+        let SetnxState::Unchanged(end) = self.read(grant).await else { return false };
         sleep_until(end).await;
         match self.read(grant).await {
-            GrantState::Unchanged(_) | GrantState::Unknown => true,
-            GrantState::Extended => false,
+            SetnxState::Unchanged(_) | SetnxState::Unknown => true,
+            SetnxState::Extended => false,
             // Records outlive the lock by at least this much. A read that finds none by then proves a release.
-            GrantState::Gone => end.elapsed() > Duration::from_millis(ADOPTED_TAKING_MS),
+            SetnxState::Gone => end.elapsed() > Duration::from_millis(ADOPTED_TAKING_MS),
         }
     }
 
-    async fn read(&self, grant: &SetnxGrant) -> GrantState {
+    async fn read(&self, grant: &SetnxGrant) -> SetnxState {
         let (code, started) = (LockCode::value_and_expiry(grant.resource.clone()), Instant::now());
         let Ok(served) = self.coordinator.serve(&code, grant.max_ttl, &Arc::default()).await else {
-            return GrantState::Unknown;
+            return SetnxState::Unknown;
         };
         let left_ms = match &served.evaluated.replies[..] {
             [Reply::Bulk(value), Reply::Integer(left_ms)] if *value == grant.value => left_ms.unsigned_abs(),
-            _ => return GrantState::Gone,
+            _ => return SetnxState::Gone,
         };
         // PTTL deducts the drift allowance of the remaining time only, so the end that it shows moves towards that of the records.
         let life_ms = u64::try_from(grant.life.as_millis()).unwrap_or(u64::MAX);
         let records_end = grant.at + Duration::from_millis(self.drift.life_for(life_ms, ADOPTED_TAKING_MS));
         let end = started + Duration::from_millis(left_ms);
-        if end <= records_end + SETNX_TOLERANCE { GrantState::Unchanged(end) } else { GrantState::Extended }
+        if end <= records_end + SETNX_TOLERANCE { SetnxState::Unchanged(end) } else { SetnxState::Extended }
     }
 
     fn report(&self, grant: &SetnxGrant) {
