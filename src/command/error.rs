@@ -135,6 +135,9 @@ pub enum CommandError {
     /// An expiry that no server takes, by the name of the command.
     #[error("ERR invalid expire time in '{0}' command")]
     ExpireTime(&'static str),
+    /// The value of an adopted key is read while it is a shared lock, or another key that is not a string.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
     /// A negative number of keys.
     #[error("ERR Number of keys can't be negative")]
     NegativeKeys,

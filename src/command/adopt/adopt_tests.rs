@@ -84,6 +84,34 @@ fn a_lock_is_changed_by_its_value_or_by_its_key() {
 }
 
 #[test]
+fn a_shared_lock_has_no_value_to_read_or_compare() {
+    let adopt = Adopt::new(vec!["k".to_owned()], HashMap::new()).expect("a pattern");
+    let wrong_type = || Reply::from(CommandError::WrongType);
+    for (line, reply) in [
+        ("GET k", wrong_type()),
+        ("GETDEL k", wrong_type()),
+        ("GETEX k EX 5", wrong_type()),
+        ("GETRANGE k 0 -1", wrong_type()),
+        ("STRLEN k", wrong_type()),
+        ("SET k me NX GET EX 5", wrong_type()),
+        ("SET k me IFEQ me EX 5", wrong_type()),
+        ("DELIFEQ k me", wrong_type()),
+        ("DELEX k IFEQ me", wrong_type()),
+        ("EVAL return(redis.pcall('get',KEYS[1])) 1 k", wrong_type()),
+        ("MGET k", Reply::Array(vec![Reply::Null])),
+        ("TYPE k", Reply::Status("zset".into())),
+        ("SET k me NX EX 5", Reply::Null),
+        ("SET k me XX EX 5", Reply::Null),
+        ("DEL k", Reply::Integer(0)),
+    ] {
+        let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+        let code = adopt.read(&words, 9, &ScriptTexts::default()).expect(line);
+        let evaluated = code.evaluate(Some(&HeldKey::by_record(b"", 1_000)), None).expect(line);
+        assert_eq!((evaluated.replies, evaluated.change), (vec![reply], Nothing), "{line}");
+    }
+}
+
+#[test]
 fn a_described_script_does_what_its_form_says() {
     let taken = || Take("me".into(), Some(9));
     for (form, arguments, free, own) in [

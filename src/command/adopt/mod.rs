@@ -87,7 +87,7 @@ impl Adopt {
     /// Reads a request that names an adopted key. Nothing of the result lies in the read buffer.
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
         let (command, key) = (request.first().ok_or(CommandError::Syntax)?, self.key_in(request));
-        let mut words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        let words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let scripting = SCRIPTING.into_iter().find(|name| name.as_bytes().eq_ignore_ascii_case(command));
         let (name, instructions) = match scripting {
             Some(name) => (name, vec![self.script(name, key, &words, texts)?]),
@@ -96,9 +96,6 @@ impl Adopt {
                 let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
                 // A mistake is one on every key, and at every time.
                 OneKey::new(key, None, Some(0)).run(&words)?;
-                if name == "set" {
-                    spare_other_holders(&mut words);
-                }
                 (name, vec![Instruction::Command(words)])
             }
         };
@@ -133,15 +130,6 @@ impl Adopt {
         let lua = text.and_then(|text| Lua::parse(&text)).map_err(|reason| digest.refused(key, reason))?;
         let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
         Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access }))
-    }
-}
-
-/// Lock code extends by `SET key value XX`. Where a server would overwrite the next holder, it is told that the lock is gone.
-fn spare_other_holders(words: &mut Vec<Bytes>) {
-    let place = |option: &[u8]| words.iter().skip(3).position(|word| word.eq_ignore_ascii_case(option));
-    if let (Some(_), None, None, Some(value)) = (place(b"xx"), place(b"get"), place(b"ifeq"), words.get(2).cloned()) {
-        let options = words.split_off(3).into_iter().filter(|word| !word.eq_ignore_ascii_case(b"xx"));
-        words.extend(options.chain(["ifeq".into(), value]));
     }
 }
 
@@ -225,7 +213,7 @@ impl LockCode {
     pub fn evaluate(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Evaluated, CommandError> {
         let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
         let replies = self.instructions.iter().map(|instruction| match instruction {
-            Instruction::Command(words) => key.run(words),
+            Instruction::Command(words) => key.run_request(words),
             Instruction::Script(lua, call) => lua.evaluate(call, &mut key),
             Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),
         });

@@ -66,7 +66,7 @@ enum HeldBy {
     Value,
     /// Its client extends it; anybody may delete it.
     Token,
-    /// Several, or somebody of whom no record is known: it is neither extended nor deleted.
+    /// A shared lock, or another key that is not a string. It has no value, and is neither extended nor deleted.
     Strangers,
 }
 
@@ -76,8 +76,8 @@ impl HeldKey {
         Self { value, left_ms: Some(left_ms), by: HeldBy::Value }
     }
 
-    /// It was taken otherwise; `record` is empty where none is known. A token opens the lock, so it is no value that others may
-    /// see: they are shown what RINSPECT shows.
+    /// It was not taken by lock code; `record` is empty if the key is not a string. A token can release the lock, so clients see
+    /// only its digest, as in RINSPECT.
     pub fn by_record(record: &[u8], left_ms: u64) -> Self {
         let by = if record.is_empty() { HeldBy::Strangers } else { HeldBy::Token };
         Self { value: fingerprint(record).into(), left_ms: Some(left_ms), by }
@@ -178,8 +178,34 @@ impl<'a> OneKey<'a> {
         Ok(Evaluated { replies, change, publications: self.publications, consulted: self.consulted })
     }
 
-    /// Runs one command.
+    /// Runs a command that a client has sent.
+    ///
+    /// Lock code extends a lock by `SET key value XX`. Where a server would overwrite the next holder, the client is told that the
+    /// lock is gone.
+    pub(super) fn run_request(&mut self, words: &[Bytes]) -> Result<Reply, CommandError> {
+        let has = |option: &[u8]| words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
+        match words {
+            [name, _, value, ..]
+                if name.eq_ignore_ascii_case(b"set")
+                    && has(b"xx")
+                    && !has(b"get")
+                    && !has(b"ifeq")
+                    && self.is_held_by(value) != Ok(true) =>
+            {
+                // On a free key it checks its arguments, and writes nothing.
+                Self::new(self.name, None, self.now_ms).run(words)
+            }
+            _ => self.run(words),
+        }
+    }
+
+    /// Runs one command. `WRONGTYPE` is a reply like any other, so the rest of a transaction still runs.
     pub(super) fn run(&mut self, words: &[Bytes]) -> Result<Reply, CommandError> {
+        self.execute(words)
+            .or_else(|error| if error == CommandError::WrongType { Ok(error.into()) } else { Err(error) })
+    }
+
+    fn execute(&mut self, words: &[Bytes]) -> Result<Reply, CommandError> {
         let (command, words) = words.split_first().ok_or(CommandError::Syntax)?;
         let Some(name) = known(command) else { return self.run_without_key(command, words) };
         let (key, words) = words.split_first().ok_or(CommandError::Arity(name))?;
@@ -188,12 +214,12 @@ impl<'a> OneKey<'a> {
         }
         let truth = |is_so: bool| Reply::Integer(is_so.into());
         Ok(match (name, words) {
-            ("get", []) => self.get(),
-            ("mget", []) => Reply::Array(vec![self.get()]),
+            ("get", []) => self.get()?,
+            ("mget", []) => Reply::Array(vec![self.get().unwrap_or(Reply::Null)]),
             ("exists", []) => truth(self.exists()),
-            ("type", []) => Reply::Status(if self.exists() { "string" } else { "none" }.into()),
-            ("strlen", []) => Reply::Integer(self.value().map_or(0, |value| signed(value.len()))),
-            ("getrange", [begin, end]) => self.range(number(begin)?, number(end)?),
+            ("type", []) => Reply::Status(self.type_name().into()),
+            ("strlen", []) => Reply::Integer(self.value()?.map_or(0, |value| signed(value.len()))),
+            ("getrange", [begin, end]) => self.range(number(begin)?, number(end)?)?,
             ("ttl", []) => self.left(|millis| millis.saturating_add(500) / 1_000),
             ("pttl", []) => self.left(|millis| millis),
             ("set", [value, options @ ..]) => self.set(value, options)?,
@@ -207,11 +233,11 @@ impl<'a> OneKey<'a> {
                 truth(true)
             }
             ("del" | "unlink" | "delex", []) => truth(self.delete()),
-            ("getdel", []) => (self.get(), self.delete()).0,
+            ("getdel", []) => (self.get()?, self.delete()).0,
             ("getex", options) => self.get_and_expire(options)?,
-            ("delifeq", [value]) => truth(self.is_held_by(value) && self.delete()),
+            ("delifeq", [value]) => truth(self.is_held_by(value)? && self.delete()),
             ("delex", [option, value]) if option.eq_ignore_ascii_case(b"ifeq") => {
-                truth(self.is_held_by(value) && self.delete())
+                truth(self.is_held_by(value)? && self.delete())
             }
             ("expire", [time, options @ ..]) => truth(self.expire(name, b"ex", time, options)?),
             ("pexpire", [time, options @ ..]) => truth(self.expire(name, b"px", time, options)?),
@@ -253,25 +279,37 @@ impl<'a> OneKey<'a> {
         self.consult(Consulted::Existence).is_some()
     }
 
-    fn value(&mut self) -> Option<Bytes> {
-        self.consult(Consulted::Value).map(|held| held.value.clone())
+    /// The reply to `TYPE`. The primaries store a shared lock as a sorted set.
+    fn type_name(&mut self) -> &'static str {
+        match self.consult(Consulted::Value).map(|held| held.by) {
+            None => "none",
+            Some(HeldBy::Value | HeldBy::Token) => "string",
+            Some(HeldBy::Strangers) => "zset",
+        }
     }
 
-    fn get(&mut self) -> Reply {
-        self.value().map_or(Reply::Null, Reply::Bulk)
+    fn value(&mut self) -> Result<Option<Bytes>, CommandError> {
+        match self.consult(Consulted::Value) {
+            Some(HeldKey { by: HeldBy::Strangers, .. }) => Err(CommandError::WrongType),
+            held => Ok(held.map(|held| held.value.clone())),
+        }
     }
 
-    fn is_held_by(&mut self, value: &Bytes) -> bool {
-        self.consult(Consulted::Value).is_some_and(|held| held.by == HeldBy::Value && held.value == value)
+    fn get(&mut self) -> Result<Reply, CommandError> {
+        Ok(self.value()?.map_or(Reply::Null, Reply::Bulk))
+    }
+
+    fn is_held_by(&mut self, value: &Bytes) -> Result<bool, CommandError> {
+        Ok(self.value()?.as_ref() == Some(value) && self.held.as_ref().is_some_and(|held| held.by == HeldBy::Value))
     }
 
     /// GETRANGE: both ends belong to it, and count back from the last byte where they are negative.
-    fn range(&mut self, begin: i64, end: i64) -> Reply {
-        let value = self.value().filter(|_| !(end < begin && begin < 0)).unwrap_or_default();
+    fn range(&mut self, begin: i64, end: i64) -> Result<Reply, CommandError> {
+        let value = self.value()?.filter(|_| !(end < begin && begin < 0)).unwrap_or_default();
         let place =
             |index: i64| usize::try_from(if index < 0 { index + signed(value.len()) } else { index }).unwrap_or(0);
         let end = place(end).saturating_add(1).min(value.len());
-        Reply::Bulk(value.slice(place(begin).min(end)..end))
+        Ok(Reply::Bulk(value.slice(place(begin).min(end)..end)))
     }
 
     fn left(&mut self, unit: fn(u64) -> u64) -> Reply {
@@ -331,9 +369,9 @@ impl<'a> OneKey<'a> {
             Some((_, None)) => (self.held.as_ref().and_then(|held| Some(held.left_ms?.max(1))), self.is_timed),
             None => (None, true),
         };
-        let former = get.map(|_| self.get());
+        let former = get.map(|_| self.get()).transpose()?;
         let may_write = match condition {
-            Some((_, Some(expected))) => self.is_held_by(expected),
+            Some((_, Some(expected))) => self.is_held_by(expected)?,
             Some((option, None)) => self.exists() == (option == b"xx"),
             None => true,
         };
@@ -349,12 +387,12 @@ impl<'a> OneKey<'a> {
     fn get_and_expire(&mut self, options: &[Bytes]) -> Result<Reply, CommandError> {
         let option = options.first().map(|option| option.to_ascii_lowercase());
         let expiry = match (option.as_deref(), options) {
-            (None, _) => return Ok(self.get()),
+            (None, _) => return self.get(),
             (Some(b"persist"), [_]) => None,
             (Some(unit @ (b"ex" | b"px" | b"exat" | b"pxat")), [_, time]) => Some((unit, time)),
             _ => return Err(CommandError::Syntax),
         };
-        let reply = self.get();
+        let reply = self.get()?;
         let Reply::Bulk(value) = &reply else { return Ok(reply) };
         // A server checks the time only once it has found the key, so the mistake does not discard a transaction.
         let left_ms = match expiry.map(|(unit, time)| self.life("getex", unit, time)).transpose() {
@@ -362,7 +400,7 @@ impl<'a> OneKey<'a> {
             Err(mistake) => return Ok(mistake.into()),
             Ok(left_ms) => left_ms,
         };
-        if left_ms == Some(0) || self.is_held_by(value) {
+        if left_ms == Some(0) || self.is_held_by(value)? {
             self.write(value, left_ms);
         }
         Ok(reply)
