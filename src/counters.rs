@@ -160,6 +160,8 @@ counters! {
     Counter adopted_noquorum,
     /// Commands on adopted keys that were refused: no lock over the primaries does what they ask for.
     Counter adopted_refused,
+    /// Writes and messages that were to follow the change of an adopted lock, and were not sent or were refused by the upstream.
+    Counter adopted_writes_failed,
     /// Adopted locks that were taken without an expiry, by SETNX.
     Counter adopted_without_expiry,
     /// Adopted locks that never got an expiry and ended without a release.

@@ -12,7 +12,7 @@ pub(super) use self::setnx::SetnxLocks;
 use super::Service;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
-use crate::command::adopt::{Adopted, ExecElement, KeyChange, LockCode, Publication};
+use crate::command::adopt::{Adopted, DeferredWrite, ExecElement, KeyChange, LockCode};
 use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, Unserved};
 use crate::lock::Moment;
 use crate::protocol::Reply;
@@ -39,7 +39,7 @@ struct KeyEnd {
     replies: Result<Vec<Reply>, Reply>,
     change: KeyChange,
     lock: Option<AdoptedLock>,
-    publications: Vec<Publication>,
+    deferred: Vec<DeferredWrite>,
 }
 
 impl AdoptedReply {
@@ -89,8 +89,8 @@ impl AdoptedReply {
         self.ends.iter().map(|end| (&end.change, end.lock.as_ref().map(AdoptedLock::asked)))
     }
 
-    pub(super) fn publications(&self) -> impl Iterator<Item = &Publication> {
-        self.ends.iter().flat_map(|end| &end.publications)
+    pub(super) fn deferred(&self) -> impl Iterator<Item = &DeferredWrite> {
+        self.ends.iter().flat_map(|end| &end.deferred)
     }
 
     pub(super) fn into_grants(self) -> Vec<Grant> {
@@ -120,7 +120,7 @@ pub(super) async fn run(command: Adopted, service: Arc<Service>, presence: Arc<C
     };
     let ends = join_all(codes.iter().map(|code| serve(code, &service, &presence))).await;
     let reply = AdoptedReply { ends, shape };
-    if reply.ends.iter().all(|end| end.change == KeyChange::Nothing && end.publications.is_empty()) {
+    if reply.ends.iter().all(|end| end.change == KeyChange::Nothing && end.deferred.is_empty()) {
         return Settled::Reply(reply.written());
     }
     Settled::Timed(LockReply::Adopted(Box::new(reply)))
@@ -139,7 +139,7 @@ async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence
                 replies: Ok(evaluated.replies),
                 change: evaluated.change,
                 lock,
-                publications: evaluated.publications,
+                deferred: evaluated.deferred,
             };
         }
         Err(Unserved::CalledOff) => {
@@ -156,5 +156,5 @@ async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence
         }
         Err(Unserved::Later(reason)) => Reply::Error(format!("TRYAGAIN {reason}").into()),
     };
-    KeyEnd { replies: Err(failure), change: KeyChange::Nothing, lock: None, publications: Vec::new() }
+    KeyEnd { replies: Err(failure), change: KeyChange::Nothing, lock: None, deferred: Vec::new() }
 }

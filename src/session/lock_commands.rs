@@ -18,7 +18,7 @@ use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed};
 use super::session_locks::{LockDeed, LockSlots};
 use super::{Service, adopted, operators};
-use crate::command::adopt::Publication;
+use crate::command::adopt::DeferredWrite;
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
 };
@@ -130,9 +130,9 @@ impl LockReply {
         validity.map(|validity| Duration::from_millis(validity.as_millis()))
     }
 
-    /// Returns the messages to publish on the upstream along with this reply.
-    pub(super) fn publications(&self) -> Vec<&Publication> {
-        if let Self::Adopted(adopted) = self { adopted.publications().collect() } else { Vec::new() }
+    /// Returns the writes to send to the upstream along with this reply.
+    pub(super) fn deferred(&self) -> Vec<&DeferredWrite> {
+        if let Self::Adopted(adopted) = self { adopted.deferred().collect() } else { Vec::new() }
     }
 
     /// Returns the grants in this reply.

@@ -443,9 +443,9 @@ impl Session {
         if let Some(relay) = &mut self.relay {
             relay.recheck_gate();
             if let Settled::Timed(reply) = &completed.settled
-                && let publications @ [_, ..] = &reply.publications()[..]
+                && let writes @ [_, ..] = &reply.deferred()[..]
             {
-                relay.publish(publications, &self.connection);
+                relay.defer(writes, &self.service, &self.connection);
             }
         }
         self.leave_key_queues(&completed.resources, completed.waited);

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
@@ -209,6 +210,8 @@ impl Service {
 pub(super) struct Unusual {
     short_ttl: AtomicBool,
     empty_name: AtomicBool,
+    unsent_write: AtomicBool,
+    refused_write: AtomicBool,
     /// When a client's trouble with TLS was logged last.
     tls: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
@@ -248,6 +251,24 @@ impl Service {
                     );
                 }
             }
+        }
+    }
+
+    /// Counts and logs a deferred write that the upstream refused with this error code, or that was never sent.
+    pub(super) fn note_failed_write(&self, words: &[Bytes], error: Option<&[u8]>) {
+        self.counters.adopted_writes_failed.increment();
+        let (logged, what) = match error {
+            Some(_) => (&self.unusual.refused_write, "was refused: check the key's type and the user's rights"),
+            None => (&self.unusual.unsent_write, "was not sent: check that the upstream is reachable and keeps up"),
+        };
+        if !logged.swap(true, Ordering::Relaxed) {
+            let [command, key] = [0, 1].map(|index| words.get(index).map(|word| shown(word)));
+            tracing::warn!(
+                key,
+                command,
+                error = error.map(shown),
+                "a write that follows the change of an adopted lock {what}; this is logged once"
+            );
         }
     }
 

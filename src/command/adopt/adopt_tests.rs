@@ -131,7 +131,7 @@ fn a_described_script_does_what_its_form_says() {
     ] {
         let words: Vec<&str> = "EVAL mine 1 lock:a".split(' ').chain(arguments.split(' ')).collect();
         let ends = [None, Some("me"), Some("you")].map(|holder| described(form, &words, holder).expect(form));
-        assert_eq!(ends[1].publications == [["unlocked", "lock:a"]], form.contains("channel"));
+        assert_eq!(ends[1].deferred == [["PUBLISH", "unlocked", "lock:a"]], form.contains("channel"));
         assert_eq!(ends.map(|end| end.change), [free, own, Nothing], "{form}: {arguments}");
     }
 }
@@ -229,7 +229,11 @@ fn what_is_no_lock_is_refused_with_key_reason_and_setting() {
         ("EVAL mine 1 lock:a", "lacks arguments"),
         ("EVAL mine 1 lock:a me you", "changes the value"),
         ("EVAL redis.pcall('hincrby',KEYS[1],'a',1) 1 lock:a", "HINCRBY cannot be had over several primaries"),
-        ("EVAL redis.call('del',KEYS[1]);redis.call('del','b') 1 lock:a", "DEL cannot"),
+        ("EVAL redis.call('del',KEYS[1]);redis.call('get','b') 1 lock:a", "GET cannot"),
+        ("EVAL redis.call('rename','b','lock:b') 1 lock:a", "RENAME cannot"),
+        ("EVAL redis.call('del','b','lock:b') 1 lock:a", "'lock:b', which is adopted as well"),
+        ("EVAL redis.pcall('lpush',KEYS[2],1) 2 lock:a lock:b", "'lock:b', which is adopted as well"),
+        ("EVAL redis.call('select',1);redis.call('incr','b') 1 lock:a", "after SELECT"),
         ("EVAL redis.setresp(3) 1 lock:a", "`redis.setresp`"),
         ("EVAL x=1 1 lock:a", "`x`"),
         ("EVAL \nreturn) 1 lock:a", "line 2"),
@@ -265,6 +269,48 @@ fn no_script_runs_for_long_or_grows() {
         let error = script(text).expect_err(text).to_string();
         assert!(error.contains(reason), "{text}: {error}");
     }
+}
+
+#[test]
+fn a_write_is_deferred_only_if_its_reply_is_ignored() {
+    let outcome = |text: &str| {
+        let text = format!("redis.call('del', KEYS[1]) {}", text.replace('W', "redis.call('lpush', 'wake', 1)"));
+        run_words(&["EVAL", &text, "1", "lock:a"], Some("me"))
+    };
+    for ignored in [
+        "W",
+        "local n = W",
+        "local n n = W local m = n",
+        "local function f() return W end f()",
+        "if pcall(function() return W end) then return 1 end",
+        "local ok, n = pcall(redis.call, 'lpush', 'wake', 1) return ok",
+    ] {
+        let evaluated = outcome(ignored).expect(ignored);
+        assert!(evaluated.change == Release && evaluated.deferred == [["lpush", "wake", "1"]], "{ignored}");
+    }
+    for used in [
+        "return W",
+        "return {W}",
+        "return {n = W}",
+        "return W > 0",
+        "return not W",
+        "return (W).err",
+        "return type(W)",
+        "if W then end",
+        "assert(W)",
+        "local n = W return n + 1",
+        "local n = W return n:len()",
+        "local t = {} t.err = W return t",
+        "local t = {} table.insert(t, W)",
+        "for i = 1, W do end",
+        "redis.call('publish', 'c', W)",
+        "pcall(function() return W + 1 end)",
+        "return {pcall(redis.pcall, 'lpush', 'wake', 1)}",
+    ] {
+        let error = outcome(used).err().map(|error| error.to_string());
+        assert!(error.as_ref().is_some_and(|error| error.contains("uses the reply")), "{used}: {error:?}");
+    }
+    assert!(outcome("for i = 0, 128 do W end").is_err());
 }
 
 #[test]

@@ -6,10 +6,12 @@
 //! seen, and comes to replies and one [`KeyChange`], which the coordinator makes if the lock is still the same. What no lock does
 //! is refused by name: the upstream, where the lock is not, never runs it.
 //!
-//! `one_key` has the commands, `lua` the language of scripts, `scripts` their texts by their digests.
+//! `one_key` has the commands, `lua` the language of scripts, `scripts` their texts by their digests, `deferred` their
+//! writes to other keys.
 //!
 //! Nothing here knows a socket, a primary or the time.
 
+mod deferred;
 mod lua;
 mod one_key;
 mod scripts;
@@ -21,8 +23,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+pub use self::deferred::DeferredWrite;
 use self::lua::{Access, Invocation, Lua};
-pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange, Publication};
+pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, writes};
 pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
 use super::relayed::Places;
@@ -43,20 +46,20 @@ const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 /// Which keys are adopted, and which scripts the operator has described.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Adopt {
-    patterns: Vec<Bytes>,
+    patterns: Arc<[Bytes]>,
     scripts: HashMap<ScriptDigest, Form>,
 }
 
 impl Adopt {
     /// `None` where nothing is adopted.
     pub fn new(patterns: Vec<String>, scripts: HashMap<ScriptDigest, Form>) -> Option<Self> {
-        let patterns: Vec<Bytes> = patterns.into_iter().map(Bytes::from).collect();
+        let patterns: Arc<[Bytes]> = patterns.into_iter().map(Bytes::from).collect();
         (!patterns.is_empty()).then_some(Self { patterns, scripts })
     }
 
     /// Whether this key is adopted.
     pub fn matches(&self, key: &[u8]) -> bool {
-        self.patterns.iter().any(|pattern| glob::matches_key(pattern, key))
+        glob_matches(&self.patterns, key)
     }
 
     /// The first of a request's keys that is adopted; empty where there is none.
@@ -129,8 +132,13 @@ impl Adopt {
         let Some(text) = text else { return Ok(Instruction::UnknownScript) };
         let lua = text.and_then(|text| Lua::parse(&text)).map_err(|reason| digest.refused(key, reason))?;
         let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
-        Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access }))
+        let patterns = Arc::clone(&self.patterns);
+        Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access, patterns }))
     }
+}
+
+fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
+    patterns.iter().any(|pattern| glob::matches_key(pattern, key))
 }
 
 /// A client's word as an error or the log shows it.

@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{refused, shown};
+use super::{DeferredWrite, refused, shown};
 use crate::command::{CommandError, fingerprint, integer};
 use crate::protocol::Reply;
 
@@ -117,16 +117,14 @@ pub enum Consulted {
     Expiry,
 }
 
-/// A channel, and what is published there.
-pub type Publication = [Bytes; 2];
-
 /// What lock code does on a key in one state.
 #[derive(Clone, PartialEq)]
 pub struct Evaluated {
     /// One for each command or script.
     pub replies: Vec<Reply>,
     pub change: KeyChange,
-    pub publications: Vec<Publication>,
+    /// To be sent to the upstream once the change has been made.
+    pub deferred: Vec<DeferredWrite>,
     pub consulted: Consulted,
 }
 
@@ -142,13 +140,13 @@ pub(super) struct OneKey<'a> {
     /// SETNX has written it, which cannot give an expiry.
     awaits_expiry: bool,
     consulted: Consulted,
-    publications: Vec<Publication>,
+    pub(super) deferred: Vec<DeferredWrite>,
 }
 
 impl<'a> OneKey<'a> {
     pub(super) fn new(name: &'a [u8], before: Option<&'a HeldKey>, now_ms: Option<u64>) -> Self {
-        let (held, consulted, publications) = (before.cloned(), Consulted::Nothing, Vec::new());
-        Self { name, now_ms, before, held, is_timed: false, awaits_expiry: false, consulted, publications }
+        let (held, consulted, deferred) = (before.cloned(), Consulted::Nothing, Vec::new());
+        Self { name, now_ms, before, held, is_timed: false, awaits_expiry: false, consulted, deferred }
     }
 
     pub(super) fn name(&self) -> &[u8] {
@@ -175,7 +173,7 @@ impl<'a> OneKey<'a> {
             }
             _ => return Err(CommandError::AdoptedOverwrite(shown(self.name))),
         };
-        Ok(Evaluated { replies, change, publications: self.publications, consulted: self.consulted })
+        Ok(Evaluated { replies, change, deferred: self.deferred, consulted: self.consulted })
     }
 
     /// Runs a command that a client has sent.
@@ -263,7 +261,7 @@ impl<'a> OneKey<'a> {
             }
             // It goes to the upstream afterwards, so nobody has heard it yet.
             (b"publish", [channel, message]) => {
-                self.publications.push([channel.clone(), message.clone()]);
+                self.deferred.push(vec!["PUBLISH".into(), channel.clone(), message.clone()]);
                 Ok(Reply::Integer(0))
             }
             _ => Err(refused(command, self.name)),

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 
@@ -250,7 +250,13 @@ fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
     // It will do for a key, a value and a time, in whichever order the script takes them.
     const WORD: Bytes = Bytes::from_static(b"1000");
     let Some(Ok(lua)) = (text.len() <= LOCK_SCRIPT_BYTES).then(|| Lua::parse(text)) else { return false };
-    let call = Invocation { digest, keys: vec![WORD], arguments: vec![WORD; 4], access: Access::ReadWrite };
+    let call = Invocation {
+        digest,
+        keys: vec![WORD],
+        arguments: vec![WORD; 4],
+        access: Access::ReadWrite,
+        patterns: Arc::new([]),
+    };
     let changes = |holder: Option<Bytes>| {
         let (held, name) = (holder.map(|value| HeldKey::by_value(value, 1_000)), WORD);
         let mut key = OneKey::new(&name, held.as_ref(), Some(0));

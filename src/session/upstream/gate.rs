@@ -15,16 +15,16 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
+use super::deferred::PendingWrite;
 use super::moving::WaitMark;
 use super::requests::RelayStep;
 use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
-use crate::command::adopt::Publication;
 use crate::command::table::{self, LocalCommand};
 use crate::command::{CommandError, Durability, Effect, LeftState, Relayed, Topic};
 use crate::config::UpstreamDown;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{UNPUBLISHED, UPSTREAM_KEEPALIVE};
-use crate::local::{Connection, Merge};
+use crate::limits::UPSTREAM_KEEPALIVE;
+use crate::local::Merge;
 use crate::protocol::{Head, Reply, Request, Version, encode_request, parse_integer};
 use crate::relay::{AuthRequirement, OpenError, is_let_in};
 use crate::router::{Route, SessionMode};
@@ -563,8 +563,10 @@ pub(super) enum Aside {
     /// A barrier that does not hold the gate: the final one, or one that timed out and whose lock command has already
     /// been decided.
     Barrier([u8; NONCE_BYTES]),
-    /// A keep-alive or a `PUBLISH`. The reply is ignored.
+    /// A keep-alive. The reply is ignored.
     KeepAlive,
+    /// A write that lock code has deferred.
+    Write(PendingWrite),
     /// A `CLIENT ID`, needed to unblock a blocking command later.
     ClientId,
     /// A write that makes `WAIT` or `WAITAOF` cover the client's writes over other connections.
@@ -600,6 +602,7 @@ impl UpstreamRelay {
                     self.client_id = ClientId::Known(id);
                 }
             }
+            Aside::Write(write) => write.answered(answer),
             Aside::Mark => self.mark.answered(answer),
             Aside::Command(name) => self.upstreams.learned().learn(name, answer),
             Aside::Barrier(_) | Aside::KeepAlive => {}
@@ -652,31 +655,6 @@ impl UpstreamRelay {
         }
     }
 
-    /// Publishes the messages that a lock script on an adopted key would have published, without delaying the script's
-    /// reply.
-    ///
-    /// This is best effort: if the messages cannot be sent, their subscribers retry after their own timeout.
-    pub(in crate::session) fn publish(&mut self, publications: &[&Publication], connection: &Connection) {
-        if matches!(self.connection, UpstreamConnection::Closed) && self.down.is_none() {
-            self.open(connection, false);
-        }
-        let publications =
-            publications.iter().copied().take(UNPUBLISHED.saturating_sub(self.asides.len() + self.unpublished.len()));
-        match &self.connection {
-            UpstreamConnection::Open(_) if self.may_ask_aside() => {
-                publications.for_each(|publication| self.ask_to_publish(publication));
-            }
-            UpstreamConnection::Opening(_) => self.unpublished.extend(publications.cloned()),
-            _ => {}
-        }
-    }
-
-    pub(super) fn ask_to_publish(&mut self, [channel, message]: &Publication) {
-        // Not hidden from `MONITOR`, since it is sent on the client's behalf.
-        encode_request(&[b"PUBLISH", channel, message], &mut self.own_requests);
-        self.expect_aside(Aside::KeepAlive);
-    }
-
     /// Sends a keep-alive if the connection is idle.
     pub(super) fn say_something(&mut self) {
         if self.asides.is_empty() && self.may_ask_aside() {
@@ -698,7 +676,7 @@ impl UpstreamRelay {
         self.expect_aside(aside);
     }
 
-    fn expect_aside(&mut self, aside: Aside) {
+    pub(super) fn expect_aside(&mut self, aside: Aside) {
         self.mode.asked(false);
         self.asides.push_back(aside);
     }

@@ -17,9 +17,11 @@
 //!
 //! `requests` feeds requests to the gate, `adopting` handles those on adopted locks, and `gate` admits local commands.
 //! `moving` switches the client between lines, `replies` inspects the replies, and `close` shuts the connection down.
+//! `deferred` sends the writes that follow a change of an adopted lock.
 
 mod adopting;
 mod close;
+mod deferred;
 mod gate;
 mod moving;
 mod replies;
@@ -27,7 +29,6 @@ mod requests;
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -48,7 +49,6 @@ use super::mode::{ConnectionState, Contents, Mode};
 use super::reply_queue::ReplyQueue;
 use super::session_locks::{HeldLocks, SessionLocks};
 use crate::command::CommandError;
-use crate::command::adopt::Publication;
 use crate::config::Limits;
 use crate::local::Connection;
 use crate::protocol::{ProtocolError, Reply, RequestDelimiter, Version};
@@ -127,8 +127,8 @@ pub(super) struct UpstreamRelay {
     upstreams: Arc<Upstreams>,
     connection: UpstreamConnection,
     lines: Lines,
-    /// Messages to publish as soon as the connection is open.
-    unpublished: Vec<Publication>,
+    /// Deferred writes that could not be sent yet.
+    deferred: Vec<deferred::PendingWrite>,
     /// The error from the last attempt to connect. It applies to the requests that had been received by then.
     down: Option<OpenError>,
     gate: RequestGate,
@@ -175,7 +175,7 @@ impl UpstreamRelay {
             lines: Lines::new(&upstreams),
             upstreams,
             connection: UpstreamConnection::Closed,
-            unpublished: Vec::new(),
+            deferred: Vec::new(),
             down: None,
             gate: RequestGate::Open,
             delimiter: RequestDelimiter::new(limits.relayed_bulk_bytes),
@@ -333,15 +333,13 @@ impl UpstreamRelay {
                 self.admission.begin(opened.admitted);
                 self.connection =
                     self.lines.opened(opened).map_or(UpstreamConnection::Closed, UpstreamConnection::Open);
-                for publication in mem::take(&mut self.unpublished) {
-                    self.ask_to_publish(&publication);
-                }
+                self.send_deferred();
             }
             Err(error) => {
                 self.connection = UpstreamConnection::Closed;
                 self.lines.lost();
                 self.down = Some(error);
-                self.unpublished.clear();
+                self.deferred.clear();
             }
         }
     }

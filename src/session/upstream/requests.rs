@@ -29,6 +29,9 @@ impl UpstreamRelay {
     /// [`RelayStep::Onward`].
     pub(in crate::session) fn forward(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
         self.recheck_gate = false;
+        if !self.deferred.is_empty() {
+            self.connect_and_send_deferred(session.connection);
+        }
         if std::mem::take(&mut self.is_overdue)
             && let Some(event) = self.wait_no_longer(session)
         {

@@ -4,7 +4,9 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use redlock_proxy::command::CommandError;
-use redlock_proxy::command::adopt::{Adopt, Consulted, Evaluated, HeldKey, KeyChange, RelayedLock, ScriptTexts};
+use redlock_proxy::command::adopt::{
+    Adopt, Consulted, Evaluated, HeldKey, KeyChange, RelayedLock, ScriptTexts, Touch, touches,
+};
 use redlock_proxy::limits::{SCRIPT_BYTES, SCRIPT_STEP_BYTES, SCRIPT_STEPS};
 use redlock_proxy::protocol::{Beginning, RequestDelimiter, Version, encode_request};
 
@@ -44,7 +46,7 @@ pub fn lua(script: &[u8]) {
         }
     }
     for evaluated in states.iter().flat_map(|state| read_only.evaluate(state.as_ref(), Some(1_000))) {
-        assert!(evaluated.change == KeyChange::Nothing && evaluated.publications.is_empty(), "EVAL_RO has written");
+        assert!(evaluated.change == KeyChange::Nothing && evaluated.deferred.is_empty(), "EVAL_RO has written");
     }
 }
 
@@ -54,7 +56,14 @@ fn check_refusal(error: &CommandError) {
     assert!(text.len() < 1_000 && !text.contains(['\r', '\n']), "a refusal is one short line: {text}");
 }
 
-fn check_result(evaluated: &Evaluated, _adopt: &Adopt) {
+fn check_result(evaluated: &Evaluated, adopt: &Adopt) {
+    for write in evaluated.deferred.iter().filter(|write| write[0] != "PUBLISH") {
+        // By the table of commands, which is independent of the list of those that can be deferred.
+        let mut request = BytesMut::new();
+        encode_request(&write.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut request);
+        let touch = touches(&request, write.len() as u64, |key| adopt.matches(key));
+        assert_eq!(touch, Touch::None, "an adopted key is written on the upstream: {write:?}");
+    }
     let [reply] = &evaluated.replies[..] else { panic!("a script has one reply") };
     let mut encoded = BytesMut::new();
     reply.encode(Version::Resp2, &mut encoded);

@@ -11,6 +11,7 @@ use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually}
 use super::{Front, adopting, answered, is_late, lock, take, with_long_locks};
 use crate::common::{PROXY, Random, from_environment};
 
+mod deferred;
 mod library;
 
 const UNLOCK: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('del', KEYS[1])";

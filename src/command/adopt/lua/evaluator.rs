@@ -22,6 +22,9 @@ enum BlockEnd {
 pub(super) struct Evaluation<'a, 'key> {
     lua: &'a Lua,
     pub(super) access: Access,
+    pub(super) patterns: &'a [Bytes],
+    /// The script has called `SELECT`.
+    pub(super) has_selected: bool,
     pub(super) key: &'a mut OneKey<'key>,
     variables: Vec<LuaValue>,
     /// KEYS and ARGV are the first two.
@@ -38,7 +41,18 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         let access = lua.access.unwrap_or(call.access);
         let variables = vec![LuaValue::Nil; lua.variables.len()];
         let tables = vec![list(&call.keys), list(&call.arguments)];
-        Self { lua, access, key, variables, tables, steps: 0, depth: 0, line: 1 }
+        Self {
+            lua,
+            access,
+            patterns: &call.patterns,
+            has_selected: false,
+            key,
+            variables,
+            tables,
+            steps: 0,
+            depth: 0,
+            line: 1,
+        }
     }
 
     pub(super) fn spend(&mut self, steps: usize) -> Result<(), Halt> {

@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 
+use super::Halt;
 use super::evaluator::Evaluation;
-use super::format::{format, general};
+use super::format::format;
 use super::value::{LuaTable, LuaValue, number_in, truncated};
-use super::{Access, Halt};
-use crate::command::CommandError;
-use crate::command::adopt::one_key::writes;
 use crate::limits::SCRIPT_BYTES;
 use crate::protocol::Reply;
 
@@ -90,8 +88,13 @@ impl Evaluation<'_, '_> {
         let bad_argument = || Halt::BadArgument(reason());
         let value = match (builtin, arguments) {
             (Builtin::RedisCall | Builtin::RedisPcall, _) => match self.command(arguments)? {
-                Reply::Error(text) if builtin == Builtin::RedisCall => return Err(Halt::ErrorReply(text.into_owned())),
-                reply => self.import(reply),
+                Some(Reply::Error(text)) if builtin == Builtin::RedisCall => {
+                    return Err(Halt::ErrorReply(text.into_owned()));
+                }
+                Some(reply) => self.import(reply),
+                None => LuaValue::Unknown(
+                    "the reply to a write to another key, which is sent only after the script has run",
+                ),
             },
             (Builtin::StatusReply, [LuaValue::Text(text)]) => self.keep_line("ok", text.clone()),
             (Builtin::ErrorReply, [LuaValue::Text(text)]) => {
@@ -167,32 +170,6 @@ impl Evaluation<'_, '_> {
         }
         let parts: Option<Vec<Bytes>> = elements.iter().map(LuaValue::text).collect();
         Ok(parts.zip(separator.text()).map(|(parts, separator)| parts.join(&*separator).into()))
-    }
-
-    fn command(&mut self, arguments: &[LuaValue]) -> Result<Reply, Halt> {
-        let word = |value: &LuaValue| match value {
-            LuaValue::Number(number) => Some(general(*number, 17).into()),
-            other => other.text(),
-        };
-        let Some(words) = arguments.iter().map(word).collect::<Option<Vec<Bytes>>>() else {
-            return Ok(Reply::Error("ERR Lua redis lib command arguments must be strings or integers".into()));
-        };
-        if self.access == Access::ReadOnly
-            && matches!(&words[..], [name, _, ..] if writes(name) || name.eq_ignore_ascii_case(b"publish"))
-        {
-            return Ok(Reply::Error("ERR Write commands are not allowed from read-only scripts.".into()));
-        }
-        match self.key.run(&words) {
-            Ok(reply) => Ok(reply),
-            Err(CommandError::Arity(_)) => {
-                Ok(Reply::Error("ERR Wrong number of args calling Redis command from script".into()))
-            }
-            Err(CommandError::AdoptedCommand { command, .. }) => Err(Halt::Unsupported(format!(
-                "its {command} cannot be had over several primaries, where a lock is one key with a value and an expiry"
-            ))),
-            Err(error @ CommandError::AdoptedClock) => Err(Halt::Refused(error)),
-            Err(mistake) => Ok(mistake.into()),
-        }
     }
 
     /// What a script sees of a command's reply, which is a list at the deepest.

@@ -7,6 +7,7 @@
 //!
 //! The parser is our own because its depth has to be bounded.
 
+mod commands;
 mod evaluator;
 mod format;
 mod key_names;
@@ -15,6 +16,8 @@ mod library;
 mod parser;
 mod tree;
 mod value;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -57,6 +60,8 @@ pub(super) struct Invocation {
     pub(super) arguments: Vec<Bytes>,
     /// `ReadOnly` for `EVAL_RO` and `EVALSHA_RO`.
     pub(super) access: Access,
+    /// The patterns of the adopted keys, which the script must not write on the upstream.
+    pub(super) patterns: Arc<[Bytes]>,
 }
 
 impl PartialEq for Lua {

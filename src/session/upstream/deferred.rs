@@ -1,0 +1,103 @@
+//! Sends the writes that lock code has deferred until its lock has changed: `PUBLISH`, and a script's writes to other keys.
+//!
+//! They go over the client's own line, so they have its user and database, and run before its later commands. The lock's reply
+//! does not wait for them, because locks must not depend on the upstream. Delivery is therefore best effort: a write that cannot
+//! be sent, or that the upstream refuses, is counted and logged, and is not retried.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::gate::Aside;
+use super::{RequestGate, UpstreamConnection, UpstreamRelay};
+use crate::command::adopt::DeferredWrite;
+use crate::limits::UNPUBLISHED;
+use crate::local::Connection;
+use crate::protocol::encode_request;
+use crate::session::Service;
+
+/// A deferred write that has not been answered. Dropping one that was never sent reports it as failed.
+pub(super) struct PendingWrite {
+    /// Only the command and its key once it has been sent.
+    words: DeferredWrite,
+    is_sent: bool,
+    service: Arc<Service>,
+}
+
+impl PendingWrite {
+    /// Handles the upstream's reply.
+    pub(super) fn answered(&self, answer: &[u8]) {
+        if let Some(error) = answer.strip_prefix(b"-") {
+            // Only the error code: the rest may quote a value.
+            self.service.note_failed_write(&self.words, error.split(u8::is_ascii_whitespace).next());
+        }
+    }
+}
+
+impl Drop for PendingWrite {
+    fn drop(&mut self) {
+        if !self.is_sent {
+            self.service.note_failed_write(&self.words, None);
+        }
+    }
+}
+
+impl fmt::Debug for PendingWrite {
+    /// Omits the arguments, which may include the value of a lock.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PendingWrite")
+    }
+}
+
+impl UpstreamRelay {
+    /// Queues the deferred writes of one request: all of them, or none if too many are unanswered.
+    pub(in crate::session) fn defer(
+        &mut self,
+        writes: &[&DeferredWrite],
+        service: &Arc<Service>,
+        connection: &Connection,
+    ) {
+        let pending = |words: &&DeferredWrite| PendingWrite {
+            words: (*words).clone(),
+            is_sent: false,
+            service: Arc::clone(service),
+        };
+        let writes: Vec<PendingWrite> = writes.iter().map(pending).collect();
+        if self.asides.len() + self.deferred.len() + writes.len() <= UNPUBLISHED {
+            self.deferred.extend(writes);
+            self.connect_and_send_deferred(connection);
+        }
+    }
+
+    /// Like [`Self::send_deferred`], but opens the connection if necessary.
+    pub(super) fn connect_and_send_deferred(&mut self, connection: &Connection) {
+        match self.connection {
+            UpstreamConnection::Closed if self.down.is_some() => self.deferred.clear(),
+            UpstreamConnection::Closed => self.open(connection, false),
+            _ => self.send_deferred(),
+        }
+    }
+
+    /// Sends the queued writes if their replies can be told from all others. Otherwise they stay queued.
+    pub(super) fn send_deferred(&mut self) {
+        let may_send = self.is_open()
+            && self.leaving.is_none()
+            && !matches!(self.gate, RequestGate::Asking(_))
+            && self.send_len == 0
+            && !self.expects_replies()
+            && !self.replies.is_streaming()
+            && self.delimiter.is_between_requests()
+            && self.mode.is_in_step();
+        if !may_send {
+            return;
+        }
+        for mut write in std::mem::take(&mut self.deferred) {
+            // Not hidden from `MONITOR`, since it is sent on the client's behalf.
+            encode_request(&write.words.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut self.own_requests);
+            write.words.truncate(2);
+            write.is_sent = true;
+            self.expect_aside(Aside::Write(write));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A lock script's writes to other keys reach the upstream after the lock has changed.
+
+use support::resp::encode_command;
+use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
+
+use crate::adopt::{Front, adopting, answered, lock, take};
+use crate::common::{PROXY, voters};
+
+/// Releases the lock and wakes a waiter.
+const WAKE: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
+                    redis.call('rpush', KEYS[2], KEYS[1]) return redis.call('del', KEYS[1])";
+
+/// The reply to a script, and the state in which it leaves the lock and the other key.
+async fn outcome(client: &mut ByteClient, script: &str, read: &str) -> Vec<Value> {
+    let key = lock();
+    client.call(&["DEL", "other"]).await;
+    assert_eq!(answered(client, &["SET", &key, "me", "NX", "EX", "50"]).await, Value::ok());
+    let read: Vec<&str> = read.split(' ').collect();
+    // Pipelined: the writes come before the client's next command.
+    let commands = [&["EVAL", script, "2", &key, "other", "me"][..], &read, &["EXISTS", &key]];
+    client.send_raw(commands.map(encode_command).concat()).await;
+    client.read_replies(3).await
+}
+
+#[tokio::test]
+async fn other_keys_end_as_on_one_server() {
+    for (&kind, sharing) in Kind::all().iter().cycle().zip(["off", "on"]) {
+        let upstream = Server::start(kind, ServerOptions::default()).await;
+        let options = adopting(shared(kind, 3).await.addresses(), &upstream).set("upstream_sharing", sharing);
+        let proxy = Proxy::start(PROXY, options).await;
+        voters(&proxy, 3).await;
+        let (mut direct, mut adopted) = (upstream.connect().await, proxy.connect().await);
+        adopted.call(&["SELECT", "1"]).await;
+        for (writes, read) in [
+            ("W('rpush', O, 1, 2.5, 'c') W('lpush', O, 0) W('ltrim', O, 0, 2) W('del', KEYS[1])", "LRANGE other 0 -1"),
+            ("W('set', O, 5) W('incrby', O, 2) W('unlink', KEYS[1])", "GET other"),
+            ("W('set', O, 5) W('del', KEYS[1], O)", "EXISTS other"),
+            ("W('hset', O, ARGV[1], 1) W('pexpire', O, 50000)", "PERSIST other"),
+            ("W('zadd', O, 1, 'a', 2, 'b') W('zrem', O, 'a') W('del', KEYS[1])", "ZRANGE other 0 -1"),
+            ("W('sadd', O, 'a') W('del', KEYS[1]) do return {err = 'LATE x'} end W('sadd', O, 'b')", "SMEMBERS other"),
+        ] {
+            let script = format!("local W, O = redis.call, KEYS[2] {writes} return 1");
+            let expected = outcome(&mut direct, &script, read).await;
+            assert_eq!(outcome(&mut adopted, &script, read).await, expected, "{kind}, sharing {sharing}: {writes}");
+        }
+        assert_eq!(proxy.counter("adopted_writes_failed").await, 0);
+    }
+}
+
+#[tokio::test]
+async fn pipelined_releases_each_wake_a_waiter_after_the_lock() {
+    let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
+    let keys: Vec<String> = (0..20).map(|_| lock()).collect();
+    for key in &keys {
+        assert_eq!(take(&proxy, key, "me").await, Value::ok());
+    }
+    // This client has no connection to the upstream yet, and leaves as soon as it has its replies.
+    let mut client = proxy.connect().await;
+    let releases = keys.iter().flat_map(|key| encode_command(&["EVAL", WAKE, "2", key, "wake", "me"]));
+    client.send_raw(releases.collect::<Vec<u8>>()).await;
+    let release = async move { client.read_replies(20).await };
+    let wait = async {
+        for _ in &keys {
+            let Value::Array(woken) = upstream.command(&["BLPOP", "wake", "0"]).await else { panic!("an element") };
+            assert_eq!(take(&proxy, &woken[1].text(), "you").await, Value::ok());
+        }
+    };
+    assert_eq!(tokio::join!(release, wait).0, vec![Value::Integer(1); 20]);
+}
+
+#[tokio::test]
+async fn a_refused_script_changes_neither_key() {
+    let (Front { upstream, proxy, .. }, key, second) = (Front::start(Kind::any()).await, lock(), lock());
+    assert_eq!(take(&proxy, &key, "me").await, Value::ok());
+    let uses_reply = "redis.call('del', KEYS[1]) redis.call('incr', 'n') return redis.call('lpush', KEYS[2], 1)";
+    let mut client = proxy.connect().await;
+    for (script, other) in [(uses_reply, "wake"), (WAKE, &second)] {
+        assert!(client.call(&["EVAL", script, "2", &key, other, "me"]).await.is_error_with("ERR script"));
+    }
+    assert_eq!(client.call(&["GET", &key]).await, Value::bulk("me"));
+    assert_eq!(upstream.command(&["DBSIZE"]).await, Value::Integer(0));
+}
+
+#[tokio::test]
+async fn a_failed_write_is_reported_and_the_lock_released() {
+    let (Front { mut upstream, proxy, .. }, key) = (Front::start(Kind::any()).await, lock());
+    upstream.command(&["SET", "wake", "not a list"]).await;
+    for (failures, logged) in [(1, "WRONGTYPE"), (2, "was not sent")] {
+        assert_eq!(take(&proxy, &key, "me").await, Value::ok());
+        let mut client = proxy.connect().await;
+        assert_eq!(client.call(&["EVAL", WAKE, "2", &key, "wake", "me"]).await, Value::Integer(1));
+        proxy.wait_for_log(logged).await;
+        eventually(async || proxy.counter("adopted_writes_failed").await == failures, "it to be counted").await;
+        upstream.kill();
+    }
+}
