@@ -170,6 +170,8 @@ counters! {
     Counter unadopted_locks,
     /// Scripts that were relayed although they appear to use an adopted key, which is not in their KEYS.
     Counter unadopted_scripts,
+    /// 1 if keys are adopted and the upstream has been seen in cluster mode, whose clients bypass the proxy.
+    Gauge upstream_cluster_mode,
     /// Locks granted to a command with WAIT.
     Counter wait_granted,
     /// Waits that ended because their time was over.

@@ -12,6 +12,7 @@
 //! If several servers are configured, the upstream is the one with the replication role of primary (`selection`). After
 //! a failover, clients of the previous upstream are disconnected so that they reconnect ([`Attachment`]).
 
+mod cluster;
 mod dial;
 mod inbox;
 mod line;
@@ -34,6 +35,7 @@ use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+pub use self::cluster::ClusterCheck;
 use self::dial::Dialled;
 pub use self::dial::{ConnectOptions, Credentials, OpenError, Opened, is_let_in};
 pub use self::line::{Line, LineChoice, LinePlan, Lines, Opening, ReplyBacklog, Upcoming};
@@ -77,6 +79,8 @@ pub struct Upstreams {
     when_down: UpstreamDown,
     reply_nesting: usize,
     health: UpstreamHealth,
+    /// `None` if no keys are adopted.
+    cluster_check: Option<ClusterCheck>,
     counters: Arc<Counters>,
 }
 
@@ -104,6 +108,7 @@ impl Upstreams {
             when_down: config.upstream_down,
             reply_nesting: config.limits.reply_nesting,
             health: UpstreamHealth::default(),
+            cluster_check: config.adopt.clone().map(|adopt| ClusterCheck::new(adopt, Arc::clone(counters))),
             counters: Arc::clone(counters),
         })
     }
@@ -219,6 +224,11 @@ impl Upstreams {
     /// Returns the upstream's cached classification of commands that are not in the proxy's table.
     pub fn learned(&self) -> &LearnedCommands {
         &self.learned
+    }
+
+    /// Returns the check for cluster mode, or `None` if no keys are adopted.
+    pub fn cluster_check(&self) -> Option<&ClusterCheck> {
+        self.cluster_check.as_ref()
     }
 
     /// Maximum nesting depth of aggregates in a reply.

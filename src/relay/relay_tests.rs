@@ -46,6 +46,7 @@ pub(super) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         when_down: UpstreamDown::Close,
         reply_nesting: 16,
         health: UpstreamHealth::default(),
+        cluster_check: None,
         counters: Arc::default(),
     })
 }

@@ -214,6 +214,9 @@ impl Upstreams {
                 AuthRequirement::Password => Err("demands a password".to_owned()),
                 _ => role(&mut conversation).await.map_err(|error| OpenError::system(&server.address, &error))?,
             };
+            if let Some(check) = self.cluster_check.as_ref().filter(|_| auth != AuthRequirement::Password) {
+                check.ask(&mut conversation).await.map_err(|error| OpenError::system(&server.address, &error))?;
+            }
             Ok(ServerFacts { auth, role })
         };
         self.in_time(server, look).await

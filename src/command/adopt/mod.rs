@@ -62,6 +62,11 @@ impl Adopt {
         glob_matches(&self.patterns, key)
     }
 
+    /// The patterns, shortened for the log.
+    pub fn shown_patterns(&self) -> String {
+        shown(&self.patterns.join(&b","[..]))
+    }
+
     /// The first of a request's keys that is adopted; empty where there is none.
     pub fn key_in<'a>(&self, request: &'a [Bytes]) -> &'a [u8] {
         let is_script = request.first().is_some_and(|name| name.to_ascii_lowercase().starts_with(b"eval"));

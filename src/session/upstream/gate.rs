@@ -567,6 +567,8 @@ pub(super) enum Aside {
     KeepAlive,
     /// A write that lock code has deferred.
     Write(PendingWrite),
+    /// A `HELLO`, which shows whether the upstream is in cluster mode.
+    Mode,
     /// A `CLIENT ID`, needed to unblock a blocking command later.
     ClientId,
     /// A write that makes `WAIT` or `WAITAOF` cover the client's writes over other connections.
@@ -603,6 +605,7 @@ impl UpstreamRelay {
                 }
             }
             Aside::Write(write) => write.answered(answer),
+            Aside::Mode => self.upstreams.cluster_check().into_iter().for_each(|check| check.note_hello(answer)),
             Aside::Mark => self.mark.answered(answer),
             Aside::Command(name) => self.upstreams.learned().learn(name, answer),
             Aside::Barrier(_) | Aside::KeepAlive => {}
@@ -616,6 +619,20 @@ impl UpstreamRelay {
         }
         self.client_id = ClientId::Asked;
         self.ask_aside(&[b"CLIENT", b"ID"], Aside::ClientId);
+        true
+    }
+
+    /// Sends `HELLO` before a client's first `CLUSTER` command, if only clients have the upstream's password. The health check
+    /// cannot detect cluster mode then. Returns whether it was sent.
+    pub(super) fn ask_for_mode(&mut self) -> bool {
+        if self.has_asked_mode
+            || self.upstreams.auth_requirement() != AuthRequirement::Password
+            || !self.may_ask_aside()
+        {
+            return false;
+        }
+        self.has_asked_mode = true;
+        self.ask_aside(&[b"HELLO"], Aside::Mode);
         true
     }
 

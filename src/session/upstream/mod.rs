@@ -149,6 +149,8 @@ pub(super) struct UpstreamRelay {
     asides: VecDeque<Aside>,
     /// The upstream's `CLIENT ID` for this connection.
     client_id: ClientId,
+    /// Whether the upstream has been asked for its mode on behalf of this client.
+    has_asked_mode: bool,
     replies: ReplyBuffer,
     /// Set after an event that may allow the gate to open.
     recheck_gate: bool,
@@ -189,6 +191,7 @@ impl UpstreamRelay {
             admission: Admission::default(),
             asides: VecDeque::new(),
             client_id: ClientId::Unknown,
+            has_asked_mode: false,
             recheck_gate: false,
             deadline: None,
             is_overdue: false,

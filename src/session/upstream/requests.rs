@@ -221,6 +221,9 @@ impl UpstreamRelay {
         if let Some(step) = self.find_out(head, command) {
             return Some(step);
         }
+        if session.service.adopt.is_some() && head.word(0) == b"cluster" && self.ask_for_mode() {
+            return Some(RelayStep::Wait);
+        }
         if (command.effect == Effect::Blocks && self.ask_for_id()) || !self.knows_whether_answered(command.effect) {
             return Some(RelayStep::Wait);
         }

@@ -1,6 +1,6 @@
 //! Lock code that is served but less safe than it looks is counted, and logged with its key and a remedy.
 
-use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually};
+use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, free_port, shared};
 
 use crate::adopt::{Front, adopting, answered, lock};
 use crate::common::{PROXY, voters};
@@ -69,4 +69,37 @@ async fn a_script_that_locks_outside_its_keys_is_reported_once() {
     let lines = logged(&proxy, "pass the key in KEYS").await;
     assert!(matches!(&lines[..], [one, other] if one.contains("lock:built") && other.contains(&key)), "{lines:#?}");
     assert!(!proxy.log().contains("secret"));
+}
+
+#[tokio::test]
+async fn an_upstream_in_cluster_mode_is_reported_once() {
+    for (is_cluster, password) in [(true, None), (true, Some("secret")), (false, None), (false, Some("secret"))] {
+        let cluster =
+            ["--cluster-enabled", if is_cluster { "yes" } else { "no" }, "--cluster-port", &free_port().to_string()]
+                .map(str::to_owned);
+        let options = ServerOptions {
+            arguments: cluster.into(),
+            password: password.map(str::to_owned),
+            ..ServerOptions::default()
+        };
+        let upstream = Server::start(Kind::Redis, options).await;
+        let proxy = Proxy::start(PROXY, adopting(shared(Kind::any(), 3).await.addresses(), &upstream)).await;
+        proxy.wait_for_log("the upstream is there").await;
+        let mut client = proxy.connect().await;
+        if let Some(password) = password {
+            assert_eq!(client.call(&["AUTH", password]).await, Value::ok());
+            for _ in 0..2 {
+                assert_eq!(client.call(&["CLUSTER", "SLOTS"]).await == Value::Array(Vec::new()), is_cluster);
+            }
+        }
+        let info = client.call(&["INFO", "redlock"]).await.text();
+        assert!(info.contains(&format!("upstream_cluster_mode:{}", u8::from(is_cluster))), "{info}");
+        if is_cluster {
+            let lines = logged(&proxy, "cluster mode").await;
+            assert!(
+                matches!(&lines[..], [line] if line.contains("lock:*") && line.contains("non-cluster")),
+                "{lines:#?}"
+            );
+        }
+    }
 }
