@@ -14,6 +14,9 @@ pub(crate) type Environment = Vec<(String, String)>;
 
 const PASSWORD: &str = "an upstream's password";
 
+/// Some libraries put a prefix or a suffix around the name of a lock.
+const ADOPTED: &str = "adopted:*,lock:adopted:*,PHPREDIS_SESSION:*_LOCK";
+
 /// What all programs share.
 pub(crate) struct Stage {
     pub(crate) primaries: Fleet,
@@ -25,8 +28,8 @@ pub(crate) struct Stage {
     guarded: Proxy,
     pub(crate) upstream: Server,
     _guarded_upstream: Server,
-    /// One that adopts `adopted:*` and grants locks of a day, with its primaries.
-    adopting: (Proxy, Fleet),
+    /// Two that adopt [`ADOPTED`] and grant locks of a day, with their primaries.
+    adopting: ([Proxy; 2], Fleet),
 }
 
 impl Stage {
@@ -44,8 +47,8 @@ impl Stage {
         let proxy = Proxy::start(binary(), with_tls).await;
         let second_proxy = start_proxy(&primaries, &upstream.address()).await;
         let others = Fleet::start(kind, 3).await;
-        let adopting = options(&others, &upstream.address()).set("adopt", "adopted:*").set("max_ttl_ms", 86_400_000);
-        let adopting = (Proxy::start(binary(), adopting).await, others);
+        let adopting = || options(&others, &upstream.address()).set("adopt", ADOPTED).set("max_ttl_ms", 86_400_000);
+        let adopting = ([Proxy::start(binary(), adopting()).await, Proxy::start(binary(), adopting()).await], others);
         let options = options(&primaries, &guarded_upstream.address()).upstream_password(PASSWORD);
         let guarded = Proxy::start(binary(), options).await;
         Self { primaries, proxy, tls, second_proxy, guarded, upstream, _guarded_upstream: guarded_upstream, adopting }
@@ -72,7 +75,8 @@ impl Stage {
             ("TLS_CA_FILE", self.tls.1.ca_file()),
             ("AUTH_PORT", self.guarded.port().to_string()),
             ("AUTH_PASSWORD", PASSWORD.to_owned()),
-            ("ADOPTING_PORT", self.adopting.0.port().to_string()),
+            ("ADOPTING_PORT", self.adopting.0[0].port().to_string()),
+            ("SECOND_ADOPTING_PORT", self.adopting.0[1].port().to_string()),
             ("OUTAGE_PORT", outage_port.to_string()),
             ("SWITCH_PORT", switch_port.to_string()),
             ("PRIMARY_PORTS", ports.join(" ")),
