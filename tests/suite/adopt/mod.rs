@@ -8,6 +8,7 @@ use crate::common::{PROXY, patient, voters};
 mod exclusion;
 mod faults;
 mod keys;
+mod linearizable;
 mod refusals;
 mod replies;
 mod scripts;

@@ -33,6 +33,7 @@ mod members;
 mod memory_loss;
 mod history;
 mod wait_queue;
+mod linearizable;
 mod link;
 mod lock_code;
 mod network;

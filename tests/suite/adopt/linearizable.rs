@@ -1,0 +1,71 @@
+//! Random programs on real servers: through two proxies, the history of a key is that of one Redis key.
+//!
+//! The same programs run on a plain server as the control: if that fails, the model or the checker is wrong.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use support::linearizable::{Dialect, Profile, Spec, Summary, TcpConnection, Workload};
+use support::{Fleet, Kind, Proxy, Server, ServerOptions};
+
+use super::{adopting, lock};
+use crate::common::{HEAVY, from_environment, start};
+
+const MAX_TTL_MS: u64 = 1_000;
+const CLIENTS: usize = 4;
+const MAX_PAUSE: Duration = Duration::from_millis(3);
+
+/// Runs a program of this profile on a new key, and checks its history.
+async fn run(spec: Spec, profile: Profile, addresses: &[String]) -> Summary {
+    let seed = from_environment("REDLOCK_SEED").unwrap_or(0);
+    let (key, workload) = (lock(), Workload::new(spec, profile, seed, addresses.len()));
+    let client = |number| workload.client(number, MAX_PAUSE, TcpConnection::new(&key, addresses));
+    let steps = if profile == Profile::Mixed { 400 } else { 100 };
+    let program = async |number| {
+        let mut client = client(number);
+        for _ in 0..steps {
+            client.step().await;
+        }
+    };
+    join_all((0..CLIENTS).map(program)).await;
+    let mut progress = Ok(());
+    // On a plain server a program may leave the key without an expiry.
+    if spec.dialect == Dialect::Adopted {
+        workload.wait_for_expiry().await;
+        progress = client(CLIENTS).take_through_every_proxy().await;
+    }
+    let summary = workload.check().unwrap_or_else(|violation| panic!("{profile:?}: {violation}"));
+    progress.unwrap_or_else(|stall| panic!("{profile:?}: {stall}"));
+    println!("{profile:?}: {summary:?}");
+    assert!(summary.grants > 0, "{profile:?}: {summary:?}");
+    summary
+}
+
+#[tokio::test]
+async fn the_model_explains_the_histories_of_a_plain_server() {
+    let spec = Spec { dialect: Dialect::Redis, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::ZERO };
+    for &kind in Kind::all() {
+        let server = Server::start(kind, ServerOptions::default()).await;
+        let addresses = [server.address()];
+        for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses))).await {
+            assert_eq!(summary.failed, 0, "{kind}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn histories_through_two_proxies_are_linearizable() {
+    let _heavy = HEAVY.lock().await;
+    let primaries = Fleet::start(Kind::any(), 3).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let options = || adopting(primaries.addresses(), &upstream).set("max_ttl_ms", MAX_TTL_MS);
+    let proxies = [start(options()).await, start(options()).await];
+    let addresses = proxies.each_ref().map(Proxy::address);
+    let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
+    let mut total = Summary::default();
+    for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses))).await {
+        total += summary;
+    }
+    // A busy machine makes a few replies too late. The simulation has the strict bound.
+    assert!(total.failed * 10 <= total.operations, "too many failures: {total:?}");
+}

@@ -1,0 +1,327 @@
+//! Worlds in which random programs run on one adopted key, and the history must be that of one Redis key.
+//!
+//! The programs, the specification and the checker are in [`support::linearizable`]. This module connects them to the simulated
+//! proxies the way a session does. The seed selects the [`Conditions`], the profile, and one to three proxies.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use redlock_proxy::command::adopt::{Adopt, LockCode, LockWatch, ScriptTexts};
+use redlock_proxy::coordinator::{ClientPresence, Served, Unserved};
+use redlock_proxy::lock::Ttl;
+use redlock_proxy::protocol::Reply;
+use support::Value;
+use support::linearizable::{Connection, Dialect, Framing, Profile, Request, Response, Spec, Summary, Workload};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::canaries::Canary;
+use super::checker::Claim;
+use super::entropy::Command;
+use super::memory_loss::MemoryLoss;
+use super::network::State;
+use super::node::resource_of;
+use super::plan::{ORDINARY, Pace, Plan};
+use super::primary::Micros;
+use super::test_bed::{TestBed, wait};
+use super::{all_vote_again, begin, from_environment, on_a_paused_clock, restart_proxies};
+use crate::common::Random;
+
+const KEY: &str = "lock-0";
+const MAX_TTL_MS: u64 = 1_000;
+/// How many steps of their programs the clients of a world run in total.
+const STEPS: usize = 120;
+/// The programs have ended by then, however much fails.
+const DEADLINE: Micros = 120_000_000;
+
+/// What goes wrong in a world.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Conditions {
+    /// Nothing, so operations must not fail either.
+    FaultFree,
+    /// Messages and replies are late, and clients leave.
+    Delays,
+    /// The same, and the faults of the network and the primaries.
+    Faults,
+    /// The same, and primaries lose data, clocks step, or proxies crash.
+    MemoryLoss,
+}
+
+impl Conditions {
+    const ALL: [Self; 4] = [Self::FaultFree, Self::Delays, Self::Faults, Self::MemoryLoss];
+
+    fn of(seed: u64) -> Self {
+        Self::ALL[(seed % 4) as usize]
+    }
+
+    fn has_faults(self) -> bool {
+        matches!(self, Self::Faults | Self::MemoryLoss)
+    }
+
+    fn max_delay(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::FaultFree => 20,
+            Self::Delays => 200,
+            // A connection that stops for 1.3 s, and a primary that then stalls.
+            Self::Faults => 2_000,
+            // And clocks that are set back.
+            Self::MemoryLoss => 3_000,
+        })
+    }
+
+    fn plan(self, seed: u64, canary: Option<Canary>, random: &mut Random) -> Plan {
+        let late_messages = if self == Self::FaultFree { 0 } else { random.pick(&[0, 3, 10]) };
+        // With a timeout below 50 ms the longest adopted lock would be shorter than `MAX_TTL_MS`.
+        let node_timeout_ms = random.pick(&[60, 110]);
+        let memory_loss = random.pick(&[MemoryLoss::Steps, MemoryLoss::Crashes]);
+        Plan {
+            proxies: random.pick(&[1, 2, 2, 3]),
+            keys: 1,
+            clients: random.pick(&[2, 3, 4, 5]),
+            permit_clients: 0,
+            impatience: if self == Self::FaultFree { 0 } else { random.pick(&[0, 3, 10]) },
+            fault_every: random.pick(&[60_000, 150_000, 300_000]),
+            memory_loss: (self == Self::MemoryLoss).then_some(memory_loss),
+            pace: Pace { late_messages, node_timeout_ms, ttls_ms: [MAX_TTL_MS; 4], ..ORDINARY },
+            ..Plan::new(seed, canary)
+        }
+    }
+}
+
+/// What a session does for lock code, without its sockets.
+struct Session {
+    around: Arc<TestBed>,
+    random: Random,
+    adopt: Adopt,
+    texts: ScriptTexts,
+    /// The number of its last command; the upper half is the client's.
+    command: u64,
+    /// The client's `WATCH`, and the incarnation of the proxy that knows of it.
+    watch: Option<(Arc<LockWatch>, u64)>,
+    /// The percentage of commands whose client leaves, and of those whose reply is late.
+    impatience: u64,
+}
+
+impl Session {
+    fn new(around: &Arc<TestBed>, seed: u64, client: usize, impatience: u64) -> Self {
+        Self {
+            around: Arc::clone(around),
+            random: Random::stream(seed, 900 + client as u64),
+            adopt: Adopt::new(vec![KEY.to_owned()], HashMap::new()).expect("a pattern"),
+            texts: ScriptTexts::default(),
+            command: (client as u64) << 32,
+            watch: None,
+            impatience,
+        }
+    }
+
+    fn lock_code(&self, request: &Request, watch: Option<Arc<LockWatch>>) -> LockCode {
+        let mut codes = request.words(KEY).into_iter().map(|words| {
+            let words: Vec<Bytes> = words.into_iter().map(Bytes::from).collect();
+            self.adopt.read(&words, 64, &self.texts).unwrap_or_else(|error| panic!("{request}: {error:?}"))
+        });
+        let mut code = if let Framing::Watched { .. } = request.framing {
+            LockCode::guarded(resource_of(0), watch.expect("WATCH came first"))
+        } else {
+            let mut first = codes.next().expect("a command");
+            first.watch = watch;
+            first
+        };
+        codes.for_each(|next| code.append(next));
+        code
+    }
+
+    /// `None` if the client left before the command ended.
+    async fn serve(&mut self, proxy: usize, code: LockCode) -> Option<Result<Served, Unserved>> {
+        self.command += 1;
+        let (coordinator, caller) = (self.around.proxies.get(proxy), Arc::<ClientPresence>::default());
+        let command = Command {
+            number: self.command,
+            attempt: 0,
+            drawn: AtomicU64::new(0),
+            tokens: AtomicU64::new(0),
+            caller: Arc::clone(&caller),
+            world: Arc::clone(&self.around.world),
+            key: 0,
+        };
+        let (max_ttl, presence) = (Ttl::from_millis(MAX_TTL_MS).expect("in range"), Arc::clone(&caller));
+        let serving = tokio::spawn(command.run(async move { coordinator.serve(&code, max_ttl, &presence).await }));
+        let served = if self.random.percent(self.impatience) {
+            let patience = Duration::from_millis(self.random.between(0, 8));
+            timeout(patience, serving).await.inspect_err(|_| caller.leave()).ok()?
+        } else {
+            serving.await
+        };
+        Some(served.expect("no command panics"))
+    }
+
+    fn incarnation(&self, proxy: usize) -> u64 {
+        self.around.world.with(|state| state.trackers.lives[proxy])
+    }
+}
+
+impl Connection for Session {
+    async fn call(&mut self, proxy: usize, request: &Request) -> Response {
+        let incarnation = self.incarnation(proxy);
+        let watch = match self.watch.take() {
+            Some((_, watched_in)) if watched_in != incarnation => return Response::NotSent,
+            Some((watch, _)) => Some(watch),
+            None => (request.framing == Framing::Watch).then(Arc::default),
+        };
+        let served = self.serve(proxy, self.lock_code(request, watch.clone())).await;
+        if self.random.percent(self.impatience) {
+            wait(Duration::from_millis(self.random.between(1, 80))).await;
+        }
+        let reply = match served.filter(|_| self.incarnation(proxy) == incarnation) {
+            Some(Ok(Served { evaluated, lock, .. })) => {
+                match lock {
+                    Some(lock) if lock.is_whole(self.around.world.clock().now()) => lock.into_grant().hand_over(),
+                    Some(lock) => {
+                        drop(lock.too_late());
+                        return Response::Failed;
+                    }
+                    None => {}
+                }
+                match request.framing {
+                    Framing::Watch => Value::ok(),
+                    Framing::Single => value_of(&evaluated.replies[0]),
+                    _ => Value::Array(evaluated.replies.iter().map(value_of).collect()),
+                }
+            }
+            Some(Err(Unserved::CalledOff)) => Value::NullArray,
+            Some(Err(Unserved::Refused(error))) => value_of(&error.into()),
+            Some(Err(_)) | None => return Response::Failed,
+        };
+        if !matches!(request.framing, Framing::Watched { .. }) {
+            self.watch = watch.map(|watch| (watch, incarnation));
+        }
+        Response::Reply(reply)
+    }
+}
+
+fn value_of(reply: &Reply) -> Value {
+    match reply {
+        Reply::Status(text) => Value::simple(text.as_ref()),
+        Reply::Error(text) => Value::error(text.as_ref()),
+        Reply::Integer(number) => Value::Integer(*number),
+        Reply::Bulk(bytes) => Value::bulk(bytes),
+        Reply::Null => Value::NullBulk,
+        Reply::Array(replies) => Value::Array(replies.iter().map(value_of).collect()),
+        other => panic!("no program expects {other:?}"),
+    }
+}
+
+/// Why a world failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// The history is not that of one Redis key.
+    NotLinearizable,
+    /// Another promise was broken, such as progress.
+    Broken(Claim),
+}
+
+/// Runs the world of this seed. Without a `profile`, the seed selects one.
+pub(super) async fn world(
+    seed: u64,
+    profile: Option<Profile>,
+    canary: Option<Canary>,
+) -> Result<Summary, (Failure, String)> {
+    let (mut random, conditions, counters) = (Random::stream(seed, 3), Conditions::of(seed), Arc::default());
+    let plan = conditions.plan(seed, canary, &mut random);
+    let by_seed = if random.percent(50) { Profile::Mixed } else { random.pick(&Profile::ALL) };
+    let profile = profile.unwrap_or(by_seed);
+    let (around, _driver) = begin(&plan, &mut random, &counters);
+    let world = &around.world;
+    let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: conditions.max_delay() };
+    let workload = Workload::new(spec, profile, seed, plan.proxies);
+    // The links connect.
+    sleep(Duration::from_millis(50)).await;
+
+    let max_pause = Duration::from_millis(random.pick(&[2, 8, 30]));
+    let mut clients = JoinSet::new();
+    for number in 0..plan.clients {
+        let mut client = workload.client(number, max_pause, Session::new(&around, seed, number, plan.impatience));
+        clients.spawn(async move {
+            for _ in 0..STEPS / plan.clients {
+                client.step().await;
+            }
+        });
+    }
+    let (mut programs, mut keepers) = (Box::pin(clients.join_all()), JoinSet::new());
+    while timeout(Duration::from_micros(random.between(1_000, 2 * plan.fault_every)), &mut programs).await.is_err() {
+        if world.now() > DEADLINE {
+            return Err((Failure::Broken(Claim::Hung), format!("a client still waits for a reply\n{plan:?}")));
+        }
+        if conditions.has_faults() {
+            world.with(State::inject_fault);
+            restart_proxies(&plan, &around, &counters, &mut keepers);
+        }
+    }
+    let summary = workload.summary();
+
+    world.with(State::heal);
+    workload.wait_for_expiry().await;
+    if all_vote_again(&plan, &around).await {
+        let mut last = workload.client(plan.clients, max_pause, Session::new(&around, seed, plan.clients, 0));
+        if let Err(what) = last.take_through_every_proxy().await {
+            world.with(|state| state.checker.violate(Claim::Progress, 0, what));
+        }
+    }
+    let (failure, what) = match (workload.check(), world.with(|state| state.checker.violation.take())) {
+        (Err(violation), _) => (Failure::NotLinearizable, violation.to_string()),
+        (_, Some(broken)) => (Failure::Broken(broken.claim), broken.what),
+        (Ok(_), None) => return Ok(summary),
+    };
+    // A single seed is run for debugging, which needs the primaries' side too.
+    let lines = from_environment("REDLOCK_SEED").map_or(0, |_| usize::MAX);
+    let primaries = world.with(|state| state.checker.history.of_key(0, lines));
+    Err((failure, format!("{primaries}{what}\n{conditions:?}, {profile:?}, {plan:?}")))
+}
+
+#[test]
+fn adopted_locks_are_linearizable_in_a_thousand_worlds() {
+    let only = from_environment("REDLOCK_SEED");
+    let first = only.unwrap_or(0);
+    let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(if only.is_some() { 1 } else { 1_000 });
+    let next = AtomicU64::new(first);
+    let totals = Mutex::new([Summary::default(); Conditions::ALL.len()]);
+    let failures = Mutex::new(Vec::new());
+    let work = || {
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= first + seeds || !failures.lock().expect("no panic").is_empty() {
+                return;
+            }
+            match on_a_paused_clock(world(seed, None, None)) {
+                Ok(summary) => totals.lock().expect("no panic")[Conditions::of(seed) as usize] += summary,
+                Err((failure, what)) => {
+                    failures.lock().expect("no panic").push((seed, format!("{failure:?}:\n{what}")))
+                }
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+    if let Some((seed, what)) = failures.into_inner().expect("no panic").into_iter().min() {
+        panic!("{what}\nagain: REDLOCK_SEED={seed} cargo test --test suite simulation::linearizable::adopted");
+    }
+    for (conditions, total) in Conditions::ALL.into_iter().zip(totals.into_inner().expect("no panic")) {
+        println!("{conditions:?}: {total:?}");
+        // Failures are always linearizable, and so are refusals under contention: a design must not pass by them.
+        let max_failed_percent = match conditions {
+            Conditions::FaultFree => 1,
+            Conditions::Delays => 10,
+            Conditions::Faults | Conditions::MemoryLoss => 50,
+        };
+        if seeds >= 100 {
+            assert!(total.failed * 100 <= total.operations * max_failed_percent, "too many failures: {total:?}");
+            assert!(total.grants * 20 >= total.operations, "too few grants: {total:?}");
+        }
+    }
+}
