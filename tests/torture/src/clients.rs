@@ -15,7 +15,7 @@ use crate::record::Record;
 use crate::recorder::Recorder;
 use crate::score::Mode;
 
-const CLIENTS: u64 = 64;
+pub(crate) const CLIENTS: u64 = 64;
 const KEYS: usize = 48;
 
 /// The name of a lock that clients contend for; after the last one comes the first.
@@ -36,7 +36,7 @@ const TTLS: std::ops::RangeInclusive<u64> = 800..=LONGEST_TTL;
 #[derive(Debug)]
 pub(crate) struct ClientPool {
     pub(crate) record: Arc<Record>,
-    addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// The last proxy, when it is of a former version: it knows neither SHARED, PERMITS nor any script, and releases a session's
     /// lock when its client closes the connection.
     pub(crate) former: Option<usize>,
@@ -45,11 +45,12 @@ pub(crate) struct ClientPool {
 }
 
 impl ClientPool {
-    /// Clients of these proxies, who begin at once.
+    /// Starts `count` clients of these proxies, at most [`CLIENTS`], and those of long locks.
     pub(crate) fn gather(
         record: &Arc<Record>,
         addresses: &[String],
         former: Option<usize>,
+        count: u64,
         has_long_locks: bool,
         (seed, round): (u64, u64),
     ) -> (Arc<Self>, JoinSet<()>) {
@@ -61,7 +62,8 @@ impl ClientPool {
             let stream = (round * CLIENTS + number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             Client::new(Arc::clone(&pool), number, StdRng::seed_from_u64(seed ^ stream)).live(number >= CLIENTS)
         };
-        let clients = (0..CLIENTS + if has_long_locks { 2 * LONG_KEYS } else { 0 }).map(live).collect();
+        let clients =
+            (0..count).chain(CLIENTS..CLIENTS + if has_long_locks { 2 * LONG_KEYS } else { 0 }).map(live).collect();
         (pool, clients)
     }
 

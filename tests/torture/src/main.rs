@@ -4,7 +4,7 @@
 //! In reading order: [`plan`] deals the faults and [`faults`] and [`mod@clocks`] let them come, to what [`rig`] has
 //! started. The clients of [`clients`] do with locks what is in [`lives`]; their [`recorder`] writes down the answers
 //! on their [`mod@line`]s. [`recovery`] looks at what a fault phase has left; [`record`] holds what was seen, [`score`]
-//! counts it, and [`report`] prints it.
+//! counts it, and [`report`] prints it. The clients of [`programs`] have adopted keys and a checker of their own.
 //!
 //! It ends with 0 when nothing was seen that must not be, else with 1, and prints what, what was seen around it, and
 //! how to run it again. Choices come from the seed; what comes of them depends on the machine as well.
@@ -29,6 +29,7 @@ mod lives;
 mod lock_code;
 mod onlookers;
 mod plan;
+mod programs;
 mod record;
 mod report;
 mod rig;
@@ -83,6 +84,8 @@ enum Only {
     Rolling,
     /// Twenty failovers of the upstream by Sentinel, under load
     Failover,
+    /// Random programs on twelve adopted keys, checked for linearizability, and few other clients
+    Adopted,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
@@ -104,6 +107,7 @@ fn main() -> ExitCode {
         }
         (_, Some(Only::Rolling)) => return restart_all(kind, &proxy, &arguments.settings),
         (_, Some(Only::Slow)) => Deal::OnlySlow,
+        (_, Some(Only::Adopted)) => Deal::OnlyAdopted,
         (true, None) => Deal::Alternately,
         (true, Some(Only::Clock)) => Deal::OnlyClocks,
         (false, None) => Deal::Clockless,
@@ -114,6 +118,7 @@ fn main() -> ExitCode {
     let only = match deal {
         Deal::OnlyClocks => " ONLY=clock",
         Deal::OnlySlow => " ONLY=slow",
+        Deal::OnlyAdopted => " ONLY=adopted",
         Deal::Clockless | Deal::Alternately => "",
     };
     let minutes = arguments.minutes;

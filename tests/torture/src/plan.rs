@@ -228,13 +228,15 @@ pub(crate) enum Deal {
     OnlyClocks,
     /// Nothing but one primary that is slow.
     OnlySlow,
+    /// The same as `Clockless`, without the phases of a slow primary. Most clients run programs on adopted keys.
+    OnlyAdopted,
 }
 
 impl Deal {
     /// Whether clocks step in this fault phase.
     pub(crate) fn moves_clocks(self, number: u64) -> bool {
         match self {
-            Deal::Clockless | Deal::OnlySlow => false,
+            Deal::Clockless | Deal::OnlySlow | Deal::OnlyAdopted => false,
             Deal::Alternately => !number.is_multiple_of(2) && !self.is_slow(number),
             Deal::OnlyClocks => true,
         }
@@ -244,7 +246,7 @@ impl Deal {
     pub(crate) fn is_slow(self, number: u64) -> bool {
         match self {
             Deal::Clockless | Deal::Alternately => number % SLOW_IN == 2,
-            Deal::OnlyClocks => false,
+            Deal::OnlyClocks | Deal::OnlyAdopted => false,
             Deal::OnlySlow => true,
         }
     }

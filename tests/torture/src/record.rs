@@ -131,8 +131,13 @@ impl Record {
 
     /// What clients saw of a key, and what went wrong with servers and links, around this time.
     fn story(&self, history: &History, key: &str, from: Duration, to: Duration) -> String {
+        history.story(key, from.saturating_sub(AROUND), to + AROUND) + &self.faults_around(from, to)
+    }
+
+    /// The faults around this time, one on each line.
+    pub(crate) fn faults_around(&self, from: Duration, to: Duration) -> String {
         let (from, to) = (from.saturating_sub(AROUND), to + AROUND);
-        let mut story = history.story(key, from, to);
+        let mut story = String::new();
         let near = |seen: &&SeenFault| seen.from <= to && seen.to.is_none_or(|over| over >= from);
         for SeenFault { fault, from, to } in self.round().seen_faults.iter().filter(near) {
             let PlannedFault { kind, primaries, proxies, detail, .. } = fault;

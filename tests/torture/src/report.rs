@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use support::linearizable::Summary;
+
 use crate::recovery::Recovery;
 use crate::score::{Cost, Costs, Mode, Tally};
 
@@ -32,6 +34,7 @@ pub(crate) const COUNTERS: [&str; 17] = [
 pub(crate) struct Setting {
     pub(crate) seed: u64,
     pub(crate) minutes: u64,
+    pub(crate) clients: u64,
     pub(crate) server: String,
     pub(crate) commit: String,
     pub(crate) machine: String,
@@ -46,6 +49,8 @@ pub(crate) struct Report {
     pub(crate) took: Duration,
     pub(crate) phases: usize,
     pub(crate) tallies: BTreeMap<Mode, Tally>,
+    /// The random programs on adopted keys.
+    pub(crate) programs: Summary,
     pub(crate) costs: Costs,
     /// The slowest of all recoveries.
     pub(crate) recovery: Recovery,
@@ -84,14 +89,17 @@ impl Report {
     }
 
     fn head(&self) -> String {
-        let Setting { seed, minutes, server, commit, machine, date, repeat } = &self.setting;
+        let Setting { seed, minutes, clients, server, commit, machine, date, repeat } = &self.setting;
+        let Summary { operations, failed, grants } = self.programs;
         let (phases, took) = (self.phases, self.took.as_secs());
         let violations: Vec<String> =
             self.violations.iter().map(|violation| format!("```\n{violation}\n```\n\n")).collect();
         format!(
             "# Torture, {date}\n\n{}\n\n{}\
              - seed {seed}, {minutes} minutes asked for, {phases} fault phases in {took} s\n\
-             - 5 primaries ({server}), 3 proxies, 64 clients\n- commit {commit}\n- {machine}\n- again: `{repeat}`\n\n",
+             - 5 primaries ({server}), 3 proxies, {clients} clients\n\
+             - programs on adopted keys: {operations} operations, {grants} grants, {failed} failed\n\
+             - commit {commit}\n- {machine}\n- again: `{repeat}`\n\n",
             self.verdict(),
             violations.concat()
         )

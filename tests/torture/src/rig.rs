@@ -109,6 +109,11 @@ impl Rig {
         refills(&self.settings)
     }
 
+    /// The proxies' `max_ttl_ms`.
+    pub(crate) fn max_ttl_ms(&self) -> u64 {
+        max_ttl_ms(&self.settings)
+    }
+
     /// How long a primary that forgot is kept out at most, and a record lives.
     pub(crate) fn quarantine(&self) -> Duration {
         QUARANTINE + Duration::from_millis(if self.refills() { LONG_TTL } else { 0 })
@@ -270,7 +275,7 @@ pub(crate) fn look_for_panic(record: &Record, number: usize, proxy: &Proxy) {
 /// have never met them, the primaries are not to be trusted: they may have lost everything.
 fn options<'a>(links: impl IntoIterator<Item = &'a Relay>, settings: &[(String, String)]) -> ProxyOptions {
     let impatient = [
-        ("max_ttl_ms", if refills(settings) { LONG_TTL } else { LONGEST_TTL }),
+        ("max_ttl_ms", max_ttl_ms(settings)),
         ("node_timeout_ms", NODE_TIMEOUT),
         ("silence_timeout_ms", SILENCE_TIMEOUT),
         ("connect_timeout_ms", 300),
@@ -288,6 +293,10 @@ fn options<'a>(links: impl IntoIterator<Item = &'a Relay>, settings: &[(String, 
 
 fn adopting(options: ProxyOptions, upstream: &Server) -> ProxyOptions {
     options.set("upstream", upstream.address()).set("adopt", "torture:*")
+}
+
+fn max_ttl_ms(settings: &[(String, String)]) -> u64 {
+    if refills(settings) { LONG_TTL } else { LONGEST_TTL }
 }
 
 fn refills(settings: &[(String, String)]) -> bool {

@@ -8,10 +8,11 @@ use support::Kind;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::clients::ClientPool;
+use crate::clients::{CLIENTS, ClientPool};
 use crate::faults;
 use crate::members;
 use crate::plan::{self, Deal, PROXIES, Terms, WITNESS};
+use crate::programs::Programs;
 use crate::record::Record;
 use crate::recovery::{self, Growth};
 use crate::report::{COUNTERS, Report};
@@ -40,6 +41,16 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
+    /// How many clients use the shared keys. Recovery is measured by them, so there are always some.
+    fn clients(&self) -> u64 {
+        if self.deal == Deal::OnlyAdopted { CLIENTS / 4 } else { CLIENTS }
+    }
+
+    /// On how many keys random programs run.
+    fn program_keys(&self) -> usize {
+        if self.deal == Deal::OnlyAdopted { 12 } else { 2 }
+    }
+
     /// How long this fault phase lasts, and how long clients go on behind it.
     fn lengths(&self, number: u64) -> (Duration, Duration) {
         let (phase, quiet) = match (self.minutes <= 2, self.deal.is_slow(number)) {
@@ -60,6 +71,7 @@ pub(crate) async fn run(orders: &Orders, report: &mut Report) {
         Rig::start(orders.kind, &orders.proxy, orders.former_proxy.as_deref(), orders.seed, &orders.settings).await,
     );
     report.setting.server = rig.server_version().await;
+    report.setting.clients = orders.clients();
     let seen = async {
         record.violation().await;
         // What follows says more.
@@ -107,7 +119,9 @@ async fn one(orders: &Orders, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut
     let (length, quiet) = orders.lengths(number);
     // It is upgraded while the clients of the second phase are there.
     let former = (orders.former_proxy.is_some() && number < 2).then_some(PROXIES - 1);
-    let (pool, clients) = ClientPool::gather(record, &rig.addresses, former, rig.refills(), (orders.seed, number));
+    let (count, seed) = (orders.clients(), (orders.seed, number));
+    let (pool, mut clients) = ClientPool::gather(record, &rig.addresses, former, count, rig.refills(), seed);
+    let programs = Programs::start(&pool, &mut clients, orders.program_keys(), rig.max_ttl_ms(), seed);
     let began = record.now();
     let terms = Terms { length, quarantine: if rig.refills() { REFILL } else { QUARANTINE }, marking: MARKING };
     let faults = plan::phase(orders.seed, number, orders.deal, &terms);
@@ -148,6 +162,7 @@ async fn one(orders: &Orders, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut
     };
     recovery::disperse(record, &pool, clients).await;
     recovery::settled(rig, record).await;
+    report.programs += programs.judge(record).await;
     if orders.deal.moves_clocks(number) {
         recovery::clocks_agree(rig, record).await;
     }

@@ -1,0 +1,81 @@
+//! Random programs on adopted keys of their own, whose histories must be those of one Redis key (`support::linearizable`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use support::linearizable::{Dialect, Profile, Spec, Summary, TcpConnection, Workload};
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::clients::ClientPool;
+use crate::record::Record;
+
+/// The profile of each key; with more keys than profiles the list repeats.
+const PROFILES: [Profile; 6] = [
+    Profile::Mixed,
+    Profile::RenewalBesideDelete,
+    Profile::Mixed,
+    Profile::EqualValues,
+    Profile::SetnxThenExpire,
+    Profile::ValueReaders,
+];
+const CLIENTS_PER_KEY: usize = 3;
+const MAX_PAUSE: Duration = Duration::from_millis(40);
+/// A link holds a message for 2.5 s, and the primary or the proxy is then stopped for as long. A clock steps back by 5 s.
+const MAX_DELAY: Duration = Duration::from_secs(6);
+
+/// The programs of one fault phase.
+#[derive(Debug)]
+pub(crate) struct Programs {
+    addresses: Vec<String>,
+    keys: Vec<(String, Arc<Workload>)>,
+}
+
+impl Programs {
+    /// Adds the clients of this many keys to `clients`. They run until the pool ends.
+    pub(crate) fn start(
+        pool: &Arc<ClientPool>,
+        clients: &mut JoinSet<()>,
+        keys: usize,
+        max_ttl_ms: u64,
+        (seed, phase): (u64, u64),
+    ) -> Self {
+        let addresses = pool.addresses[..pool.former.unwrap_or(pool.addresses.len())].to_vec();
+        let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms, max_delay: MAX_DELAY };
+        let mut programs = Self { addresses, keys: Vec::new() };
+        // Numbered across phases, so that every profile has its turn however few keys there are.
+        for number in (usize::try_from(phase).expect("few") * keys..).take(keys) {
+            let (key, profile) = (format!("torture:program:{number}"), PROFILES[number % PROFILES.len()]);
+            let workload = Workload::new(spec, profile, seed ^ (number as u64) << 32, programs.addresses.len());
+            for client in 0..CLIENTS_PER_KEY {
+                let connection = TcpConnection::new(&key, &programs.addresses);
+                let (mut client, pool) = (workload.client(client, MAX_PAUSE, connection), Arc::clone(pool));
+                clients.spawn(async move {
+                    while !pool.is_over() {
+                        client.step().await;
+                    }
+                });
+            }
+            programs.keys.push((key, workload));
+        }
+        programs
+    }
+
+    /// Checks progress and the histories. The clients have ended, and the primaries have no record left.
+    pub(crate) async fn judge(self, record: &Record) -> Summary {
+        let mut total = Summary::default();
+        for (key, workload) in self.keys {
+            let mut last = workload.client(CLIENTS_PER_KEY, MAX_PAUSE, TcpConnection::new(&key, &self.addresses));
+            if let Err(stall) = last.take_through_every_proxy().await {
+                record.report_violation(format!("{key}: {stall}"));
+            }
+            let began = record.now().saturating_sub(workload.elapsed());
+            total += workload.summary();
+            if let Err(violation) = spawn_blocking(move || workload.check()).await.expect("the checker does not panic")
+            {
+                let faults = record.faults_around(began + violation.operation.start, began + violation.operation.end);
+                record.report_violation(format!("{key}, with times counted from {began:?}: {violation}\n{faults}"));
+            }
+        }
+        total
+    }
+}
