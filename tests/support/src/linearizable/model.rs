@@ -100,6 +100,7 @@ impl Key {
             Command::Get => self.get(),
             Command::Mget => Value::Array(vec![self.get()]),
             Command::GetDel => (self.get(), self.delete()).0,
+            Command::GetEx(ttl_ms) => (self.get(), self.expire(ttl_ms, ExpireIf::Always)).0,
             Command::Exists => flag(self.entry.is_some()),
             Command::Strlen => Value::Integer(self.value().map_or(0, |value| i64::from(value.max(1).ilog10()) + 1)),
             Command::Type => Value::simple(if self.entry.is_some() { "string" } else { "none" }),

@@ -13,6 +13,7 @@ pub(super) enum Command {
     Get,
     Mget,
     GetDel,
+    GetEx(u64),
     Exists,
     Strlen,
     Type,
@@ -134,6 +135,10 @@ impl Command {
             Self::Get => format!("GET {key}"),
             Self::Mget => format!("MGET {key}"),
             Self::GetDel => format!("GETDEL {key}"),
+            Self::GetEx(ttl_ms) => match in_unit(ttl_ms) {
+                ("", seconds) => format!("GETEX {key} EX {seconds}"),
+                (_, millis) => format!("GETEX {key} PX {millis}"),
+            },
             Self::Exists => format!("EXISTS {key}"),
             Self::Strlen => format!("STRLEN {key}"),
             Self::Type => format!("TYPE {key}"),

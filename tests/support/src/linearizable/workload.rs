@@ -311,6 +311,7 @@ impl<C> Client<C> {
             Command::Script(Script::AddTtl, value, ttl_ms),
             Command::Expire(ttl_ms, ExpireIf::Always),
             Command::Expire(ttl_ms, condition),
+            Command::GetEx(ttl_ms),
             set(value, SetIf::Xx, ttl_ms),
             set(value, self.if_equal(), ttl_ms),
         ])
