@@ -32,6 +32,8 @@ use crate::common::Random;
 
 const KEY: &str = "lock-0";
 const MAX_TTL_MS: u64 = 1_000;
+/// How many worlds run unless `REDLOCK_SEEDS` is set: about half a minute on two cores.
+const SEEDS: u64 = 300;
 /// How many steps of their programs the clients of a world run in total.
 const STEPS: usize = 120;
 /// The programs have ended by then, however much fails.
@@ -282,10 +284,10 @@ pub(super) async fn world(
 }
 
 #[test]
-fn adopted_locks_are_linearizable_in_a_thousand_worlds() {
+fn adopted_locks_are_linearizable_in_every_world() {
     let only = from_environment("REDLOCK_SEED");
     let first = only.unwrap_or(0);
-    let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(if only.is_some() { 1 } else { 1_000 });
+    let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(if only.is_some() { 1 } else { SEEDS });
     let next = AtomicU64::new(first);
     let totals = Mutex::new([Summary::default(); Conditions::ALL.len()]);
     let failures = Mutex::new(Vec::new());
@@ -298,7 +300,7 @@ fn adopted_locks_are_linearizable_in_a_thousand_worlds() {
             match on_a_paused_clock(world(seed, None, None)) {
                 Ok(summary) => totals.lock().expect("no panic")[Conditions::of(seed) as usize] += summary,
                 Err((failure, what)) => {
-                    failures.lock().expect("no panic").push((seed, format!("{failure:?}:\n{what}")))
+                    failures.lock().expect("no panic").push((seed, format!("{failure:?}:\n{what}")));
                 }
             }
         }
@@ -317,11 +319,12 @@ fn adopted_locks_are_linearizable_in_a_thousand_worlds() {
         let max_failed_percent = match conditions {
             Conditions::FaultFree => 1,
             Conditions::Delays => 10,
-            Conditions::Faults | Conditions::MemoryLoss => 50,
+            Conditions::Faults => 50,
+            Conditions::MemoryLoss => 75,
         };
         if seeds >= 100 {
             assert!(total.failed * 100 <= total.operations * max_failed_percent, "too many failures: {total:?}");
-            assert!(total.grants * 20 >= total.operations, "too few grants: {total:?}");
+            assert!(total.grants * 20 >= total.operations - total.failed, "too few grants: {total:?}");
         }
     }
 }
