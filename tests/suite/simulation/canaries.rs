@@ -37,6 +37,16 @@ pub(super) enum Canary {
     SigningByPrefix,
     /// What lock code has decided by a look is written over whichever record is there by then.
     CommitWithoutComparing,
+    /// Lock code is run again after an error, although it may have had an effect.
+    RepeatedAfterAnEffect,
+    /// All takes draw the same grant, so that the records of rivals with equal values add up.
+    EqualValuesAddUp,
+    /// An error is taken to mean that the lock code had no effect.
+    ErrorMeansNoEffect,
+    /// A read reports a take that is not confirmed as some other holder's.
+    InventedHolder,
+    /// A withdrawal deletes its grant even after another client has confirmed it.
+    ConfirmedGrantWithdrawn,
     /// A take-over that is not wanted any more is also withdrawn where it went.
     TakeOverWithdrawnWhereSigned,
     /// A new connection does not end the former ones.

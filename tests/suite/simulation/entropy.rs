@@ -66,6 +66,8 @@ impl Entropy for SeededEntropy {
             }
             if is_token && self.canary == Some(Canary::BareValue) {
                 random = Random::stream(self.seed ^ (command.number >> 32), 2);
+            } else if is_token && self.canary == Some(Canary::EqualValuesAddUp) {
+                random = Random::stream(self.seed, 2);
             } else if !(is_token && self.canary == Some(Canary::TokenReused)) {
                 let drawn = command.drawn.fetch_add(1, Ordering::Relaxed);
                 random = Random::stream(random.bits(), (command.attempt << 32) + drawn);

@@ -173,7 +173,12 @@ impl Connection for Session {
             Some((watch, _)) => Some(watch),
             None => (request.framing == Framing::Watch).then(Arc::default),
         };
-        let served = self.serve(proxy, self.lock_code(request, watch.clone())).await;
+        let mut served = self.serve(proxy, self.lock_code(request, watch.clone())).await;
+        if self.around.canary == Some(Canary::RepeatedAfterAnEffect)
+            && matches!(served, Some(Err(Unserved::NoQuorum(_))))
+        {
+            served = self.serve(proxy, self.lock_code(request, watch.clone())).await;
+        }
         if self.random.percent(self.impatience) {
             wait(Duration::from_millis(self.random.between(1, 80))).await;
         }
@@ -195,6 +200,9 @@ impl Connection for Session {
             }
             Some(Err(Unserved::CalledOff)) => Value::NullArray,
             Some(Err(Unserved::Refused(error))) => value_of(&error.into()),
+            Some(Err(Unserved::NoQuorum(_))) if self.around.canary == Some(Canary::ErrorMeansNoEffect) => {
+                return Response::NotSent;
+            }
             Some(Err(_)) | None => return Response::Failed,
         };
         if !matches!(request.framing, Framing::Watched { .. }) {
@@ -218,7 +226,7 @@ fn value_of(reply: &Reply) -> Value {
 
 /// Why a world failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
+enum Failure {
     /// The history is not that of one Redis key.
     NotLinearizable,
     /// Another promise was broken, such as progress.
@@ -226,11 +234,7 @@ pub(super) enum Failure {
 }
 
 /// Runs the world of this seed. Without a `profile`, the seed selects one.
-pub(super) async fn world(
-    seed: u64,
-    profile: Option<Profile>,
-    canary: Option<Canary>,
-) -> Result<Summary, (Failure, String)> {
+async fn world(seed: u64, profile: Option<Profile>, canary: Option<Canary>) -> Result<Summary, (Failure, String)> {
     let (mut random, conditions, counters) = (Random::stream(seed, 3), Conditions::of(seed), Arc::default());
     let plan = conditions.plan(seed, canary, &mut random);
     let by_seed = if random.percent(50) { Profile::Mixed } else { random.pick(&Profile::ALL) };
@@ -327,4 +331,39 @@ fn adopted_locks_are_linearizable_in_every_world() {
             assert!(total.grants * 20 >= total.operations - total.failed, "too few grants: {total:?}");
         }
     }
+}
+
+/// Searches worlds with these conditions for one whose history the broken rule makes impossible for one Redis key.
+#[track_caller]
+fn must_be_caught(canary: Canary, profile: Profile, conditions: Conditions) {
+    let is_caught = |seed: &u64| {
+        matches!(on_a_paused_clock(world(*seed, Some(profile), Some(canary))), Err((Failure::NotLinearizable, _)))
+    };
+    let seed = (0..600).filter(|seed| Conditions::of(*seed) == conditions).find(is_caught);
+    println!("{canary:?} is caught at seed {}", seed.expect("a world in which the canary is caught"));
+}
+
+#[test]
+fn a_release_that_runs_twice_is_caught() {
+    must_be_caught(Canary::RepeatedAfterAnEffect, Profile::RenewalBesideDelete, Conditions::Faults);
+}
+
+#[test]
+fn equal_values_that_add_up_are_caught() {
+    must_be_caught(Canary::EqualValuesAddUp, Profile::EqualValues, Conditions::Delays);
+}
+
+#[test]
+fn an_error_that_hides_an_effect_is_caught() {
+    must_be_caught(Canary::ErrorMeansNoEffect, Profile::EqualValues, Conditions::Faults);
+}
+
+#[test]
+fn an_invented_holder_is_caught() {
+    must_be_caught(Canary::InventedHolder, Profile::ValueReaders, Conditions::FaultFree);
+}
+
+#[test]
+fn the_withdrawal_of_a_confirmed_grant_is_caught() {
+    must_be_caught(Canary::ConfirmedGrantWithdrawn, Profile::ValueReaders, Conditions::Delays);
 }

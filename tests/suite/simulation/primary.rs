@@ -222,6 +222,12 @@ impl Primary {
                 }
             }
             Work::Look { key } => match self.slot(*key, clock_ms).holder() {
+                Some(Holder::Value(record))
+                    if self.canary == Some(Canary::InventedHolder)
+                        && AdoptedRecord::parse(&record).is_some_and(|record| record.accepted() == 0) =>
+                {
+                    (Answer::Look(InspectVote::Held(Holder::Value("stranger".into()), None)), "GET: held")
+                }
                 Some(holder) => {
                     let left = Duration::from_millis(self.memory.records[*key].end_ms() - clock_ms);
                     (Answer::Look(InspectVote::Held(holder, Some(left))), "GET: held")
@@ -298,8 +304,10 @@ impl Primary {
 
     /// Deletes the token's record, or for a released grant any record of that grant.
     fn delete(&mut self, key: usize, token: &Token, clock_ms: u64) -> bool {
+        let ignores_ballots = self.canary == Some(Canary::ConfirmedGrantWithdrawn);
         let slot = self.slot(key, clock_ms);
-        let released = adopted(token).filter(AdoptedRecord::is_released);
+        let released =
+            adopted(token).filter(|record| record.is_released() || ignores_ballots && record.promised() == 0);
         let stored = slot.exclusive().and_then(|stored| adopted(&stored.value));
         match released.zip(stored) {
             Some((released, stored)) if released.grant() == stored.grant() => slot.remove(&stored.token()),
