@@ -41,6 +41,11 @@ pub const SCRIPT_DEPTH: usize = 64;
 pub const SCRIPT_STEPS: usize = 10_000;
 /// Number of string bytes whose processing counts as one more step of a script.
 pub const SCRIPT_STEP_BYTES: usize = 64;
+/// Maximum number of local names in scope, as in Lua. It bounds the cost of a name lookup, which is a linear search.
+pub const SCRIPT_LOCALS: usize = 200;
+/// Maximum number of `SETNX` locks without an expiry that are tracked at a time. Further ones are counted when they are
+/// taken, but not when they end.
+pub const SETNX_TRACKED: usize = 4_096;
 /// Maximum number of scripts cached for EVALSHA. Applies separately to loaded scripts and to those seen in EVAL.
 pub const SCRIPTS_KEPT: usize = 1_024;
 /// Maximum number of commands on adopted locks in one transaction.
@@ -228,9 +233,9 @@ pub const DRAIN_CLOSING: Duration = LINGERING_CLOSE.saturating_mul(2);
 /// Interval of keep-alive requests to the upstream for an idle client that holds or waits for locks, so that the
 /// upstream's idle timeout, which is set in seconds, does not close the connection.
 pub const UPSTREAM_KEEPALIVE: Duration = Duration::from_secs(1);
-/// Maximum number of the proxy's own requests and messages that are unanswered on one upstream connection. Beyond it,
-/// no further message is published for that client.
-pub const UNPUBLISHED: usize = 128;
+/// Maximum number of writes that lock code defers to the upstream, both per script and, with the proxy's own requests, in
+/// flight on one connection. Further writes are dropped and counted.
+pub const DEFERRED_WRITES: usize = 128;
 /// Maximum number of shared upstream connections for clients with the same connection options.
 pub const SHARED_CONNECTIONS: usize = 4;
 /// Number of clients on a shared connection before another one is opened.

@@ -16,12 +16,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::command::adopt::{KeyChange, LockCode, shown};
 use crate::coordinator::Coordinator;
 use crate::counters::Counters;
-use crate::limits::{ADOPTED_TAKING_MS, ADOPTED_WAYS_LOGGED};
+use crate::limits::{ADOPTED_TAKING_MS, ADOPTED_WAYS_LOGGED, SETNX_TRACKED};
 use crate::lock::{Drift, Resource, Ttl};
 use crate::protocol::Reply;
-
-/// Maximum number of locks that are tracked at a time. Further ones are counted when they are taken, but not when they end.
-const SETNX_TRACKED: usize = 4_096;
 
 /// How long before its end a lock is read, unless that is more than half of its life.
 const SETNX_READ_AHEAD: Duration = Duration::from_secs(2);
@@ -96,6 +93,10 @@ impl SetnxLocks {
             task.abort();
         }
         let KeyChange::Take(value, None) = change else { return };
+        if life.is_zero() {
+            // Another client has already renewed or released it.
+            return;
+        }
         if tracked.len() < SETNX_TRACKED {
             let at = Instant::now();
             let grant = SetnxGrant { resource: resource.clone(), value: value.clone(), at, life, max_ttl };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::gate::Aside;
 use super::{RequestGate, UpstreamConnection, UpstreamRelay};
 use crate::command::adopt::DeferredWrite;
-use crate::limits::UNPUBLISHED;
+use crate::limits::DEFERRED_WRITES;
 use crate::local::Connection;
 use crate::protocol::encode_request;
 use crate::session::Service;
@@ -64,7 +64,7 @@ impl UpstreamRelay {
             service: Arc::clone(service),
         };
         let writes: Vec<PendingWrite> = writes.iter().map(pending).collect();
-        if self.asides.len() + self.deferred.len() + writes.len() <= UNPUBLISHED {
+        if self.asides.len() + self.deferred.len() + writes.len() <= DEFERRED_WRITES {
             self.deferred.extend(writes);
             self.connect_and_send_deferred(connection);
         }

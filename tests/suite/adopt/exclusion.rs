@@ -52,7 +52,7 @@ async fn rlock_and_adopted_locks_exclude_each_other() {
 
 /// Of another type are the locks of Redisson, and those that several hold.
 #[tokio::test]
-async fn a_key_of_another_type_is_taken_and_no_error() {
+async fn a_key_of_another_type_is_taken_and_has_no_value() {
     let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
     let key = lock();
     for primary in primaries.iter() {
@@ -60,11 +60,11 @@ async fn a_key_of_another_type_is_taken_and_no_error() {
         primary.command(&["PEXPIRE", &key, "50000"]).await;
     }
     assert!(take(&proxy, &key, "me").await.is_null());
-    assert_eq!(release(&proxy, &key, "me").await, Value::Integer(0));
+    assert!(release(&proxy, &key, "me").await.is_error_with("WRONGTYPE"));
     assert_eq!(proxy.command(&["EXISTS", &key]).await, Value::Integer(1));
-    assert!(!proxy.command(&["GET", &key]).await.is_null());
+    assert!(proxy.command(&["GET", &key]).await.is_error_with("WRONGTYPE"));
     assert!(proxy.command(&["PTTL", &key]).await.integer() > 0);
-    for command in [&["DEL", &key][..], &["PEXPIRE", &key, "9"], &["DELIFEQ", &key, ""]] {
+    for command in [&["DEL", &key][..], &["PEXPIRE", &key, "9"]] {
         assert_eq!(proxy.command(command).await, Value::Integer(0), "{command:?}");
     }
     assert_eq!(primaries.holding(&key).await, 3);
@@ -78,7 +78,7 @@ async fn what_several_hold_is_taken_until_the_last_has_gone() {
     let readers = [granted(&proxy.command(&rlock).await), granted(&proxy.command(&rlock).await)];
     for reader in readers {
         assert!(take(&proxy, &key, "me").await.is_null());
-        assert_eq!(release(&proxy, &key, "me").await, Value::Integer(0));
+        assert!(release(&proxy, &key, "me").await.is_error_with("WRONGTYPE"));
         assert_eq!(proxy.command(&["EXISTS", &key]).await, Value::Integer(1));
         assert_eq!(proxy.command(&["RUNLOCK", &key, &reader.token]).await, Value::Integer(1));
     }

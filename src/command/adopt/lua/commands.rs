@@ -10,7 +10,7 @@ use crate::command::CommandError;
 use crate::command::adopt::deferred::{CommandTarget, is_deferrable};
 use crate::command::adopt::one_key::writes;
 use crate::command::adopt::{DeferredWrite, shown};
-use crate::limits::UNPUBLISHED;
+use crate::limits::DEFERRED_WRITES;
 use crate::protocol::Reply;
 
 impl Evaluation<'_, '_> {
@@ -64,8 +64,8 @@ impl Evaluation<'_, '_> {
             // The write would go to the database of the client's connection instead.
             return Err(Halt::Unsupported("it writes another key after SELECT".to_owned()));
         }
-        if self.key.deferred.len() >= UNPUBLISHED {
-            return Err(Halt::Unsupported(format!("it has more than {UNPUBLISHED} writes to other keys")));
+        if self.key.deferred.len() >= DEFERRED_WRITES {
+            return Err(Halt::Unsupported(format!("it has more than {DEFERRED_WRITES} writes to other keys")));
         }
         self.key.deferred.push(write);
         Ok(())

@@ -8,13 +8,10 @@ use super::tree::{Expression, ExpressionId, LocalFunction, Statement};
 use super::value::LuaValue;
 use super::{Access, Lua, not_lua, too_deep};
 use crate::command::printable;
-use crate::limits::SCRIPT_DEPTH;
+use crate::limits::{SCRIPT_DEPTH, SCRIPT_LOCALS};
 
 /// How much of a name a refusal shows, in bytes.
 const NAME_BYTES: usize = 40;
-
-/// Maximum number of local names in scope, as in Lua. It bounds the cost of a name lookup, which is a linear search.
-const SCRIPT_LOCALS: usize = 200;
 
 /// Parses a script, or returns why it is refused.
 pub(super) fn parse(text: &Bytes) -> Result<Lua, String> {
