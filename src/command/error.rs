@@ -1,6 +1,6 @@
-//! Why a command is refused before anything is done, in the words that the client reads.
+//! The errors for commands that are rejected before they have any effect.
 //!
-//! Where Redis has words of its own for a mistake, they are these, to the byte: clients compare them.
+//! Where Redis has a message for the same error, ours matches it byte for byte, because clients compare them.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -13,18 +13,19 @@ use crate::limits::{ADOPTED_VALUE_BYTES, KEYS_AT_ONCE, LISTED_LOCKS, OWNER_BYTES
 use crate::lock::NameError;
 use crate::protocol::Reply;
 
-/// How much of what the client sent is shown in an error, in bytes: of the name, and of all arguments together.
+/// Maximum number of bytes of client input in an error. It applies to the name, and separately to all arguments
+/// together.
 const SHOWN_BYTES: usize = 128;
 
-/// A refused command. The connection stays usable; no primary was asked. `Display` is the error line with its prefix.
+/// A rejected command. The connection stays usable. `Display` gives the error line, including its code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// No command has this name; `arguments` holds what is shown of the arguments, each in quotes with a space behind.
+    /// The command does not exist. In `arguments`, each argument is quoted and followed by a space.
     #[error("ERR unknown command '{name}', with args beginning with: {arguments}")]
     UnknownCommand {
         /// The name as it was sent, shortened.
         name: String,
-        /// The arguments as far as they are shown.
+        /// The arguments, truncated.
         arguments: String,
     },
     /// The container has no such subcommand.
@@ -35,7 +36,7 @@ pub enum CommandError {
         /// The container's name, in lower case.
         container: &'static str,
     },
-    /// Too few or too many arguments for the command of this name.
+    /// Wrong number of arguments for the named command.
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(&'static str),
     /// The connection has to authenticate first.
@@ -44,20 +45,20 @@ pub enum CommandError {
     /// An option that is unknown, repeated or lacks its value.
     #[error("ERR syntax error")]
     Syntax,
-    /// Not an integer as Redis writes it, or beyond 64 bits.
+    /// Not an integer in Redis' syntax, or too large for 64 bits.
     #[error("ERR value is not an integer or out of range")]
     Integer,
-    /// A ttl that leaves no validity, or above the configured maximum. Milliseconds.
+    /// The ttl is too short to leave any validity, or exceeds the configured maximum.
     #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds")]
     TtlRange {
         /// The command's name, in lower case.
         command: &'static str,
         /// The smallest ttl that is allowed.
         smallest_ms: u64,
-        /// The largest.
+        /// The largest ttl that is allowed.
         largest_ms: u64,
     },
-    /// A ttl that configuration allows, and some primary's marker does not yet. Milliseconds.
+    /// The configuration allows the ttl, but the marker of some primary still has a lower maximum.
     #[error(
         "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until all primaries have \
          learnt max_ttl_ms={configured_ms}"
@@ -67,9 +68,9 @@ pub enum CommandError {
         command: &'static str,
         /// The smallest ttl that is allowed.
         smallest_ms: u64,
-        /// The largest for now.
+        /// The largest ttl that is currently allowed.
         largest_ms: u64,
-        /// The largest by configuration.
+        /// The configured maximum.
         configured_ms: u64,
     },
     /// An owner's name that is empty or too long.
@@ -78,10 +79,10 @@ pub enum CommandError {
     /// A token that is empty or too long.
     #[error("ERR invalid token: 1 to {TOKEN_BYTES} bytes")]
     Token,
-    /// The value of an adopted lock that is too long.
+    /// The value for an adopted lock is too long.
     #[error("ERR value is too long for an adopted lock: at most {ADOPTED_VALUE_BYTES} bytes")]
     AdoptedValue,
-    /// A command on an adopted lock that is none of a lock.
+    /// The command is not supported on an adopted lock.
     #[error("ERR {command} is not run on '{key}': the proxy's setting `adopt` makes that a lock over its primaries")]
     AdoptedCommand {
         /// The command's name.
@@ -89,50 +90,50 @@ pub enum CommandError {
         /// The key.
         key: String,
     },
-    /// An adopted lock that is to be held for ever.
+    /// A write would leave this adopted key without an expiry.
     #[error(
         "ERR SET is not run on '{0}' without an expiry: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedForEver(String),
-    /// A script on an adopted lock that cannot be evaluated, or does what no lock does.
+    /// A script on an adopted lock cannot be evaluated, or does something other than a lock operation.
     #[error(
         "ERR script {script} is not run on '{key}', which the proxy's setting `adopt` makes a lock over its primaries: {reason}"
     )]
     AdoptedScript {
-        /// Its digest.
+        /// The script's digest.
         script: String,
         /// The key.
         key: String,
-        /// Why not.
+        /// Why the script is refused.
         reason: String,
     },
-    /// Lock code that would put another value in the place of the holder's, by the key.
+    /// Lock code would overwrite the holder's value in this key.
     #[error(
         "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedOverwrite(String),
-    /// A transaction with an adopted lock that cannot be kept to, by the key and the rule.
+    /// A transaction on an adopted lock is not supported. Contains the key and the rule that the transaction breaks.
     #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
     AdoptedTransaction(String, &'static str),
-    /// Lock code that needs the time of day before any primary has been reached.
+    /// Lock code needs the wall-clock time, but no primary has reported it yet.
     #[error("TRYAGAIN NOQUORUM no primary has told the time yet")]
     AdoptedClock,
-    /// An adopted lock that is to be held for longer than any may be. Milliseconds.
+    /// The ttl of an adopted lock exceeds the maximum.
     #[error(
         "ERR invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms"
     )]
     AdoptedTtl {
         /// The command's name, in lower case.
         command: &'static str,
-        /// The largest that is allowed.
+        /// The largest ttl that is allowed.
         largest_ms: u64,
     },
-    /// A request that may name an adopted key where it has not come yet.
+    /// The request exceeds this size before all its keys have been seen, so it may name an adopted key.
     #[error(
         "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
     )]
     AdoptedKeysUnseen(usize),
-    /// An expiry that no server takes, by the name of the command.
+    /// The named command has an expiry that a server would also reject.
     #[error("ERR invalid expire time in '{0}' command")]
     ExpireTime(&'static str),
     /// The value of an adopted key is read while it is a shared lock, or another key that is not a string.
@@ -141,19 +142,19 @@ pub enum CommandError {
     /// A negative number of keys.
     #[error("ERR Number of keys can't be negative")]
     NegativeKeys,
-    /// No digest of a holder.
+    /// The argument is not a valid holder digest.
     #[error("ERR invalid holder: the 12 hex digits that RINSPECT and RLOCKS show")]
     Holder,
-    /// A number of locks to list that is none, or too large.
+    /// The number of locks to list is out of range.
     #[error("ERR COUNT is out of range: 1 to {LISTED_LOCKS}")]
     ListedLocks,
-    /// The name of a lock that is longer than configuration allows, in bytes.
+    /// The lock name exceeds the configured maximum of this many bytes.
     #[error("ERR key is too long: at most {0} bytes")]
     KeyTooLong(usize),
-    /// The name of a lock that begins like the proxy's own records.
+    /// The lock name has the prefix that is reserved for the proxy's own keys.
     #[error("ERR names beginning with 'redlock-proxy:' are reserved")]
     KeyReserved,
-    /// A number of keys that is none, or less than 1.
+    /// `numkeys` is not a positive integer.
     #[error("ERR numkeys should be greater than 0")]
     NoKeys,
     /// More keys announced than there are arguments.
@@ -165,39 +166,40 @@ pub enum CommandError {
     /// One lock named twice in one command.
     #[error("ERR a key is named twice")]
     KeyTwice,
-    /// A time to wait that is not an integer as Redis writes it.
+    /// The wait timeout is not an integer in Redis' syntax.
     #[error("ERR timeout is not an integer or out of range")]
     Timeout,
-    /// A time to wait below 0.
+    /// The wait timeout is negative.
     #[error("ERR timeout is negative")]
     TimeoutNegative,
-    /// A time to wait above the configured maximum.
+    /// The wait timeout exceeds the configured maximum.
     #[error("ERR timeout is out of range: at most {} milliseconds", .0.as_millis())]
     TimeoutRange(Duration),
-    /// A number of permits that is none, or too large.
+    /// The number of permits is out of range.
     #[error("ERR PERMITS is out of range: 1 to {PERMITS}")]
     Permits,
-    /// Several holders of one lock, of whom the last is to win.
+    /// FENCE was combined with an option that allows concurrent holders. Fencing would let only the latest of them
+    /// write.
     #[error("ERR FENCE cannot be combined with {0}: the holders are equals")]
     FenceOfEquals(&'static str),
-    /// Two ways for several to hold one lock.
+    /// SHARED and PERMITS are mutually exclusive.
     #[error("ERR SHARED cannot be combined with PERMITS: either any number hold it, or so many")]
     SharedPermits,
-    /// A push was asked for on a connection whose protocol has none.
+    /// NOTIFY was requested on a RESP2 connection, which has no push messages.
     #[error("ERR NOTIFY needs RESP3: say HELLO 3 first")]
     NotifyWithoutPushes,
-    /// The upstream refuses the write by which WAIT covers what went over other connections.
+    /// The upstream rejected the PUBLISH that makes WAIT cover writes sent over other connections.
     #[error("NOPERM with upstream_sharing, WAIT needs the right to PUBLISH on the channel redlock-proxy:mark")]
     WaitWithoutPublish,
     /// The same for WAITAOF, which needs a write that reaches the append-only file.
     #[error("NOPERM with upstream_sharing, WAITAOF must SET the key redlock-proxy:mark, and the upstream refused that")]
     WaitAofWithoutSet,
-    /// That write cannot be made inside a transaction.
+    /// The extra write that WAIT and WAITAOF need with `upstream_sharing` cannot be made inside a transaction.
     #[error(
         "ERR with upstream_sharing, WAIT and WAITAOF inside a transaction would miss earlier writes: send them after EXEC"
     )]
     WaitInTransaction,
-    /// Its reply could be mistaken for that of an earlier command.
+    /// The reply to that extra write could be mistaken for the reply to an earlier command.
     #[error("ERR with upstream_sharing, WAIT and WAITAOF cannot follow a command whose reply is skipped or uncounted")]
     WaitAfterUnanswered,
     /// A lock command to a proxy that only relays.
@@ -210,19 +212,20 @@ impl CommandError {
     pub fn unknown_command(name: &[u8], arguments: &[Bytes]) -> Self {
         let mut shown = String::new();
         for argument in arguments {
-            // Like Redis: the quotes and spaces of the arguments before count, those of the last one do not.
+            // As in Redis, the quotes and spaces of earlier arguments count toward the limit, but those of the last one
+            // do not.
             let Some(room @ 1..) = SHOWN_BYTES.checked_sub(shown.len()) else { break };
             let _ = write!(shown, "'{}' ", printable(argument, room));
         }
         Self::UnknownCommand { name: printable(name, SHOWN_BYTES), arguments: shown }
     }
 
-    /// The error for a container command with a second word that it does not know.
+    /// The error for an unknown subcommand of a container command.
     pub fn unknown_subcommand(container: &'static str, name: &[u8]) -> Self {
         Self::UnknownSubcommand { name: printable(name, SHOWN_BYTES), container }
     }
 
-    /// Which counter of refused commands this one belongs to.
+    /// Returns the category under which this error is counted.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NoAuthentication => ErrorKind::Authentication,
@@ -231,7 +234,8 @@ impl CommandError {
         }
     }
 
-    /// What an operator can do where lock code on an adopted key is refused so; `None`: one server would refuse it as well.
+    /// Returns advice for the operator if this error refuses lock code on an adopted key. Returns `None` if a plain
+    /// server would reject the command too.
     pub fn remedy(&self) -> Option<&'static str> {
         Some(match self {
             Self::AdoptedCommand { .. } => {
@@ -271,8 +275,8 @@ impl From<CommandError> for Reply {
     }
 }
 
-/// What an error line may show of a client's bytes: at most `room` bytes, up to the first NUL (Redis' strings end
-/// there), control characters as spaces so that the line stays one, and a question mark for what is no UTF-8.
+/// Sanitizes client input for an error line. Keeps at most `room` bytes and stops at the first NUL, as Redis does.
+/// Control characters become spaces, so that the error stays on one line, and invalid UTF-8 becomes a question mark.
 pub(crate) fn printable(bytes: &[u8], room: usize) -> String {
     let bytes = bytes.split(|&byte| byte == 0).next().unwrap_or_default();
     let mut text = String::new();
@@ -298,14 +302,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_command_is_refused_in_the_words_of_redis() {
+    fn unknown_command_error_matches_redis() {
         assert_eq!(unknown("FOO a b"), "ERR unknown command 'FOO', with args beginning with: 'a' 'b' ");
         assert_eq!(unknown("foo"), "ERR unknown command 'foo', with args beginning with: ");
     }
 
     #[test]
-    fn what_an_error_shows_is_cut_where_redis_cuts_it() {
-        // The bytes a Redis 7.0.15 server answered to the same requests.
+    fn errors_truncate_input_like_redis() {
+        // The expected replies were recorded from Redis 7.0.15.
         let (f, c) = ("f".repeat(200), "c".repeat(200));
         let shown = format!("ERR unknown command '{}', with args beginning with: ", "f".repeat(128));
         assert_eq!(unknown(&f), shown);
@@ -318,14 +322,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_cannot_break_the_line() {
+    fn binary_input_cannot_break_the_error_line() {
         assert_eq!(printable(b"a\xff\xfeb\x1b[31m", 128), "a??b [31m");
         assert_eq!(printable(b"a\0b", 128), "a");
         assert_eq!(printable("ä".as_bytes(), 1), "?");
     }
 
     #[test]
-    fn every_other_text_is_the_promised_one() {
+    fn other_error_messages_are_stable() {
         let texts = [
             (CommandError::Arity("rlock"), "ERR wrong number of arguments for 'rlock' command"),
             (CommandError::Arity("client|setname"), "ERR wrong number of arguments for 'client|setname' command"),
@@ -366,7 +370,7 @@ mod tests {
             let arguments: Vec<Bytes> = words[1..].iter().map(|word| Bytes::copy_from_slice(word)).collect();
             let line = CommandError::unknown_command(&words[0], &arguments).to_string();
             prop_assert!(!line.contains(char::is_control));
-            // Name and arguments, each of 128 bytes, the frame around them, and the last argument's quotes.
+            // 128 bytes each for the name and the arguments, plus the fixed text and the last argument's quotes.
             prop_assert!(line.len() <= 128 + 128 + 56 + 3, "{}", line.len());
         }
     }

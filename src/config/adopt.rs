@@ -1,4 +1,5 @@
-//! Which keys hold locks that applications take in their own way, and which of their scripts do.
+//! The `adopt` and `adopt_scripts` settings: which keys are adopted locks, and descriptions of the scripts that use
+//! them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use super::settings::quote;
 use crate::command::adopt::{Adopt, Form, ScriptDigest};
 
 impl Values {
-    /// The adopted keys and scripts; `None` where there are none.
+    /// Reads the adopted key patterns and script descriptions. Returns `None` if no keys are adopted.
     pub(super) fn adopt(&mut self, has_upstream: bool) -> Option<Arc<Adopt>> {
         let patterns = self.words(&keys::ADOPT, "lock:*", |pattern| {
             if pattern.is_empty() {
@@ -47,7 +48,7 @@ impl Values {
         Adopt::new(patterns, scripts).map(Arc::new)
     }
 
-    /// A list of text, which may be empty.
+    /// Reads a possibly empty list of strings, and validates each with `check`.
     fn words(
         &mut self,
         key: &'static Typed<Texts>,

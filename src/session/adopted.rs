@@ -1,4 +1,4 @@
-//! Lock code on adopted keys: the coordinator runs it, and the client is told as a server would tell it.
+//! Runs lock code on adopted keys through the coordinator, and builds the reply that a single server would send.
 
 mod setnx;
 
@@ -17,7 +17,7 @@ use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, U
 use crate::lock::Moment;
 use crate::protocol::Reply;
 
-/// How a request of lock code has ended.
+/// The outcome of a request on adopted locks.
 #[derive(Debug)]
 pub(super) struct AdoptedReply {
     /// One for each of its locks.
@@ -32,10 +32,10 @@ enum ReplyShape {
     Exec(Vec<ExecElement>),
 }
 
-/// What became of one lock.
+/// The outcome for one lock.
 #[derive(Debug)]
 struct KeyEnd {
-    /// One for each command, or the one that says why there are none.
+    /// One reply for each command, or a single error for all of them.
     replies: Result<Vec<Reply>, Reply>,
     change: KeyChange,
     lock: Option<AdoptedLock>,
@@ -43,12 +43,13 @@ struct KeyEnd {
 }
 
 impl AdoptedReply {
-    /// `None`: the client would count on a lock for longer than it lasts.
+    /// Returns the reply, or `None` if a lock would expire before the full ttl that the client requested has passed.
     pub(super) fn reply(&self, now: Moment) -> Option<Reply> {
         self.ends.iter().flat_map(|end| &end.lock).all(|lock| lock.is_whole(now)).then(|| self.written())
     }
 
-    /// Gives up what was taken or extended. What else a transaction has done is still told.
+    /// Gives up the locks that were acquired or extended, and returns errors for them. A transaction's other results
+    /// are still returned.
     pub(super) fn too_late(mut self) -> Reply {
         for end in &mut self.ends {
             if let Some(lock) = end.lock.take() {
@@ -73,7 +74,7 @@ impl AdoptedReply {
         };
         match &self.shape {
             ReplyShape::Command(only) => element(only),
-            // Where nothing was done, EXEC itself fails: libraries take any list for success.
+            // If nothing was executed, EXEC itself fails, because client libraries treat any array as success.
             ReplyShape::Exec(elements)
                 if self.ends.iter().all(|end| end.replies.is_err())
                     && !elements.iter().any(|element| matches!(element, ExecElement::Upstream(_))) =>
@@ -84,7 +85,7 @@ impl AdoptedReply {
         }
     }
 
-    /// What was done with each lock, and for how long the client holds it.
+    /// Returns the change made to each lock, and the ttl for which the client holds it.
     pub(super) fn changes(&self) -> impl Iterator<Item = (&KeyChange, Option<Duration>)> {
         self.ends.iter().map(|end| (&end.change, end.lock.as_ref().map(AdoptedLock::asked)))
     }
@@ -106,12 +107,12 @@ fn add(sum: Reply, next: Reply) -> Reply {
     }
 }
 
-/// Nothing is known. Client libraries take this beginning for a request to ask again.
+/// The error for an unknown outcome. Client libraries treat the TRYAGAIN code as a request to retry.
 fn try_again(reason: NoQuorum) -> Reply {
     Reply::Error(format!("TRYAGAIN {}", reason.into_text()).into())
 }
 
-/// Runs a request to its end, its locks side by side.
+/// Runs a request to completion. Its locks are processed concurrently.
 pub(super) async fn run(command: Adopted, service: Arc<Service>, presence: Arc<ClientPresence>) -> Settled<LockReply> {
     let (shape, codes) = match command {
         Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),

@@ -1,4 +1,4 @@
-//! What all sessions share: the lock service behind them, the limits they keep, what they count.
+//! The state that all sessions share: the coordinator, the limits and the counters.
 
 use std::collections::{HashMap, HashSet};
 use std::slice;
@@ -32,7 +32,7 @@ use crate::relay::Upstreams;
 use crate::router::SessionMode;
 use crate::telemetry::text;
 
-/// The proxy, as a session sees it.
+/// A session's handle to the proxy's shared state.
 #[derive(Clone)]
 pub struct Service {
     pub(crate) coordinator: Arc<Coordinator>,
@@ -43,27 +43,27 @@ pub struct Service {
     pub(crate) connection_permits: Arc<ConnectionPermits>,
     pub(crate) latency: Arc<Latency>,
     pub(crate) drain: Drain,
-    /// How long a silent client without pending replies is kept once the drain has begun.
+    /// How long an idle client without pending replies stays connected once the drain has begun.
     pub(crate) drain_quiet: Duration,
-    /// How long any other is.
+    /// How long any other client stays connected once the drain has begun.
     pub(crate) drain_open: Duration,
     pub(crate) limits: Limits,
     command_limits: CommandLimits,
     /// The longest ttl that may be granted now.
     max_ttl: MaxTtl,
     pub(crate) tcp: Tcp,
-    /// The way to the upstream; `None`: there is none, and locks only.
+    /// The upstream connections; `None` if the proxy serves only locks.
     pub(crate) upstreams: Option<Arc<Upstreams>>,
     pub(super) unblocker: Arc<Unblocker>,
-    /// Clients that are to be closed when the upstream has answered what was sent to it.
+    /// Number of clients that are waiting for outstanding upstream replies before they are disconnected.
     pub(super) unanswered: Arc<AtomicUsize>,
-    /// Where RLOCKS reads names, one at a time.
+    /// Scans the primaries for lock names on behalf of RLOCKS, one listing at a time.
     pub(super) key_scan: Arc<KeyScan>,
     pub(super) listing: Arc<Semaphore>,
     /// Whether RBREAK is allowed.
     pub(super) rbreak: bool,
     pub(super) unusual: Arc<Unusual>,
-    /// The keys whose locks are the primaries'.
+    /// The adopted keys, whose locks are served from the primaries.
     pub(super) adopt: Option<Arc<Adopt>>,
     /// The scripts that clients have sent.
     pub(super) scripts: Arc<ScriptTexts>,
@@ -80,18 +80,18 @@ pub struct Service {
 pub struct ServerInfo {
     /// When the proxy started.
     pub started: Moment,
-    /// Random for every start, in hex digits.
+    /// A random hex identifier, generated at each start.
     pub run_id: String,
     /// The first TCP port that is listened on; 0 when there is none.
     pub tcp_port: u16,
-    /// Most clients at a time, as the descriptor limit allows.
+    /// Maximum number of concurrent clients, capped by the file descriptor limit.
     pub max_clients: usize,
-    /// Most descriptors that the operating system allows this process.
+    /// The process's file descriptor limit.
     pub descriptor_limit: u64,
 }
 
 impl Service {
-    /// A service over `coordinator`; `primaries` looks at what is behind it.
+    /// Creates a service on top of `coordinator`. `primaries` returns a snapshot of the primaries' state.
     pub fn new(
         config: &Config,
         coordinator: Arc<Coordinator>,
@@ -140,22 +140,22 @@ impl Service {
         Arc::new(Self { applicable: Some(primaries), ..self.clone() })
     }
 
-    /// Address and name of the client with this number, as long as it is there.
+    /// Returns the address and name of the client with this id, if it is still connected.
     pub(super) fn client_name(&self, number: Option<u64>) -> Option<String> {
         self.clients.find(number?).map(|client| client.named())
     }
 
-    /// How many clients would be closed if the upstream had answered them.
+    /// Returns the number of clients whose disconnection is waiting for replies from the upstream.
     pub(crate) fn unanswered(&self) -> usize {
         self.unanswered.load(Ordering::Relaxed)
     }
 
-    /// This service as those see it who connect to an address with another upstream, or none.
+    /// Returns a copy of this service for a listener with a different upstream, or none.
     pub fn with_upstreams(&self, upstreams: Option<Arc<Upstreams>>) -> Arc<Self> {
         Arc::new(Self { upstreams, ..self.clone() })
     }
 
-    /// This service for clients that connect from now on, with what may change while it runs.
+    /// Applies the reloadable settings, and returns the service for clients that connect from now on.
     pub fn reconfigured(&self, config: &Config, max_clients: usize) -> Arc<Self> {
         self.connection_permits.set_most(max_clients);
         self.coordinator.set_limits(&config.limits);
@@ -173,7 +173,7 @@ impl Service {
         })
     }
 
-    /// What holds for the arguments of lock commands now.
+    /// Returns the current limits for the arguments of lock commands.
     pub(super) fn command_limits(&self) -> CommandLimits {
         CommandLimits { max_ttl: self.max_ttl.ttl(), ..self.command_limits }
     }
@@ -182,7 +182,7 @@ impl Service {
         !self.passwords.is_empty()
     }
 
-    /// The proxy at `now`, for one answer.
+    /// Returns a view of the proxy's state at `now`, for building one reply.
     pub(crate) fn server_view(&self, now: Moment) -> ServerView<'_> {
         ServerView {
             now,
@@ -203,24 +203,25 @@ impl Service {
     }
 }
 
-// What is answered as asked and is seldom meant. The log says so, once for each kind: a program that does it does it often.
-
-/// What has been logged since the proxy started.
+/// Tracks which warnings have been logged since the proxy started.
+///
+/// They concern requests that are served as sent but are probably unintended. Each kind is logged once, because a
+/// program that sends such a request sends it often.
 #[derive(Debug, Default)]
 pub(super) struct Unusual {
     short_ttl: AtomicBool,
     empty_name: AtomicBool,
     unsent_write: AtomicBool,
     refused_write: AtomicBool,
-    /// When a client's trouble with TLS was logged last.
+    /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
-    /// The commands and scripts that were refused on adopted keys, by what would help.
+    /// The commands and scripts that were refused on adopted keys, grouped by remedy.
     refused: Mutex<HashMap<&'static str, HashSet<String>>>,
 }
 
 impl Service {
-    /// Counts a client with which there is no TLS, and logs why: once a second at most, since anybody can connect.
+    /// Counts a failed TLS handshake and logs the reason, at most once a second, since any peer can trigger it.
     pub(super) fn note_tls_failure(&self, peer: &str, reason: &str) {
         self.counters.tls_failures.increment();
         let mut logged = self.unusual.tls.lock().unwrap_or_else(PoisonError::into_inner);
@@ -272,7 +273,8 @@ impl Service {
         }
     }
 
-    /// Counts and logs lock code that is refused. Its program may say nothing: to many an error is a lock that somebody else holds.
+    /// Counts and logs refused lock code. The application may not report it: many treat any error as a lock held by
+    /// another client.
     pub(super) fn note_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
         let Some(remedy) = error.remedy() else { return };
         self.counters.adopted_refused.increment();
@@ -293,7 +295,7 @@ impl Service {
 }
 
 impl Unusual {
-    /// Logs a lock on one server that could be one over the primaries.
+    /// Logs a single-server lock that could be adopted.
     fn note_unadopted(&self, idiom: &Idiom, client: &Client) {
         if self.unadopted.lock().unwrap_or_else(PoisonError::into_inner).insert(idiom.how) {
             tracing::info!(
@@ -305,7 +307,7 @@ impl Unusual {
         }
     }
 
-    /// Logs a command that takes a lock as hardly anybody wants it.
+    /// Warns about an acquisition that is probably a mistake: a very short ttl or an empty lock name.
     pub(super) fn note(&self, command: &LockCommand, client: &Client) {
         let (ttl, resources) = match command {
             LockCommand::Rlock(command) => (command.ttl, slice::from_ref(&command.resource)),
@@ -332,7 +334,7 @@ impl Unusual {
 }
 
 impl Service {
-    /// What holds for the size of requests that the proxy reads itself, on a connection in this mode.
+    /// Returns the size limits for requests that the proxy parses itself, on a connection in this mode.
     pub(super) fn request_limits(&self, mode: SessionMode) -> RequestLimits {
         let limits = &self.limits;
         let unauthenticated = mode == SessionMode::Unauthenticated;

@@ -1,5 +1,5 @@
-//! What lock code comes to, what is a mistake in a server's words, and what is refused by name. That the replies are a server's is
-//! shown against real ones, in `tests/suite/adopt`.
+//! Tests the evaluation of lock code, Redis-compatible errors and refusals. `tests/suite/adopt` compares the replies
+//! with those of real servers.
 
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ use crate::protocol::{Beginning, RequestDelimiter, encode_request};
 const NOW_MS: u64 = 1_800_000_000_000;
 const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1])";
 
-/// What a request does on a lock that this value holds for 1,499 ms more. `form` describes the script `mine`.
+/// Evaluates a request on a lock that `holder` holds for another 1,499 ms. `form` describes the script `mine`.
 fn described(form: &str, words: &[&str], holder: Option<&'static str>) -> Result<Evaluated, CommandError> {
     let own = (ScriptDigest::of(b"mine"), Form::parse(form).expect("a form"));
     let adopt = Adopt::new(vec!["lock:*".to_owned()], HashMap::from([own])).expect("a pattern");
@@ -137,7 +137,7 @@ fn a_described_script_does_what_its_form_says() {
 }
 
 #[test]
-fn replies_of_forms_are_read_and_said() {
+fn form_replies_are_parsed_and_returned() {
     let said = |text: &str, holder| {
         let form = format!("look -> {text} 0 {text}");
         described(&form, &["EVAL", "mine", "1", "lock:a"], holder).expect(text).replies.remove(0)
@@ -180,7 +180,7 @@ fn a_wrong_form_is_refused_with_its_reason() {
 
 /// The errors are those that Redis 7.0.15 and Valkey 9.1.2 gave to the same requests.
 #[test]
-fn mistakes_are_told_in_a_servers_words() {
+fn errors_match_those_of_a_real_server() {
     for (line, text) in [
         ("SET lock:a", "ERR wrong number of arguments for 'set' command"),
         ("SET lock:a me NX PX", "ERR syntax error"),
@@ -208,7 +208,7 @@ fn mistakes_are_told_in_a_servers_words() {
 }
 
 #[test]
-fn what_is_no_lock_is_refused_with_key_reason_and_setting() {
+fn refusals_name_the_key_the_reason_and_the_setting() {
     for (line, reason) in [
         ("SET lock:a me", "without an expiry"),
         ("SET lock:a you PX 5", "another value"),
@@ -247,7 +247,7 @@ fn what_is_no_lock_is_refused_with_key_reason_and_setting() {
 }
 
 #[test]
-fn no_script_runs_for_long_or_grows() {
+fn script_time_and_memory_are_bounded() {
     for (text, reason) in [
         ("while true do end", "`while`"),
         ("repeat until false", "`repeat`"),
@@ -322,7 +322,7 @@ fn at_most_200_locals_are_in_scope() {
     }
 }
 
-/// On half of the stack that a worker has, with the large frames of a debug build.
+/// Runs on half of a worker thread's stack, with the large frames of a debug build.
 #[test]
 fn no_nesting_overflows_the_stack() {
     let all = || {
@@ -437,7 +437,7 @@ fn lock_code_is_recognized_and_nothing_else() {
 }
 
 #[test]
-fn scripts_for_one_call_push_out_no_loaded_one() {
+fn one_off_scripts_do_not_evict_loaded_ones() {
     let texts = ScriptTexts::default();
     passing(&texts, "SCRIPT LOAD loaded");
     for number in 0..=SCRIPTS_KEPT {
@@ -466,7 +466,7 @@ fn looked(line: &str, key: &str) -> Touch {
     touch
 }
 
-/// The keys of each request are K, everything else is o.
+/// In each request, K marks a key and o any other argument.
 #[test]
 fn keys_are_found_where_commands_have_them() {
     for line in [
@@ -500,7 +500,7 @@ fn keys_are_found_where_commands_have_them() {
         "MIGRATE o o K o o COPY KEYS K K",
     ] {
         let keys = line.split(' ').filter(|word| *word == "K").count();
-        // Each key in turn is the one that is meant, and each other word.
+        // Search for each key and each other argument in turn.
         let words: Vec<&str> = line.split(' ').collect();
         let mut found = 0;
         for (index, word) in words.iter().enumerate().skip(1).filter(|(_, word)| ["K", "o"].contains(word)) {
@@ -515,7 +515,7 @@ fn keys_are_found_where_commands_have_them() {
 }
 
 #[test]
-fn keys_are_waited_for_however_long_and_values_are_not() {
+fn key_search_waits_for_long_keys_but_not_for_values() {
     let looked = |bytes: &[u8], words| touches(bytes, words, |word| word == b"lock");
     assert_eq!(looked(b"*2\r\n$3\r\nGET\r\n$4\r\nloc", 2), Touch::Starved);
     assert_eq!(looked(b"*3\r\n$3\r\nSET\r\n$4\r\nlock\r\n$900\r\nabc", 3), Touch::Some);

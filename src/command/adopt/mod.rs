@@ -1,15 +1,16 @@
-//! Locks that applications already take: what they say to one server, on keys that are adopted, becomes locks over the primaries.
+//! Adopted locks: an application's existing single-server lock code, served from the primaries.
 //!
-//! Most lock code says `SET lock:x value NX PX 30000` to one server, and runs a small script to release. On a key that matches a
-//! pattern of the setting `adopt` the proxy answers that itself. [`touches`] says whether a request names such a key, and
-//! [`Adopt::read`] makes [`LockCode`] of it. What that does counts, not how it is written: it is evaluated on the lock as it was
-//! seen, and comes to replies and one [`KeyChange`], which the coordinator makes if the lock is still the same. What no lock does
-//! is refused by name: the upstream, where the lock is not, never runs it.
+//! Most lock code sends `SET lock:x value NX PX 30000` to one server, and releases with a small script. If the key
+//! matches a pattern in the `adopt` setting, the proxy answers these requests itself. [`touches`] checks whether a
+//! request names such a key, and [`Adopt::read`] parses it into [`LockCode`]. The code is interpreted, not
+//! pattern-matched: evaluating it against the observed state of the lock yields replies and one [`KeyChange`], which
+//! the coordinator applies if the lock is still unchanged. Anything that is not a lock operation is refused with an
+//! error that names it. It is never relayed, because the lock is not on the upstream.
 //!
-//! `one_key` has the commands, `lua` the language of scripts, `scripts` their texts by their digests, `deferred` their
-//! writes to other keys.
+//! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
+//! handles their writes to other keys.
 //!
-//! Nothing here knows a socket, a primary or the time.
+//! This module does no I/O and reads no clock.
 
 mod deferred;
 mod lua;
@@ -34,10 +35,10 @@ use crate::limits::KEYS_AT_ONCE;
 use crate::lock::Resource;
 use crate::protocol::{NextWord, Reply, Words};
 
-/// How much of a client's words an error or the log shows, in bytes.
+/// Maximum number of bytes of a client's argument that an error or a log line shows.
 const SHOWN_BYTES: usize = 128;
 
-/// Longest name of a command, and longest word that says where its keys are.
+/// Maximum length of a command name, or of an argument that indicates where the command's keys are.
 const NAME_BYTES: usize = 20;
 
 /// The commands that run a script.
@@ -51,7 +52,7 @@ pub struct Adopt {
 }
 
 impl Adopt {
-    /// `None` where nothing is adopted.
+    /// Returns `None` if there are no patterns.
     pub fn new(patterns: Vec<String>, scripts: HashMap<ScriptDigest, Form>) -> Option<Self> {
         let patterns: Arc<[Bytes]> = patterns.into_iter().map(Bytes::from).collect();
         (!patterns.is_empty()).then_some(Self { patterns, scripts })
@@ -67,13 +68,14 @@ impl Adopt {
         shown(&self.patterns.join(&b","[..]))
     }
 
-    /// The first of a request's keys that is adopted; empty where there is none.
+    /// Returns the request's first adopted key, or an empty slice if it has none.
     pub fn key_in<'a>(&self, request: &'a [Bytes]) -> &'a [u8] {
         let is_script = request.first().is_some_and(|name| name.to_ascii_lowercase().starts_with(b"eval"));
         request.iter().skip(if is_script { 3 } else { 1 }).find(|word| self.matches(word)).map_or(&[], |key| key)
     }
 
-    /// Like [`Self::read`], but also accepts a `DEL` or `UNLINK` of several locks, which becomes one command for each of them.
+    /// Like [`Self::read`], but also accepts a `DEL` or `UNLINK` of several locks, which becomes one command for each
+    /// of them.
     pub fn read_all(
         &self,
         request: &[Bytes],
@@ -92,7 +94,7 @@ impl Adopt {
         }
     }
 
-    /// Reads a request that names an adopted key. Nothing of the result lies in the read buffer.
+    /// Parses a request that names an adopted key. The result is a copy, and does not keep the read buffer alive.
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
         let (command, key) = (request.first().ok_or(CommandError::Syntax)?, self.key_in(request));
         let words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
@@ -102,7 +104,7 @@ impl Adopt {
             None if command.eq_ignore_ascii_case(b"watch") && words.len() == 2 => ("watch", Vec::new()),
             None => {
                 let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
-                // A mistake is one on every key, and at every time.
+                // Validate with a dry run: a malformed command fails regardless of the key's state and the time.
                 OneKey::new(key, None, Some(0)).run(&words)?;
                 (name, vec![Instruction::Command(words)])
             }
@@ -146,24 +148,25 @@ fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
     patterns.iter().any(|pattern| glob::matches_key(pattern, key))
 }
 
-/// A client's word as an error or the log shows it.
+/// Formats a client's argument for an error or the log.
 pub fn shown(word: &[u8]) -> String {
     printable(word, SHOWN_BYTES)
 }
 
-/// This command is not to be had on a lock.
+/// The error for a command that is not supported on an adopted lock.
 fn refused(command: &[u8], key: &[u8]) -> CommandError {
     CommandError::AdoptedCommand { command: shown(command).to_ascii_uppercase(), key: shown(key) }
 }
 
-/// What is to happen to one lock in one moment: a command, a script, or those of a transaction.
+/// The instructions to run atomically on one lock: a command, a script, or several of them from a transaction.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LockCode {
-    /// What its first command is called, in lower case.
+    /// The name of the first command, in lower case.
     pub name: &'static str,
     pub resource: Resource,
     instructions: Vec<Instruction>,
-    /// Its client watches the lock, which is told what is seen on the way.
+    /// Set if the client watches the lock. It is notified of each state of the lock that is observed while the code
+    /// runs.
     pub watch: Option<Arc<LockWatch>>,
 }
 
@@ -171,24 +174,24 @@ pub struct LockCode {
 enum Instruction {
     Command(Vec<Bytes>),
     Script(Lua, Invocation),
-    /// EVALSHA of a text that has not come by.
+    /// EVALSHA of a script whose text the proxy has not seen.
     UnknownScript,
 }
 
 impl fmt::Debug for LockCode {
-    /// Without values: they open locks, as tokens do.
+    /// Omits the values, which are secret: like tokens, they can release a lock.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "LockCode({} {:?})", self.name, self.resource)
     }
 }
 
 impl LockCode {
-    /// The transaction on a watched lock, empty so far: it is run only if the lock has not changed.
+    /// Creates an empty transaction on a watched lock. It runs only if the lock has not changed since WATCH.
     pub fn guarded(resource: Resource, watch: Arc<LockWatch>) -> Self {
         Self { name: "exec", resource, instructions: Vec::new(), watch: Some(watch) }
     }
 
-    /// Whether it is a transaction that must not be run, by what has been seen of its lock.
+    /// Whether this is a transaction that must be aborted because its watched lock has changed.
     pub fn is_called_off(&self) -> bool {
         self.name == "exec" && self.watch.as_ref().is_some_and(|watch| watch.is_changed.load(Ordering::Relaxed))
     }
@@ -206,12 +209,12 @@ impl LockCode {
         Self { name: "get", resource, instructions, watch: None }
     }
 
-    /// Puts the next command of a transaction behind it.
+    /// Appends the next command of a transaction.
     pub fn append(&mut self, next: Self) {
         self.instructions.extend(next.instructions);
     }
 
-    /// How long its words and scripts are, in bytes.
+    /// Returns the size of the arguments and scripts, in bytes.
     pub fn size(&self) -> usize {
         let of = |words: &[Bytes]| words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
         let sizes = self.instructions.iter().map(|instruction| match instruction {
@@ -222,7 +225,7 @@ impl LockCode {
         sizes.sum()
     }
 
-    /// What it does on the lock if that is `held` so, or free, at this Unix time.
+    /// Evaluates the code against the lock's state (`None` if it is free) at the Unix time `now_ms`.
     pub fn evaluate(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Evaluated, CommandError> {
         let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
         let replies = self.instructions.iter().map(|instruction| match instruction {
@@ -234,12 +237,13 @@ impl LockCode {
         key.finish(replies)
     }
 
-    /// Whether it is one command and no script.
+    /// Whether this is a single command, and not a script.
     pub fn is_one_command(&self) -> bool {
         matches!(self.instructions[..], [Instruction::Command(_)])
     }
 
-    /// Whether it names no command that writes: under overload it waits behind what keeps or ends a lock.
+    /// Whether the code is unwatched and names no write command. Under overload such reads yield to operations that
+    /// extend or release a lock.
     pub fn only_looks(&self) -> bool {
         self.watch.is_none()
             && !self.instructions.iter().any(|instruction| match instruction {
@@ -250,8 +254,8 @@ impl LockCode {
     }
 }
 
-/// What a client that watches a lock has been shown of it. Every acquisition and extension signs the records anew, so a lock that
-/// has come back to the same value has changed as well.
+/// The state of a client's WATCH on a lock. Every acquisition and extension rewrites the records, so a lock that has
+/// returned to the same value also counts as changed.
 #[derive(Default)]
 pub struct LockWatch {
     /// The record that WATCH saw; `None`: the lock was free.
@@ -260,14 +264,14 @@ pub struct LockWatch {
 }
 
 impl LockWatch {
-    /// The lock was seen with this record, or free.
+    /// Notes an observation of the lock's record, or `None` if the lock was free.
     pub fn saw(&self, record: Option<&Bytes>) {
         if self.first.get_or_init(|| record.map(|record| Bytes::copy_from_slice(record))).as_ref() != record {
             self.call_off();
         }
     }
 
-    /// It has changed, or that cannot be ruled out.
+    /// Marks the lock as changed. Also used when a change cannot be ruled out.
     pub fn call_off(&self) {
         self.is_changed.store(true, Ordering::Relaxed);
     }
@@ -281,7 +285,7 @@ impl PartialEq for LockWatch {
 
 impl Eq for LockWatch {}
 
-/// A request of lock code.
+/// A request on adopted locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Adopted {
     /// A command or a script.
@@ -295,16 +299,16 @@ pub enum Adopted {
 /// One element of the reply to EXEC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExecElement {
-    /// The next reply of the lock with this number.
+    /// The next reply from the lock with this index.
     Lock(usize),
     /// The sum of the next replies of these locks.
     Sum(Vec<usize>),
-    /// What the upstream has answered to a command on other keys.
+    /// The upstream's reply to a command on other keys.
     Upstream(Bytes),
 }
 
 impl Adopted {
-    /// What it is called, in lower case.
+    /// Returns the command's name, in lower case.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Alone(code) => code.name,
@@ -322,29 +326,30 @@ impl Adopted {
         }
     }
 
-    /// Whether it takes a lock that is free, and may be turned away for that: a transaction has begun already.
+    /// Whether the request would acquire a free lock, and may therefore be rejected, for example during shutdown.
+    /// False for a transaction, which is already in progress.
     pub fn takes(&self) -> bool {
         let Self::Alone(code) = self else { return false };
         matches!(code.evaluate(None, Some(0)), Ok(Evaluated { change: KeyChange::Take(..), .. }))
     }
 }
 
-/// What there is to say of a request.
+/// Whether a request names one of the keys searched for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Touch {
-    /// None of its keys is one of those.
+    /// None of its keys matches.
     None,
-    /// One is.
+    /// At least one key matches.
     Some,
-    /// More of it has to come.
+    /// More of the request is needed to decide.
     Starved,
 }
 
-/// Whether the request with which `bytes` begin, of so many words, names a key that is `meant`. Where keys stand is in
-/// the table of commands, which a test compares with what servers say of themselves.
+/// Checks whether the request at the start of `bytes`, which has `words` words, names a key for which `meant` is true.
+/// Key positions come from the command table, which a test compares with the `COMMAND` output of real servers.
 pub fn touches(bytes: &[u8], words: u64, meant: impl Fn(&[u8]) -> bool) -> Touch {
     let mut request = Words::of(bytes);
-    // Every request comes by here: nothing is allocated.
+    // Hot path: this runs for every request, so it does not allocate.
     let mut lowered = [0; NAME_BYTES];
     let name = match request.next(NAME_BYTES) {
         NextWord::Word(name) => {
@@ -376,17 +381,17 @@ pub fn touches(bytes: &[u8], words: u64, meant: impl Fn(&[u8]) -> bool) -> Touch
 enum WordRole {
     Key,
     Other,
-    /// Neither this one nor any behind it is a key.
+    /// Neither this word nor any later one is a key.
     End,
 }
 
-/// Where keys are expected, by what has been read so far.
+/// Tracks the key positions of a request while its words are read.
 struct KeyFinder {
     places: Places,
     words: u64,
-    /// The first key that a number or a word has announced; 0: none yet.
+    /// The index of the first key announced by a count or a keyword; 0 if there is none yet.
     first: u64,
-    /// The last one; `None`: all behind the first.
+    /// The index of the last announced key; `None` if all remaining words are keys.
     last: Option<u64>,
     step: u64,
 }
@@ -411,14 +416,14 @@ impl KeyFinder {
         }
     }
 
-    /// Takes note of a word that is no key, or not the one that is meant.
+    /// Processes a word that is not a matching key. It may announce further keys.
     fn read(&mut self, index: u64, word: &[u8]) {
         let begins = |name: &[u8]| word.get(..name.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(name));
         match self.places {
             Places::Counted(place) if index == place => self.announce(index + 1, word, 1),
             Places::TargetAndCounted if index == 2 => self.announce(index + 1, word, 1),
             Places::CountedPairs if index == 1 => self.announce(index + 1, word, 2),
-            // It is behind it; another such word may follow.
+            // This is the key after the keyword. Another such keyword may follow.
             Places::FirstAndBehind(_) if self.last == Some(index) => (self.first, self.last) = (0, None),
             Places::FirstAndBehind(name) if index > 1 && begins(name) => {
                 (self.first, self.last) = (index + 1, Some(index + 1));
@@ -435,7 +440,7 @@ impl KeyFinder {
 
     fn announce(&mut self, first: u64, number: &[u8], step: u64) {
         let count = integer(number).and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
-        // With none the last stands before the first.
+        // A count of zero gives an empty range, with `last` before `first`.
         (self.first, self.last, self.step) =
             (first, Some((first - 1).saturating_add(count.saturating_mul(step))), step);
     }

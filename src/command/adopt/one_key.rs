@@ -1,7 +1,9 @@
-//! A server of one key, in memory: what commands answer on a lock as it was seen, and what they make of it.
+//! An in-memory model of a Redis server with one key. It computes the replies and effects of commands on an observed
+//! lock.
 //!
-//! Commands, scripts and transactions all run here, so each command is written down once. Mistakes are answered as a server
-//! answers them, in its order. What counts in the end is the difference between the key before and after ([`KeyChange`]).
+//! Commands, scripts and transactions all run here, so each command is implemented once. Errors match those of a
+//! server, and are checked in the same order. The result is the difference between the key's initial and final state
+//! ([`KeyChange`]).
 
 use std::fmt;
 
@@ -34,10 +36,11 @@ pub(super) const WRITING: [&str; 16] = [
     "pexpireat",
 ];
 
-/// What is beyond any expiry that a server takes, which adds the time of the day to it; in milliseconds.
+/// Upper bound for an expiry, in milliseconds. A server adds the current time to an expiry, and rejects one that
+/// overflows.
 const BEYOND_MS: i64 = i64::MAX / 2;
 
-/// The name of a command that is answered on a lock, in lower case.
+/// Returns the command's lower-case name if it is supported on a lock.
 pub(super) fn known(name: &[u8]) -> Option<&'static str> {
     READING.iter().chain(&WRITING).copied().find(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -56,7 +59,7 @@ pub(super) fn deletes(name: &[u8]) -> bool {
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeldKey {
     value: Bytes,
-    /// `None`: it has just been written, without an expiry.
+    /// The remaining ttl; `None` if the key has just been written without an expiry.
     left_ms: Option<u64>,
     by: HeldBy,
 }
@@ -64,39 +67,40 @@ pub struct HeldKey {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HeldBy {
     Value,
-    /// Its client extends it; anybody may delete it.
+    /// Held through RLOCK. Only its holder can extend it, but lock code may delete it.
     Token,
     /// A shared lock, or another key that is not a string. It has no value, and is neither extended nor deleted.
     Strangers,
 }
 
 impl HeldKey {
-    /// Lock code has taken it by this value.
+    /// A lock that lock code acquired with this value.
     pub fn by_value(value: Bytes, left_ms: u64) -> Self {
         Self { value, left_ms: Some(left_ms), by: HeldBy::Value }
     }
 
-    /// It was not taken by lock code; `record` is empty if the key is not a string. A token can release the lock, so clients see
-    /// only its digest, as in RINSPECT.
+    /// It was not taken by lock code; `record` is empty if the key is not a string. A token can release the lock, so
+    /// clients see only its digest, as in RINSPECT.
     pub fn by_record(record: &[u8], left_ms: u64) -> Self {
         let by = if record.is_empty() { HeldBy::Strangers } else { HeldBy::Token };
         Self { value: fingerprint(record).into(), left_ms: Some(left_ms), by }
     }
 }
 
-/// What lock code has made of its key.
+/// The effect of lock code on its key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyChange {
     Nothing,
-    /// It was free, and this value holds it for so many milliseconds. `None`: by SETNX, whose expiry is to follow.
+    /// Acquires the free lock with this value and ttl in milliseconds. The ttl is `None` for SETNX, whose expiry is set
+    /// later.
     Take(Bytes, Option<u64>),
-    /// Who held it holds it for so many milliseconds from now on.
+    /// Keeps the holder, and sets the ttl to this many milliseconds.
     Renew(u64),
     Release,
 }
 
 impl fmt::Debug for KeyChange {
-    /// Without the value: it opens the lock, as a token does.
+    /// Omits the value, which is secret: like a token, it can release the lock.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => f.write_str("Nothing"),
@@ -107,7 +111,8 @@ impl fmt::Debug for KeyChange {
     }
 }
 
-/// How much lock code has learned of its key. It does the same on every key that is alike in that much.
+/// How much of the key's state the lock code has read. The code behaves identically on all states that agree in that
+/// part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consulted {
     Nothing,
@@ -117,7 +122,7 @@ pub enum Consulted {
     Expiry,
 }
 
-/// What lock code does on a key in one state.
+/// The result of evaluating lock code against one state of its key.
 #[derive(Clone, PartialEq)]
 pub struct Evaluated {
     /// One for each command or script.
@@ -128,16 +133,17 @@ pub struct Evaluated {
     pub consulted: Consulted,
 }
 
-/// A server with one key, on which lock code is tried out.
+/// A model server with one key, against which lock code is evaluated.
 pub(super) struct OneKey<'a> {
     name: &'a [u8],
     /// Unix time, by the primaries' clocks.
     now_ms: Option<u64>,
     before: Option<&'a HeldKey>,
     held: Option<HeldKey>,
-    /// Its expiry was set, be it to what was left: the client counts on that from the reply on.
+    /// Whether the expiry was set, even if only to the remaining ttl: the client counts that ttl from the time of the
+    /// reply.
     is_timed: bool,
-    /// SETNX has written it, which cannot give an expiry.
+    /// Whether the key was written by SETNX, which cannot set an expiry.
     awaits_expiry: bool,
     consulted: Consulted,
     pub(super) deferred: Vec<DeferredWrite>,
@@ -153,7 +159,7 @@ impl<'a> OneKey<'a> {
         self.name
     }
 
-    /// What it all comes to, unless that is nothing that a lock does.
+    /// Returns the net effect of the commands, or an error if it is not a valid lock operation.
     pub(super) fn finish(self, replies: Vec<Reply>) -> Result<Evaluated, CommandError> {
         let change = match (self.before, self.held) {
             (None, None) => KeyChange::Nothing,
@@ -178,8 +184,8 @@ impl<'a> OneKey<'a> {
 
     /// Runs a command that a client has sent.
     ///
-    /// Lock code extends a lock by `SET key value XX`. Where a server would overwrite the next holder, the client is told that the
-    /// lock is gone.
+    /// Lock code extends a lock with `SET key value XX`. If that would overwrite another holder's value, the client
+    /// gets the reply for a missing key instead.
     pub(super) fn run_request(&mut self, words: &[Bytes]) -> Result<Reply, CommandError> {
         let has = |option: &[u8]| words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
         match words {
@@ -190,7 +196,7 @@ impl<'a> OneKey<'a> {
                     && !has(b"ifeq")
                     && self.is_held_by(value) != Ok(true) =>
             {
-                // On a free key it checks its arguments, and writes nothing.
+                // Run it against a missing key, which validates the arguments and writes nothing.
                 Self::new(self.name, None, self.now_ms).run(words)
             }
             _ => self.run(words),
@@ -241,7 +247,7 @@ impl<'a> OneKey<'a> {
             ("pexpire", [time, options @ ..]) => truth(self.expire(name, b"px", time, options)?),
             ("expireat", [time, options @ ..]) => truth(self.expire(name, b"exat", time, options)?),
             ("pexpireat", [time, options @ ..]) => truth(self.expire(name, b"pxat", time, options)?),
-            // Further keys, or other conditions.
+            // Additional keys, or unsupported conditions.
             ("mget" | "exists" | "del" | "unlink", _) | ("mset" | "msetnx" | "delex", [_, _, ..]) => {
                 return Err(refused(command, self.name));
             }
@@ -249,17 +255,17 @@ impl<'a> OneKey<'a> {
         })
     }
 
-    /// What scripts say beside their lock.
+    /// Runs the commands without a key that lock scripts use: SELECT, TIME and PUBLISH.
     fn run_without_key(&mut self, command: &[u8], words: &[Bytes]) -> Result<Reply, CommandError> {
         match (command.to_ascii_lowercase().as_slice(), words) {
-            // A key is one lock in all databases.
+            // A key names the same lock in every database.
             (b"select", [database]) => number(database).map(|_| Reply::OK),
             (b"time", []) => {
                 let now_ms = self.now_ms.ok_or(CommandError::AdoptedClock)?;
                 let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
                 Ok(Reply::Array(parts.map(|part| Reply::Bulk(part.to_string().into())).into()))
             }
-            // It goes to the upstream afterwards, so nobody has heard it yet.
+            // The message is sent to the upstream later, so the number of receivers is reported as 0.
             (b"publish", [channel, message]) => {
                 self.deferred.push(vec!["PUBLISH".into(), channel.clone(), message.clone()]);
                 Ok(Reply::Integer(0))
@@ -301,7 +307,7 @@ impl<'a> OneKey<'a> {
         Ok(self.value()?.as_ref() == Some(value) && self.held.as_ref().is_some_and(|held| held.by == HeldBy::Value))
     }
 
-    /// GETRANGE: both ends belong to it, and count back from the last byte where they are negative.
+    /// GETRANGE: both bounds are inclusive, and negative ones count from the end.
     fn range(&mut self, begin: i64, end: i64) -> Result<Reply, CommandError> {
         let value = self.value()?.filter(|_| !(end < begin && begin < 0)).unwrap_or_default();
         let place =
@@ -319,7 +325,7 @@ impl<'a> OneKey<'a> {
         self.exists() && self.held.take_if(|held| held.by != HeldBy::Strangers).is_some()
     }
 
-    /// What is written to end at once is gone.
+    /// Sets the key. A ttl of zero deletes it.
     fn write(&mut self, value: &Bytes, left_ms: Option<u64>) -> Reply {
         self.consult(Consulted::Value);
         (self.is_timed, self.awaits_expiry) = (true, false);
@@ -327,7 +333,8 @@ impl<'a> OneKey<'a> {
         Reply::OK
     }
 
-    /// Milliseconds from now on, of a time in the unit of one of SET's options; 0 for what is past.
+    /// Converts `time`, in the unit of a SET option (EX, PX, EXAT or PXAT), to milliseconds from now. Returns 0 for a
+    /// time in the past.
     fn millis(&self, command: &'static str, unit: &[u8], time: i64) -> Result<u64, CommandError> {
         let millis = time.checked_mul(if unit.starts_with(b"ex") { 1_000 } else { 1 });
         let millis = millis.filter(|millis| *millis <= BEYOND_MS).ok_or(CommandError::ExpireTime(command))?;
@@ -335,7 +342,7 @@ impl<'a> OneKey<'a> {
         Ok(u64::try_from(millis).unwrap_or(0).saturating_sub(since))
     }
 
-    /// The expiry of a command that writes the key, which takes no time that is not positive.
+    /// Parses the expiry argument of a command that writes the key. It must be positive.
     fn life(&self, command: &'static str, unit: &[u8], time: &[u8]) -> Result<u64, CommandError> {
         match number(time)? {
             ..=0 => Err(CommandError::ExpireTime(command)),
@@ -345,7 +352,7 @@ impl<'a> OneKey<'a> {
 
     /// `SET key value [NX | XX | IFEQ value] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]`, the options in any order.
     fn set(&mut self, value: &Bytes, options: &[Bytes]) -> Result<Reply, CommandError> {
-        // Each with the word behind it, if it has one.
+        // Each holds the option and its argument, if it has one.
         let (mut condition, mut expiry, mut get) = (None, None, None::<(Vec<u8>, Option<&Bytes>)>);
         let mut options = options.iter();
         while let Some(option) = options.next().map(|option| option.to_ascii_lowercase()) {

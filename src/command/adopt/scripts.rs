@@ -1,5 +1,5 @@
-//! Which script a digest stands for: a text that has come by, or what the setting `adopt_scripts` says. And which of the requests
-//! that pass on to the upstream are lock code, so that operators see what could be adopted.
+//! Resolves script digests, from the cache of texts that clients have sent or from the `adopt_scripts` setting. Also
+//! detects lock code among relayed requests, so that operators can see which keys could be adopted.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::{self, Write};
@@ -15,14 +15,14 @@ use crate::command::{CommandError, integer};
 use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_KEPT};
 use crate::protocol::{Head, NextWord, Words};
 
-/// A relayed script is searched for undeclared adopted keys in this many calls, and then in one call out of this many. Sampling
-/// keeps the search off the path of scripts that have nothing to do with locks.
+/// A relayed script is searched for undeclared adopted keys in this many calls, and then in one call out of this many.
+/// Sampling keeps the search off the path of scripts that have nothing to do with locks.
 const UNDECLARED_SAMPLING: u64 = 64;
 
 /// How many of a call's keys and arguments that search considers.
 const UNDECLARED_WORDS: usize = 32;
 
-/// The SHA-1 of a script's text, by which servers know it.
+/// The SHA-1 digest of a script's text, as used by EVALSHA.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ScriptDigest([u8; 20]);
 
@@ -46,7 +46,7 @@ impl ScriptDigest {
         Self(sha1_smol::Sha1::from(script).digest().bytes())
     }
 
-    /// The script is not run on this key.
+    /// The error for refusing to run this script on `key`.
     pub(super) fn refused(self, key: &[u8], reason: String) -> CommandError {
         CommandError::AdoptedScript { script: self.to_string(), key: shown(key), reason }
     }
@@ -64,12 +64,14 @@ impl fmt::Debug for ScriptDigest {
     }
 }
 
-/// The scripts that have come by, over whichever connection. The oldest is forgotten for a new one, and asked for by `NOSCRIPT`.
+/// A cache of the scripts seen on any connection. The oldest is evicted first; `NOSCRIPT` then makes the client resend
+/// it.
 #[derive(Debug, Default)]
 pub struct ScriptTexts {
-    /// Those of `SCRIPT LOAD`, and those that were run on locks.
+    /// Scripts from `SCRIPT LOAD`, and scripts that were run on locks.
     loaded: ScriptShelf,
-    /// Those of `EVAL` on other keys. Some programs write a new one for each call, which must not push the others out.
+    /// Scripts from `EVAL` on other keys. Some programs generate one for each call, which must not evict the loaded
+    /// ones.
     passed: ScriptShelf,
 }
 
@@ -78,7 +80,7 @@ struct ScriptShelf(RwLock<(HashMap<ScriptDigest, KeptScript>, VecDeque<ScriptDig
 
 #[derive(Debug)]
 struct KeptScript {
-    /// `None`: it is too long to be run here.
+    /// `None` if the script is too long to be evaluated.
     text: Option<Bytes>,
     is_lock_code: bool,
     /// Found in the first call that is searched.
@@ -100,7 +102,8 @@ impl KeptScript {
         }
     }
 
-    /// An adopted key that the call with which `request` begins appears to use outside `KEYS`. Returns one at most once.
+    /// An adopted key that the call with which `request` begins appears to use outside `KEYS`. Returns one at most
+    /// once.
     fn undeclared_lock(&self, adopt: &Adopt, request: &[u8]) -> Option<Vec<u8>> {
         if self.is_search_over.load(Ordering::Relaxed) {
             return None;
@@ -153,7 +156,7 @@ impl ScriptShelf {
 }
 
 impl ScriptTexts {
-    /// Keeps a text that will be called by its digest.
+    /// Caches a script that will be called by its digest.
     pub fn load(&self, text: &[u8]) -> ScriptDigest {
         self.loaded.keep(text)
     }
@@ -163,7 +166,7 @@ impl ScriptTexts {
         self.find(digest, |_| ()).is_some()
     }
 
-    /// The text, or why it was not kept; `None`: it has not come by.
+    /// Returns the script's text, or the reason why it was not cached. Returns `None` if the digest is unknown.
     pub(super) fn text(&self, digest: ScriptDigest) -> Option<Result<Bytes, String>> {
         self.find(digest, |script| script.text.clone().ok_or_else(lua::too_long))
     }
@@ -172,8 +175,9 @@ impl ScriptTexts {
         self.loaded.find(digest, &read).or_else(|| self.passed.find(digest, read))
     }
 
-    /// The request with which `bytes` begin goes to the upstream: keeps its script if that has come whole and has at most
-    /// `longest` bytes, and says whether it is lock code. Nearly always it is neither, which costs a comparison.
+    /// Inspects the relayed request at the start of `bytes`. Caches its script if that is complete and at most
+    /// `longest` bytes long, and returns the lock that the request uses, if any. The common case, neither a script nor
+    /// lock code, costs one comparison.
     pub fn note_passing(
         &self,
         bytes: &[u8],
@@ -233,21 +237,23 @@ impl ScriptTexts {
 pub enum RelayedLock {
     /// Its key matches no pattern.
     Unadopted(Idiom),
-    /// Its key is adopted, but the script does not declare it in `KEYS`. `key` has a `*` for each part that is not known.
+    /// Its key is adopted, but the script does not declare it in `KEYS`. `key` has a `*` for each part that is not
+    /// known.
     Undeclared { script: ScriptDigest, key: Vec<u8> },
 }
 
-/// A request that takes or keeps a lock on one server.
+/// A request that acquires or extends a single-server lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idiom {
-    /// How it does so: `SET … NX`, `SETNX`, or by a script.
+    /// The method: `SET … NX`, `SETNX`, or a script.
     pub how: &'static str,
     pub key: Vec<u8>,
 }
 
-/// Tries a script out: lock code leaves another's key alone, and changes one that is free or its own.
+/// Classifies a script by dry runs: lock code leaves another holder's key unchanged, and changes one that is free or
+/// its own.
 fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
-    // It will do for a key, a value and a time, in whichever order the script takes them.
+    // Valid as a key, a value and a ttl, so the order of the script's arguments does not matter.
     const WORD: Bytes = Bytes::from_static(b"1000");
     let Some(Ok(lua)) = (text.len() <= LOCK_SCRIPT_BYTES).then(|| Lua::parse(text)) else { return false };
     let call = Invocation {
@@ -266,30 +272,30 @@ fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
     changes(Some("0".into())) == Some(false) && [changes(None), changes(Some(WORD))].contains(&Some(true))
 }
 
-/// What an operator says that a script does, where its text cannot be evaluated: `extend value ttl_ms -> 1 0 0`. It becomes a
-/// script that can be.
+/// An operator's description of a script that cannot be evaluated, such as `extend value ttl_ms -> 1 0 0`. It is
+/// compiled to an equivalent script that can be.
 ///
 /// | word | what the script does on its one key |
 /// |---|---|
-/// | `acquire` | takes the lock unless somebody holds it, whoever that is |
+/// | `acquire` | acquires the lock if it is free |
 /// | `hold` | the same, or renews it where the same value holds it |
-/// | `extend` | sets the expiry if the value holds it; one in the past deletes it |
-/// | `renew` | the same, and nothing where the time is not positive |
+/// | `extend` | sets the expiry if the value holds the lock; an expiry in the past deletes it |
+/// | `renew` | the same, but does nothing if the ttl is not positive |
 /// | `release` | deletes it if the value holds it |
-/// | `look` | only says who holds it, or for how long the value does |
+/// | `look` | only returns the holder, or the remaining ttl if the value holds the lock |
 ///
-/// Behind it stand the arguments in their order, then an arrow and the replies: when it is done; when another holds the lock;
-/// when nobody does, where that is possible; when it is too late for `least_ms`.
+/// The word is followed by the script's arguments in order, an arrow, and the replies for these cases: success; another
+/// value holds the lock; the lock is free, if that case can occur; less than `least_ms` remains.
 ///
 /// | argument | |
 /// |---|---|
-/// | `value`, `same` | the value by which the lock is held, and the same again |
-/// | `ttl_ms`, `ttl_s` | for how long |
+/// | `value`, `same` | the holder's value, and a repetition of it |
+/// | `ttl_ms`, `ttl_s` | the ttl |
 /// | `adds` | `0`: the time is added to what is left |
 /// | `new` | `yes`: the lock may be taken, else only renewed |
-/// | `least_ms` | what must be left for an extension |
+/// | `least_ms` | the minimum remaining ttl for an extension |
 /// | `channel` | where the key of a released lock is published |
-/// | `_` | does not matter |
+/// | `_` | ignored |
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Form {
     arguments: Vec<&'static str>,
@@ -298,7 +304,7 @@ pub struct Form {
 
 const ARGUMENTS: [&str; 9] = ["value", "same", "ttl_ms", "ttl_s", "adds", "new", "least_ms", "channel", "_"];
 
-/// Why words are no form.
+/// Why a script description is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
     #[error("the first word must be acquire, hold, extend, renew, release or look")]
@@ -320,7 +326,7 @@ pub enum FormError {
 }
 
 impl Form {
-    /// Reads the words behind a script's digest.
+    /// Parses the description that follows a script's digest in `adopt_scripts`.
     pub fn parse(text: &str) -> Result<Self, FormError> {
         let (words, replies) = text.split_once("->").ok_or(FormError::Arrow)?;
         let mut words = words.split_ascii_whitespace();
@@ -343,7 +349,8 @@ impl Form {
         Ok(Self { text: deed_in_lua(deed, &arguments, replies).into(), arguments })
     }
 
-    /// The script that does the same with these keys and arguments, or why there is none.
+    /// Returns the equivalent script for a call with these keys and arguments, or why the call does not fit the
+    /// description.
     pub(super) fn text(&self, keys: &[Bytes], arguments: &[Bytes]) -> Result<Bytes, String> {
         let find =
             |wanted| self.arguments.iter().zip(arguments).find(|(name, _)| **name == wanted).map(|(_, word)| word);
@@ -393,7 +400,8 @@ fn deed_in_lua(deed: &str, arguments: &[&str], [done, other, nobody, late]: [&St
     format!("local key = KEYS[1] {body} return reply")
 }
 
-/// Reads `1`, `nil`, `OK`, `!ERROR`, `value`, `pttl`, `ttl`, `key`, or some of these as `[1:pttl]`.
+/// Translates a reply of a description to Lua: `1`, `nil`, `OK`, `!ERROR`, `value`, `pttl`, `ttl`, `key`, or an array
+/// of these such as `[1:pttl]`.
 fn reply_in_lua(word: &str) -> Option<String> {
     let one = |word: &str| {
         Some(match (word, word.strip_prefix('!').filter(|error| !error.is_empty())) {

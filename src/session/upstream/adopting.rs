@@ -1,10 +1,11 @@
-//! Requests for the upstream that are about adopted locks: they go the way of the proxy's own commands, and never on. Scripts, and
-//! lock code on other keys, are noted as they pass.
+//! Intercepts requests on adopted locks. They are handled like the proxy's own commands and never relayed. Relayed
+//! requests are inspected for scripts, and for lock code on other keys.
 //!
-//! Transactions are of two kinds. One that **watches a lock** is the proxy's alone, from WATCH to EXEC, and needs no upstream. It
-//! may change that lock and publish, and nothing else: the primaries cannot guard a write to another server. **Any other** is the
-//! upstream's, and its commands on locks are kept back: when the upstream has run its part they are run, and their replies put
-//! between the upstream's. So a lock is released behind the writes that it protects, and not at all if those are discarded.
+//! There are two kinds of transaction. One that **watches a lock** is handled entirely by the proxy, from WATCH to
+//! EXEC, and needs no upstream. It may only change that lock and publish, because the primaries cannot guard a write to
+//! another server. **Any other** runs on the upstream, and its lock commands are held back. They run after the upstream
+//! has executed its part, and their replies are interleaved with the upstream's. A lock is therefore released after the
+//! writes that it protects, and not at all if those are discarded.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ const WATCHED_ALONE: &str = "a transaction that watches it can watch and change 
 #[derive(Debug, Default)]
 pub(super) struct LockTransaction {
     stage: TransactionStage,
-    /// What is queued for each lock. One that is watched is the only one.
+    /// The queued code for each lock. A watched lock is always the only entry.
     codes: Vec<LockCode>,
     /// For each command on a lock: where its reply comes from, and how many commands for the upstream follow it.
     queued: Vec<(ExecElement, usize)>,
@@ -33,14 +34,14 @@ pub(super) struct LockTransaction {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum TransactionStage {
-    /// It is open at the upstream.
+    /// The transaction is open on the upstream.
     #[default]
     Relayed,
-    /// A lock is watched, and MULTI is to come.
+    /// A lock is watched, and MULTI has not been received yet.
     Watching,
     /// The proxy has answered MULTI.
     Queuing,
-    /// A command was refused since MULTI.
+    /// A command was rejected after MULTI, so EXEC will abort.
     Spoiled,
 }
 
@@ -80,7 +81,7 @@ impl LockTransaction {
         self.codes.len() - 1
     }
 
-    /// What is to be run, where the upstream has given these replies to its part.
+    /// Builds the route that runs the queued lock code, given the upstream's replies to its part of the transaction.
     fn into_route(self, relayed: Vec<Bytes>) -> Route {
         let before = relayed.len().saturating_sub(self.queued.iter().map(|(_, behind)| behind).sum());
         let mut relayed = relayed.into_iter().map(ExecElement::Upstream);
@@ -94,7 +95,8 @@ impl LockTransaction {
 }
 
 impl UpstreamRelay {
-    /// What is to be done with a request that belongs to a transaction with locks; `None`: what is done with it elsewhere.
+    /// Returns the next step for a request in a transaction with locks, or `None` if the request needs no special
+    /// handling.
     pub(super) fn take_transactional(&mut self, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
         let stage = self.transaction.as_ref()?.stage;
         let is_ours = match (stage, head.word(0)) {
@@ -120,7 +122,8 @@ impl UpstreamRelay {
         Some(self.begin_reading(ReadFor::Adopted))
     }
 
-    /// What is to be done with a request that names an adopted key, or may yet name one; `None`: it is the upstream's.
+    /// Returns the next step for a request that names an adopted key, or is incomplete and still might. Returns `None`
+    /// if the request should be relayed.
     pub(super) fn take_adopted(
         &mut self,
         client: &mut ClientStream,
@@ -134,7 +137,7 @@ impl UpstreamRelay {
             let is_whole = prepare_script_command(unseen, head, &session.service.scripts);
             return (!is_whole && unseen.len() <= limits.request_bytes).then_some(RelayStep::ReadMore);
         }
-        // No further, however much has come: what is refused does not depend on that.
+        // Look no further than the limit, so that a refusal does not depend on how much input has arrived.
         let looked_at = unseen.get(..limits.request_bytes).unwrap_or(unseen);
         match touches(looked_at, head.words, |key| adopt.matches(key)) {
             Touch::None => None,
@@ -144,7 +147,7 @@ impl UpstreamRelay {
                 Some(RelayStep::Wait)
             }
             touch => Some(match (self.mode.state(), touch) {
-                // Nothing behind a QUIT is run.
+                // Requests after QUIT are not run.
                 (ConnectionState::Closing, _) => RelayStep::ReadMore,
                 (ConnectionState::Normal | ConnectionState::Transaction, Touch::Some) => {
                     self.begin_reading(ReadFor::Adopted)
@@ -155,7 +158,7 @@ impl UpstreamRelay {
         }
     }
 
-    /// Refuses a request of which not all keys can be seen.
+    /// Refuses a request whose keys are not all within the size limit.
     fn refuse_unseen(&mut self, session: &SessionView<'_>, head: &Head, state: ConnectionState) -> RelayStep {
         let error = CommandError::AdoptedKeysUnseen(session.service.limits.request_bytes);
         session.service.note_refused(Some(session.connection.client()), &shown(head.word(0)), b"", &error);
@@ -164,7 +167,7 @@ impl UpstreamRelay {
         if state == ConnectionState::Muted { RelayStep::Onward } else { RelayStep::Do(RelayEvent::refuse(error)) }
     }
 
-    /// A request that is ours for the sake of a lock has come whole.
+    /// Handles a complete request that was intercepted because of an adopted lock.
     pub(super) fn take_lock_code(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Option<RelayEvent> {
         let (service, name) = (session.service, shown(words.first()?).to_ascii_lowercase());
         let adopt = service.adopt.as_ref()?;
@@ -181,7 +184,7 @@ impl UpstreamRelay {
             }
             _ if is_relayed => read().and_then(|parts| self.transaction.get_or_insert_default().queue(parts)),
             _ if watched.is_some() => self.take_while_watching(&name, words, adopt.key_in(words), read),
-            // The upstream is away, and libraries load the script that releases their lock.
+            // The upstream is unreachable, but libraries must be able to load the script that releases their lock.
             ("script", [_, _, text]) => {
                 Ok(RelayEvent::Reply(Reply::Bulk(service.scripts.load(text).to_string().into())))
             }
@@ -201,7 +204,7 @@ impl UpstreamRelay {
             RelayEvent::refuse(error)
         });
         match event {
-            // An upstream that has opened a transaction has let the client in, and would queue any question.
+            // An open transaction proves that the upstream has authorized the client, and a probe would only be queued.
             RelayEvent::Routed(route) if !is_relayed => self.admit(session, route),
             event => Some(event),
         }
@@ -217,7 +220,7 @@ impl UpstreamRelay {
         Ok(alone(vec![code]))
     }
 
-    /// A request on a connection that watches a lock.
+    /// Handles a request on a connection that watches a lock.
     fn take_while_watching(
         &mut self,
         name: &str,
@@ -258,7 +261,7 @@ impl UpstreamRelay {
         match (&taken, transaction.stage) {
             // Queuing → Spoiled.
             (Err(_), Queuing) => transaction.stage = Spoiled,
-            // Its client may have sent the rest already, and counts on what it asked to be watched.
+            // The client may have pipelined the rest of the transaction, and relies on the failed WATCH. Abort it.
             (Err(_), Watching) if name == "watch" => watch.iter().for_each(|watch| watch.call_off()),
             _ => {}
         }
@@ -266,7 +269,8 @@ impl UpstreamRelay {
         taken
     }
 
-    /// The upstream has answered the EXEC of a transaction with locks. If it has run its part, theirs follows.
+    /// Handles the upstream's reply to the EXEC of a transaction with locks. If the upstream executed its part, the
+    /// lock code runs next.
     pub(super) fn executed(&mut self, answer: BytesMut) -> RelayEvent {
         self.mode.discarded();
         self.contents.unwatched();
@@ -281,13 +285,13 @@ impl UpstreamRelay {
         }
     }
 
-    /// The request that begins at `begin` goes to the upstream.
+    /// Inspects the request at offset `begin`, which is about to be relayed.
     pub(super) fn note_passing(&mut self, client: &ClientStream, session: &SessionView<'_>, head: &Head, begin: usize) {
         if let Some(transaction) = &mut self.transaction {
             match (head.word(0), transaction.queued.last_mut()) {
                 (b"exec" | b"quit", _) => self.transaction = None,
                 (b"discard" | b"reset", _) if head.words == 1 => self.transaction = None,
-                // Refused, and not queued.
+                // The upstream rejects a nested MULTI or WATCH without queuing it.
                 (b"multi" | b"watch", _) | (_, None) => {}
                 (_, Some((_, behind))) => *behind += 1,
             }
@@ -301,10 +305,11 @@ impl UpstreamRelay {
     }
 }
 
-/// Whether the `SCRIPT` command with which `bytes` begin has come whole, so that a text in it is seen.
+/// Returns whether the `SCRIPT` command at the start of `bytes` is complete, so that a script in it can be cached.
 ///
-/// In `SCRIPT EXISTS` a digest whose text has not come by is replaced by one that no server knows. Else the upstream would say
-/// that it is there, and a library that asks before a transaction would meet `NOSCRIPT` inside of it, where it cannot recover.
+/// In `SCRIPT EXISTS`, each digest that the proxy has not cached is replaced with one that no server knows. Otherwise
+/// the upstream would report the script as loaded, and a library that checks before a transaction would get `NOSCRIPT`
+/// inside it, where it cannot recover.
 fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) -> bool {
     let (mut words, mut unknown) = (Words::of(bytes), Vec::new());
     loop {
@@ -327,7 +332,7 @@ fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) 
     true
 }
 
-/// The elements of a reply that is a list.
+/// Splits an array reply into its raw elements.
 fn elements_of(reply: &[u8], nesting: usize) -> Option<Vec<Bytes>> {
     let [b'*', b'0'..=b'9', ..] = reply else { return None };
     let mut rest = Bytes::copy_from_slice(reply.splitn(2, |byte| *byte == b'\n').nth(1)?);
@@ -354,7 +359,7 @@ fn error(text: &'static str) -> RelayEvent {
     RelayEvent::Reply(Reply::Error(text.into()))
 }
 
-/// A transaction with this lock breaks a rule.
+/// The error for a transaction on this lock that breaks `rule`.
 fn breaks(code: &LockCode, rule: &'static str) -> CommandError {
     CommandError::AdoptedTransaction(shown(code.resource.as_bytes()), rule)
 }

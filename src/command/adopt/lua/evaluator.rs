@@ -1,4 +1,4 @@
-//! Walks the syntax tree, within a budget of steps and a bounded depth.
+//! A tree-walking interpreter with a step budget and a depth limit.
 
 use std::cmp::Ordering;
 
@@ -27,11 +27,11 @@ pub(super) struct Evaluation<'a, 'key> {
     pub(super) has_selected: bool,
     pub(super) key: &'a mut OneKey<'key>,
     variables: Vec<LuaValue>,
-    /// KEYS and ARGV are the first two.
+    /// All tables. The first two are `KEYS` and `ARGV`.
     pub(super) tables: Vec<LuaTable>,
     steps: usize,
     depth: usize,
-    /// The line that an error would name.
+    /// The current line number, for error messages.
     pub(super) line: usize,
 }
 
@@ -63,12 +63,12 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         Ok(())
     }
 
-    /// Whatever is done with a text takes as long as the text is.
+    /// Charges the step budget for a string, since operations on it take time proportional to its length.
     pub(super) fn pay_for(&mut self, value: &LuaValue) -> Result<(), Halt> {
         self.spend(if let LuaValue::Text(text) = value { text.len() / SCRIPT_STEP_BYTES } else { 0 })
     }
 
-    /// Every way on which the evaluation calls itself leads through here, and so does every turn of a loop.
+    /// Runs `run` one level deeper, at the cost of one step. All recursion and every loop iteration go through here.
     pub(super) fn deeper<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Halt>) -> Result<T, Halt> {
         if self.depth == SCRIPT_DEPTH {
             return Err(Halt::Unsupported(too_deep()));
@@ -84,7 +84,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         Halt::Raised([format!("user_script:{}: ", self.line).as_bytes(), message.as_ref()].concat().into())
     }
 
-    /// The error for an operand of the wrong kind, which names where it came from.
+    /// Builds the error for an operand of the wrong type. The message names the operand's origin.
     fn misuse(&self, deed: &str, mut from: ExpressionId, value: &LuaValue) -> Halt {
         while let Expression::Parentheses(inner) = self.lua.expressions[from.0].0 {
             from = inner;
@@ -108,7 +108,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         LuaValue::Table(self.tables.len() - 1)
     }
 
-    /// `{ok = text}`, `{err = text}`
+    /// Allocates a status or error table: `{ok = text}` or `{err = text}`.
     pub(super) fn keep_line(&mut self, name: &'static str, text: impl Into<Bytes>) -> LuaValue {
         self.keep(LuaTable { list: Vec::new(), fields: [(name.into(), LuaValue::Text(text.into()))].into() })
     }
@@ -174,7 +174,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 })
             }
             Statement::Each { variables, list, is_whole, body } => {
-                // In which order `pairs` gives names is left open.
+                // Lua does not specify the order in which `pairs` visits string keys.
                 let table = match self.value(*list)? {
                     LuaValue::Table(table) if !is_whole || self.tables[table].fields.is_empty() => table,
                     _ => return Err(Halt::Unsupported("it loops over what is no list".to_owned())),
@@ -209,7 +209,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         Ok(BlockEnd::Onward)
     }
 
-    /// Everything is evaluated before anything is assigned.
+    /// Runs a multiple assignment. All expressions are evaluated before any target is assigned.
     fn assign(&mut self, targets: &[ExpressionId], values: &[ExpressionId]) -> Result<(), Halt> {
         let mut indexed = Vec::new();
         for target in targets {
@@ -231,7 +231,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         self.spend(targets.len())
     }
 
-    /// One value of each, and all of the last.
+    /// Evaluates an expression list. The last expression yields all its values, every other one exactly one.
     fn all(&mut self, expressions: &[ExpressionId]) -> Result<Vec<LuaValue>, Halt> {
         let Some((last, others)) = expressions.split_last() else { return Ok(Vec::new()) };
         let mut values = Vec::new();
@@ -383,7 +383,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         Ok(LuaValue::Boolean(order.is_some_and(if or_equal { Ordering::is_le } else { Ordering::is_lt })))
     }
 
-    /// What the client is told of the value that the script returns.
+    /// Converts the script's return value to a reply.
     pub(super) fn reply(&mut self, value: &LuaValue) -> Result<Reply, Halt> {
         self.pay_for(value)?;
         let table = match value {

@@ -18,13 +18,13 @@ const KEYWORDS: [&str; 18] = [
     "return", "then", "until", "while",
 ];
 
-/// Longer ones stand before those with which they begin.
+/// Operators and punctuation. Each comes before its own prefixes, so the first match is the longest.
 const SIGNS: [&str; 27] = [
     "...", "..", "//", "==", "~=", "<=", ">=", "(", ")", "[", "]", "{", "}", ",", ".", ";", ":", "=", "<", ">", "+",
     "-", "*", "/", "%", "^", "#",
 ];
 
-/// The words of a text, each with the line on which it ends.
+/// Returns the lexemes of a script, each with the line on which it ends.
 pub(super) fn lexemes(text: &Bytes) -> Result<Vec<(Lexeme, usize)>, String> {
     let mut rest = text.get(shebang(text).map_or(0, <[u8]>::len)..).unwrap_or_default();
     let (mut line, mut all) = (1, Vec::new());
@@ -43,7 +43,8 @@ pub(super) fn shebang(text: &[u8]) -> Option<&[u8]> {
     text.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"))
 }
 
-/// The word with which the `rest` of `text` begins, unless it is a blank or a comment, and its length.
+/// Returns the first lexeme of `rest`, a suffix of `text`, and its length. The lexeme is `None` for whitespace or a
+/// comment.
 fn lexeme(text: &Bytes, rest: &[u8]) -> Option<(Option<Lexeme>, usize)> {
     let span = |from, fits: fn(&u8) -> bool| from + rest.iter().skip(from).take_while(|byte| fits(byte)).count();
     let constant = |value, length| Some((Some(Lexeme::Constant(value)), length));
@@ -52,7 +53,7 @@ fn lexeme(text: &Bytes, rest: &[u8]) -> Option<(Option<Lexeme>, usize)> {
         [b'-', b'-', comment @ ..] if bracket_level(comment).is_some() => Some((None, 2 + bracketed(comment)?.1)),
         [b'-', b'-', ..] => Some((None, span(0, |byte| !b"\r\n".contains(byte)))),
         [b'[', ..] if bracket_level(rest).is_some() => {
-            // Lua would rewrite other line ends.
+            // Lua would normalize line endings that contain `\r`, so they are not supported.
             let (inner, length) = bracketed(rest).filter(|(inner, _)| !inner.contains(&b'\r'))?;
             constant(LuaValue::Text(text.slice_ref(inner.strip_prefix(b"\n").unwrap_or(inner))), length)
         }
@@ -83,13 +84,13 @@ fn lexeme(text: &Bytes, rest: &[u8]) -> Option<(Option<Lexeme>, usize)> {
     }
 }
 
-/// How many `=` the `[==[` has with which this begins.
+/// Returns the number of `=` signs in the opening long bracket (`[==[`) at the start of `text`.
 fn bracket_level(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     (text.get(level + 1) == Some(&b'[')).then_some(level)
 }
 
-/// What stands between `[==[` and `]==]`, and the length of it all.
+/// Returns the text between `[==[` and `]==]`, and the length including the brackets.
 fn bracketed(text: &[u8]) -> Option<(&[u8], usize)> {
     let end = [b"]", &*b"=".repeat(bracket_level(text)?), b"]"].concat();
     let inner = text.get(end.len()..)?;
@@ -97,7 +98,7 @@ fn bracketed(text: &[u8]) -> Option<(&[u8], usize)> {
     Some((inner.get(..length)?, length + 2 * end.len()))
 }
 
-/// The text up to the closing quote, and what is behind that.
+/// Returns the unescaped string up to the closing quote, and the remaining input.
 fn quoted(quote: u8, mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut text = Vec::new();
     loop {

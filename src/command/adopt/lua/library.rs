@@ -106,7 +106,7 @@ impl Evaluation<'_, '_> {
             (Builtin::Error, [LuaValue::Table(table)]) => {
                 return Err(self.tables[*table].line("err").map_or_else(unusual, Halt::ErrorReply));
             }
-            // It would write values into the log, which open locks.
+            // A no-op: the message could contain lock values, which are secret because they can release a lock.
             (Builtin::Log, [_, _, ..]) => return Ok(Vec::new()),
             (Builtin::Assert, [value, ..]) if value.is_true() => return Ok(arguments.to_vec()),
             (Builtin::Assert, [_] | [_, LuaValue::Nil, ..]) => return Err(Halt::Raised("assertion failed!".into())),
@@ -172,7 +172,7 @@ impl Evaluation<'_, '_> {
         Ok(parts.zip(separator.text()).map(|(parts, separator)| parts.join(&*separator).into()))
     }
 
-    /// What a script sees of a command's reply, which is a list at the deepest.
+    /// Converts a command's reply to a Lua value. The reply is at most a flat array.
     fn import(&mut self, reply: Reply) -> LuaValue {
         match reply {
             Reply::Integer(number) => LuaValue::integer(number),
@@ -195,7 +195,7 @@ impl Evaluation<'_, '_> {
                 Json::Bool(truth) => return Ok(LuaValue::Boolean(truth)),
                 Json::Number(number) => return Ok(number.as_f64().map(LuaValue::Number).unwrap_or_default()),
                 Json::String(text) => return Ok(LuaValue::Text(text.into())),
-                // As `cjson.null` it is true, equal to itself alone, and null in a reply.
+                // A function stands in for `cjson.null`: it is truthy, equals only itself, and becomes null in a reply.
                 Json::Null => return Ok(LuaValue::Function(Builtin::DecodeJson)),
                 Json::Array(parts) => {
                     for part in parts {
@@ -225,8 +225,8 @@ pub(super) fn protected(outcome: Result<Vec<LuaValue>, Halt>) -> Result<Vec<LuaV
     Ok(vec![LuaValue::Boolean(false), message])
 }
 
-/// Whether cjson might accept a text that is not strict JSON. It is lenient about numbers and about the bytes in strings, and
-/// stops at a NUL byte.
+/// Whether cjson might accept a text that is not strict JSON. It is lenient about numbers and about the bytes in
+/// strings, and stops at a NUL byte.
 fn cjson_may_accept(text: &[u8]) -> bool {
     let text = text.trim_ascii().to_ascii_lowercase();
     let unsigned = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(&text);
@@ -235,7 +235,7 @@ fn cjson_may_accept(text: &[u8]) -> bool {
         || number_in(&text).is_some()
 }
 
-/// The functions that need nothing but their arguments; `None`: not these.
+/// Calls a pure builtin. Returns `None` if it is not one, or does not accept these arguments.
 fn computed(builtin: Builtin, arguments: &[LuaValue]) -> Option<LuaValue> {
     use LuaValue::{Boolean, Nil, Number, Text};
     let numbers = || arguments.iter().map(LuaValue::number).collect::<Option<Vec<f64>>>().map(Vec::into_iter);
@@ -249,7 +249,7 @@ fn computed(builtin: Builtin, arguments: &[LuaValue]) -> Option<LuaValue> {
         (Builtin::Upper, [value]) => Text(value.text()?.to_ascii_uppercase().into()),
         (Builtin::Sub, [value, begin, end @ ..]) => {
             let text = value.text()?;
-            // Counted from 1, or back from the end.
+            // Indexes start at 1; negative ones count from the end.
             let place = |value: &LuaValue| {
                 let (place, length) = (truncated(value.number()?), i64::try_from(text.len()).ok()?);
                 Some(usize::try_from(if place < 0 { place + length + 1 } else { place }).unwrap_or(0))

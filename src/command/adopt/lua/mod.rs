@@ -1,9 +1,9 @@
 //! The subset of Lua that lock scripts use, evaluated against one key in memory.
 //!
-//! A script is untrusted input. There is no `while`, no recursion and no global variable. Every expression costs a step, a string
-//! more by its length, and the step budget bounds both time and memory. Anything outside the subset is refused by name, never
-//! guessed. Anything inside it ends as on Redis 7 (Lua 5.1), errors included. A few constructs that only Dragonfly (Lua 5.4)
-//! accepts are supported as well.
+//! A script is untrusted input. There is no `while`, no recursion and no global variable. Every expression costs a
+//! step, a string more by its length, and the step budget bounds both time and memory. Anything outside the subset is
+//! refused by name, never guessed. Anything inside it ends as on Redis 7 (Lua 5.1), errors included. A few constructs
+//! that only Dragonfly (Lua 5.4) accepts are supported as well.
 //!
 //! The parser is our own because its depth has to be bounded.
 
@@ -31,17 +31,18 @@ use crate::command::CommandError;
 use crate::limits::{SCRIPT_BYTES, SCRIPT_DEPTH};
 use crate::protocol::Reply;
 
-/// A script that has been read.
+/// A parsed script.
 #[derive(Clone, Default)]
 pub(super) struct Lua {
     pub(super) text: Bytes,
     /// What its `#!lua` line declares, if it has one.
     access: Option<Access>,
     body: Vec<Statement>,
-    /// Each with the line that its error names.
+    /// All expressions, each with its line number for error messages.
     expressions: Vec<(Expression, usize)>,
     functions: Vec<LocalFunction>,
-    /// The names of the variables. Without recursion each has one value at a time, and so one place.
+    /// The variable names, indexed by slot. Without recursion a variable has one value at a time, so it needs only one
+    /// slot.
     variables: Vec<Bytes>,
 }
 
@@ -73,7 +74,7 @@ impl PartialEq for Lua {
 impl Eq for Lua {}
 
 impl Lua {
-    /// Reads a script, or says in words why it is none that is run here.
+    /// Parses a script, or returns why it is not supported.
     pub(super) fn parse(text: &Bytes) -> Result<Self, String> {
         if text.len() > SCRIPT_BYTES {
             return Err(too_long());
@@ -81,7 +82,8 @@ impl Lua {
         parser::parse(text)
     }
 
-    /// The script's reply, its own errors among them; what it has done is in `key`.
+    /// Runs the script and returns its reply, which may be an error that the script raised. Its effects are recorded in
+    /// `key`.
     pub(super) fn evaluate(&self, call: &Invocation, key: &mut OneKey<'_>) -> Result<Reply, CommandError> {
         if (call.access, self.access) == (Access::ReadOnly, Some(Access::ReadWrite)) {
             return Ok(Reply::Error("ERR Can not execute a script with write flag using *_ro command.".into()));
@@ -99,7 +101,7 @@ impl Lua {
         Ok(Reply::Error(format!("{error} script: {}, on @user_script:{}.", call.digest, run.line).into()))
     }
 
-    /// The texts that stand in it, among them the names of its commands.
+    /// Returns the script's string literals, which include the names of the commands that it calls.
     pub(super) fn literals(&self) -> impl Iterator<Item = &Bytes> {
         self.expressions.iter().filter_map(|(expression, _)| match expression {
             Expression::Constant(LuaValue::Text(text)) => Some(text),
@@ -108,7 +110,7 @@ impl Lua {
     }
 }
 
-/// Why a script is refused whose text is not even kept.
+/// The reason for refusing a script that is too long to be cached.
 pub(super) fn too_long() -> String {
     format!("it is longer than {SCRIPT_BYTES} bytes")
 }
@@ -121,22 +123,22 @@ fn not_lua(line: usize) -> String {
     format!("line {line} is not understood")
 }
 
-/// Why a script does not come to its end.
+/// Why a script stops early.
 enum Halt {
     /// A Lua error with this message. As on a server, earlier commands keep their effect.
     Raised(Bytes),
     /// The same for an error reply, which has its own error code.
     ErrorReply(String),
-    /// A library function raises an error whose message is not reproduced here. Unless `pcall` catches it, the script is refused
-    /// for this reason.
+    /// A library function raises an error whose message is not reproduced here. Unless `pcall` catches it, the script
+    /// is refused for this reason.
     BadArgument(String),
-    /// It does what is not worked out here. Nothing is done.
+    /// The script uses an unsupported feature. It has no effect.
     Unsupported(String),
-    /// One of its commands cannot be answered now. Nothing is done.
+    /// One of the script's commands was refused. The script has no effect.
     Refused(CommandError),
 }
 
-/// Lua leaves the length of such a list open.
+/// Refuses a list with holes, whose length Lua leaves unspecified.
 fn gaps() -> Halt {
     Halt::Unsupported("it has a list with gaps".to_owned())
 }

@@ -1,4 +1,5 @@
-//! A recursive descent parser with bounded depth. It resolves every name, so an unsupported one is refused before the script runs.
+//! A recursive descent parser with bounded depth. It resolves every name, so an unsupported one is refused before the
+//! script runs.
 
 use bytes::Bytes;
 
@@ -10,7 +11,7 @@ use super::{Access, Lua, not_lua, too_deep};
 use crate::command::printable;
 use crate::limits::{SCRIPT_DEPTH, SCRIPT_LOCALS};
 
-/// How much of a name a refusal shows, in bytes.
+/// Maximum number of bytes of a name that a refusal shows.
 const NAME_BYTES: usize = 40;
 
 /// Parses a script, or returns why it is refused.
@@ -42,19 +43,19 @@ fn declared_access(shebang: &[u8]) -> Result<Access, String> {
     Ok(access)
 }
 
-/// What a name that the script has declared stands for.
+/// What a locally declared name refers to.
 #[derive(Clone, Copy)]
 enum Declared {
     Variable(usize),
     Function(usize),
-    /// The function that is being read.
+    /// A function whose body is still being parsed.
     Unfinished,
 }
 
-/// How tightly `not`, `-` and `#` bind what follows.
+/// The precedence of the unary operators `not`, `-` and `#`.
 const UNARY_BINDING: u8 = 8;
 
-/// How tightly an operator binds to its left, and to its right.
+/// Returns the left and right binding power of a binary operator.
 fn binding(operator: &str) -> Option<(u8, u8)> {
     Some(match operator {
         "or" => (1, 1),
@@ -70,20 +71,20 @@ fn binding(operator: &str) -> Option<(u8, u8)> {
 
 #[derive(Default)]
 struct LuaParser {
-    /// What is left, the next one last.
+    /// The remaining lexemes, in reverse order.
     lexemes: Vec<(Lexeme, usize)>,
-    /// The line of the word that was taken last.
+    /// The line of the most recently consumed lexeme.
     line: usize,
     lua: Lua,
     scope: Vec<(Bytes, Declared)>,
-    /// Where the variables of the function begin that is being read.
+    /// The index of the first variable of the function being parsed.
     first_own: usize,
     is_in_loop: bool,
     depth: usize,
 }
 
 impl LuaParser {
-    /// The keyword or sign that comes next; empty where something else does.
+    /// Peeks at the next lexeme. Returns an empty string unless it is a keyword or punctuation.
     fn coming(&self) -> &'static str {
         if let Some((Lexeme::Fixed(word), _)) = self.lexemes.last() { word } else { "" }
     }
@@ -115,7 +116,7 @@ impl LuaParser {
         Ok(name)
     }
 
-    /// One or more, with commas between them.
+    /// Parses a comma-separated list of one or more items.
     fn list<T>(&mut self, one: fn(&mut Self) -> Result<T, String>) -> Result<Vec<T>, String> {
         let mut all = vec![one(self)?];
         while self.accept(",") {
@@ -124,7 +125,7 @@ impl LuaParser {
         Ok(all)
     }
 
-    /// Every way on which the parser calls itself leads through here.
+    /// Runs `read` one level deeper. All recursion in the parser goes through here.
     fn deeper<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
         if self.depth == SCRIPT_DEPTH {
             return Err(too_deep());
@@ -187,7 +188,7 @@ impl LuaParser {
         })
     }
 
-    /// A block up to its `end`, and the variables that it begins with.
+    /// Declares `names` in a new scope and parses a block up to its `end`. Returns the variables' slots and the block.
     fn body(&mut self, names: Vec<Bytes>, is_in_loop: bool) -> Result<(Vec<usize>, Vec<Statement>), String> {
         let was_in_loop = std::mem::replace(&mut self.is_in_loop, is_in_loop);
         let body = self.deeper(|parser| Ok((parser.declare(names)?, parser.block()?)))?;
@@ -217,8 +218,8 @@ impl LuaParser {
         Ok(self.lua.functions.len() - 1)
     }
 
-    /// Parses the arguments of `pcall` if the first is a function of the script. Such functions are not values, so this is the
-    /// only place where one can be passed.
+    /// Parses the arguments of `pcall` if the first is a function of the script. Such functions are not values, so this
+    /// is the only place where one can be passed.
     fn protected_call(&mut self) -> Result<Option<Expression>, String> {
         let named = match &self.lexemes[..] {
             [.., (Lexeme::Fixed("function"), _), (Lexeme::Fixed("("), _)] => None,
@@ -307,7 +308,7 @@ impl LuaParser {
         self.operation(0)
     }
 
-    /// An expression whose operators bind more tightly than that.
+    /// Parses an expression whose operators have a binding power above `than` (precedence climbing).
     fn operation(&mut self, than: u8) -> Result<ExpressionId, String> {
         self.deeper(|parser| {
             let mut left = parser.operand()?;
@@ -357,7 +358,7 @@ impl LuaParser {
         self.demand("}").map(|()| Expression::Table(entries))
     }
 
-    /// A name that stands for its own text.
+    /// Parses a field name as a string constant.
     fn field(&mut self) -> Result<ExpressionId, String> {
         self.name().map(|name| self.add(Expression::Constant(LuaValue::Text(name))))
     }
@@ -368,7 +369,7 @@ impl LuaParser {
         self.demand(close).map(|()| inner)
     }
 
-    /// A name or parentheses, and the indexes and calls behind it.
+    /// Parses a name or a parenthesized expression, followed by any indexes and calls.
     fn suffixed(&mut self) -> Result<ExpressionId, String> {
         let begin = if self.coming() == "(" { Expression::Parentheses(self.between("(", ")")?) } else { self.named()? };
         let mut left = self.add(begin);
@@ -407,7 +408,8 @@ impl LuaParser {
         })
     }
 
-    /// A text or a table is an argument without parentheses, too.
+    /// Whether a string literal or a table constructor follows. Lua accepts either as a call argument without
+    /// parentheses.
     fn is_at_bare_argument(&self) -> bool {
         matches!(self.lexemes.last(), Some((Lexeme::Fixed("{") | Lexeme::Constant(LuaValue::Text(_)), _)))
     }

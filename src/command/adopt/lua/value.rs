@@ -15,11 +15,11 @@ pub(super) enum LuaValue {
     Boolean(bool),
     Number(f64),
     Text(Bytes),
-    /// By its place in `Evaluation::tables`, from which none is ever removed.
+    /// An index into `Evaluation::tables`, from which tables are never removed.
     Table(usize),
     Function(Builtin),
-    /// A value that only a real server could produce, by its description. A script may store it in a variable and return it from a
-    /// function; any other use refuses the script.
+    /// A value that only a real server could produce, by its description. A script may store it in a variable and
+    /// return it from a function; any other use refuses the script.
     Unknown(&'static str),
 }
 
@@ -49,7 +49,7 @@ impl LuaValue {
         }
     }
 
-    /// A text stands for its number wherever one is needed.
+    /// Converts to a number. As in Lua, a numeric string is coerced.
     pub(super) fn number(&self) -> Option<f64> {
         match self {
             Self::Number(number) => Some(*number),
@@ -58,7 +58,7 @@ impl LuaValue {
         }
     }
 
-    /// A number stands for its text wherever one is needed, in 14 digits.
+    /// Converts to a string. As in Lua, a number is coerced, with 14 significant digits.
     pub(super) fn text(&self) -> Option<Bytes> {
         match self {
             Self::Number(number) => Some(general(*number, 14).into()),
@@ -81,7 +81,7 @@ impl LuaValue {
         if let Self::Unknown(what) = self { Err(Halt::Unsupported(format!("it uses {what}"))) } else { Ok(()) }
     }
 
-    /// Which element of a list it names, counted from 0.
+    /// Returns the zero-based list index that this value denotes as a table key, if any.
     pub(super) fn position(&self) -> Option<usize> {
         match self {
             Self::Number(number) if number.fract() == 0.0 => usize::try_from(truncated(*number)).ok()?.checked_sub(1),
@@ -101,13 +101,13 @@ pub(super) fn number_in(text: &[u8]) -> Option<f64> {
     (!digits.is_empty()).then_some(if sign == "-0" { -number } else { number })
 }
 
-/// Without its fraction; what has no room is the smallest integer, as on servers on x86.
+/// Truncates toward zero. A number that is out of range becomes `i64::MIN`, as on servers running on x86.
 #[expect(clippy::cast_possible_truncation, reason = "that is what it is for")]
 pub(super) fn truncated(number: f64) -> i64 {
     if number.abs() < 2_f64.powi(63) { number as i64 } else { i64::MIN }
 }
 
-/// A list, and values by name.
+/// A Lua table: an array part, and fields with string keys.
 #[derive(Default)]
 pub(super) struct LuaTable {
     pub(super) list: Vec<LuaValue>,
@@ -136,7 +136,7 @@ impl LuaTable {
         Ok(())
     }
 
-    /// The text of `ok` or `err`, by which a table is a status or an error.
+    /// Returns the string in the field `name`: `ok` or `err`, which make a table a status or an error reply.
     pub(super) fn line(&self, name: &str) -> Option<String> {
         match self.fields.get(name.as_bytes())? {
             LuaValue::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
