@@ -1,35 +1,35 @@
-//! What the proxy counts of itself, in two tables: whatever shows it reads name, kind and help there.
+//! The proxy's counters and gauges. INFO and `/metrics` read their names, kinds and help texts from the tables here.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::latency::Durations;
 
-/// One number that many tasks change and one command reads.
+/// An atomic counter or gauge.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// One more.
+    /// Adds one.
     pub fn increment(&self) {
         self.add(1);
     }
 
-    /// So many more.
+    /// Adds `amount`.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// One less, for a gauge; only what was added before may be taken away.
+    /// Subtracts one from a gauge. Must be paired with an earlier increment.
     pub fn decrement(&self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// So many now, for a gauge.
+    /// Sets a gauge.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// So many at least, for a gauge that shows a peak.
+    /// Raises a high-water mark to at least `value`.
     pub fn raise(&self, value: u64) {
         self.0.fetch_max(value, Ordering::Relaxed);
     }
@@ -39,32 +39,32 @@ impl Counter {
     }
 }
 
-/// Which counter an error reply belongs to.
+/// The category under which an error reply is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// A command that is unknown or written wrongly.
+    /// An unknown or malformed command.
     Syntax,
     /// A password that is missing or wrong.
     Authentication,
-    /// A configured bound.
+    /// A configured limit was exceeded.
     Limit,
-    /// Bytes that are no request.
+    /// Input that is not valid RESP.
     Protocol,
 }
 
-/// What a number means to who reads it.
+/// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only rises, from the proxy's start on.
+    /// Increases monotonically from the start of the proxy.
     Counter,
-    /// What is so now.
+    /// A current value, which can rise and fall.
     Gauge,
 }
 
-/// One line of the table of counters.
+/// One entry in the table of counters.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
-    /// As INFO names it.
+    /// The field name in INFO.
     pub name: &'static str,
     pub kind: MetricKind,
     help: &'static str,
@@ -72,7 +72,7 @@ pub struct Metric {
 }
 
 impl Metric {
-    /// One or two sentences for operators.
+    /// Returns the help text for operators.
     pub fn help(&self) -> &'static str {
         self.help.trim_start()
     }
@@ -104,7 +104,8 @@ macro_rules! counters {
     };
 }
 
-// A comment is the counter's help text. INFO's names and their order are a promise: put a new one where its kind stands.
+// Each doc comment is the counter's help text. The names and their order in INFO are a stable interface: add a new
+// counter next to related ones.
 counters! {
     /// Connections taken from a listening socket.
     Counter total_connections_received,
@@ -263,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_counter_has_a_name_of_its_own_and_one_line_of_help() {
+    fn counters_have_unique_names_and_one_line_of_help() {
         let names: BTreeSet<&str> = Counters::TABLE.iter().map(|metric| metric.name).collect();
         assert_eq!(names.len(), Counters::TABLE.len());
         for metric in Counters::TABLE {

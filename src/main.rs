@@ -1,4 +1,4 @@
-//! The shell around the library: arguments, configuration, logs, runtime, signals, exit code.
+//! The binary's entry point: arguments, configuration, logging, runtime, signals and exit code.
 
 use std::env;
 use std::process::ExitCode;
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
 
 /// Runs the proxy until a signal stops it.
 fn serve(settings: SettingsArgs) -> Exit {
-    // First of all: it changes the environment, which threads may read.
+    // This must come first: it modifies the environment, which other threads may read.
     let inherited = match Inherited::from_environment() {
         Ok(inherited) => inherited,
         Err(error) => {
@@ -40,7 +40,7 @@ fn serve(settings: SettingsArgs) -> Exit {
             return Exit::Configuration;
         }
     };
-    // The log is kept to the end: dropping it writes the last lines.
+    // Keep the guard until the end: dropping it flushes the log.
     let log = &effective.config.log;
     let (_log, level) = match telemetry::start(&log.level, log.format) {
         Ok(log) => log,
@@ -62,12 +62,12 @@ fn serve(settings: SettingsArgs) -> Exit {
     let config = effective.config.clone();
     let (reloader, reloads) = Reloader::new(sources, effective, level);
     let exit = runtime.block_on(bind_and_run(config, inherited, reloader, reloads));
-    // What is still running has had its grace period, or a second signal has ended that.
+    // Do not wait for remaining tasks: their grace period has elapsed, or a second signal has cut it short.
     runtime.shutdown_background();
     exit
 }
 
-/// The server from its first socket to its last: the one place that knows it.
+/// Binds the listeners and runs the server until it has shut down. No other function here uses the server.
 async fn bind_and_run(config: Config, inherited: Inherited, reloader: Reloader, reloads: Reloads) -> Exit {
     let mut stop = match Signals::new(reloader) {
         Ok(signals) => signals,
@@ -88,7 +88,7 @@ async fn bind_and_run(config: Config, inherited: Inherited, reloader: Reloader, 
     let signals = async {
         let first = stop.next().await;
         tracing::info!("{first}: shutting down; a second signal ends at once");
-        // The server may have ended of itself.
+        // The server may already have stopped.
         let _ = tell.send(());
         server::another(first, async || stop.next().await).await
     };
@@ -99,13 +99,13 @@ async fn bind_and_run(config: Config, inherited: Inherited, reloader: Reloader, 
     Exit::Done
 }
 
-/// SIGTERM and SIGINT stop the proxy; SIGHUP lets it read its configuration again.
+/// Signal handlers. SIGTERM and SIGINT stop the proxy; SIGHUP reloads its configuration.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
     reloader: Reloader,
-    /// Who reads certificates again.
+    /// Wakes the task that reloads certificates.
     renewal: Arc<Notify>,
 }
 
@@ -120,7 +120,7 @@ impl Signals {
         })
     }
 
-    /// The name of the next signal to stop.
+    /// Waits for the next stop signal and returns its name. Handles SIGHUP in the meantime.
     async fn next(&mut self) -> &'static str {
         loop {
             tokio::select! {

@@ -1,7 +1,7 @@
-//! `/metrics`: the tables of INFO, and histograms, as Prometheus reads them.
+//! `/metrics`: the counters of INFO and the latency histograms, in the Prometheus text format.
 //!
-//! A metric is called `redlock_proxy_` and the name of its field in INFO. Labels have few values, whatever clients do: a
-//! primary, a state, a reason. No key and no client is one.
+//! A metric's name is `redlock_proxy_` followed by its INFO field name. Label cardinality is bounded whatever clients
+//! do: labels name a primary, a state or a reason, never a key or a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const PREFIX: &str = "redlock_proxy";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const CLASSIC: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Every state of a primary, each of which is a series.
+/// All states of a primary. Each has its own time series.
 const STATES: [PrimaryState; 9] = [
     PrimaryState::Up,
     PrimaryState::Connecting,
@@ -49,8 +49,8 @@ impl Metrics {
         Self(registry)
     }
 
-    /// The content type and the text, in the form that the client takes: `OpenMetrics` if it says so, else what Prometheus
-    /// read before.
+    /// Returns the content type and the body: `OpenMetrics` if the `Accept` header lists it, otherwise the classic
+    /// Prometheus text format.
     pub(super) fn text(&self, accept: Option<&HeaderValue>) -> (&'static str, String) {
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -60,7 +60,8 @@ impl Metrics {
     }
 }
 
-/// In the older format a counter's description bears the name of its samples, and there are neither units nor an end.
+/// Converts `OpenMetrics` text to the classic format, in which a counter's metadata uses the name of its samples, and
+/// there are no `# UNIT` or `# EOF` lines.
 fn classic(text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF") {
@@ -77,7 +78,7 @@ fn classic(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Where the numbers come from: nothing is kept for the metrics alone.
+/// Collects the values from the service on each scrape. No state is kept just for the metrics.
 struct ServiceMetrics(Arc<Service>);
 
 impl fmt::Debug for ServiceMetrics {
@@ -206,7 +207,7 @@ fn number(metric: &mut MetricEncoder<'_>, kind: MetricKind, value: u64) -> fmt::
     }
 }
 
-/// Names and values.
+/// Label names and values.
 #[derive(Debug)]
 struct Labels<'a>(&'a [(&'a str, &'a str)]);
 
@@ -221,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_older_format_names_counters_as_their_samples() {
+    fn classic_format_names_counters_like_their_samples() {
         let text = "# HELP a_b The a_b.\n# TYPE a_b counter\na_b_total 1\n# HELP c_seconds C.\n# TYPE c_seconds gauge\n\
                     # UNIT c_seconds seconds\nc_seconds 2\n# EOF\n";
         let expected = "# HELP a_b_total The a_b.\n# TYPE a_b_total counter\na_b_total 1\n# HELP c_seconds C.\n\

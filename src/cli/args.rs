@@ -1,4 +1,4 @@
-//! What can be said on the command line.
+//! The command-line arguments.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ pub struct SettingsArgs {
 }
 
 impl SettingsArgs {
-    /// These flags, on top of the given environment.
+    /// Returns the configuration sources: these flags, which override the given environment.
     pub fn sources(self, environment: impl IntoIterator<Item = (OsString, OsString)>) -> Sources {
         let flag =
             |name: &str, key: &str, value, entry| Flag { name: name.to_owned(), key: key.to_owned(), value, entry };
@@ -147,19 +147,20 @@ pub struct ProxiesArgs {
 }
 
 impl ProxiesArgs {
-    /// As they were named: here, in the environment, or nowhere.
+    /// Returns the proxy addresses from the arguments, else from the environment, else the default.
     pub(super) fn named(&self) -> Vec<String> {
         let named = [&self.addresses[..], &self.via].concat();
         named_proxies(&named, std::env::var(URL_VARIABLE).ok())
     }
 
-    /// The proxies that are named; an error says which is wrong.
+    /// Parses the proxy addresses. The error names the invalid one.
     pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
         self.named().iter().map(|text| text.parse().map_err(|error| format!("{error}"))).collect()
     }
 }
 
-/// These proxies; where there are none, those in the value of `REDLOCK_PROXY_URL`, or the one that is on this host.
+/// Returns `named` or, if it is empty, the addresses in `url` (the value of `REDLOCK_PROXY_URL`), or else the default
+/// local address.
 pub(super) fn named_proxies(named: &[String], url: Option<String>) -> Vec<String> {
     if !named.is_empty() {
         return named.to_vec();
@@ -254,7 +255,8 @@ pub struct BreakArgs {
     pub yes: bool,
 }
 
-/// `30s`, `10m`, `1h30m`, `500ms`. A bare number is refused: `flock` means seconds by it, and RLOCK milliseconds.
+/// Parses a duration such as `30s`, `10m`, `1h30m` or `500ms`. A bare number is rejected as ambiguous: it means seconds
+/// to `flock` and milliseconds to RLOCK.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("`{text}` is no time; write 500ms, 30s, 10m or 1h30m");
     let (mut rest, mut total) = (text.trim(), Duration::ZERO);
@@ -280,7 +282,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     Ok(total)
 }
 
-/// As [`duration`] reads it.
+/// Formats a duration in the syntax that [`duration`] parses.
 pub(super) fn shown(time: Duration) -> String {
     match time.as_millis() {
         ms if ms > 0 && ms % 60_000 == 0 => format!("{}m", ms / 60_000),
@@ -319,7 +321,7 @@ pub struct ExecArgs {
 }
 
 impl ExecArgs {
-    /// The program to become.
+    /// Returns the program to execute.
     pub(super) fn program(&self) -> &Path {
         self.command.first().map_or(Path::new(""), Path::new)
     }
@@ -349,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn every_subcommand_names_its_proxies_alike() {
+    fn all_subcommands_accept_the_same_proxy_arguments() {
         let asked = |line: &[&str]| {
             let parsed = Arguments::try_parse_from([&["redlock-proxy"], line].concat()).ok()?;
             let proxies = match parsed.command? {

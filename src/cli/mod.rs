@@ -1,8 +1,8 @@
-//! The command line: what was asked for, done, as an exit code.
+//! The command line: parses the arguments, runs a subcommand and returns its exit code.
 //!
-//! stdout carries only what was asked for (`check`'s YAML, `ping`'s answer, help); everything else goes to stderr.
-//! Exit codes are those of `sysexits.h`, so that a service manager can distinguish a wrong configuration, which a restart
-//! does not mend, from an address that is taken, which it may.
+//! stdout carries only the requested output (`check`'s YAML, `ping`'s reply, help); everything else goes to stderr.
+//! Exit codes follow `sysexits.h`, so that a service manager can distinguish an invalid configuration, which a restart
+//! cannot fix, from an address in use, which it may.
 
 pub mod args;
 pub mod dev;
@@ -25,18 +25,18 @@ use clap::{CommandFactory as _, Parser as _};
 use self::args::{Arguments, Command};
 use crate::config::Secret;
 
-/// How the process ends.
+/// The process's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// What was asked for has been done.
+    /// Success.
     Done = 0,
-    /// What was asked about is not so, or not in time.
+    /// The queried condition does not hold, or did not hold before the timeout.
     NotYet = 1,
-    /// The command line is wrong.
+    /// The command line is invalid.
     Usage = 64,
-    /// An address cannot be bound, or nobody answers there.
+    /// An address cannot be bound, or no server responds at it.
     Unavailable = 69,
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     Configuration = 78,
 }
 
@@ -46,16 +46,16 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Reads the command line. Help and version are printed here, and so is what is wrong.
+/// Parses the command line. Prints help, the version and usage errors.
 ///
 /// # Errors
 ///
-/// There is nothing to run: the exit code says why.
+/// Returns the exit code if there is nothing to run.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Arguments, Exit> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     Arguments::try_parse_from(&arguments).map_err(|error| {
         let error = without_hidden(error);
-        // A reader that is gone can be reported nowhere.
+        // A write error is ignored: there is nowhere left to report it.
         let _ = match redacted(&error, &arguments) {
             Some(message) => std::io::stderr().write_all(message.as_bytes()),
             None => error.print(),
@@ -64,7 +64,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Arguments,
     })
 }
 
-/// The message without the rejected word, if that may hold a password or be the rest of one that the shell split at a space.
+/// The message without the rejected word, if that may hold a password or be the rest of one that the shell split at a
+/// space.
 fn redacted(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     let context = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
@@ -83,7 +84,7 @@ fn redacted(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     })
 }
 
-/// Proposes no subcommand that help does not list: those are the program's own.
+/// Removes hidden subcommands from the error's suggestions, since they are for internal use.
 fn without_hidden(mut error: clap::Error) -> clap::Error {
     let names = match error.remove(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(names)) => names,
@@ -99,7 +100,7 @@ fn without_hidden(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Does what was asked for instead of running the proxy.
+/// Runs a subcommand.
 pub fn run(command: Command) -> ExitCode {
     match command {
         Command::Check(settings) => check::run(settings).into(),
@@ -118,7 +119,7 @@ pub fn run(command: Command) -> ExitCode {
     }
 }
 
-/// Prints what was asked for. A reader that is gone has seen enough.
+/// Prints to stdout. Write errors are ignored, since the reader may have closed the pipe on purpose.
 fn print(text: &str) {
     let mut stdout = std::io::stdout().lock();
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_one_that_clap_can_use() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_of_dev_gets_its_arguments_untouched() {
+    fn exec_passes_its_arguments_through_unchanged() {
         for first in ["--port", "-h", "--help", "--", "--parent", ""] {
             let words = ["/bin/redis-server", first, "1", "--", "-x", "--help"];
             let mut command = exec::following_this_process(exec::Purpose::Primary).expect("this program");
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_wait_has_a_unit() {
+    fn wait_duration_requires_a_unit() {
         let wait = |text: &str| {
             let line = ["redlock-proxy", "primaries", "--wait", text];
             match parse(line.map(OsString::from)).map(|arguments| arguments.command) {

@@ -1,7 +1,8 @@
-//! `INFO [section …]`: the proxy's state and counters, in the format of Redis' INFO.
+//! `INFO [section …]`: the proxy's state and counters, in the format of Redis' INFO. Also `CONFIG GET` and
+//! `RPRIMARIES`.
 //!
-//! The first sections hold what tools that watch Redis look for; `redlock` holds the proxy's own. A field of it is
-//! never renamed, and keeps its place: new ones are put in where their kind stands.
+//! The first sections have the fields that Redis monitoring tools expect; `redlock` has the proxy's own. Its fields are
+//! never renamed or reordered, and new ones are added next to related ones.
 
 use std::fmt::{Display, Write};
 
@@ -14,8 +15,7 @@ use crate::counters::Counters;
 use crate::primary::PrimarySnapshot;
 use crate::protocol::Reply;
 
-/// `INFO [section …]`: the named sections, in their own order; all of them when none is named. Unknown names say
-/// nothing.
+/// `INFO [section …]`: returns the named sections in a fixed order, or all if none is named. Unknown names are ignored.
 pub(super) fn info(names: &[Bytes], view: &ServerView<'_>) -> Reply {
     let is_asked = |name: &str| names.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     let every = names.is_empty() || ["default", "all", "everything"].into_iter().any(is_asked);
@@ -37,7 +37,7 @@ type WriteSection = fn(&mut Section<'_>, &ServerView<'_>);
 const SECTIONS: [(&str, WriteSection); 5] =
     [("Server", server), ("Clients", clients), ("Stats", stats), ("Replication", replication), ("Redlock", redlock)];
 
-/// The text of one section, field by field.
+/// Writes the fields of one section.
 struct Section<'a>(&'a mut String);
 
 impl<'a> Section<'a> {
@@ -110,12 +110,11 @@ fn redlock(section: &mut Section<'_>, view: &ServerView<'_>) {
     }
 }
 
-// `CONFIG GET pattern …`: the few parameters that clients and tools look for on connecting.
-//
-// They have Redis' names and units and the proxy's values. The proxy's own configuration is not shown here: it has
-// other names, and `redlock-proxy check` prints it.
-
-/// `CONFIG GET pattern …`: each parameter that any pattern matches, once.
+/// `CONFIG GET pattern …`: returns each parameter that matches any pattern, once.
+///
+/// Only the few parameters that clients and tools query on connecting exist, with Redis' names and units and the
+/// proxy's values. The proxy's own configuration is not shown: it uses other names, and `redlock-proxy check` prints
+/// it.
 pub(super) fn config_get(patterns: &[Bytes], view: &ServerView<'_>) -> Reply {
     let limits = view.limits;
     let parameters: [(&'static str, String); 6] = [
@@ -123,7 +122,7 @@ pub(super) fn config_get(patterns: &[Bytes], view: &ServerView<'_>) -> Reply {
         ("appendonly", "no".to_owned()),
         ("databases", "1".to_owned()),
         ("maxclients", view.max_clients.to_string()),
-        // In seconds; 0 is never. A part of a second counts as one, so that "on" does not read as "off".
+        // In seconds; 0 means disabled. Rounded up, so that a timeout below one second does not read as disabled.
         ("timeout", limits.idle_timeout.map_or(0, |timeout| timeout.as_millis().div_ceil(1_000)).to_string()),
         ("proto-max-bulk-len", limits.request_bytes.to_string()),
     ];
@@ -132,7 +131,7 @@ pub(super) fn config_get(patterns: &[Bytes], view: &ServerView<'_>) -> Reply {
             .into_iter()
             .filter_map(|(name, value)| {
                 let pattern = patterns.iter().find(|pattern| glob::matches(pattern, name.as_bytes()))?;
-                // Clients look for the answer under the name that they asked for, in the case they wrote it.
+                // Clients look up the result under the name that they sent, so preserve its case.
                 let is_name = pattern.eq_ignore_ascii_case(name.as_bytes());
                 Some((if is_name { Reply::Bulk(pattern.clone()) } else { bulk(name) }, Reply::Bulk(value.into())))
             })
@@ -140,9 +139,7 @@ pub(super) fn config_get(patterns: &[Bytes], view: &ServerView<'_>) -> Reply {
     )
 }
 
-// `RPRIMARIES`: the primaries as this proxy sees them.
-
-/// One map for each primary, in the order of configuration.
+/// `RPRIMARIES`: returns this proxy's view of the primaries, one map for each, in configuration order.
 pub fn primaries(view: &ServerView<'_>) -> Reply {
     let snapshot = (view.primaries)();
     Reply::Array(snapshot.primaries.iter().map(|primary| described(primary, view)).collect())
@@ -293,7 +290,7 @@ mod config_tests {
     }
 
     #[test]
-    fn nothing_else_of_config_exists() {
+    fn other_config_subcommands_are_unknown() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.reply("CONFIG GET"), error("ERR wrong number of arguments for 'config|get' command"));
         assert_eq!(fixture.reply("CONFIG SET save x"), error("ERR unknown subcommand 'SET'. Try CONFIG HELP."));

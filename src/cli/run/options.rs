@@ -1,4 +1,4 @@
-//! The options of `run`, checked: durations that fit each other, and the proxies that are asked for the lock.
+//! The options of `run` and their validation: consistent durations, and where to acquire the lock.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -93,21 +93,21 @@ pub struct RunArgs {
     pub set: Vec<(String, String)>,
 }
 
-/// Whom the lock is asked for.
+/// Where the lock is acquired.
 #[derive(Debug)]
 pub(super) enum Source {
-    /// These proxies, whichever answers.
+    /// Through whichever of these proxies responds.
     Proxies(Vec<String>),
-    /// The primaries, through a proxy that lives as long as the lock.
+    /// Directly from the primaries, through a private proxy that runs as long as the lock is held.
     Primaries(Box<SettingsArgs>),
 }
 
-/// The times by which a lock is kept, which fit each other.
+/// The durations that govern the lock, validated against each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Times {
     pub(super) ttl: Duration,
     pub(super) grace: Duration,
-    /// How long the command may run.
+    /// Maximum run time of the command.
     pub(super) limit: Option<Duration>,
 }
 
@@ -127,7 +127,7 @@ impl RunArgs {
         Err(format!("the lock's name is {problem} (is a variable unset?): write `run [OPTIONS] KEY -- COMMAND`"))
     }
 
-    /// The times, or what is wrong with them.
+    /// Returns the validated durations, or an error message.
     pub(super) fn times(&self) -> Result<Times, String> {
         let ttl = self.ttl;
         if ttl < RUN_SHORTEST_TTL {
@@ -149,7 +149,7 @@ impl RunArgs {
         Ok(Times { ttl, grace, limit: self.timeout })
     }
 
-    /// What RLOCK is asked for beyond the lock.
+    /// Returns the extra RLOCK arguments for `--permits`, `--fence` or `--shared`.
     pub(super) fn lock_options(&self) -> Vec<String> {
         match self.permits {
             Some(permits) => vec!["PERMITS".to_owned(), permits.to_string()],
@@ -159,7 +159,7 @@ impl RunArgs {
         }
     }
 
-    /// Whom to ask, given the value of `REDLOCK_PROXY_URL`.
+    /// Returns where to acquire the lock. `url` is the value of `REDLOCK_PROXY_URL`.
     pub(super) fn source(&self, url: Option<String>) -> Source {
         if !self.primaries.is_empty() || self.config.is_some() {
             let (config, primaries, set) = (self.config.clone(), self.primaries.clone(), self.set.clone());
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn options_stand_before_or_behind_the_key() {
+    fn options_may_precede_or_follow_the_key() {
         for line in [
             &["--ttl", "5s", "job", "--", "sh", "-c", "exit 3"][..],
             &["job", "--ttl", "5s", "--", "sh", "-c", "exit 3"],
@@ -198,7 +198,7 @@ mod tests {
             assert_eq!((run.key.as_str(), run.ttl), ("job", Duration::from_secs(5)), "{line:?}");
             assert_eq!(run.command, ["sh", "-c", "exit 3"], "{line:?}");
         }
-        // What stands behind the command's name is the command's.
+        // Arguments after the command's name belong to the command.
         assert_eq!(parsed(&["job", "grep", "--wait", "x"]).expect("right").command, ["grep", "--wait", "x"]);
         assert!(parsed(&["job"]).is_err() && parsed(&[]).is_err());
     }
