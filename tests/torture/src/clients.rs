@@ -1,4 +1,4 @@
-//! The clients: each does one thing with locks, again and again, through whichever proxy.
+//! The clients. Each repeats one kind of lock workload, through randomly chosen proxies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,34 +18,34 @@ use crate::score::Mode;
 pub(crate) const CLIENTS: u64 = 64;
 const KEYS: usize = 48;
 
-/// The name of a lock that clients contend for; after the last one comes the first.
+/// Returns the name of a contended lock. `number` wraps around.
 pub(crate) fn key(number: usize) -> String {
     format!("torture:{}", number % KEYS)
 }
 
 /// The longest ttl that the proxies grant: short, so that quarantines end within a fault phase.
 pub(crate) const LONGEST_TTL: u64 = 2_500;
-/// The same with `refill=on`: some locks outlive a refill by far.
+/// The longest ttl with `refill=on`, so that some locks far outlive a refill.
 pub(crate) const LONG_TTL: u64 = 20_000;
-/// How many such locks there are. Twice as many clients want them.
+/// Number of locks with that long ttl. Twice as many clients contend for them.
 pub(crate) const LONG_KEYS: u64 = 8;
-/// Ttls that clients ask for, in milliseconds.
+/// The range of ttls that clients request, in milliseconds.
 const TTLS: std::ops::RangeInclusive<u64> = 800..=LONGEST_TTL;
 
-/// Clients, and what they contend for.
+/// The state that all clients share.
 #[derive(Debug)]
 pub(crate) struct ClientPool {
     pub(crate) record: Arc<Record>,
     pub(crate) addresses: Vec<String>,
-    /// The last proxy, when it is of a former version: it knows neither SHARED, PERMITS nor any script, and releases a session's
-    /// lock when its client closes the connection.
+    /// The index of the last proxy, if it runs an older version. That version supports neither SHARED, PERMITS nor
+    /// scripts, and releases a session lock when its client closes the connection.
     pub(crate) former: Option<usize>,
     pub(crate) keys: Vec<String>,
     is_over: AtomicBool,
 }
 
 impl ClientPool {
-    /// Starts `count` clients of these proxies, at most [`CLIENTS`], and those of long locks.
+    /// Starts `count` clients of these proxies, at most [`CLIENTS`], plus the clients of the long locks.
     pub(crate) fn gather(
         record: &Arc<Record>,
         addresses: &[String],
@@ -71,7 +71,7 @@ impl ClientPool {
         self.is_over.load(Ordering::Relaxed)
     }
 
-    /// From now on nobody begins anything.
+    /// Tells the clients not to start any more operations.
     pub(crate) fn end(&self) {
         self.is_over.store(true, Ordering::Relaxed);
     }
@@ -114,13 +114,13 @@ impl Client {
         }
     }
 
-    /// Waits up to so many milliseconds.
+    /// Sleeps for a random time of up to `milliseconds`.
     pub(crate) async fn pause(&mut self, milliseconds: u64) {
         let pause = self.random.random_range(0..=1_000 * milliseconds);
         tokio::time::sleep(Duration::from_micros(pause)).await;
     }
 
-    /// True once in so many times.
+    /// Returns true with a probability of one in `times`.
     pub(crate) fn once_in(&mut self, times: u32) -> bool {
         self.random.random_ratio(1, times)
     }

@@ -1,4 +1,4 @@
-//! The primaries' clocks, where they can be set, and what it takes to let them step.
+//! The primaries' fake clocks, and the injection of clock steps.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::plan::{Kind, PRIMARIES, PlannedFault};
 use crate::record::Record;
 use crate::rig::{MARKER, MARKING};
 
-/// The pause between two looks.
+/// The polling interval.
 const EVERY: Duration = Duration::from_millis(20);
 
 /// A clock for each primary.
@@ -21,7 +21,7 @@ pub(crate) struct Clocks(Vec<Clock>);
 #[derive(Debug, Default)]
 struct Clock {
     shown: WallClock,
-    /// By how many seconds it is ahead of the machine's.
+    /// The offset from the machine's clock, in seconds.
     ahead: AtomicI64,
 }
 
@@ -41,19 +41,19 @@ impl Clocks {
         Self((0..PRIMARIES).map(|_| Clock::default()).collect())
     }
 
-    /// What a primary is shown.
+    /// Returns a primary's fake clock.
     pub(crate) fn shown(&self, primary: usize) -> &WallClock {
         &self.0[primary].shown
     }
 
-    /// All are what the furthest ahead is.
+    /// Sets all clocks to the one that is furthest ahead.
     pub(crate) fn agree(&self) {
         let furthest = self.0.iter().map(Clock::ahead).max().unwrap_or_default();
         self.0.iter().filter(|clock| clock.ahead() < furthest).for_each(|clock| clock.set(furthest));
     }
 
-    /// Lets the clocks of these servers step. The proxies have seen them before, and are there until the servers are
-    /// marked.
+    /// Steps the clocks of these servers. The proxies must have observed the clocks before, and must keep running until
+    /// the servers' markers have been rewritten.
     pub(crate) async fn step(
         &self,
         record: &Record,
@@ -70,7 +70,7 @@ impl Clocks {
         if fault.kind == Kind::ClockBack {
             move_all(-seconds);
             sleep(fault.lasts).await;
-            // A proxy that does not see it stand back does not see it step forward.
+            // A proxy that misses the backward step would also miss the forward step.
             let seen = async {
                 while !stand_back(before, &offsets_of_all(proxies).await, affected, seconds) {
                     sleep(EVERY).await;
@@ -81,7 +81,7 @@ impl Clocks {
         let markers = markers_of(servers).await;
         move_all(seconds);
         if markers.iter().any(Option::is_none) {
-            // Without a quarantine nobody marks anything.
+            // With quarantine off, no proxy writes markers.
             return sleep(MARKING).await;
         }
         let marked = async {
@@ -93,7 +93,7 @@ impl Clocks {
     }
 }
 
-/// Waits for what must come in the end.
+/// Waits for something that must eventually happen, and reports a violation on timeout.
 async fn in_time<T>(record: &Record, looking: impl Future<Output = T>, what: String) -> Option<T> {
     let found = timeout(PATIENCE, looking).await.ok();
     if found.is_none() {
@@ -110,10 +110,11 @@ async fn markers_of(servers: &[MutexGuard<'_, Server>]) -> Vec<Option<String>> {
     markers
 }
 
-/// By how many milliseconds one proxy takes each primary's clock to be ahead of the median, where the primary votes.
+/// One proxy's view of each primary's clock offset from the median, in milliseconds. `None` if the primary does not
+/// vote.
 pub(crate) type Offsets = Vec<Option<i64>>;
 
-/// What all proxies know of the clocks, when each of them has the votes of these primaries, and of one more.
+/// Returns every proxy's clock offsets, once each proxy has the votes of these primaries and of at least one other.
 pub(crate) async fn known_to_all(
     record: &Record,
     proxies: &[MutexGuard<'_, Proxy>],
@@ -155,8 +156,8 @@ fn offsets(reported: &Value) -> Offsets {
     reported.items().iter().map(offset).collect()
 }
 
-/// Whether each proxy has seen these clocks step back by so much. The median may be another one by now: so a clock is
-/// looked at beside one that stays.
+/// Whether every proxy has seen the affected clocks step back. The median may have changed, so each clock is compared
+/// with an unaffected one.
 fn stand_back(before: &[Offsets], now: &[Offsets], affected: &[usize], seconds: i64) -> bool {
     let most = -1_000 * seconds / 2;
     let has_seen = |before: &Offsets, now: &Offsets, primary: usize| {
@@ -183,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_stands_back_beside_one_that_does_not() {
+    fn a_backward_step_is_measured_against_a_steady_clock() {
         let before = vec![vec![Some(0), Some(0), Some(0), Some(7_000), None]];
         let seen =
             |now: [Option<i64>; PRIMARIES], affected: &[usize]| stand_back(&before, &[now.to_vec()], affected, 4);
         assert!(seen([Some(-4_000), Some(0), Some(0), Some(7_000), None], &[0]));
         assert!(!seen([Some(0), Some(0), Some(0), Some(7_000), None], &[0]));
-        // Two of three are the median.
+        // Two of the three clocks step, so the median moves with them.
         assert!(seen([Some(0), Some(0), Some(4_000), None, None], &[0, 1]));
         assert!(!seen([Some(0), Some(0), None, None, None], &[0, 1]), "there is nothing to compare with");
         assert!(!seen([Some(-4_000), Some(0), Some(0), None, None], &[0, 1]), "only one of them");

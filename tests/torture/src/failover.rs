@@ -1,7 +1,9 @@
-//! Failovers of the upstream by Sentinel, under load: what writers lose through the proxy, and directly.
+//! Sentinel failovers of the upstream under load. Compares the writes lost through the proxy with those lost by direct
+//! clients.
 //!
-//! Three sentinels and three proxies, each with another sentinel first. One of two replicas never follows the successor, so the
-//! failover stays unfinished. The former primary takes writes that nobody keeps: some are lost by any client.
+//! There are three sentinels and three proxies, each of which lists a different sentinel first. One of the two replicas
+//! never follows the new primary, so the failover never completes. The old primary accepts writes that are later
+//! discarded, so every client loses some.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -16,19 +18,20 @@ use tokio::time::sleep;
 
 const SERVICE: &str = "main";
 const FAILOVERS: usize = 20;
-/// On each of the four ways; each writes about 400 times a second.
+/// Number of writers on each of the four paths. Each writes about 400 times a second.
 const WRITERS: usize = 4;
-/// Writes of a direct client on one connection. Sentinel's rules would let it stay until the former primary closes it.
+/// Number of writes after which a direct client reconnects. Sentinel's rules would let it stay until the old primary
+/// closes the connection.
 const WRITES_OF_A_CONNECTION: usize = 10;
 
-/// What the writers of one way have seen.
+/// The results of the writers on one path.
 #[derive(Default)]
 struct WriteTally {
     acknowledged: usize,
     lost: usize,
-    /// Lost, and sent later than any that a direct client lost.
+    /// Lost writes that were sent after the last write that a direct client lost.
     lost_later: usize,
-    /// The longest time of one writer without a write that was kept.
+    /// The longest time that any writer went without a surviving write.
     gap: Duration,
 }
 
@@ -100,7 +103,8 @@ async fn fail_over(program: &Path, settings: &[(String, String)], tallies: &mut 
     }
 }
 
-/// Writes to this proxy, or to whom this sentinel names. Returns what was acknowledged, and when it was sent.
+/// Writes to this proxy, or to the primary that this sentinel reports. Returns the acknowledged writes, with the times
+/// at which they were sent.
 async fn write(address: String, is_sentinel: bool, is_over: Arc<AtomicBool>) -> Vec<(Instant, String)> {
     let mut acknowledged = Vec::new();
     while !is_over.load(SeqCst) {

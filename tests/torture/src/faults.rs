@@ -1,4 +1,4 @@
-//! Lets faults come as planned.
+//! Injects the planned faults.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::plan::{Kind, PRIMARIES, PlannedFault, Target};
 use crate::record::Record;
 use crate::rig::{Rig, look_for_panic};
 
-/// Lets all of it happen; returns when all is over, and healed as far as it heals by itself.
+/// Injects all faults. Returns when they have ended, and those that heal by themselves have healed.
 pub(crate) async fn inject(rig: &Arc<Rig>, record: &Arc<Record>, faults: Vec<PlannedFault>) {
     let began = Instant::now();
     let mut running = JoinSet::new();
@@ -34,10 +34,10 @@ pub(crate) async fn inject(rig: &Arc<Rig>, record: &Arc<Record>, faults: Vec<Pla
     rig.heal();
 }
 
-/// One fault, written down from its beginning on.
+/// Injects one fault, and records its start and end.
 async fn inject_one(rig: &Rig, record: &Arc<Record>, fault: PlannedFault) {
     let place;
-    // Locked in order, so that two that meet in the same place wait for each other only one way.
+    // Lock the targets in index order, so that two faults with common targets cannot deadlock.
     match fault.kind.target() {
         Target::Primaries => {
             let mut servers = Vec::new();
@@ -105,7 +105,7 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
             for server in &*servers {
                 save(server).await;
             }
-            // What is granted from here on, it will have forgotten.
+            // The server will lose the locks that are granted from here on.
             sleep(lasts).await;
             for server in &mut *servers {
                 server.kill();
@@ -143,7 +143,7 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
         }
         Kind::Replica => {
             for (server, number) in servers.iter().zip(&fault.primaries) {
-                // Always of its neighbour, so that nothing that was copied comes back to where it is from.
+                // Always replicate the next primary, so that copied data never returns to its source.
                 let port = rig.ports[rig.place((number + 1) % PRIMARIES)].to_string();
                 expect_ok(server, &["REPLICAOF", "127.0.0.1", &port]).await;
             }
@@ -160,7 +160,7 @@ async fn expect_ok(server: &Server, command: &[&str]) {
     assert_eq!(server.command(command).await, Value::ok(), "{command:?}");
 }
 
-/// Writes a snapshot, which is refused while it writes another one for a replica.
+/// Writes a snapshot. Retries, because SAVE is refused while the server writes one for a replica.
 async fn save(server: &Server) {
     let saved = async {
         while server.command(&["SAVE"]).await != Value::ok() {
@@ -170,7 +170,7 @@ async fn save(server: &Server) {
     timeout(PATIENCE, saved).await.expect("a server writes a snapshot");
 }
 
-/// Where a server finds what it had, when it starts.
+/// Returns the path of the snapshot that the server loads at startup.
 async fn snapshot(server: &Server) -> PathBuf {
     let folder = server.command(&["CONFIG", "GET", "dir"]).await;
     PathBuf::from(folder.items()[1].text()).join("dump.rdb")
@@ -188,7 +188,7 @@ async fn fault_links(rig: &Rig, fault: &PlannedFault) {
         match fault.kind {
             Kind::Slow => relay.set_both(Fault::Delay { latency: ms(amount % 15), jitter: ms(1 + amount % 20) }),
             Kind::OneWaySlow => relay.set(way, Fault::Delay { latency: ms(60 + amount % 400), jitter: ms(50) }),
-            // Later than a proxy waits, and often enough for a sign of life.
+            // Slower than the proxy's node timeout, but fast enough to avoid its silence timeout.
             Kind::SlowForMinutes => {
                 relay.set(Direction::ToClient, Fault::Delay { latency: ms(100 + amount % 200), jitter: ms(50) });
             }
@@ -216,7 +216,7 @@ async fn fault_links(rig: &Rig, fault: &PlannedFault) {
     sleep(fault.lasts).await;
     for relay in relays {
         match fault.kind {
-            // A stream with a hole in it cannot go on.
+            // A stream that has lost bytes cannot be resumed.
             Kind::CommandsLost | Kind::RepliesLost | Kind::CutOff | Kind::Truncated => {
                 relay.reset();
                 relay.heal();
@@ -227,7 +227,7 @@ async fn fault_links(rig: &Rig, fault: &PlannedFault) {
     }
 }
 
-/// Every connection that is open is dead from now on, without a sign to either end.
+/// Makes every open connection half-open: it drops all data, and neither end is notified.
 fn swallow(relay: &Relay) {
     for connection in relay.connections().iter().filter(|connection| connection.is_open) {
         relay.swallow(connection.id);

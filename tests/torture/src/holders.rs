@@ -1,6 +1,6 @@
-//! Thousands of locks that are bound to their clients' connections, all through one proxy.
+//! Thousands of session locks, all held through one proxy.
 //!
-//! They are held while a single primary is slow, and nothing else goes wrong: none of them may be lost.
+//! They are held while a single primary is slow and nothing else fails, so none may be lost.
 
 use std::time::Duration;
 
@@ -14,31 +14,31 @@ use crate::record::Record;
 use crate::rig::Rig;
 
 const CONNECTIONS: usize = 20;
-/// So many locks each of them holds; fewer where the machine has too much else to do.
+/// Number of locks per connection. The smaller values are fallbacks for a busy machine.
 const LOCKS_OF_EACH: [usize; 3] = [200, 50, 10];
-/// How often it is looked whether the machine stands still.
+/// The interval at which the machine is checked for stalls.
 const LOOK: Duration = Duration::from_millis(20);
-/// Whoever stands still for so long may miss what is left of a lock when its renewal is due.
+/// A stall of this length may use up the ttl that a lock has left when its renewal is due.
 const STANDSTILL: Duration = Duration::from_millis(LONGEST_TTL / 4);
-/// For how long it is tried how many locks can be kept.
+/// Duration of the trial that finds out how many locks the machine can keep.
 const TRIAL: Duration = Duration::from_millis(2 * LONGEST_TTL);
 
 /// Clients, each with the names and tokens of its locks.
 pub(crate) struct Holders {
     clients: Vec<(Line, Vec<[String; 2]>)>,
-    /// Whether all of the locks could be kept while all was well.
+    /// Whether the full number of locks could be kept without faults. Only then is a loss a violation.
     is_judged: bool,
 }
 
 impl Holders {
-    /// Takes as many locks as the machine keeps while all is well.
+    /// Acquires as many locks as the machine can keep without faults.
     pub(crate) async fn gather(rig: &Rig, record: &Record) -> Self {
         for of_each in LOCKS_OF_EACH {
             let trial = Self::take(rig, record, of_each).await;
             sleep(TRIAL).await;
             let (held, lost) = trial.release(record).await;
             println!("  all is well: {held} locks of sessions were kept and {} lost", lost.len());
-            // Some may not have been granted: a proxy does not wait long.
+            // Some acquisitions may have failed, because the proxy's timeouts are short.
             if 10 * held >= 9 * CONNECTIONS * of_each && lost.is_empty() {
                 let clients = Self::take(rig, record, of_each).await.clients;
                 return Self { clients, is_judged: of_each == LOCKS_OF_EACH[0] };
@@ -66,7 +66,7 @@ impl Holders {
         Self { clients, is_judged: false }
     }
 
-    /// Releases all of them; how many were held, and which were lost.
+    /// Releases all locks. Returns how many were still held, and which were lost.
     async fn release(self, record: &Record) -> (usize, Vec<String>) {
         let (mut held, mut lost) = (0, Vec::new());
         for (mut line, locks) in self.clients {
@@ -82,7 +82,7 @@ impl Holders {
         (held, lost)
     }
 
-    /// Releases all of them, and accuses if some were lost that the machine could keep.
+    /// Releases all locks, and reports a violation if any were lost although the machine was not too busy.
     pub(crate) async fn release_and_judge(self, record: &Record, longest_standstill: Duration) {
         let is_judged = self.is_judged && longest_standstill < STANDSTILL;
         let (held, lost) = self.release(record).await;
@@ -95,7 +95,7 @@ impl Holders {
     }
 }
 
-/// Watches the machine for so long; returns for how long it stood still at most.
+/// Monitors the machine for `lasts`, and returns its longest stall.
 pub(crate) async fn longest_standstill(lasts: Duration) -> Duration {
     let until = Instant::now() + lasts;
     let mut longest = Duration::ZERO;

@@ -1,4 +1,4 @@
-//! A client's connection to a proxy, which may be gone at any time and is opened again when it is needed.
+//! A client's connection to a proxy. It may break at any time, and reconnects on demand.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use tokio::time::timeout;
 
 use crate::record::Record;
 
-/// An answer that has not come by so much behind its time never comes: no pause of a proxy and no load of the machine is
-/// as long. Shorter than the patience of [`ByteClient`], which ends in a panic.
+/// A reply that is this overdue will never arrive: no proxy pause or machine load lasts as long. Shorter than the
+/// timeout of [`ByteClient`], which panics.
 const NEVER: Duration = Duration::from_secs(25);
 
 /// A connection to one proxy.
@@ -18,7 +18,7 @@ pub(crate) struct Line {
     pub(crate) proxy: usize,
     address: String,
     client: Option<ByteClient>,
-    /// Tokens of session locks that were said to be lost.
+    /// Tokens of the session locks that the proxy has reported as lost.
     pub(crate) lost: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ impl Line {
         Self { proxy, address: address.to_owned(), client: None, lost: Vec::new() }
     }
 
-    /// Whether it is open, if it has to be opened for that.
+    /// Returns the connection, connecting first if necessary. Returns `None` if that fails.
     async fn opened(&mut self) -> Option<&mut ByteClient> {
         if self.client.is_none() {
             self.client = ByteClient::try_connect(&self.address).await.ok();
@@ -35,7 +35,7 @@ impl Line {
         self.client.as_mut()
     }
 
-    /// Sends these commands in one breath; whether that could be done.
+    /// Sends these commands in one write, and returns whether that succeeded.
     pub(crate) async fn send(&mut self, commands: &[Vec<String>]) -> bool {
         let bytes: Vec<u8> = commands.iter().flat_map(|command| encode_command(command)).collect();
         let Some(client) = self.opened().await else { return false };
@@ -46,7 +46,7 @@ impl Line {
         is_sent
     }
 
-    /// The next reply to a command that may wait for so long; `None` when the connection has ended.
+    /// Reads the reply to a command that may block for `wait`. Returns `None` if the connection has closed.
     pub(crate) async fn read(&mut self, record: &Record, wait: Duration) -> Option<Value> {
         let client = self.client.as_mut()?;
         let reply = async {
@@ -74,12 +74,12 @@ impl Line {
         if self.send(&[command]).await { self.read(record, wait).await } else { None }
     }
 
-    /// Away without its answers.
+    /// Disconnects without reading pending replies.
     pub(crate) fn leave(&mut self) {
         self.client = None;
     }
 
-    /// Away by a reset.
+    /// Disconnects with a TCP reset.
     pub(crate) fn reset(&mut self) {
         if let Some(client) = self.client.take() {
             client.reset();

@@ -1,4 +1,4 @@
-//! What clients do with locks. Each returns whether a lock was had.
+//! The clients' workloads. Each returns whether it acquired a lock.
 
 use std::time::Duration;
 
@@ -10,18 +10,19 @@ use crate::line::{Line, words};
 use crate::recorder::{Beside, Extension, Held, Missed, Recorder, Wish};
 use crate::score::Mode;
 
-/// The longest time that anybody waits in the queue, in milliseconds.
+/// Maximum WAIT timeout, in milliseconds.
 const LONGEST_WAIT: u64 = 1_500;
 
 impl Client {
-    /// RLOCK, perhaps REXTEND, and RUNLOCK, perhaps through another proxy; or the lock is left to its ttl.
+    /// RLOCK, optionally REXTEND, then RUNLOCK, possibly through another proxy. Sometimes the lock is left to expire
+    /// instead.
     pub(crate) async fn live_plainly(&mut self) -> bool {
         let (proxy, ttl, keys) = (self.a_proxy(), self.a_ttl(), self.keys(1));
         let wish = Wish { ttl, ..Wish::default() };
         let Ok(mut held) = self.recorder.take(&mut self.lines[proxy], &keys, &wish).await else { return false };
         self.hold(&mut held, proxy, ttl).await;
         if self.once_in(25) {
-            // It may be left to its ttl in the middle of that: nobody gives it up.
+            // Let the lock expire. The holder relies on it until then.
             return true;
         }
         let releasing = if self.once_in(4) { self.a_proxy() } else { proxy };
@@ -29,7 +30,7 @@ impl Client {
         true
     }
 
-    /// A lock that is never extended, so that nothing but a refill brings its record back.
+    /// Holds a long lock without extending it, so that only a refill can restore a lost record.
     pub(crate) async fn hold_for_long(&mut self) -> bool {
         let (proxy, keys) = (self.a_proxy(), [format!("torture:long:{}", self.random.random_range(0..LONG_KEYS))]);
         let beside = if self.recorder.mode == Mode::Shared { Beside::Readers } else { Beside::Nobody };
@@ -44,7 +45,7 @@ impl Client {
         true
     }
 
-    /// Works with what it holds, for a while.
+    /// Holds the lock for a while, and sometimes extends it.
     async fn hold(&mut self, held: &mut Held, proxy: usize, ttl: u64) {
         self.pause(30).await;
         while self.once_in(3) {
@@ -52,19 +53,19 @@ impl Client {
             if self.recorder.extend(&mut self.lines[extending], held, ttl).await == Extension::Lost {
                 return;
             }
-            // As long as a quarantine lasts, now and then.
+            // Occasionally hold it for as long as a quarantine lasts.
             let most = if self.once_in(8) { ttl } else { 30 };
             self.pause(most).await;
         }
     }
 
-    /// A lock with an owner, who asks for it again through this proxy and that, and does not always read the answer.
+    /// Repeats an acquisition with the same OWNER through different proxies, and does not always read the reply.
     pub(crate) async fn take_over(&mut self) -> bool {
         let (keys, ttl, name) = (self.keys(1), self.a_ttl(), self.recorder.name.clone());
         let fence = self.once_in(2);
         let wish = Wish { ttl, owner: Some(&name), fence, ..Wish::default() };
         let mut last: Option<(usize, Held)> = None;
-        // An earlier request whose answer is not known gives up what was granted before it.
+        // An earlier request with an unknown outcome means that the previous grant can no longer be relied on.
         let mut is_doubtful = false;
         let turns = self.random_turns();
         for _ in 0..turns {
@@ -72,7 +73,7 @@ impl Client {
                 self.recorder.give_up(held);
             }
             if self.once_in(5) {
-                // Away without its answer, and back through some proxy while that request is still under way.
+                // Disconnect without the reply, and retry through any proxy while the request is still in flight.
                 let mut gone = self.new_line();
                 is_doubtful |= gone.send(&[self.recorder.command(&keys, &wish)]).await;
                 self.pause(1).await;
@@ -100,28 +101,29 @@ impl Client {
         (1..4).find(|_| self.once_in(2)).unwrap_or(4)
     }
 
-    /// A place in a line.
+    /// Acquires a lock with WAIT.
     pub(crate) async fn wait_in_line(&mut self) -> bool {
         let (proxy, ttl, keys, name) = (self.a_proxy(), self.a_ttl(), self.keys(1), self.recorder.name.clone());
         let wait = 1 + self.a_ttl() * LONGEST_WAIT / crate::clients::LONGEST_TTL;
         let owner = self.once_in(4).then_some(name.as_str());
         let wish = Wish { ttl, wait, owner, fence: self.once_in(3), ..Wish::default() };
         if self.once_in(10) {
-            // Leaves the line.
+            // Leave the queue by disconnecting.
             let mut gone = self.new_line();
             gone.send(&[self.recorder.command(&keys, &wish)]).await;
             self.pause(100).await;
             return false;
         }
         let Ok(mut held) = self.recorder.take(&mut self.lines[proxy], &keys, &wish).await else { return false };
-        // Who has waited counts from an extension.
+        // After waiting, a client counts its validity from an extension.
         self.recorder.extend(&mut self.lines[proxy], &mut held, ttl).await;
         self.pause(30).await;
         self.recorder.release(&mut self.lines[proxy], &held).await;
         true
     }
 
-    /// Numbers: several locks in one breath, or one through this proxy and that, as fast as can be.
+    /// Requests fencing numbers as fast as possible: several locks in one pipeline, or one lock through different
+    /// proxies.
     pub(crate) async fn take_numbers(&mut self) -> bool {
         let ttl = self.a_ttl();
         let wish = Wish { ttl, fence: true, ..Wish::default() };
@@ -164,7 +166,7 @@ impl Client {
         !held.is_empty()
     }
 
-    /// Up to four locks as one, perhaps waited for.
+    /// Acquires up to four locks with RMLOCK, sometimes with WAIT.
     pub(crate) async fn take_several(&mut self) -> bool {
         let count = self.random_turns();
         let (proxy, ttl, keys) = (self.a_proxy(), self.a_ttl(), self.keys(count));
@@ -176,7 +178,8 @@ impl Client {
         true
     }
 
-    /// A lock that others share, on the keys of those who want it alone; now and then it is wanted alone.
+    /// Acquires a shared lock on the keys that other clients lock exclusively. Occasionally acquires it exclusively
+    /// too.
     pub(crate) async fn share(&mut self) -> bool {
         let (proxy, ttl, keys) = (self.a_proxy(), self.a_ttl(), self.keys(1));
         let wait = if self.once_in(2) { LONGEST_WAIT } else { 0 };
@@ -192,7 +195,7 @@ impl Client {
         true
     }
 
-    /// One of a few permits, for which more clients ask than there are.
+    /// Acquires one of a few permits, for which there are more clients than permits.
     pub(crate) async fn take_a_permit(&mut self) -> bool {
         let (proxy, ttl) = (self.a_proxy(), self.a_ttl());
         let keys = [format!("torture:permits:{}", u8::from(self.once_in(2)))];
@@ -206,7 +209,7 @@ impl Client {
         true
     }
 
-    /// A lock that is bound to a connection, which ends in this way or that.
+    /// Holds a session lock, and ends it in one of several ways.
     pub(crate) async fn live_in_a_session(&mut self) -> bool {
         let (ttl, keys, name) = (self.a_ttl(), self.keys(1), self.recorder.name.clone());
         let mut line = self.new_line();
@@ -233,7 +236,7 @@ impl Client {
         true
     }
 
-    /// What was lost on a connection is never held again on it.
+    /// Checks that a lost session lock is never held again on the same connection.
     async fn stay_lost(&mut self, line: &mut Line, held: &mut Held, extension: Extension, ttl: u64) {
         self.recorder.give_up(held);
         let mut is_held_again = extension == Extension::Extended;
@@ -249,8 +252,8 @@ impl Client {
     async fn end_session(&mut self, mut line: Line, held: Held, wish: &Wish<'_>) {
         match self.random_turns() {
             1 => {
-                // Its holder is alive and counts on its time, whatever ended the connection; and it is
-                // back at once, if it has a name.
+                // However the connection ended, the holder is still alive and relies on its validity. If it has an
+                // owner name, it reconnects immediately.
                 if self.once_in(2) {
                     if self.pool.former == Some(line.proxy) {
                         self.recorder.give_up(&held);

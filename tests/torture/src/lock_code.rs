@@ -1,4 +1,5 @@
-//! Clients that know one server and no RLOCK: scripts and transactions on the keys of all others, which are adopted.
+//! Clients written for a single server, without RLOCK. They run scripts and transactions on the same keys as the other
+//! clients, which are adopted.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// When a script has said 1, or why it has not.
+    /// Runs a script. Returns the timing of the reply if it is 1, and otherwise the outcome.
     async fn run(&self, line: &mut Line, script: &str) -> Result<Answer, Outcome> {
         let (command, sent) =
             (words(&["EVAL", script, "1", &self.key, &self.value, &self.ttl.to_string()]), self.record.now());
@@ -33,7 +34,7 @@ impl Claim<'_> {
                 Ok(Answer { sent, arrived: self.record.now(), validity: Duration::from_millis(self.ttl) })
             }
             Some(Value::Integer(0)) => Err(Outcome::Refused),
-            // The second: a proxy that has just begun does not know yet whether the upstream wants a password.
+            // UPSTREAMDOWN: a proxy that has just started does not know yet whether the upstream requires a password.
             Some(reply) if reply.is_error_with("TRYAGAIN") || reply.is_error_with("UPSTREAMDOWN") => {
                 Err(Outcome::Unsettled)
             }
@@ -45,7 +46,8 @@ impl Claim<'_> {
         }
     }
 
-    /// `Some`: the key was deleted. It ends with its connection, since a new one would watch nothing.
+    /// Releases with WATCH and MULTI, and returns `Some` if the key was deleted. Gives up if the connection breaks,
+    /// since a new one would not be watching the key.
     async fn release_by_watch(&self, mut line: Line) -> Option<()> {
         for (command, expected) in [
             (&["WATCH", &self.key][..], Value::ok()),
@@ -61,7 +63,7 @@ impl Claim<'_> {
 }
 
 impl Client {
-    /// Takes and extends a lock, and releases it while a second client extends it by the same value.
+    /// Acquires and extends a lock, then releases it while a second client extends it with the same value.
     pub(crate) async fn run_lock_code(&mut self) -> bool {
         let (record, proxy) = (&*self.pool.record.clone(), self.a_proxy());
         let value = format!("{} at {:?}", self.recorder.name, record.now());
@@ -72,7 +74,8 @@ impl Client {
         let grant = record.history().granted(self.recorder.name.as_str(), claim.key.as_str(), taken);
         self.pause(100).await;
         let other = self.a_proxy();
-        // A primary that forgets may leave the lock on less than a quorum: then 0 is no broken promise, and nobody else gets it.
+        // After a primary loses data, the lock may be on fewer than a quorum. A reply of 0 is then not a violation, and
+        // still no other client may acquire the lock.
         if let Ok(extended) = claim.run(&mut self.lines[other], EXTEND).await {
             record.history().extended(grant, extended);
         }

@@ -1,13 +1,15 @@
-//! Everything that can fail fails, from a seed, while 64 clients hold three proxies to their promises. `make torture`
-//! runs it.
+//! The torture test: injects every kind of fault, chosen from a seed, while 64 clients check the guarantees of three
+//! proxies. `make torture` runs it.
 //!
-//! In reading order: [`plan`] deals the faults and [`faults`] and [`mod@clocks`] let them come, to what [`rig`] has
-//! started. The clients of [`clients`] do with locks what is in [`lives`]; their [`recorder`] writes down the answers
-//! on their [`mod@line`]s. [`recovery`] looks at what a fault phase has left; [`record`] holds what was seen, [`score`]
-//! counts it, and [`report`] prints it. The clients of [`programs`] have adopted keys and a checker of their own.
+//! In reading order: [`plan`] schedules the faults, and [`faults`] and [`mod@clocks`] inject them into the processes
+//! that [`rig`] has started. The clients of [`clients`] run the workloads in [`lives`]; their [`recorder`] logs the
+//! replies on their [`mod@line`]s. [`recovery`] checks the state after a fault phase; [`record`] holds the
+//! observations, [`score`] counts them, and [`report`] prints them. The clients of [`programs`] have their own adopted
+//! keys and checker.
 //!
-//! It ends with 0 when nothing was seen that must not be, else with 1, and prints what, what was seen around it, and
-//! how to run it again. Choices come from the seed; what comes of them depends on the machine as well.
+//! The exit code is 0 if there was no violation. Otherwise it is 1, and the output shows the violation, the events
+//! around it, and how to repeat the run. The seed determines the choices, but their outcome also depends on the
+//! machine.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -151,8 +153,8 @@ fn main() -> ExitCode {
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The rolling restart, through a proxy with the default settings. The clients have a thread of their own: killing and starting a
-/// server blocks the one that does it.
+/// Runs the rolling restart through a proxy with the default settings. The clients have their own thread, because
+/// killing or starting a server blocks the calling thread.
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 async fn restart_all(kind: Kind, proxy: &Path, settings: &[(String, String)]) -> ExitCode {
     println!("{kind}, {}", machine());
@@ -165,7 +167,7 @@ async fn restart_all(kind: Kind, proxy: &Path, settings: &[(String, String)]) ->
     ExitCode::SUCCESS
 }
 
-/// Cores, and what else they had to do when it began.
+/// Describes the number of cores and the load average at the start.
 fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();

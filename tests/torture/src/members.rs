@@ -1,9 +1,8 @@
-//! The set changes while everything fails: one of the primaries is replaced by a spare one, and in the next such phase comes
-//! back.
+//! Membership changes during faults: a spare server replaces one primary, which returns in the next such phase.
 //!
-//! As in a rollout, the proxies are configured anew one after the other, by an orderly restart; the last one keeps the former
-//! list until all has healed. One of the others makes its list the members, and goes on asking until it is done. Whatever
-//! strikes it, the next one that asks goes on.
+//! As in a rollout, the proxies are reconfigured one at a time by a graceful restart; the last keeps the old list until
+//! all faults have healed. One of the others is asked repeatedly to apply its list, until the change is complete. If a
+//! fault interrupts it, the next request continues the change.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,15 +16,17 @@ use crate::record::Record;
 use crate::recovery::RESUMES_WITHIN;
 use crate::rig::{Rig, look_for_panic};
 
-/// How long a proxy may take for one step, while its primaries do not answer.
+/// The timeout for one step, during which the proxy's primaries may not respond.
 const STEP: Duration = Duration::from_secs(10);
 /// The pause between two steps.
 const EVERY: Duration = Duration::from_millis(200);
 
-/// `members_memory_ms` from the first change on, when no proxy of a former version is left that would not know the key.
+/// The value of `members_memory_ms` from the first change on. By then no older proxy, which would reject the key, is
+/// left.
 const MEMORY: Duration = Duration::from_secs(4);
 
-/// Configures all proxies but the last with the other list, and has it applied, which must be done soon after all has `healed`.
+/// Gives all proxies but the last the other list, and applies it. The change must complete soon after `healed` is
+/// notified.
 pub(crate) async fn change(rig: &Arc<Rig>, record: &Arc<Record>, healed: &tokio::sync::Notify) {
     let place = record.begins(PlannedFault {
         kind: Kind::OtherMembers,
@@ -36,7 +37,7 @@ pub(crate) async fn change(rig: &Arc<Rig>, record: &Arc<Record>, healed: &tokio:
         wide: false,
         detail: 0,
     });
-    // With the former list still: it must not remember for longer than the others wait.
+    // Restart it with the old list first: it must not remember the members for longer than the others wait.
     reconfigure(rig, record, PROXIES - 1).await;
     rig.is_spare_in.fetch_xor(true, Ordering::SeqCst);
     for number in 0..PROXIES - 1 {
@@ -57,7 +58,7 @@ pub(crate) async fn change(rig: &Arc<Rig>, record: &Arc<Record>, healed: &tokio:
     };
     let in_time = async {
         healed.notified().await;
-        // The members may have to vote again, the former change to be over, and then this one.
+        // Allow time for the members to vote again, for the previous change to finish, and then for this one.
         sleep(3 * rig.quarantine() + 2 * MEMORY + RESUMES_WITHIN).await;
     };
     tokio::select! {
@@ -69,7 +70,7 @@ pub(crate) async fn change(rig: &Arc<Rig>, record: &Arc<Record>, healed: &tokio:
     }
 }
 
-/// The last proxy follows the others.
+/// Gives the last proxy the same list as the others.
 pub(crate) async fn follow(rig: &Arc<Rig>, record: &Arc<Record>) {
     reconfigure(rig, record, PROXIES - 1).await;
 }
@@ -84,7 +85,8 @@ async fn reconfigure(rig: &Rig, record: &Record, number: usize) {
     proxy.restart().await;
 }
 
-/// What an operator does when all members are there, most have forgotten, and no proxy remembers them.
+/// Runs `RPRIMARIES BEGIN`, as an operator would when all members are reachable, most have lost their data, and no
+/// proxy remembers them.
 pub(crate) async fn begin_if_stuck(rig: &Rig) {
     let mut whole = None;
     for proxy in 0..PROXIES {
@@ -96,9 +98,9 @@ pub(crate) async fn begin_if_stuck(rig: &Rig) {
     }
 }
 
-/// What this proxy answers to RPRIMARIES with these words, if that has `N` parts.
+/// Sends RPRIMARIES with these arguments to a proxy. Returns the reply if it has `N` elements.
 async fn ask<const N: usize>(rig: &Rig, number: usize, words: &[&str]) -> Option<[String; N]> {
-    // One that is being struck is not asked.
+    // Skip a proxy that is currently the target of a fault.
     let answer = match rig.proxies[number].try_lock() {
         Ok(proxy) => timeout(STEP, proxy.command(&[&["RPRIMARIES"], words].concat())).await.ok(),
         Err(_) => None,

@@ -1,4 +1,4 @@
-//! Clients that ask who holds which lock, without pause, and take none.
+//! Clients that continuously inspect locks, and acquire none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::plan::PlannedFault;
 use crate::record::Record;
 use crate::rig::Rig;
 
-/// So many RINSPECTs are sent in one breath.
+/// Number of RINSPECT commands in one pipeline.
 const PIPELINE: usize = 200;
-/// How long a proxy is left alone that is not there.
+/// The delay before retrying an unreachable proxy.
 const AWAY: Duration = Duration::from_millis(50);
 
-/// Asks these proxies for as long as the fault lasts: one client RINSPECT, and another one RLOCKS.
+/// Queries the fault's proxies for as long as it lasts: one client sends RINSPECT, and another RLOCKS.
 pub(crate) async fn ask(rig: &Rig, record: &Arc<Record>, fault: &PlannedFault) {
     let until = Instant::now() + fault.lasts;
     let inspections: Vec<_> = (0..PIPELINE).map(|number| words(&["RINSPECT", &key(number)])).collect();
@@ -33,7 +33,7 @@ pub(crate) async fn ask(rig: &Rig, record: &Arc<Record>, fault: &PlannedFault) {
     }
 }
 
-/// Every question is answered, as long as the proxy lives.
+/// Repeats the queries until `until`. Each must be answered as long as the proxy is running.
 async fn ask_without_pause(mut line: Line, record: Arc<Record>, questions: Vec<Vec<String>>, until: Instant) {
     while Instant::now() < until {
         let mut is_there = line.send(&questions).await;

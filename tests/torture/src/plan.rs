@@ -1,11 +1,12 @@
-//! What goes wrong in a fault phase, and when: a function of the seed. Pure.
+//! The schedule of faults in a fault phase, as a pure function of the seed.
 //!
-//! Faults are dealt like cards, so that none is seldom. Most strike so few primaries that a quorum is left; one in
-//! eight is *wide* and strikes a majority, or two proxies.
+//! Faults are drawn from a shuffled deck, so that no kind is rare. Most leave a quorum of primaries intact; one in
+//! eight is *wide* and affects a majority, or two proxies.
 //!
-//! A clock steps only where that is covered. Whether it has stepped is known to who has looked at it before: so all
-//! proxies have been there for a while, and stay until the primary is marked. And fencing numbers rest on what
-//! primaries remember, or on clocks that agree: so a fault phase has steps, or other losses of memory, not both.
+//! Clocks step only in cases that the guarantees cover. A proxy detects a step only if it has read the clock before, so
+//! all proxies must have been running for a while, and must keep running until the primary is marked. Fencing numbers
+//! rely either on the primaries' data or on clocks that agree, so a fault phase has either clock steps or other data
+//! loss, never both.
 //!
 //! One fault phase in five is a long one, in which a single primary is slow all the time and nothing else fails.
 
@@ -18,20 +19,20 @@ use rand::{RngExt, SeedableRng};
 
 pub(crate) const PRIMARIES: usize = 5;
 pub(crate) const PROXIES: usize = 3;
-/// So many primaries may be away while locks are granted.
+/// Maximum number of primaries that can be unavailable while locks are still granted.
 pub(crate) const MINORITY: usize = (PRIMARIES - 1) / 2;
-/// This proxy is only paused, never ended: its memory is watched over the whole run.
+/// This proxy is only paused, never stopped, so that its memory use can be tracked over the whole run.
 pub(crate) const WITNESS: usize = 0;
 
-/// One fault in so many is wide.
+/// One in this many faults is wide.
 const WIDE_IN: u32 = 8;
-/// The longest quiet time between two of them, in milliseconds.
+/// Maximum gap between two faults, in milliseconds.
 const QUIET_MS: u64 = 500;
-/// How long primaries are not what they were, after what does not harm their memory.
+/// How long a primary needs to recover from a fault that loses no data.
 const AFTERMATH: Duration = Duration::from_millis(500);
-/// One fault phase in so many is that of a slow primary: the third, the eighth and so on.
+/// One in this many fault phases has a slow primary: the third, the eighth and so on.
 const SLOW_IN: u64 = 5;
-/// How long a proxy may take to be connected to all primaries again.
+/// How long a proxy may take to reconnect to all primaries.
 const RETURN: Duration = Duration::from_secs(1);
 
 /// A fault.
@@ -62,22 +63,22 @@ pub(crate) enum Kind {
     ProxyDrained,
     ProxyPaused,
     Onlookers,
-    /// Not dealt: they have their phases.
+    /// This kind and the next are not in the deck. They have their own phases.
     OtherMembers,
     SlowForMinutes,
 }
 
-/// What a fault strikes.
+/// What a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
     Primaries,
-    /// Theirs.
+    /// The primaries' clocks.
     Clocks,
     Links,
     Proxies,
-    /// Them as well, by more than they are usually asked.
+    /// The proxies, by an unusually high load of queries.
     Onlookers,
-    /// Who belongs to it.
+    /// The membership of the set.
     Set,
 }
 
@@ -159,17 +160,17 @@ impl Kind {
         }
     }
 
-    /// Whether primaries may forget locks by it, and are kept out until these have ended.
+    /// Whether the fault can make primaries lose locks, so that they are quarantined until those have expired.
     pub(crate) fn loses_memory(self) -> bool {
         self.loses_counters() || self.target() == Target::Clocks
     }
 
-    /// Whether they may forget fencing counters as well, which no step of a clock is long enough for.
+    /// Whether primaries can also lose fencing counters. No clock step is large enough to expire those.
     fn loses_counters(self) -> bool {
         matches!(self, Kind::KilledEmpty | Kind::KilledSnapshot | Kind::Flushed | Kind::Replica)
     }
 
-    /// Whether primaries that it strikes cannot be counted on meanwhile.
+    /// Whether the affected primaries are unreliable while the fault lasts.
     fn impairs(self) -> bool {
         !matches!(self.target(), Target::Proxies | Target::Onlookers)
             && !matches!(self, Kind::ScriptsFlushed | Kind::Slow)
@@ -194,20 +195,21 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlannedFault {
     pub(crate) kind: Kind,
-    /// From the beginning of the fault phase.
+    /// The start time, relative to the start of the fault phase.
     pub(crate) at: Duration,
     pub(crate) lasts: Duration,
-    /// The primaries it strikes, or whose links; in order.
+    /// The primaries that are affected, or whose links are, in ascending order.
     pub(crate) primaries: Vec<usize>,
-    /// The proxies it strikes, or whose links; in order.
+    /// The proxies that are affected, or whose links are, in ascending order.
     pub(crate) proxies: Vec<usize>,
     pub(crate) wide: bool,
-    /// For what else there is to choose.
+    /// A random value for the fault's remaining parameters.
     pub(crate) detail: u64,
 }
 
 impl PlannedFault {
-    /// By how many seconds clocks step: as often by some as by some hundred, an hour at most; back by a few.
+    /// Returns the size of a clock step in seconds: roughly log-uniform up to an hour for a forward step, and a few
+    /// seconds for a backward step.
     pub(crate) fn seconds(&self) -> i64 {
         if self.kind == Kind::ClockBack {
             return 2 + i64::try_from(self.detail % 4).expect("few");
@@ -217,16 +219,16 @@ impl PlannedFault {
     }
 }
 
-/// What can be dealt.
+/// Which faults a run includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deal {
-    /// All that needs no clocks.
+    /// All faults that need no fake clocks.
     Clockless,
     /// In every other fault phase clocks step.
     Alternately,
-    /// Nothing but steps of clocks.
+    /// Only clock steps.
     OnlyClocks,
-    /// Nothing but one primary that is slow.
+    /// Only one slow primary.
     OnlySlow,
     /// The same as `Clockless`, without the phases of a slow primary. Most clients run programs on adopted keys.
     OnlyAdopted,
@@ -260,17 +262,17 @@ impl Deal {
     }
 }
 
-/// How long fault phases and what is in them last.
+/// The durations on which the schedule depends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terms {
     pub(crate) length: Duration,
-    /// How long a primary that forgot is not to be counted on.
+    /// How long a primary is unavailable after losing data.
     pub(crate) quarantine: Duration,
-    /// How long proxies need to see that a clock has stepped, and to mark its primary.
+    /// How long the proxies need to detect a clock step and mark the primary.
     pub(crate) marking: Duration,
 }
 
-/// The faults of one fault phase, by time; all are over when it is.
+/// Returns the faults of one phase, sorted by start time. All of them end within the phase.
 pub(crate) fn phase(seed: u64, number: u64, deal: Deal, terms: &Terms) -> Vec<PlannedFault> {
     // An odd constant spreads neighbouring numbers over the seeds.
     let mut random = StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -288,7 +290,7 @@ pub(crate) fn phase(seed: u64, number: u64, deal: Deal, terms: &Terms) -> Vec<Pl
         }
         if deck.is_empty() {
             let included = Kind::ALL.into_iter().filter(|kind| deal.includes(*kind, number));
-            // A step of many clocks looks like one of the proxy's own.
+            // A step of many clocks is indistinguishable from a step of the proxy's own clock.
             let may_be_wide = |kind: Kind| !matches!(kind.target(), Target::Clocks | Target::Onlookers);
             let card = |kind: Kind| (kind, may_be_wide(kind) && random.random_ratio(1, WIDE_IN));
             deck = included.map(card).collect();
@@ -307,7 +309,7 @@ pub(crate) fn phase(seed: u64, number: u64, deal: Deal, terms: &Terms) -> Vec<Pl
     }
 }
 
-/// One primary is slow, and clients ask what there is to see.
+/// Plans a phase in which one primary is slow and clients inspect locks.
 fn slow_primary(random: &mut StdRng, terms: &Terms) -> Vec<PlannedFault> {
     let slow = random.random_range(0..PRIMARIES);
     let (at, lasts) = (AFTERMATH, terms.length.saturating_sub(2 * AFTERMATH));
@@ -315,7 +317,7 @@ fn slow_primary(random: &mut StdRng, terms: &Terms) -> Vec<PlannedFault> {
         let proxies = (0..PROXIES).collect();
         PlannedFault { kind, at, lasts, primaries, proxies, wide: false, detail }
     };
-    // They come when it is known how many locks can be kept without them.
+    // The onlookers start after the trial has found how many locks can be kept without them.
     let onlookers = fault(Kind::Onlookers, at + lasts / 2, lasts / 2, Vec::new(), 0);
     vec![fault(Kind::SlowForMinutes, at, lasts, vec![slow], random.random()), onlookers]
 }
@@ -340,25 +342,26 @@ fn fault(
     PlannedFault { kind, at, lasts, primaries, proxies, wide, detail: random.random() }
 }
 
-/// So many of these, in order.
+/// Chooses `count` random elements of `among`, in ascending order.
 fn choose(random: &mut StdRng, among: &[usize], count: usize) -> Vec<usize> {
     let mut chosen: Vec<usize> = index::sample(random, among.len(), count).iter().map(|place| among[place]).collect();
     chosen.sort_unstable();
     chosen
 }
 
-/// Until when primaries and proxies are what they should not be.
+/// Tracks until when each primary and proxy is affected by a fault.
 #[derive(Debug, Default)]
 struct Board {
     busy: [Duration; PRIMARIES],
     impaired: [Duration; PRIMARIES],
     busy_proxies: [Duration; PROXIES],
-    /// Until when a clock that has stepped may not be marked yet.
+    /// Until when a primary whose clock has stepped may still be unmarked.
     stepping: Duration,
 }
 
 impl Board {
-    /// Whom a fault may strike at this moment, and how many of them; `None` when it has to wait.
+    /// Returns the targets available to a fault now, and how many of them it may affect. Returns `None` if it has to
+    /// wait.
     fn room(&self, (kind, wide): (Kind, bool), now: Duration) -> Option<(Vec<usize>, Range<usize>)> {
         let primaries = |until: &[Duration; PRIMARIES]| -> Vec<usize> {
             (0..PRIMARIES).filter(|primary| until[*primary] <= now).collect()
@@ -379,7 +382,7 @@ impl Board {
         }
         let free = primaries(&self.busy);
         if wide {
-            // Replicas of each other have no primary: one of them is left.
+            // Spare one server, since servers that all replicate each other would have no primary.
             let most = if kind == Kind::Replica { free.len().min(PRIMARIES - 1) } else { free.len() };
             return (most > MINORITY).then(|| (free, MINORITY + 1..most + 1));
         }

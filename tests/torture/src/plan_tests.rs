@@ -89,7 +89,7 @@ fn only_a_minority_of_clocks_steps_at_a_time() {
     assert!(small > 20 && large > 20, "{small}, {large}");
 }
 
-/// A proxy that is not there before a step, or comes before it is marked, cannot know that there was one.
+/// A proxy cannot detect a step if it was down before the step, or starts before the primary is marked.
 #[test]
 fn no_proxy_fault_overlaps_an_unmarked_clock_step() {
     for phase in phases_of_clocks() {

@@ -1,4 +1,4 @@
-//! What has been seen, by everybody: grants, ends of attempts, faults, and what must not be.
+//! The shared log of a run: grants, outcomes of attempts, faults and violations.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,19 +14,19 @@ use crate::score::{Attempt, Mode, Outcome, Tally};
 /// The time around a violation that the report shows.
 const AROUND: Duration = Duration::from_secs(4);
 
-/// So many violations are shown; further ones are of the same kind.
+/// Maximum number of violations shown. Further ones tend to be of the same kind.
 const TOLD_MOST: usize = 6;
 
-/// A fault as it came.
+/// An injected fault, with its actual start and end.
 #[derive(Debug, Clone)]
 pub(crate) struct SeenFault {
     pub(crate) fault: PlannedFault,
     pub(crate) from: Duration,
-    /// Unless it goes on.
+    /// `None` while the fault is active.
     pub(crate) to: Option<Duration>,
 }
 
-/// What was seen since the last quiet.
+/// The observations since the last quiet period.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     pub(crate) attempts: Vec<Attempt>,
@@ -34,11 +34,11 @@ pub(crate) struct Round {
     pub(crate) tallies: BTreeMap<Mode, Tally>,
     /// The last grant through each proxy.
     pub(crate) last_granted: [Option<Duration>; PROXIES],
-    /// By how much the latest answer to a WAIT came behind its time.
+    /// The longest time by which a reply to a WAIT exceeded its timeout.
     pub(crate) latest: Duration,
 }
 
-/// What has been seen.
+/// All observations of a run.
 #[derive(Debug)]
 pub(crate) struct Record {
     began: Instant,
@@ -69,7 +69,7 @@ impl Record {
         self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An attempt has ended.
+    /// Records the outcome of an attempt.
     pub(crate) fn ended(&self, mode: Mode, proxy: usize, outcome: Outcome) {
         let at = self.now();
         let mut round = self.round();
@@ -80,7 +80,7 @@ impl Record {
         }
     }
 
-    /// A fault begins; its place among all of this round.
+    /// Records the start of a fault, and returns its index in this round.
     pub(crate) fn begins(&self, fault: PlannedFault) -> usize {
         let from = self.now();
         let mut round = self.round();
@@ -88,13 +88,13 @@ impl Record {
         round.seen_faults.len() - 1
     }
 
-    /// That fault is over.
+    /// Records the end of the fault with this index.
     pub(crate) fn is_over(&self, place: usize) {
         let to = self.now();
         self.round().seen_faults[place].to = Some(to);
     }
 
-    /// Something is that must not be: the run ends.
+    /// Records a violation, which ends the run.
     pub(crate) fn report_violation(&self, violation: impl Into<String>) {
         let violation = format!("at {:?}: {}", self.now(), violation.into());
         self.violations.send_modify(|violations| {
@@ -104,7 +104,7 @@ impl Record {
         });
     }
 
-    /// Returns when something was seen that must not be.
+    /// Waits until a violation has been reported.
     pub(crate) async fn violation(&self) {
         let mut violations = self.violations.subscribe();
         violations.wait_for(|violations| !violations.is_empty()).await.expect("the sender is ours");
@@ -114,7 +114,7 @@ impl Record {
         self.violations.borrow().clone()
     }
 
-    /// Two holders at once, or numbers that do not rise?
+    /// Checks the history for concurrent holders and for fencing numbers that do not increase.
     pub(crate) fn judge(&self) {
         let history = self.history();
         let overlaps = history.overlaps();
@@ -129,7 +129,7 @@ impl Record {
         }
     }
 
-    /// What clients saw of a key, and what went wrong with servers and links, around this time.
+    /// Formats the history of a key and the faults around this interval.
     fn story(&self, history: &History, key: &str, from: Duration, to: Duration) -> String {
         history.story(key, from.saturating_sub(AROUND), to + AROUND) + &self.faults_around(from, to)
     }
@@ -150,7 +150,7 @@ impl Record {
         story
     }
 
-    /// Accuses, with what was seen of the keys at that time.
+    /// Reports a violation, together with the recent history of these keys.
     pub(crate) fn report_violation_of(&self, violation: &str, keys: &[String]) {
         let now = self.now();
         let history = self.history();
@@ -159,7 +159,8 @@ impl Record {
         self.report_violation(format!("{violation}\n{}", stories.concat()));
     }
 
-    /// Everything of it has been judged and counted, and nobody holds anything: what follows is another round.
+    /// Starts a new round and returns the finished one. Its history must have been checked, and no lock may still be
+    /// held.
     pub(crate) fn turn_over(&self) -> Round {
         let mut history = self.history();
         *history = history.carried_over();

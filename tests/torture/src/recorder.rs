@@ -1,4 +1,4 @@
-//! Takes, extends and releases locks for a client, writes down the answers, and holds the proxies to it.
+//! Acquires, extends and releases locks for a client, records the replies, and checks them against the guarantees.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,26 +10,26 @@ use crate::line::{Line, words};
 use crate::record::Record;
 use crate::score::{Mode, Outcome};
 
-/// How many may hold a lock with permits at a time.
+/// The PERMITS argument: the maximum number of concurrent holders.
 const PERMITS: &str = "3";
 
-/// Who may hold a lock at the same time.
+/// Which other clients may hold the lock concurrently.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Beside {
     #[default]
     Nobody,
-    /// Who shares it, too.
+    /// Other shared holders.
     Readers,
-    /// As many as there are permits.
+    /// Other permit holders, up to the number of permits.
     Permits,
 }
 
-/// What is asked for.
+/// The options of an acquisition.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Wish<'a> {
     /// Milliseconds.
     pub(crate) ttl: u64,
-    /// Milliseconds in the queue; 0 is none.
+    /// The WAIT timeout in milliseconds; 0 means no waiting.
     pub(crate) wait: u64,
     pub(crate) owner: Option<&'a str>,
     pub(crate) fence: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Held {
     grants: Vec<GrantId>,
     /// The latest answer about its validity.
     answer: Answer,
-    /// Its token may be worth nothing while the lock is still its owner's.
+    /// The lock has an OWNER, so a take-over may have replaced this token while the owner still holds the lock.
     is_owned: bool,
 }
 
@@ -57,18 +57,18 @@ impl Held {
     }
 }
 
-/// Why there is no lock.
+/// Why an acquisition failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missed {
-    /// Somebody else holds it.
+    /// Another client holds the lock.
     Refused,
     /// NOQUORUM.
     Unsettled,
-    /// Who knows.
+    /// The connection failed, so the outcome is unknown.
     Away,
 }
 
-/// What an extension said.
+/// The outcome of an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extension {
     Extended,
@@ -109,7 +109,7 @@ impl Recorder {
         command
     }
 
-    /// Asks for a lock, or for several as one.
+    /// Acquires one lock, or several atomically.
     pub(crate) async fn take(&self, line: &mut Line, keys: &[String], wish: &Wish<'_>) -> Result<Held, Missed> {
         let wait = Duration::from_millis(wish.wait);
         let sent = self.record.now();
@@ -122,7 +122,7 @@ impl Recorder {
         self.note(line.proxy, keys, wish, sent, reply.as_ref())
     }
 
-    /// Writes down what a request that was sent then has been answered just now.
+    /// Records the reply that has just arrived to an acquisition.
     pub(crate) fn note(
         &self,
         proxy: usize,
@@ -213,7 +213,7 @@ impl Recorder {
         self.released(held, reply);
     }
 
-    /// Looks at what a release was answered.
+    /// Checks the reply to a release.
     pub(crate) fn released(&self, held: &Held, reply: Option<Value>) {
         match reply {
             Some(Value::Integer(count)) if usize::try_from(count) == Ok(held.keys.len()) => {}
@@ -239,7 +239,7 @@ impl Recorder {
         }
     }
 
-    /// From now on its holder does not rely on it.
+    /// Records that the holder no longer relies on the lock.
     pub(crate) fn give_up(&self, held: &Held) {
         let now = self.record.now();
         let mut history = self.record.history();
@@ -248,7 +248,7 @@ impl Recorder {
         }
     }
 
-    /// A take-over of it has failed: the validity granted before stands again.
+    /// Records that the holder relies on the earlier validity again, after a take-over has failed.
     pub(crate) fn rely_again(&self, held: &mut Held) {
         let now = self.record.now();
         if held.is_certain(now) {
@@ -260,13 +260,14 @@ impl Recorder {
     }
 }
 
-/// The key and the token of a permit's record: one lock for each permit, so that no more clients than there are hold one.
+/// Returns the key and the token of a permit's record. Each permit is checked as a separate lock, which bounds the
+/// number of holders.
 fn record_of_permit<'a>(key: &str, token: &'a str) -> (Vec<String>, &'a str) {
     let (signature, number) = token.rsplit_once('.').expect("the token of a permit ends with its number");
     (vec![format!("redlock-proxy:permit:{number}:{key}")], signature)
 }
 
-/// A command that names a lock and its token, in its form for one lock or in that for several.
+/// Builds a command that takes a lock and its token, in its single-lock or multi-lock form.
 fn of_lock([one, several]: [&str; 2], held: &Held, mode: Mode, ttl: Option<u64>) -> Vec<String> {
     let mut command = match mode {
         Mode::Several => words(&[several, &held.keys.len().to_string()]),

@@ -1,5 +1,5 @@
-//! After a fault phase everything heals. Then locks are granted again, pending releases are done, nothing is left, and
-//! nobody has grown.
+//! The checks after a fault phase has healed: locks are granted again, pending releases complete, no record is left
+//! behind, and no proxy leaks memory or descriptors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use crate::clients::ClientPool;
 use crate::record::Record;
 use crate::rig::{MARKING, Rig};
 
-/// Behind a quarantine: how long connecting again may take, and what a busy machine adds to it.
+/// The time allowed after a quarantine for reconnecting, including a margin for a busy machine.
 pub(crate) const RESUMES_WITHIN: Duration = Duration::from_secs(30);
-/// No client needs as long for what it has begun, answers to it included.
+/// Maximum time for a client to finish its current workload, including the replies.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
-/// What looking takes.
+/// The time allowed for the checks themselves.
 const LOOKING: Duration = Duration::from_secs(3);
-/// The pause between two looks.
+/// The polling interval.
 const EVERY: Duration = Duration::from_millis(50);
 
-/// By how much the memory of an idle proxy may grow from its first quiet on: an allocator keeps some of what was freed.
+/// How much an idle proxy's memory may grow after its first quiet period. The allocator retains some freed memory.
 const MEMORY_SLACK: u64 = 16 * 1024 * 1024;
-/// How many descriptors more an idle proxy may have than the one that had the fewest: links that are being replaced.
+/// How many descriptors an idle proxy may have above the initial minimum, to allow for links that are being replaced.
 const DESCRIPTOR_SLACK: usize = 6;
 
-/// How fast the proxies were well again.
+/// How long the proxies took to recover.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Recovery {
-    /// The first grant.
+    /// Time until the first grant.
     pub(crate) granted: Duration,
-    /// A grant through every proxy.
+    /// Time until every proxy has granted a lock.
     pub(crate) through_all: Duration,
-    /// All primaries vote for all proxies.
+    /// Time until all primaries vote for all proxies.
     pub(crate) all_vote: Duration,
 }
 
-/// Waits until all primaries vote for all proxies; whether they do.
+/// Waits until all primaries vote for all proxies. Returns how long that took, or `None` on timeout.
 pub(crate) async fn all_vote(rig: &Rig, record: &Record) -> Option<Duration> {
     let began = Instant::now();
     while !rig.all_vote().await {
@@ -55,7 +55,7 @@ pub(crate) async fn all_vote(rig: &Rig, record: &Record) -> Option<Duration> {
     Some(began.elapsed())
 }
 
-/// Waits until everything goes on, which it must.
+/// Waits until all primaries vote and every proxy grants locks again. A timeout is a violation.
 pub(crate) async fn recovered(rig: &Rig, record: &Record) -> Option<Recovery> {
     let healed = record.now();
     let all_vote = all_vote(rig, record).await?;
@@ -78,7 +78,7 @@ pub(crate) async fn recovered(rig: &Rig, record: &Record) -> Option<Recovery> {
     Some(Recovery { granted: first.expect("there was one").saturating_sub(healed), through_all, all_vote })
 }
 
-/// Waits until each lock has been granted again, which it must be; how long that took.
+/// Waits until each lock has been granted again, and returns how long that took. A timeout is a violation.
 pub(crate) async fn each_granted(rig: &Rig, record: &Record, keys: &[String], healed: Duration) -> Option<Duration> {
     loop {
         let progress = record.history().progress(keys, healed, rig.quarantine() + RESUMES_WITHIN, record.now());
@@ -94,7 +94,7 @@ pub(crate) async fn each_granted(rig: &Rig, record: &Record, keys: &[String], he
     }
 }
 
-/// Sends the clients home; those that wait have their answers within its time.
+/// Stops the clients and waits for them. Those that wait for a lock must get their replies in time.
 pub(crate) async fn disperse(record: &Record, pool: &Arc<ClientPool>, mut clients: JoinSet<()>) {
     pool.end();
     let all = async {
@@ -109,7 +109,7 @@ pub(crate) async fn disperse(record: &Record, pool: &Arc<ClientPool>, mut client
     }
 }
 
-/// Waits until every lock has ended and nothing is pending, which must be so when the longest of them have.
+/// Waits until all records are gone and nothing is pending, which must be the case once the longest ttl has passed.
 pub(crate) async fn settled(rig: &Rig, record: &Record) {
     let (gone, bound) = (record.now(), rig.quarantine() + LOOKING);
     loop {
@@ -129,7 +129,7 @@ pub(crate) async fn settled(rig: &Rig, record: &Record) {
     }
 }
 
-/// All clocks show the same again, while nobody holds anything: a step of all of them is none that a proxy may mark.
+/// Resynchronizes the clocks while no lock is held, because a proxy may not treat a step of all clocks as one to mark.
 pub(crate) async fn clocks_agree(rig: &Rig, record: &Record) {
     if let Some(clocks) = &rig.clocks {
         clocks.agree();
@@ -138,7 +138,7 @@ pub(crate) async fn clocks_agree(rig: &Rig, record: &Record) {
     }
 }
 
-/// What proxies took when they were idle for the first time.
+/// Detects leaks by comparing each proxy's resource use with that when it was first idle.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
     first: BTreeMap<u32, Footprint>,
@@ -146,8 +146,8 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Compares what idle proxies, distinguished by their process ids, take with what they took; what has grown, in
-    /// words.
+    /// Compares the footprints of idle proxies, keyed by process id, with their first ones. Describes any excessive
+    /// growth.
     pub(crate) fn look(&mut self, footprints: &[(u32, Footprint)]) -> Vec<String> {
         let least = footprints.iter().map(|(_, footprint)| footprint.descriptors).min();
         let least = *self.least_descriptors.get_or_insert(least.unwrap_or_default());

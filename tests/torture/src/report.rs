@@ -8,7 +8,7 @@ use support::linearizable::Summary;
 use crate::recovery::Recovery;
 use crate::score::{Cost, Costs, Mode, Tally};
 
-/// Counters of the proxies that are worth telling.
+/// The proxy counters that the report includes.
 pub(crate) const COUNTERS: [&str; 17] = [
     "quarantines",
     "refills",
@@ -29,7 +29,7 @@ pub(crate) const COUNTERS: [&str; 17] = [
     "notices_received",
 ];
 
-/// Of what the run was made.
+/// The parameters of the run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Setting {
     pub(crate) seed: u64,
@@ -56,17 +56,17 @@ pub(crate) struct Report {
     pub(crate) recovery: Recovery,
     /// How long it took at most until each lock was granted again.
     pub(crate) each_granted: Duration,
-    /// By how much the latest answer to a WAIT came behind its time.
+    /// The longest time by which a reply to a WAIT exceeded its timeout.
     pub(crate) latest: Duration,
     pub(crate) counters: Vec<(&'static str, u64)>,
-    /// Resident memory and descriptors of the proxy that was never ended, idle: after the first fault phase and after
-    /// the last.
+    /// Resident memory and descriptors of the proxy that is never stopped, when idle after the first and the last fault
+    /// phase.
     pub(crate) idle: Option<[(u64, usize); 2]>,
     pub(crate) violations: Vec<String>,
 }
 
 impl Report {
-    /// One fault phase is over.
+    /// Records the recovery from one fault phase.
     pub(crate) fn recovered(&mut self, recovery: Recovery) {
         let slowest = &mut self.recovery;
         slowest.granted = slowest.granted.max(recovery.granted);
@@ -78,7 +78,7 @@ impl Report {
         [self.head(), self.modes(), self.faults(), self.rest()].concat()
     }
 
-    /// The last word.
+    /// Returns the overall verdict.
     pub(crate) fn verdict(&self) -> String {
         match self.violations.len() {
             0 if self.phases == 0 => "**No fault phase has come to its end.**".into(),

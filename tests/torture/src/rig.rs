@@ -1,4 +1,4 @@
-//! Five primaries, three proxies, and a relay before each primary for each proxy.
+//! Five primaries, three proxies, and a fault-injecting relay between each proxy and each primary.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,58 +18,58 @@ use crate::record::Record;
 
 /// How long a proxy waits for one primary.
 const NODE_TIMEOUT: u64 = 80;
-/// How often a proxy looks at a primary of which it wants nothing, and for how long it waits for a sign of life.
+/// The proxies' interval for probing an idle link, and (below) their timeout for a silent one.
 const PROBE_INTERVAL: u64 = 200;
 const SILENCE_TIMEOUT: u64 = 500;
-/// How long a drained proxy may take.
+/// The proxies' shutdown grace period.
 const GRACE: u64 = 3_000;
 
-/// The state of a proxy that has nothing to do any more: these are zero.
+/// The gauges that must be zero on an idle proxy.
 const GAUGES: [&str; 5] = ["withdrawals_pending", "waiting_clients", "lines", "waiters", "session_locks"];
 
-/// The record that shows that a primary has forgotten nothing.
+/// The key of the marker, which shows that a primary has lost no data.
 pub(crate) const MARKER: &str = "redlock-proxy:marker";
-/// The record that says who belongs to the set.
+/// The key of the membership record.
 const MEMBERS: &str = "redlock-proxy:members";
 
-/// Everything that runs.
+/// All processes of a run.
 #[derive(Debug)]
 pub(crate) struct Rig {
     pub(crate) kind: Kind,
-    /// The last one is to spare, and stands in for the last but one where the members of the set are to be others.
+    /// The last server is a spare, which replaces the one before it in a membership change.
     pub(crate) servers: Vec<Mutex<Server>>,
     pub(crate) is_spare_in: AtomicBool,
     settings: Vec<(String, String)>,
-    /// Adopted keys need one. It is asked next to nothing, and does not fail.
+    /// Adopted keys require an upstream. It gets almost no requests, and no faults.
     upstream: Server,
     pub(crate) ports: Vec<u16>,
-    /// Where servers can be shown another time of day.
+    /// The fake clocks, if this kind of server supports them.
     pub(crate) clocks: Option<Clocks>,
-    /// For each proxy one before each primary.
+    /// Indexed by proxy, then by server.
     pub(crate) relays: Vec<Vec<Relay>>,
     pub(crate) proxies: Vec<Mutex<Proxy>>,
     pub(crate) addresses: Vec<String>,
     counters: Plain<Counters>,
 }
 
-/// Counters of all proxies, those that have ended included.
+/// The counters of all proxies, including those that have exited.
 #[derive(Debug, Default)]
 struct Counters {
     ended: BTreeMap<String, u64>,
     running: [BTreeMap<String, u64>; PROXIES],
 }
 
-/// How long a primary that forgot is kept out, a little more than that.
+/// Slightly more than the quarantine of a primary that has lost data.
 pub(crate) const QUARANTINE: Duration = Duration::from_millis(LONGEST_TTL + LONGEST_TTL / 100 + 2 + NODE_TIMEOUT + 50);
 
-/// How long it is kept out when it is refilled.
+/// How long the quarantine lasts if a refill ends it.
 pub(crate) const REFILL: Duration = Duration::from_secs(8);
-/// How long proxies need to see that a primary's clock has stepped, to look at the others, and to mark it; more than
-/// that.
+/// An upper bound on the time that the proxies need to detect a clock step, compare with the other primaries, and write
+/// the marker.
 pub(crate) const MARKING: Duration = Duration::from_millis(PROBE_INTERVAL + SILENCE_TIMEOUT + 800);
 
 impl Rig {
-    /// `former`: the program that the last proxy is at first.
+    /// Starts all processes. If `former` is given, the last proxy initially runs that binary.
     pub(crate) async fn start(
         kind: Kind,
         binary: &Path,
@@ -81,7 +81,7 @@ impl Rig {
         let mut servers = Vec::new();
         for primary in 0..=PRIMARIES {
             let options = match &clocks {
-                // The members stay where clocks step.
+                // The spare needs no fake clock: runs with clock steps have no membership changes.
                 Some(clocks) if primary < PRIMARIES => ServerOptions::default().shown(clocks.shown(primary)),
                 _ => ServerOptions::default(),
             };
@@ -114,18 +114,19 @@ impl Rig {
         max_ttl_ms(&self.settings)
     }
 
-    /// How long a primary that forgot is kept out at most, and a record lives.
+    /// Upper bound for the length of a quarantine and for the lifetime of a record.
     pub(crate) fn quarantine(&self) -> Duration {
         QUARANTINE + Duration::from_millis(if self.refills() { LONG_TTL } else { 0 })
     }
 
-    /// Which of the servers is this primary now.
+    /// Returns the index of the server that currently acts as this primary.
     pub(crate) fn place(&self, primary: usize) -> usize {
         if primary == PRIMARIES - 1 && self.is_spare_in.load(Ordering::SeqCst) { PRIMARIES } else { primary }
     }
 
-    /// How a proxy is configured from the first change of the members on. Each has relays of its own, so the primaries get names:
-    /// while the lists differ, the one proxy whose addresses are the names may not see enough members.
+    /// Returns a proxy's configuration from the first membership change on. Each proxy has its own relays, so the
+    /// primaries need explicit names: while the lists differ, the one proxy whose addresses serve as the names may not
+    /// see enough members.
     pub(crate) fn options(&self, proxy: usize) -> ProxyOptions {
         let entry = |primary| {
             let [address, name] = [proxy, 0].map(|proxy| self.relays[proxy][self.place(primary)].address());
@@ -135,7 +136,7 @@ impl Rig {
         adopting(options([], &self.settings).set("primaries", primaries), &self.upstream)
     }
 
-    /// What the server calls itself.
+    /// Returns the server's kind and version.
     pub(crate) async fn server_version(&self) -> String {
         let server = self.servers[0].lock().await;
         let valkey = server.info("valkey_version").await;
@@ -143,7 +144,7 @@ impl Rig {
         format!("{} {}", self.kind, version.expect("INFO shows the version"))
     }
 
-    /// Every link is as it should be; those that were half open are not there any more.
+    /// Heals all relays and resets their connections, which removes half-open ones.
     pub(crate) fn heal(&self) {
         for relay in self.relays.iter().flatten() {
             relay.reset();
@@ -151,7 +152,7 @@ impl Rig {
         }
     }
 
-    /// Looks at a proxy: its fields of INFO redlock. The counters are remembered.
+    /// Returns the fields of a proxy's `INFO redlock`, and stores its counters.
     pub(crate) async fn look(&self, number: usize, proxy: &Proxy) -> BTreeMap<String, String> {
         let text = proxy.command(&["INFO", "redlock"]).await.text();
         let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
@@ -162,7 +163,7 @@ impl Rig {
         fields
     }
 
-    /// A proxy is about to end, and its counters with it.
+    /// Adds a proxy's counters to the totals before it exits.
     pub(crate) async fn look_for_the_last_time(&self, number: usize, proxy: &Proxy) {
         self.look(number, proxy).await;
         let mut counters = self.counters();
@@ -171,7 +172,7 @@ impl Rig {
         }
     }
 
-    /// A counter over all proxies, as it was when they were last looked at.
+    /// Returns the sum of a counter over all proxies, as last read.
     pub(crate) fn counter(&self, name: &str) -> u64 {
         let counters = self.counters();
         let running: u64 = counters.running.iter().filter_map(|running| running.get(name)).sum();
@@ -193,7 +194,7 @@ impl Rig {
         true
     }
 
-    /// What the primaries say of the set, and what the proxies make of it.
+    /// Describes the primaries' markers and membership records, and the proxies' view of them.
     pub(crate) async fn memories(&self) -> String {
         let mut lines = Vec::new();
         for (number, server) in self.servers.iter().enumerate() {
@@ -222,7 +223,8 @@ impl Rig {
         locks
     }
 
-    /// What proxies have not done with. Nothing, when nobody asks for anything and every lock has ended.
+    /// Describes the proxies' unfinished work. There must be none once the clients have stopped and all locks have
+    /// ended.
     pub(crate) async fn unfinished(&self) -> Vec<String> {
         let mut remains = Vec::new();
         for (number, proxy) in self.proxies.iter().enumerate() {
@@ -231,7 +233,7 @@ impl Rig {
             for name in GAUGES.iter().filter(|name| field(name) != "0") {
                 remains.push(format!("proxy {number} has {name} {}", field(name)));
             }
-            // The one that asks is a client, too.
+            // The INFO connection itself counts as one client.
             if field("connected_clients") != "1" {
                 remains.push(format!("proxy {number} has connected_clients {}", field("connected_clients")));
             }
@@ -244,7 +246,7 @@ impl Rig {
         remains
     }
 
-    /// What each proxy takes, and which process it is.
+    /// Returns each proxy's process id and resource use.
     pub(crate) async fn footprints(&self) -> Vec<(u32, Footprint)> {
         let mut footprints = Vec::new();
         for proxy in &self.proxies {
@@ -254,7 +256,7 @@ impl Rig {
         footprints
     }
 
-    /// Proxies have not ended by themselves, and no task of theirs has panicked.
+    /// Reports a violation for each proxy that has exited unexpectedly or logged a panic.
     pub(crate) async fn look_for_panics(&self, record: &Record) {
         for (number, proxy) in self.proxies.iter().enumerate() {
             look_for_panic(record, number, &*proxy.lock().await);
@@ -262,7 +264,7 @@ impl Rig {
     }
 }
 
-/// Whether this proxy runs, and has never panicked.
+/// Reports a violation if this proxy has exited or logged a panic.
 pub(crate) fn look_for_panic(record: &Record, number: usize, proxy: &Proxy) {
     if let Some(status) = proxy.exit_status() {
         record.report_violation(format!("proxy {number} has ended by itself ({status}):\n{}", proxy.log()));
@@ -271,8 +273,8 @@ pub(crate) fn look_for_panic(record: &Record, number: usize, proxy: &Proxy) {
     }
 }
 
-/// A proxy that soon gives up what is silent and soon tries again, and whose quarantines are short. To proxies that
-/// have never met them, the primaries are not to be trusted: they may have lost everything.
+/// Returns options with short timeouts, fast retries and short quarantines. A proxy must not trust primaries that it
+/// has never seen, since they may have lost all their data.
 fn options<'a>(links: impl IntoIterator<Item = &'a Relay>, settings: &[(String, String)]) -> ProxyOptions {
     let impatient = [
         ("max_ttl_ms", max_ttl_ms(settings)),
@@ -282,7 +284,7 @@ fn options<'a>(links: impl IntoIterator<Item = &'a Relay>, settings: &[(String, 
         ("probe_interval_ms", PROBE_INTERVAL),
         ("shutdown_grace_ms", GRACE),
     ];
-    // One heap, that gives back what is free: else memory that threads keep for later looks like memory that is held.
+    // Use one malloc arena and trim it eagerly. Otherwise free memory cached per thread would look like a leak.
     let options = ProxyOptions::new(links.into_iter().map(Relay::address))
         .environment("MALLOC_ARENA_MAX", "1")
         .environment("MALLOC_TRIM_THRESHOLD_", "65536")

@@ -1,6 +1,8 @@
-//! A rolling restart: three primaries are killed and started empty, one after the other, under locks of an hour.
+//! A rolling restart: three primaries are killed and restarted empty, one at a time, while locks with a one-hour ttl
+//! are held.
 //!
-//! A second holder or a lost lock panics. Times are measured and not judged, so the suite runs this, too, with fewer locks.
+//! A second holder or a lost lock causes a panic. Times are reported but not asserted, so the test suite also runs
+//! this, with fewer locks.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -15,32 +17,34 @@ use tokio::time::sleep;
 /// The ttl of every lock, which the proxy must allow.
 pub(crate) const HOUR: &str = "3600000";
 
-/// Between two looks at INFO, which would else be a load that the time before the restarts does not have.
+/// The interval between INFO polls. Without it, polling would add load that the baseline before the restarts does not
+/// have.
 const LOOK_REST: Duration = Duration::from_millis(50);
 
-/// How much there is.
+/// The size of the workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
-    /// Held from the beginning to the end.
+    /// Number of locks held throughout.
     pub(crate) locks: usize,
-    /// Each takes and releases about four locks a second, and now and then asks for one that is held.
+    /// Number of clients. Each acquires and releases about four locks a second, and occasionally requests one that is
+    /// held.
     pub(crate) clients: usize,
-    /// How long they work before the first restart.
+    /// How long the clients run before the first restart.
     pub(crate) before: Duration,
 }
 
 /// What the clients share.
 struct Floor {
     load: Load,
-    /// Whether somebody holds each of the locks that they contend for.
+    /// For each contended lock, whether a client holds it.
     taken: Vec<AtomicBool>,
     is_over: AtomicBool,
 }
 
-/// When an answer to RLOCK came, how long it took, and what it was: a grant, a refusal, or `None` for an error.
+/// The arrival time, latency and result of an RLOCK reply: granted, refused, or `None` for an error.
 type Answered = (Instant, Duration, Option<bool>);
 
-/// Restarts them all. Returns the figures as a table.
+/// Restarts each primary in turn. Returns the measurements as a table.
 pub(crate) async fn restart_all(fleet: &mut Fleet, proxy: &Proxy, load: Load) -> String {
     let name = |number| format!("held:{number}");
     let taken = call_all(proxy, (0..load.locks).map(|number| encode_command(&["RLOCK", &name(number), HOUR]))).await;
@@ -114,7 +118,7 @@ async fn work(mut client: ByteClient, floor: Arc<Floor>, mut seed: u64) -> Vec<A
     answers
 }
 
-/// A line for the time before the restarts, and one for each from the kill until the primary votes.
+/// Formats one row for the baseline, and one for each restart, from the kill until the primary votes again.
 fn table(moments: &[Instant], answers: &[Answered]) -> String {
     let mut table =
         "| | took | grants | errors | p50 | p99 | longest without a grant |\n|---|---|---|---|---|---|---|\n"

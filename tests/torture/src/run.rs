@@ -1,4 +1,4 @@
-//! One run: fault phase after fault phase, each with its quiet.
+//! One run: a sequence of fault phases, each followed by a quiet period.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,25 +18,25 @@ use crate::recovery::{self, Growth};
 use crate::report::{COUNTERS, Report};
 use crate::rig::{MARKING, QUARANTINE, REFILL, Rig};
 
-/// Fewer show no growth from one quiet to the next.
+/// Minimum number of phases. Detecting growth takes two quiet periods.
 const PHASES_AT_LEAST: usize = 2;
-/// The pause between two looks at the history.
+/// The interval between checks of the history.
 const JUDGED_EVERY: Duration = Duration::from_secs(5);
-/// How long all goes on when something was seen that must not be.
+/// How long the run continues after a violation.
 const AFTERWARDS: Duration = Duration::from_secs(3);
 
-/// What is asked for.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Orders {
     pub(crate) minutes: u64,
     pub(crate) seed: u64,
     pub(crate) kind: Kind,
     pub(crate) proxy: PathBuf,
-    /// What the last one is, until the members of the set change for the first time.
+    /// The binary that the last proxy runs until the first membership change.
     pub(crate) former_proxy: Option<PathBuf>,
-    /// What goes wrong.
+    /// Which faults to inject.
     pub(crate) deal: Deal,
-    /// Settings of the proxies, in the place of the usual ones.
+    /// Proxy settings that override the usual ones.
     pub(crate) settings: Vec<(String, String)>,
 }
 
@@ -51,7 +51,7 @@ impl Orders {
         if self.deal == Deal::OnlyAdopted { 12 } else { 2 }
     }
 
-    /// How long this fault phase lasts, and how long clients go on behind it.
+    /// Returns the length of this fault phase, and of the quiet period after it.
     fn lengths(&self, number: u64) -> (Duration, Duration) {
         let (phase, quiet) = match (self.minutes <= 2, self.deal.is_slow(number)) {
             (true, false) => (20, 5),
@@ -63,7 +63,7 @@ impl Orders {
     }
 }
 
-/// Runs until the time is up or something is seen that must not be; the report shows all of it but its setting.
+/// Runs until the time is up or a violation occurs. Fills in all of `report` except its `setting`.
 pub(crate) async fn run(orders: &Orders, report: &mut Report) {
     let began = Instant::now();
     let record = Arc::new(Record::new());
@@ -74,7 +74,7 @@ pub(crate) async fn run(orders: &Orders, report: &mut Report) {
     report.setting.clients = orders.clients();
     let seen = async {
         record.violation().await;
-        // What follows says more.
+        // Keep running briefly: the events after a violation help to explain it.
         sleep(AFTERWARDS).await;
         record.judge();
     };
@@ -94,7 +94,7 @@ pub(crate) async fn run(orders: &Orders, report: &mut Report) {
 async fn phases(orders: &Orders, began: Instant, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut Report) {
     let asked = Duration::from_secs(60 * orders.minutes);
     let mut growth = Growth::default();
-    // To proxies that have never met them, the primaries may have lost everything.
+    // The proxies start by quarantining primaries that they have never seen, which may have lost all their data.
     recovery::all_vote(rig, record).await;
     while report.phases < PHASES_AT_LEAST || began.elapsed() + orders.lengths(report.phases as u64).0 < asked {
         one(orders, rig, record, report).await;
@@ -113,11 +113,11 @@ async fn phases(orders: &Orders, began: Instant, rig: &Arc<Rig>, record: &Arc<Re
     }
 }
 
-/// One fault phase and its quiet.
+/// Runs one fault phase and its quiet period.
 async fn one(orders: &Orders, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut Report) {
     let number = report.phases as u64;
     let (length, quiet) = orders.lengths(number);
-    // It is upgraded while the clients of the second phase are there.
+    // The older proxy is upgraded during the second phase, while its clients are running.
     let former = (orders.former_proxy.is_some() && number < 2).then_some(PROXIES - 1);
     let (count, seed) = (orders.clients(), (orders.seed, number));
     let (pool, mut clients) = ClientPool::gather(record, &rig.addresses, former, count, rig.refills(), seed);
@@ -131,7 +131,7 @@ async fn one(orders: &Orders, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut
             record.judge();
         }
     };
-    // In every other phase; in the first one the proxies may be of different versions.
+    // Change the membership in every other phase, but not in the first, where the proxies' versions may differ.
     let changes = rig.clocks.is_none() && !number.is_multiple_of(2) && !orders.deal.is_slow(number);
     let phase = async {
         let all_healed = Notify::new();
@@ -187,12 +187,12 @@ async fn one(orders: &Orders, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut
     println!("phase {number}: {faults} faults{other_members}, {granted} grants, all well {well} ms after it");
 }
 
-/// Keeps what the proxies have logged, for the search for the cause.
+/// Saves the proxies' logs for debugging.
 async fn keep_logs(rig: &Rig, seed: u64) {
     let folder = std::env::temp_dir().join(format!("torture-{seed}"));
     std::fs::create_dir_all(&folder).expect("a folder for the logs can be made");
     for (number, proxy) in rig.proxies.iter().enumerate() {
-        // Whatever strikes it now may take its time.
+        // A fault in progress may hold this mutex for a while.
         if let Ok(proxy) = timeout(Duration::from_secs(10), proxy.lock()).await {
             let file = folder.join(format!("proxy-{number}.log"));
             std::fs::write(&file, proxy.log()).expect("a log can be written");

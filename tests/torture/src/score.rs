@@ -1,14 +1,14 @@
-//! How attempts ended, and what each kind of fault cost. Pure.
+//! Statistics on the outcomes of attempts, and on the impact of each kind of fault. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::plan::Kind;
 
-/// How long after a fault its cost is looked for.
+/// The window after a fault in which its impact is measured.
 pub(crate) const LOOKED_AT: Duration = Duration::from_secs(1);
 
-/// What a client does with locks.
+/// A client's workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
     Plain,
@@ -54,11 +54,11 @@ impl Mode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
     Granted,
-    /// Somebody else holds it.
+    /// Another client holds the lock.
     Refused,
     /// NOQUORUM.
     Unsettled,
-    /// There was no proxy, or none any more.
+    /// The proxy was unreachable, or the connection broke.
     Away,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Attempt {
     pub(crate) outcome: Outcome,
 }
 
-/// How many attempts ended how.
+/// Number of attempts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) granted: u64,
@@ -100,14 +100,14 @@ impl Tally {
     }
 }
 
-/// What some seconds were like.
+/// Statistics over a number of one-second windows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cost {
     pub(crate) seconds: u64,
     pub(crate) tally: Tally,
-    /// The longest times without a grant in each of the seconds, added up.
+    /// The sum over all windows of the longest time without a grant.
     pub(crate) silent: Duration,
-    /// The longest of them.
+    /// The longest time without a grant in any window.
     pub(crate) silent_most: Duration,
 }
 
@@ -125,7 +125,7 @@ impl Cost {
     }
 }
 
-/// The attempts, which are sorted by time, that ended from `from` on and before `to`.
+/// Returns the attempts that ended in `from..to`. `attempts` must be sorted by time.
 fn within(attempts: &[Attempt], from: Duration, to: Duration) -> &[Attempt] {
     let place = |moment| attempts.partition_point(|attempt| attempt.at < moment);
     &attempts[place(from)..place(to)]
@@ -142,12 +142,12 @@ pub(crate) fn silence(attempts: &[Attempt], from: Duration, to: Duration) -> Dur
     longest
 }
 
-/// What every kind of fault cost, and what quiet seconds are like.
+/// The impact of each kind of fault, and the baseline without faults.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Costs {
     pub(crate) quiet: Cost,
     pub(crate) by_kind: BTreeMap<Kind, Cost>,
-    /// The longest time without a grant while all was well, and in fault phases.
+    /// The longest time without a grant in quiet periods, and in fault phases.
     pub(crate) longest_pause: [Duration; 2],
 }
 
