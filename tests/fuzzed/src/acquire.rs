@@ -1,9 +1,9 @@
-//! Attempts: the table of verdicts of `lock::acquire`, counted once more from who said what.
+//! Acquisitions: checks the verdict table of `lock::acquire` against an independent count of the votes.
 //!
-//! Letters, each but the last four with a primary: `g` granted · `o`, `p` found a record of the own owner, one value or
-//! the other · `a`, `b` found one of somebody else, one or the other · `?` found a holder that is not shown · `x`
-//! silent · `s` unsent · `S`, `C`, `X`, `U`: what was to be taken over was so, had changed, was silent, was not sent ·
-//! `w` (in front) there is an owner · `+` and a digit: time passes · `.` a look · `q` the client leaves.
+//! Script letters; all but the last four take a primary: `g` granted · `o`, `p` found one of two records of the same
+//! owner · `a`, `b` found one of two records of another client · `?` found an unidentified holder · `x` no reply · `s`
+//! unsent · `S`, `C`, `X`, `U` a take-over succeeded, found a changed record, got no reply, was not sent · `w` (first)
+//! the request has an owner · `+` and a digit: time passes · `.` poll · `q` the client disconnects.
 
 use bytes::Bytes;
 use redlock_proxy::lock::{
@@ -14,10 +14,10 @@ use crate::script::{Script, Time};
 
 const OWN: [&[u8]; 2] =
     [b"me:00000000000000000000000000000000000000aa", b"me:00000000000000000000000000000000000000bb"];
-/// The second looks nearly as if the owner had set it.
+/// Records of other clients. The second closely resembles a record of the owner.
 const FOREIGN: [&[u8]; 2] = [b"somebody else", b"me:00000000000000000000000000000000000000BB"];
 
-/// Runs an attempt by the script; panics where it does not follow the table.
+/// Runs the scripted attempt, and panics if it deviates from the verdict table.
 pub fn acquire(data: &[u8]) {
     let mut script = Script::new(data);
     let Some(quorum) = script.quorum() else { return };
@@ -39,7 +39,7 @@ pub fn acquire(data: &[u8]) {
     attempt.check();
 }
 
-/// What a primary has said.
+/// A primary's vote so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Said {
     Nothing,
@@ -48,7 +48,7 @@ enum Said {
     Held(Option<&'static [u8]>),
     Silent,
     Unsent,
-    /// It was asked for a take-over, and answered that, or nothing yet.
+    /// A take-over was requested. Contains its vote, if there is one yet.
     TakingOver(Option<TakeOverVote>),
 }
 
@@ -111,7 +111,7 @@ impl Attempt {
         self.said.iter().filter(|said| is_in(**said)).count()
     }
 
-    /// The table, line by line.
+    /// Returns the step that the verdict table prescribes.
     fn expected(&self) -> AcquireStep {
         let (total, needed) = (self.quorum.total(), self.quorum.needed());
         let granted =
@@ -167,7 +167,7 @@ impl Attempt {
         self.quorum.nodes().filter(|node| is_in(self.said[node.index()])).collect()
     }
 
-    /// What must be true at every moment.
+    /// Checks the invariants that must hold after every event.
     fn check(&self) {
         let unsent = self.set(|said| matches!(said, Said::Unsent | Said::TakingOver(Some(TakeOverVote::Unsent))));
         let taken = self.set(|said| matches!(said, Said::TakingOver(vote) if vote != Some(TakeOverVote::Unsent)));

@@ -1,6 +1,6 @@
-//! Commands: what words are parsed to, and in which words they are refused.
+//! Commands: checks parsing and error messages.
 //!
-//! The bytes are a client's stream, as for `request`: each request in it is routed as a session would.
+//! The input is a client's byte stream, as for `request`. Each request in it is routed as a session would route it.
 
 use bytes::{Bytes, BytesMut};
 use redlock_proxy::command::table::{self, Action, Keys};
@@ -20,12 +20,12 @@ const LIMITS: RequestLimits =
     RequestLimits { elements: 1_024, bulk_bytes: 1_048_576, request_bytes: 1_048_576, unauthenticated: false };
 /// Longest error line, in bytes.
 const LINE_BYTES: usize = 1_024;
-/// Small enough to be passed by a few bytes.
+/// Small enough for short inputs to exceed.
 const KEY_BYTES: usize = 20;
 const MAX_TTL_MS: u64 = 60_000;
 const MAX_WAIT_MS: u64 = 3_600_000;
 
-/// Routes each request of a client's stream; panics where a command does not say what the client said.
+/// Routes each request in a client's stream, and panics if a parsed command differs from the request.
 pub fn command(data: &[u8]) {
     let (mut decoder, mut buffer) = (RequestDecoder::default(), BytesMut::from(data));
     while let Ok(Some(request)) = decoder.decode(&mut buffer, &LIMITS) {
@@ -73,7 +73,7 @@ fn check(words: &[Bytes], mode: SessionMode, version: Version) {
     }
 }
 
-/// One line, short, of printable text.
+/// Checks that an error is one short line of printable text.
 fn check_refusal(error: &CommandError, unknown: bool) {
     let text = error.to_string();
     assert!(text.len() <= LINE_BYTES && !text.contains(char::is_control), "{text:?}");
@@ -93,7 +93,7 @@ fn check_lock(command: &LockCommand, words: &[Bytes], version: Version) {
     assert_eq!(entry.name, command.name());
     assert!(entry.takes(words.len()), "{words:?}");
 
-    // It is about the keys that its line in the table names.
+    // The command's keys are those that its entry in the command table specifies.
     let keys = match entry.keys {
         Keys::None => &words[..0],
         Keys::First(_) => &words[1..2],
@@ -127,7 +127,7 @@ fn check_lock(command: &LockCommand, words: &[Bytes], version: Version) {
     }
     assert_eq!(command.takes(), matches!(command, LockCommand::Rlock(_) | LockCommand::Rmlock(_)));
 
-    // Written down and parsed again it is the same, in either case of its name.
+    // Round trip: serializing and parsing again gives the same command, whatever the case of its name.
     let written = written(command);
     for again in [written.clone(), with_other_case(&written)] {
         assert_eq!(routed(&again, SessionMode::Open, version), Route::Lock(command.clone()), "{again:?}");
@@ -142,7 +142,7 @@ fn check_options(options: &Options, ttl: Ttl, version: Version) {
     assert!(!options.notifies() || version == Version::Resp3, "a push in RESP2");
 }
 
-/// The command in words.
+/// Serializes a command to its arguments.
 fn written(command: &LockCommand) -> Vec<Bytes> {
     let mut words = vec![Bytes::from(command.name())];
     let number = |number: u64| Bytes::from(number.to_string());
@@ -174,7 +174,7 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
         | LockCommand::Adopted(_) => {}
     }
     let Some(options) = command.options() else { return words };
-    // In another order than they are documented in.
+    // Deliberately not in the documented order.
     if let Some(binding) = options.session {
         words.push("SESSION".into());
         words.extend(binding.notify.then(|| "NOTIFY".into()));
@@ -195,7 +195,7 @@ fn with_other_case(words: &[Bytes]) -> Vec<Bytes> {
     words
 }
 
-/// Beside an upstream, the first words of a request alone say whose it is.
+/// Checks that, with an upstream, the first words of a request suffice to decide whether it is relayed.
 fn check_destination(words: &[Bytes]) {
     let mut written = BytesMut::new();
     encode_request(&words.iter().map(|word| &word[..]).collect::<Vec<_>>(), &mut written);

@@ -1,4 +1,4 @@
-//! Each target over its committed corpus, over inputs near to it, and over what is too large to be committed.
+//! Runs each target on its committed corpus, on mutations of it, and on inputs that are too large to commit.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
     inputs
 }
 
-/// Inputs of the corpus behind each other, with some bytes changed, left out or added.
+/// Generates concatenations of corpus inputs, with some bytes changed, deleted or inserted.
 fn near(target: &str) -> impl Strategy<Value = Vec<u8>> + use<> {
     let inputs = corpus(target);
     let alphabet = inputs.concat();
@@ -41,7 +41,7 @@ fn near(target: &str) -> impl Strategy<Value = Vec<u8>> + use<> {
     })
 }
 
-/// Two tests of a target: its corpus, and inputs near to it.
+/// Defines two tests for each target: one on its corpus, and one on mutations of it.
 macro_rules! holds {
     ($($target:ident),*) => {$(
         mod $target {
@@ -71,14 +71,14 @@ fn large_inputs_keep_the_promises() {
     let long = |byte: u8, length: usize| vec![byte; length];
     let line = redlock_proxy::limits::LINE_BYTES;
     let oversized = [
-        // Lines that never end, as long as they may be, and longer.
+        // Unterminated lines, at the length limit and above it.
         long(b'x', line),
         long(b'x', line + 1),
         [long(b'"', line), b"\r\n".to_vec()].concat(),
         [b"*".to_vec(), long(b'1', line + 1)].concat(),
         [b"*1\r\n$".to_vec(), long(b'9', line + 1)].concat(),
         long(0, line + 2),
-        // More of everything than a request may have.
+        // Requests that exceed each limit.
         b"*1025\r\n".iter().copied().chain(b"$1\r\na\r\n".repeat(1_025)).collect(),
         b"a ".repeat(1_025).into_iter().chain(*b"\r\n").collect(),
         [&b"*2\r\n$4\r\nECHO\r\n$1048577\r\n"[..], &long(b'z', 100_000)].concat(),

@@ -1,13 +1,13 @@
-//! Extensions: the table of verdicts of `lock::extend`, counted once more from who said what.
+//! Extensions: checks the verdict table of `lock::extend` against an independent count of the votes.
 //!
-//! Letters, the first three with a primary: `e` extended · `l` lacks it · `u` unknown · `+` and a digit: time passes ·
-//! `.` a look.
+//! Script letters; the first three take a primary: `e` extended · `l` lacks the record · `u` unknown · `+` and a digit:
+//! time passes · `.` poll.
 
 use redlock_proxy::lock::{ExtendTally, ExtendVerdict, ExtendVote, NodeSet};
 
 use crate::script::{Script, Time};
 
-/// Runs an extension by the script; panics where it does not follow the table.
+/// Runs the scripted extension, and panics if it deviates from the verdict table.
 pub fn extend(data: &[u8]) {
     let mut script = Script::new(data);
     let Some(quorum) = script.quorum() else { return };
@@ -48,7 +48,7 @@ pub fn extend(data: &[u8]) {
     }
 }
 
-/// The table, line by line.
+/// Returns the verdict that the table prescribes.
 fn expected(said: &[Option<ExtendVote>], needed: usize, is_left: bool) -> Option<ExtendVerdict> {
     let count = |vote| said.iter().filter(|said| **said == Some(vote)).count();
     if count(ExtendVote::Extended) >= needed && is_left {

@@ -1,12 +1,12 @@
-//! Fencing numbers: when one is settled, and when another is drawn, by QUORUM's rules and the notes of who answered
-//! what.
+//! Fencing numbers: checks when a number is settled and when a new one is drawn, against the quorum rules and an
+//! independent record of the replies.
 //!
-//! Letters, each but the last with a primary: `g` it granted · `l` it refused, or is silent · `f`, `F` the counter that
-//! it showed behind its request, the record being still ours or not · `s` its record is to be taken over, with the
-//! clock there · `r`, `R` the counter that it showed for the number that was drawn last, the record being ours or not ·
-//! `o` one that it showed for a former number · `x` silence to the last · `.` a look. `^` in front: all numbers are
-//! nearly used up. A counter is a digit: 4 is the largest number so far, less is smaller, more is larger; without a
-//! digit there was none.
+//! Script letters; all but `.` take a primary: `g` granted · `l` refused or did not reply · `f`, `F` the counter
+//! reported with the acquisition, with the record still ours or not · `s` take over the record, with that primary's
+//! clock · `r`, `R` the counter reported for the latest number, with the record ours or not · `o` a counter reported
+//! for an earlier number · `x` no reply for the latest number · `.` poll. A leading `^` starts near the end of the
+//! number range. A counter is a digit: 4 is the largest number so far, and lower and higher digits are smaller and
+//! larger numbers. No digit means no counter.
 
 use redlock_proxy::limits::FENCE_STEPS;
 use redlock_proxy::lock::{CounterBefore, Fence, FenceNumber, FenceStep, NodeId, NodeSet, Quorum};
@@ -18,7 +18,7 @@ const NEARLY_ALL: u64 = (1 << 53) - 5_000;
 /// What one digit of a counter is worth, in microseconds.
 const DIGIT: u64 = 700;
 
-/// Runs the numbering of a grant by the script; panics where a rule is broken.
+/// Runs the script that assigns a grant its fencing number, and panics if a rule is broken.
 pub fn fence(data: &[u8]) {
     let mut script = Script::new(data);
     let Some(quorum) = script.quorum() else { return };
@@ -52,14 +52,14 @@ pub fn fence(data: &[u8]) {
     grant.look();
 }
 
-/// A number that was drawn again, and what is known of it.
+/// A number drawn after the first, and the replies to it.
 #[derive(Debug)]
 struct Drawn {
     number: FenceNumber,
     asked: NodeSet,
     heard: NodeSet,
     accepted: NodeSet,
-    /// An answer showed a number that is not smaller.
+    /// Whether a reply showed a counter at least as large as this number.
     outrun: bool,
 }
 
@@ -68,13 +68,13 @@ struct Numbering {
     core: Fence,
     quorum: Quorum,
     granted: NodeSet,
-    /// Heard of, and not granted.
+    /// The primaries that have voted without granting.
     lost: NodeSet,
-    /// For each primary, what was raised behind its latest request, and whether it was accepted there; `None`: no
-    /// answer yet.
+    /// For each primary, the number sent with its latest request, and whether it accepted the number (`None`: no reply
+    /// yet).
     first: Vec<(FenceNumber, Option<bool>)>,
     drawn: Vec<Drawn>,
-    /// The largest number that was seen, asked for or drawn.
+    /// The largest number seen, requested or drawn so far.
     largest: FenceNumber,
 }
 
@@ -94,7 +94,7 @@ impl Numbering {
         self.largest = self.largest.max(before.unwrap_or(FenceNumber::SMALLEST));
     }
 
-    /// Where a primary has had its last word, nothing is taken over.
+    /// Starts a take-over on a primary, unless it has cast its final vote.
     fn take_over(&mut self, node: NodeId, clock: FenceNumber) {
         if self.granted.contains(node) || self.lost.contains(node) {
             return;
@@ -106,7 +106,7 @@ impl Numbering {
         self.first[node.index()] = (number, None);
     }
 
-    /// Each request is answered once, and before its vote is counted.
+    /// Delivers the counter reply to an acquisition. Each request gets one, before its vote is counted.
     fn hear_first(&mut self, node: NodeId, before: CounterBefore, ours: bool) {
         let (number, answer) = self.first[node.index()];
         if answer.is_some() || self.granted.contains(node) {
@@ -149,22 +149,22 @@ impl Numbering {
         first.max(drawn) >= self.quorum.needed()
     }
 
-    /// Those that have not voted yet.
+    /// Returns the primaries that have not voted yet.
     fn outstanding(&self) -> NodeSet {
         self.quorum.nodes().collect::<NodeSet>().without(self.granted).without(self.lost)
     }
 
-    /// Whether the number that was drawn last may still be accepted by a quorum, if so many others come to it.
+    /// Whether a quorum can still accept the latest number, if `others` more primaries join in.
     fn may_be_settled(&self, drawn: &Drawn, others: usize) -> bool {
         drawn.accepted.len() + drawn.asked.without(drawn.heard).len() + others >= self.quorum.needed()
     }
 
-    /// Whether another is drawn once this one cannot be accepted.
+    /// Whether a new number must be drawn once this one can no longer be accepted.
     fn is_next_due(&self, drawn: &Drawn) -> bool {
         drawn.outrun && self.drawn.len() <= FENCE_STEPS as usize
     }
 
-    /// Nothing is asked about a number before the lock is won.
+    /// Polls the fence and checks its next step. It is not polled before the lock is won.
     fn look(&mut self) {
         if self.granted.len() < self.quorum.needed() {
             return;
@@ -203,7 +203,7 @@ impl Numbering {
             "asked where nothing was granted: {self:?}"
         );
         if let Some(drawn) = self.drawn.last_mut().filter(|drawn| drawn.number == number) {
-            // One that granted late is asked for the same number.
+            // A primary that granted late is sent the same number.
             assert!(drawn.asked.intersection(nodes).is_empty(), "asked twice: {self:?}");
             drawn.asked = drawn.asked.union(nodes);
             return;

@@ -1,28 +1,28 @@
-//! The grammar of replies, written down as plainly as it goes: by recursion, over bytes that are all there.
+//! A reference parser for replies: as simple as possible, recursive, and working on complete input.
 //!
-//! It is what `ReplyScanner` has to agree with, which keeps its place between any two bytes and does not recurse.
+//! `ReplyScanner`, which is incremental and not recursive, must agree with it.
 
-/// Why no reply ends here.
+/// Why the input does not start with a complete reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// More bytes may make it one.
+    /// The reply is incomplete.
     More,
-    /// None do.
+    /// The input is malformed.
     Wrong,
 }
 
-/// Longest header, its type and its line end not counted.
+/// Maximum length of a header, excluding the type byte and the line ending.
 const HEADER_BYTES: usize = 20;
 
-/// What is read, and how far.
+/// The input and the current position.
 struct Reading<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// Most aggregates in each other.
+    /// Maximum nesting depth of aggregates.
     nesting: usize,
 }
 
-/// The length and the type of the reply at the front.
+/// Returns the length and the type byte of the first reply.
 pub(crate) fn first_reply(bytes: &[u8], nesting: usize) -> Result<(usize, u8), Stop> {
     let mut reading = Reading { bytes, at: 0, nesting };
     reading.attributes(0)?;
@@ -42,7 +42,7 @@ impl Reading<'_> {
         if self.next()? == expected { Ok(()) } else { Err(Stop::Wrong) }
     }
 
-    /// Any number of attributes; the value that they describe is another matter.
+    /// Skips any attributes, but not the value that they describe.
     fn attributes(&mut self, depth: usize) -> Result<(), Stop> {
         while self.bytes.get(self.at) == Some(&b'|') {
             self.at += 1;
@@ -59,7 +59,7 @@ impl Reading<'_> {
         self.value(kind, depth)
     }
 
-    /// What stands behind its type, in so many aggregates.
+    /// Skips the value after the type byte `kind`, at nesting depth `depth`.
     fn value(&mut self, kind: u8, depth: usize) -> Result<(), Stop> {
         match kind {
             b'+' | b'-' | b':' | b',' | b'#' | b'_' | b'(' => return self.line(),
@@ -90,7 +90,7 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Up to a line end, and no longer than any header is.
+    /// Reads a header up to its line ending, and enforces the length limit.
     fn header(&mut self) -> Result<Vec<u8>, Stop> {
         let mut header = Vec::new();
         loop {
@@ -125,7 +125,7 @@ impl Reading<'_> {
         }
     }
 
-    /// So many times so many values.
+    /// Skips `count * times` values.
     fn elements(&mut self, count: u64, times: u64, depth: usize) -> Result<(), Stop> {
         let count = count.checked_mul(times).ok_or(Stop::Wrong)?;
         if count > 0 && depth == self.nesting {
@@ -134,14 +134,14 @@ impl Reading<'_> {
         (0..count).try_for_each(|_| self.described_value(depth + 1))
     }
 
-    /// Values up to the end mark; where they are pairs, none of them may be broken.
+    /// Skips a streamed aggregate up to its end marker. If `pairs` is set, the number of values must be even.
     fn stream(&mut self, pairs: bool, depth: usize) -> Result<(), Stop> {
         if depth == self.nesting {
             return Err(Stop::Wrong);
         }
         let mut count = 0_u64;
         loop {
-            // Attributes in front of the end mark describe nothing, and do no harm.
+            // Attributes before the end marker describe nothing, but are harmless.
             self.attributes(depth + 1)?;
             match self.next()? {
                 b'.' if !self.header()?.is_empty() || (pairs && count % 2 == 1) => return Err(Stop::Wrong),
@@ -153,7 +153,7 @@ impl Reading<'_> {
     }
 }
 
-/// The length that a header spells, in the one way in which it may be.
+/// Parses a length, which must be in canonical decimal form.
 fn length(header: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(header).ok()?;
     let length: i64 = text.parse().ok()?;

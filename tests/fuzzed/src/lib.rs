@@ -1,20 +1,22 @@
-//! What the fuzz targets run: one function each, that takes any bytes and panics where a promise is broken.
+//! The bodies of the fuzz targets. Each is a function that takes arbitrary bytes and panics if a property is violated.
 //!
-//! They stand here and not in `fuzz/`, which is a workspace of its own, so that `make check` and `make test` run them as well:
-//! over the committed corpus, over inputs near to it, and over some that are too large to be committed. A target adds no more
-//! than the three lines that libFuzzer wants.
+//! They are here rather than in `fuzz/`, a separate workspace, so that `make check` and `make test` also run them: on
+//! the committed corpus, on mutations of it, and on inputs that are too large to commit. A target in `fuzz/` adds only
+//! the three lines that libFuzzer needs.
 //!
-//! None is content with "it did not panic":
+//! Each checks more than the absence of panics:
 //!
-//! * [`request()`]: where requests end and what they say does not depend on how they were cut; limits hold, also for memory; the
-//!   delimiter of relayed requests and the decoder of our own agree.
-//! * [`reply()`]: the same for replies; their grammar, written down a second time, and `redis-protocol` agree where one ends.
-//! * [`command()`]: what is parsed can be written and parsed again, names the keys that its table says, and refusals are one line.
-//! * [`lua()`]: a script's outcome depends only on what it read of its lock, it stays within its rights, and its reply is bounded.
-//! * [`acquire()`], [`extend()`], [`release()`]: the tables of verdicts, counted a second time from who said what.
-//! * [`fence()`]: a number is settled only where a quorum granted and accepted it, and drawn again only as the rules say.
+//! * [`request()`]: request boundaries and contents do not depend on how the stream is split; limits hold, including
+//!   those on memory; the delimiter for relayed requests agrees with the decoder.
+//! * [`reply()`]: the same for replies; a reference parser and `redis-protocol` agree on where each ends.
+//! * [`command()`]: parsed commands round-trip and name the keys that the command table specifies; errors are one line.
+//! * [`lua()`]: a script's outcome depends only on what it read of its lock, it stays within its rights, and its reply
+//!   is bounded.
+//! * [`acquire()`], [`extend()`], [`release()`]: the verdict tables match an independent count of the votes.
+//! * [`fence()`]: a number is settled only where a quorum granted and accepted it, and drawn again only as the rules
+//!   say.
 //!
-//! The mode of a connection to the upstream is private to the session; its target is `session::mode::model` there.
+//! A connection's upstream mode is private to the session, so its target is there, in `session::mode::model`.
 
 mod acquire;
 mod command;

@@ -1,16 +1,16 @@
-//! Ways in which a network may cut a stream into pieces.
+//! Splits a stream into chunks, as a network might.
 
-/// Streams of up to so many bytes are cut at each place once.
+/// Streams of up to this many bytes are split once at every position.
 const CUT_EVERYWHERE: usize = 24;
-/// Streams of up to so many bytes are shown byte by byte as well.
+/// Streams of up to this many bytes are also delivered byte by byte.
 const BYTE_BY_BYTE: usize = 256;
 
-/// A way to cut a stream: the lengths of its pieces, again and again from the first.
+/// A way to split a stream: a list of chunk lengths that repeats.
 #[derive(Debug)]
 pub(crate) struct Cut(Vec<usize>);
 
 impl Cut {
-    /// Not cut.
+    /// Leaves the stream in one chunk.
     pub(crate) fn whole() -> Self {
         Self(vec![usize::MAX])
     }
@@ -25,7 +25,7 @@ impl Cut {
     }
 }
 
-/// Ways to cut `stream`, the same ones each time: byte by byte, at single places, and anyhow.
+/// Returns deterministic ways to split `stream`: byte by byte, at single positions, and irregularly.
 pub(crate) fn cuts(stream: &[u8]) -> Vec<Cut> {
     let mut cuts = Vec::new();
     if stream.len() <= BYTE_BY_BYTE {

@@ -1,12 +1,12 @@
-//! Releases: the table of verdicts of `lock::release`, counted once more from who said what.
+//! Releases: checks the verdict table of `lock::release` against an independent count of the votes.
 //!
-//! Letters, the first three with a primary: `d` deleted · `l` lacks it · `u` unknown · `.` a look.
+//! Script letters; the first three take a primary: `d` deleted · `l` lacks the record · `u` unknown · `.` poll.
 
 use redlock_proxy::lock::{NodeSet, ReleaseTally, ReleaseVerdict, ReleaseVote};
 
 use crate::script::Script;
 
-/// Runs a release by the script; panics where it does not follow the table.
+/// Runs the scripted release, and panics if it deviates from the verdict table.
 pub fn release(data: &[u8]) {
     let mut script = Script::new(data);
     let Some(quorum) = script.quorum() else { return };
@@ -43,7 +43,7 @@ pub fn release(data: &[u8]) {
     }
 }
 
-/// The table, line by line.
+/// Returns the verdict that the table prescribes.
 fn expected(said: &[Option<ReleaseVote>], needed: usize) -> Option<ReleaseVerdict> {
     let count = |vote| said.iter().filter(|said| **said == Some(vote)).count();
     if count(ReleaseVote::Deleted) >= needed {

@@ -1,4 +1,5 @@
-//! Replies: where they end, however they were cut, and whether the grammar and `redis-protocol` see the same end.
+//! Replies: their boundaries must not depend on how the stream is split, and must match the reference parser and
+//! `redis-protocol`.
 
 use bytes::{Bytes, BytesMut};
 use redis_protocol::{resp2, resp3};
@@ -7,12 +8,12 @@ use redlock_proxy::protocol::{Answer, AnswerReader, ReplyError, ReplyScanner};
 use crate::grammar::{Stop, first_reply};
 use crate::pieces::{Cut, cuts};
 
-/// Deeper than any reply of a server; what recurses is given nothing deeper.
+/// The nesting limit. It exceeds the depth of any real reply, and protects the recursive decoders.
 const NESTING: usize = 16;
-/// The longest answer of a primary that is kept, here.
+/// Maximum size of a primary's reply that the reader buffers in this target.
 const LONGEST: usize = 64;
 
-/// Reads the bytes as a server's stream; panics where its cuts matter or the decoders disagree.
+/// Parses the bytes as a server's stream, and panics if splitting changes the result or the decoders disagree.
 pub fn reply(data: &[u8]) {
     let (ends, error) = scan(&Cut::whole(), data);
     assert_eq!((ends.clone(), error.is_some()), replies(data), "by the grammar");
@@ -32,7 +33,7 @@ pub fn reply(data: &[u8]) {
     }
 }
 
-/// The same by the grammar, and whether something is wrong behind them.
+/// Returns each reply's end and type according to the reference parser, and whether malformed input follows.
 fn replies(data: &[u8]) -> (Vec<(usize, u8)>, bool) {
     let (mut ends, mut at) = (Vec::new(), 0);
     loop {
@@ -46,7 +47,7 @@ fn replies(data: &[u8]) -> (Vec<(usize, u8)>, bool) {
     }
 }
 
-/// Where replies end, and their types; up to an error.
+/// Returns each reply's end and type according to the scanner, up to the first error.
 fn scan(cut: &Cut, data: &[u8]) -> (Vec<(usize, u8)>, Option<ReplyError>) {
     let mut scanner = ReplyScanner::new(NESTING);
     let (mut ends, mut at) = (Vec::new(), 0);
@@ -71,7 +72,7 @@ fn scan(cut: &Cut, data: &[u8]) -> (Vec<(usize, u8)>, Option<ReplyError>) {
     (ends, None)
 }
 
-/// The answers of a primary; up to an error.
+/// Decodes the stream as a primary's replies, up to the first error.
 fn read(cut: &Cut, data: &[u8]) -> (Vec<Answer>, Option<ReplyError>) {
     let (mut reader, mut buffer) = (AnswerReader::new(LONGEST, NESTING), BytesMut::new());
     let mut answers = Vec::new();
@@ -84,13 +85,13 @@ fn read(cut: &Cut, data: &[u8]) -> (Vec<Answer>, Option<ReplyError>) {
                 Err(error) => return (answers, Some(error)),
             }
         }
-        // A part of an answer is kept, or the last of its bytes, but not one that is too long.
+        // The buffer may hold a partial reply, but never more than the size limit.
         assert!(buffer.len() <= LONGEST, "{} bytes are kept", buffer.len());
     }
     (answers, None)
 }
 
-/// Of a whole reply, and nothing else, each decoder must find the end where the scanner did, if it takes it for one.
+/// Given exactly one complete reply, each decoder that accepts it must find the same end as the scanner.
 fn decoders_agree(reply: &[u8], kind: u8) {
     let bytes = Bytes::copy_from_slice(reply);
     let shown = reply.escape_ascii();
@@ -98,7 +99,7 @@ fn decoders_agree(reply: &[u8], kind: u8) {
     match &in_resp2 {
         Ok(Some((_, length))) => assert_eq!(*length, reply.len(), "RESP2: {shown}"),
         Ok(None) => panic!("RESP2 wants more than {shown}"),
-        // A number that is none, a type that RESP2 has not, an error text that is no text.
+        // An invalid number, a type that RESP2 lacks, or an error message that is not UTF-8.
         Err(_) => {}
     }
     if matches!(reply.first(), Some(b'+' | b'$')) && !reply.starts_with(b"$?") {
@@ -111,7 +112,7 @@ fn decoders_agree(reply: &[u8], kind: u8) {
             resp3::encode::complete::extend_encode(&mut written, &frame, false).expect("it was read");
             assert_eq!(scan(&Cut::whole(), &written), (vec![(written.len(), kind)], None), "{shown} written again");
         }
-        // It takes a verbatim string that is shorter than the name of its format for one that goes on.
+        // The decoder treats a verbatim string that is shorter than its format prefix as incomplete.
         Ok(None) => assert!(reply.contains(&b'='), "RESP3 wants more than {shown}"),
         Err(_) => {}
     }

@@ -1,4 +1,4 @@
-//! Requests: where they end and what they say, at whatever place they were cut.
+//! Requests: their boundaries and contents must not depend on how the stream is split.
 
 use bytes::{Bytes, BytesMut};
 use redlock_proxy::limits::{PROTOCOL_BULK_BYTES, PROTOCOL_ELEMENTS};
@@ -8,22 +8,22 @@ use redlock_proxy::protocol::{
 
 use crate::pieces::{Cut, cuts};
 
-/// What a read buffer may have of room beyond a multiple of what has come.
+/// The capacity that a read buffer may have beyond a multiple of the bytes received.
 const HEADROOM_BYTES: usize = 128 * 1_024;
 
 const DEFAULT: RequestLimits =
     RequestLimits { elements: 1_024, bulk_bytes: 1_048_576, request_bytes: 1_048_576, unauthenticated: false };
 const STRANGER: RequestLimits =
     RequestLimits { elements: 10, bulk_bytes: 16_384, request_bytes: 65_536, unauthenticated: true };
-/// Small enough to be reached by a few bytes.
+/// Limits that short inputs can reach.
 const NARROW: RequestLimits = RequestLimits { elements: 3, bulk_bytes: 8, request_bytes: 16, unauthenticated: false };
 
-/// Reads the bytes as a client's stream; panics where decoders disagree or a limit is passed.
+/// Parses the bytes as a client's stream, and panics if the decoders disagree or a limit is exceeded.
 pub fn request(data: &[u8]) {
     for limits in [DEFAULT, STRANGER, NARROW] {
         let whole = decode(&Cut::whole(), data, &limits);
         check(&whole, data, &limits);
-        // Strangers' limits differ in nothing that a cut could matter to.
+        // The limits for unauthenticated clients differ in nothing that splitting could affect.
         for cut in cuts(data).iter().filter(|_| !limits.unauthenticated) {
             assert_eq!(decode(cut, data, &limits), whole, "cut by {cut:?}");
         }
@@ -35,13 +35,13 @@ pub fn request(data: &[u8]) {
     }
 }
 
-/// What a stream was decoded to.
+/// The result of decoding a stream.
 #[derive(Debug, PartialEq, Eq)]
 struct Decoded {
     /// Where each request ends, and its words.
     requests: Vec<(usize, Vec<Bytes>)>,
     error: Option<ProtocolError>,
-    /// Whether something has begun that has not ended.
+    /// Whether the stream ends inside a request.
     unfinished: bool,
 }
 
@@ -92,14 +92,14 @@ fn check(decoded: &Decoded, data: &[u8], limits: &RequestLimits) {
     }
 }
 
-/// The limits of a request that is passed on: those of the protocol alone.
+/// The limits for a relayed request, which are only those of the protocol.
 fn relayed() -> RequestLimits {
     let most = |limit: i64| usize::try_from(limit).expect("64 bits");
     let (elements, bulk_bytes) = (most(PROTOCOL_ELEMENTS), most(PROTOCOL_BULK_BYTES));
     RequestLimits { elements, bulk_bytes, request_bytes: usize::MAX, unauthenticated: false }
 }
 
-/// Goes from request to request as a session does that passes them on, beside the decoder.
+/// Delimits the requests as a relaying session does, and compares the result with the decoder's.
 fn delimiter_agrees(data: &[u8]) {
     let decoded = decode(&Cut::whole(), data, &relayed());
     let mut requests = decoded.requests.iter();
@@ -109,8 +109,8 @@ fn delimiter_agrees(data: &[u8]) {
         assert!(delimiter.is_between_requests());
         let head = match RequestDelimiter::beginning(&data[at..], |_| true) {
             Beginning::Starved => break false,
-            // Behind a NUL servers find no line end, so it is not passed on as a request; the decoder has no server
-            // behind it.
+            // Servers find no line ending after a NUL, so such a line is not relayed. The decoder accepts it, because
+            // no server is involved.
             Beginning::Malformed if is_line_with_nul(&data[at..]) => return,
             Beginning::Malformed => break true,
             Beginning::Blank(length) => {
@@ -133,8 +133,8 @@ fn delimiter_agrees(data: &[u8]) {
         }
     };
     assert_eq!(requests.next(), None, "the delimiter stopped at {at}, malformed: {malformed}");
-    // It need not see the end of a header to know that it is none; so it may be the first to know, and never the last.
-    // Only whether an argument is too long is left to the server.
+    // The delimiter can reject a header before it is complete, so it may detect an error earlier than the decoder, but
+    // never later. Only the length limit for arguments is left to the server.
     let is_too_long = decoded.error == Some(ProtocolError::BulkLength);
     assert!(malformed || is_too_long || decoded.error.is_none(), "{:?}, at {at} of what goes on", decoded.error);
 }
@@ -149,7 +149,7 @@ fn head_agrees(head: &Head, words: &[Bytes]) {
     for (place, word) in words.iter().take(3).enumerate() {
         let shown = head.word(place);
         let is_there = shown == word.to_ascii_lowercase();
-        // What is longer than any name is left out, and so is what follows it.
+        // A word longer than any command name is omitted, and so are the words after it.
         assert!(
             is_there || (shown.is_empty() && words[..=place].iter().any(|word| word.len() > 16)),
             "{head:?}: {words:?}"
@@ -157,7 +157,7 @@ fn head_agrees(head: &Head, words: &[Bytes]) {
     }
 }
 
-/// Where requests end, without a look at what they say; and how it stands in the end.
+/// Returns the request boundaries, found without decoding, and the delimiter's final state.
 fn delimit(cut: &Cut, data: &[u8]) -> (Vec<usize>, Advance) {
     let mut delimiter = RequestDelimiter::new(NARROW.bulk_bytes);
     let (mut ends, mut at) = (Vec::new(), 0);

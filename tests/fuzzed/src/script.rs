@@ -1,7 +1,7 @@
-//! Scripts: what happens in a round, one letter for each event, so that a corpus can be read and written by hand.
+//! Scripts encode the events of a round as one letter each, so that a corpus can be read and written by hand.
 //!
-//! A script about primaries begins with two digits, how many there are and how many make a quorum. Behind a letter that is
-//! about a primary stands its place, counted from 0. White space is left out; what makes no sense is passed over.
+//! A script begins with two digits: the number of primaries and the size of a quorum. A letter that concerns a primary
+//! is followed by its zero-based index. Whitespace and invalid input are skipped.
 
 use redlock_proxy::lock::{Drift, Moment, NodeId, Quorum, Ttl};
 
@@ -23,14 +23,14 @@ impl<'a> Script<'a> {
         Some(*letter)
     }
 
-    /// The digit that comes next, if one does.
+    /// Consumes the next character if it is a digit.
     pub(crate) fn digit(&mut self) -> Option<usize> {
         let digit = self.rest.trim_ascii_start().first().filter(|byte| byte.is_ascii_digit())?;
         self.letter();
         Some(usize::from(digit - b'0'))
     }
 
-    /// Whether this letter comes next; if so, it has been read.
+    /// Consumes the next letter if it is `letter`, and returns whether it was.
     pub(crate) fn next_is(&mut self, letter: u8) -> bool {
         let is_next = self.rest.trim_ascii_start().first() == Some(&letter);
         if is_next {
@@ -45,13 +45,13 @@ impl<'a> Script<'a> {
         Quorum::new(needed, total)
     }
 
-    /// The primary that comes next.
+    /// Reads the index of a primary.
     pub(crate) fn node(&mut self, quorum: Quorum) -> Option<NodeId> {
         self.digit().and_then(|place| NodeId::new(place % quorum.total()))
     }
 }
 
-/// The time in which a round runs.
+/// The simulated clock of a round.
 #[derive(Debug)]
 pub(crate) struct Time {
     pub(crate) started: Moment,
@@ -72,13 +72,14 @@ impl Time {
         Self { started, now: started, ttl, drift: Drift::from_parts_per_million(10_000) }
     }
 
-    /// Some tenths of the ttl go by, or a microsecond.
+    /// Advances the clock by `steps` steps of about a tenth of the ttl, or by a microsecond if `steps` is 0.
     pub(crate) fn pass(&mut self, steps: usize) {
         let micros = if steps == 0 { 1 } else { steps as u64 * STEP_MS * 1_000 };
         self.now = Moment::from_micros(self.now.as_micros() + micros);
     }
 
-    /// Whether anything is left of the lock: ttl less elapsed and drift, both rounded up, in milliseconds.
+    /// Whether the lock has validity left: the ttl minus the elapsed time and the drift, both rounded up to
+    /// milliseconds.
     pub(crate) fn is_left(&self) -> bool {
         let elapsed_ms = (self.now.as_micros() - self.started.as_micros()).div_ceil(1_000);
         elapsed_ms + DRIFT_MS < TTL_MS
