@@ -6,38 +6,38 @@ use std::path::{Path, PathBuf};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// One source file; its path from the root of the project.
+/// A source file, with its path relative to the project root.
 struct Source {
     path: String,
     text: String,
 }
 
 impl Source {
-    /// Its lines that are no comments, with their numbers.
+    /// Returns the lines that are not comments, with their line numbers.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate().map(|(index, line)| (index + 1, line));
         lines.filter(|(_, line)| !line.trim_start().starts_with("//"))
     }
 
-    /// The lines of code that are part of the program, not of its tests.
+    /// Returns the lines of production code, excluding tests.
     fn program(&self) -> impl Iterator<Item = (usize, &str)> {
         let tests = if self.is_test() { 0 } else { self.tests_begin() };
         self.code().take_while(move |(number, _)| *number < tests)
     }
 
-    /// A file of its own that only tests compile.
+    /// Whether the whole file is test code.
     fn is_test(&self) -> bool {
         !self.path.starts_with("src/") || self.path.contains("tests") || self.path.ends_with("_model.rs")
     }
 
-    /// The line at which a file's own tests begin: they are what it ends with.
+    /// Returns the line at which the file's unit tests begin. They always come last.
     fn tests_begin(&self) -> usize {
         let mut lines = self.text.lines().enumerate();
         let begin = lines.find(|(_, line)| *line == "#[cfg(test)]").map(|(index, _)| index + 1);
         begin.unwrap_or(usize::MAX)
     }
 
-    /// The module of the crate that it belongs to: the first part of its path below `src/`.
+    /// Returns the top-level module that the file belongs to: the first component of its path below `src/`.
     fn module(&self) -> Option<&str> {
         let below = self.path.strip_prefix("src/")?;
         let module = below.split('/').next()?;
@@ -53,7 +53,7 @@ fn sources(folders: &[&str]) -> Vec<Source> {
         for entry in fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
             let path = entry.expect("readable").path();
             if path.is_dir() {
-                // What programs of other workspaces build is not ours.
+                // Skip the build output of other workspaces.
                 if path.file_name().is_some_and(|name| name != "target") {
                     folders.push(path);
                 }
@@ -78,7 +78,7 @@ fn order() -> Vec<String> {
     order
 }
 
-/// The modules that a line of code names by `crate::`.
+/// Returns the modules that a line of code refers to through `crate::`.
 fn named(line: &str) -> Vec<String> {
     let behind = line.split("crate::").skip(1);
     let names = behind.flat_map(|rest| match rest.strip_prefix('{') {
@@ -94,7 +94,7 @@ fn the_list_of_modules_is_complete() {
     let listed: BTreeSet<String> = order().into_iter().collect();
     let modules = sources(&["src"]);
     let modules = modules.iter().filter_map(Source::module).filter(|module| !["lib", "main"].contains(module));
-    // A sibling that holds a module's tests is no module.
+    // A sibling file with a module's tests does not count as a module.
     let modules = modules.filter(|module| !module.ends_with("_tests")).map(str::to_owned).collect();
     assert_eq!(listed, modules);
 }
@@ -124,7 +124,7 @@ fn a_module_names_only_modules_before_it() {
 #[test]
 fn dependencies_are_named_only_in_their_places() {
     let places = [
-        // `run` is a client of the proxy's.
+        // `run` is a client of the proxy.
         ("redis::", &["src/primary/", "src/cli/run/"][..]),
         ("redis_protocol::", &["src/protocol/"]),
         ("serde_yaml::", &["src/config/raw.rs"]),

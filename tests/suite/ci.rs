@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-/// What `.ci/too-slow` says when these tests have failed with these words, and so many programs.
+/// Returns the output of `.ci/too-slow` for a log with these failed tests and messages, from `programs` test binaries.
 fn once_more(failures: &[(&str, &str)], programs: usize) -> Option<String> {
     let mut log: Vec<_> = failures.iter().map(|(test, words)| format!("---- {test} stdout ----\n{words}\n")).collect();
     log.extend(["failures:\ntest result: FAILED\n".to_owned(), "error: test failed\n".repeat(programs)]);
@@ -14,7 +14,7 @@ fn once_more(failures: &[(&str, &str)], programs: usize) -> Option<String> {
 }
 
 #[test]
-fn only_what_a_slow_machine_explains_runs_once_more() {
+fn only_failures_due_to_a_slow_machine_are_retried() {
     let slow = ("shutdown::a", "took 3 s");
     assert_eq!(once_more(&[slow], 1).as_deref(), Some("shutdown::a\n"));
     assert_eq!(once_more(&[("owner::a", "-NOQUORUM busy: …")], 1).as_deref(), Some("owner::a\n"));

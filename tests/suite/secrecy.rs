@@ -11,25 +11,25 @@ use tempfile::TempDir;
 use crate::auth::fleet_with_password;
 use crate::common::{PROXY, granted, patient, start};
 
-/// Every token that the nodes were ever sent, those of attempts that failed too.
+/// Returns every token sent to the nodes, including those of failed attempts.
 fn tokens(nodes: &[ScriptedNode]) -> BTreeSet<String> {
     let sets = nodes.iter().flat_map(|node| node.commands_named("SET"));
     sets.map(|command| command.argument(2)).filter(|value| value.len() >= 40).collect()
 }
 
-/// Every run of exactly 40 lower-case hex digits: what a token looks like.
+/// Returns every run of at least 40 lower-case hex digits, which is what a token looks like.
 fn hex_runs(text: &str) -> BTreeSet<String> {
     let is_hex = |byte: char| matches!(byte, '0'..='9' | 'a'..='f');
     text.split(|byte| !is_hex(byte)).filter(|run| run.len() >= 40).map(str::to_owned).collect()
 }
 
-/// A server that quotes what it was sent, as servers do, each in its own words.
+/// An error reply that quotes the request, as real servers do. `words` is the message template.
 fn quoting(recorded: &support::scripted::Recorded, words: &str) -> Action {
     let arguments: Vec<String> = (1..recorded.arguments.len()).map(|index| recorded.argument(index)).collect();
     Action::error(&words.replace("NAME", &recorded.argument(0)).replace("ARGUMENTS", &arguments.join("' '")))
 }
 
-/// Takes, extends, releases, fails in every way there is; returns all replies except granted tokens.
+/// Acquires, extends, releases and fails in every possible way. Returns all replies except granted tokens.
 async fn busy_mix(proxy: &Proxy, nodes: &[ScriptedNode]) -> String {
     let mut shown = Vec::new();
     let mut client = proxy.connect().await;
@@ -54,7 +54,7 @@ async fn busy_mix(proxy: &Proxy, nodes: &[ScriptedNode]) -> String {
             ] {
                 shown.push(format!("{:?}", client.call(command).await));
             }
-            // Then nobody can do anything any more: the server says why, and quotes.
+            // Now every command fails on every node, with an error that quotes its arguments.
             for node in nodes {
                 for command in ["SET", "EVAL", "EVALSHA"] {
                     node.on_call(command, move |recorded| quoting(recorded, words));
@@ -64,7 +64,7 @@ async fn busy_mix(proxy: &Proxy, nodes: &[ScriptedNode]) -> String {
                 &["RLOCK", "another", "1000"][..],
                 &["REXTEND", &key, &lock.token, "30000"],
                 &["RUNLOCK", &key, &lock.token],
-                // Not arguments that are fine, and nothing that must be repeated to who sent it.
+                // Invalid arguments: the error must not echo the token, even to its sender.
                 &["RUNLOCK", &key, &lock.token, "more"],
                 &["REXTEND", &key, &lock.token, "x"],
             ] {
@@ -78,7 +78,7 @@ async fn busy_mix(proxy: &Proxy, nodes: &[ScriptedNode]) -> String {
             client.call(&["RUNLOCK", &key, &lock.token]).await;
         }
     }
-    // Left without an answer, lost on the way, refused by the connection's end.
+    // No reply, a reset after execution, and a reset before execution.
     nodes[0].once("SET", Action::Silence);
     nodes[1].once("SET", Action::ExecuteThenReset);
     nodes[2].once("SET", Action::Reset);
@@ -99,9 +99,9 @@ async fn tokens_appear_in_no_log_line_no_state_and_no_error() {
             node.on("EVAL", Action::CompareAndDelete);
             node.on("EVALSHA", Action::CompareAndDelete);
         }
-        // The end waits for a node that is left silent until its link is given up.
+        // Shutdown waits for the silent node until its link times out.
         let options = patient(nodes.iter().map(ScriptedNode::address)).set("silence_timeout_ms", 10_000);
-        // The nodes take every script for a release, also one that marks them.
+        // The nodes treat every script as a release, even one that writes the marker.
         let options = options.set("log.level", "trace").set("log.format", format).set("quarantine", "off");
         let proxy = start(options).await;
         let shown = busy_mix(&proxy, &nodes).await;
@@ -110,7 +110,7 @@ async fn tokens_appear_in_no_log_line_no_state_and_no_error() {
         proxy.wait_exit().await;
         let log = proxy.log();
         assert!(log.lines().count() > 20 && !log.contains("lines were dropped"), "{log}");
-        // The lines that say the most about a lock are among them.
+        // The log includes the most detailed lines about locks.
         for decision in ["granted", "held", "released"] {
             assert!(log.lines().any(|line| line.contains("DEBUG") && line.contains(decision)), "{decision}: {log}");
         }
@@ -123,7 +123,7 @@ async fn tokens_appear_in_no_log_line_no_state_and_no_error() {
                 let line = text.lines().find(|line| line.contains(digits));
                 assert_eq!(line, None, "{place} ({format}) tells {token}");
             }
-            // Nor anything that looks like one; what names a process or a script does.
+            // Nothing that looks like a token appears either, apart from run ids and script digests.
             let mut alike = hex_runs(text);
             alike.remove(&run_id);
             for node in &nodes {

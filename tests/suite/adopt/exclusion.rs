@@ -1,4 +1,4 @@
-//! Who holds an adopted lock, whoever asks and however.
+//! Mutual exclusion of adopted locks, across clients, proxies and ways of locking.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ async fn the_lock_is_on_the_primaries_and_not_on_the_upstream() {
         let record = primaries[0].get(&key).await.expect("a record");
         let digits = record.strip_prefix("me:").expect("the value stands in front");
         assert!(digits.len() == 40 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()), "{record}");
-        // The upstream forgets everything, and nothing is forgotten.
+        // Flushing the upstream does not affect the lock.
         upstream.command(&["FLUSHALL"]).await;
         assert!(take(&proxy, &key, "you").await.is_null());
         assert_eq!(release(&proxy, &key, "you").await, Value::Integer(0));
@@ -43,14 +43,14 @@ async fn rlock_and_adopted_locks_exclude_each_other() {
     let held = granted(&proxy.command(&["RLOCK", &key, "50000", "OWNER", "me"]).await);
     assert!(take(&proxy, &key, "me").await.is_null());
     assert_eq!(release(&proxy, &key, "me").await, Value::Integer(0));
-    // The token opens the lock: who reads the key is shown what RINSPECT shows.
+    // The token can release the lock, so GET returns only the digest that RINSPECT shows.
     let shown = proxy.command(&["GET", &key]).await.text();
     assert!(shown.len() == 12 && !held.token.contains(&shown), "{shown}");
     assert_eq!(proxy.command(&["UNLINK", &key]).await, Value::Integer(1));
     no_primary_holds(primaries, &key).await;
 }
 
-/// Of another type are the locks of Redisson, and those that several hold.
+/// Redisson's locks and shared locks are keys that are not strings.
 #[tokio::test]
 async fn a_key_of_another_type_is_taken_and_has_no_value() {
     let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
@@ -71,7 +71,7 @@ async fn a_key_of_another_type_is_taken_and_has_no_value() {
 }
 
 #[tokio::test]
-async fn what_several_hold_is_taken_until_the_last_has_gone() {
+async fn a_shared_lock_is_held_until_its_last_holder_leaves() {
     let Front { proxy, upstream: _upstream, .. } = Front::start(Kind::any()).await;
     let key = lock();
     let rlock = ["RLOCK", &key, "50000", "SHARED"];
@@ -86,7 +86,7 @@ async fn what_several_hold_is_taken_until_the_last_has_gone() {
     assert_eq!(Lock::of(&proxy.command(&rlock).await), None);
 }
 
-/// What libraries ask for by default, with the proxy's own defaults.
+/// Libraries request this ttl by default, so it must work with the proxy's defaults.
 #[tokio::test]
 async fn a_lock_may_be_asked_for_the_whole_of_max_ttl() {
     let Front { proxy, upstream: _upstream, .. } = Front::start(Kind::any()).await;
@@ -108,14 +108,14 @@ async fn a_lock_lasts_as_long_as_its_client_was_told() {
         let taking = async || proxy.command(&["SET", &key, "me", "NX", "PX", "2000"]).await == Value::ok();
         eventually(taking, "a free lock to be had").await;
         let told = Instant::now();
-        // The next one gets it, but not before.
+        // The next client acquires the lock, but not before the ttl has passed.
         eventually(async || take(&proxy, &key, "you").await == Value::ok(), "the lock to expire").await;
         assert!(told.elapsed() >= ttl, "after {:?}", told.elapsed());
     }
 }
 
-/// A client takes a lock, and its connection breaks before it reads so. It goes on through another proxy, with the same value,
-/// and is told that it holds the lock. The first proxy's withdrawal comes later.
+/// A client acquires a lock, and its connection breaks before it reads the reply. It retries with the same value
+/// through another proxy, and is granted the lock. The first proxy's withdrawal arrives after that.
 #[tokio::test]
 async fn a_late_withdrawal_never_hits_the_same_value() {
     const HOLD: &str = "local found = redis.call('get', KEYS[1]) if found and found ~= ARGV[1] then return 0 end \
@@ -132,14 +132,14 @@ async fn a_late_withdrawal_never_hits_the_same_value() {
             voters(&second, 3).await;
             let (key, before) = (lock(), first.counter("withdrawals_sent").await);
 
-            // The SETs arrive and their answers do not.
+            // The SETs arrive, but their replies are held back.
             for relay in &to_first {
                 relay.set(Direction::ToClient, Fault::Hold);
             }
             let mut client = first.connect().await;
             client.send(&["SET", &key, "me", "NX", "PX", "50000"]).await;
             eventually(async || primaries.holding(&key).await == 3, "the first try to have set its records").await;
-            // Before the client goes: the withdrawals follow at once.
+            // Hold the link before the client disconnects, because the withdrawals are sent immediately.
             for relay in &to_first {
                 relay.set(Direction::ToServer, Fault::Hold);
             }

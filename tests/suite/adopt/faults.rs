@@ -72,7 +72,7 @@ async fn without_a_quorum_lock_code_is_told_to_try_again() {
 }
 
 #[tokio::test]
-async fn adopted_locks_are_had_while_the_upstream_is_away() {
+async fn adopted_locks_work_while_the_upstream_is_down() {
     let (_fleet, mut upstream, proxy) = own(Kind::any()).await;
     let key = lock();
     let mut client = proxy.connect().await;
@@ -87,7 +87,7 @@ fn record(grant: u8, [version, accepted, promised]: [u32; 3]) -> String {
     format!("1:A{grant:013X}BA110{version:07X}{accepted:07X}{promised:07X}")
 }
 
-/// A key whose records are as a proxy that died has left them.
+/// Creates a key with the records that a crashed proxy might have left behind.
 async fn abandoned(fleet: &Fleet, records: [Option<String>; 3]) -> String {
     let key = lock();
     for (server, record) in fleet.iter().zip(records) {

@@ -1,9 +1,9 @@
-//! Where commands have their keys, as servers say themselves.
+//! Compares the proxy's table of key positions with the `COMMAND` output of real servers.
 
 use redlock_proxy::command::adopt::{Touch, touches};
 use support::{Kind, Value, shared};
 
-/// Commands whose keys stand where their other arguments say: each has its own line in the table.
+/// Commands whose key positions depend on their other arguments. Each has its own entry in the table.
 const MOVING: [&str; 27] = [
     "blmpop",
     "bzmpop",
@@ -34,10 +34,10 @@ const MOVING: [&str; 27] = [
     "delex",
 ];
 
-/// Channels stand where keys do, so that a cluster finds their server.
+/// Commands whose channels are reported as keys, so that a cluster can route them.
 const CHANNELS: [&str; 3] = ["spublish", "ssubscribe", "sunsubscribe"];
 
-/// Whose subcommands have keys, which the command itself does not say.
+/// Container commands, which do not report the keys of their subcommands.
 const CONTAINERS: [&str; 5] = ["debug", "memory", "object", "xgroup", "xinfo"];
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn keys_of_all_commands_are_where_servers_say() {
                 continue;
             }
             let [first, last, step] = [3, 4, 5].map(|index| parts[index].integer());
-            // Long enough for two of what is repeated.
+            // Long enough for two repetitions of the variadic arguments.
             let words = arity.max(7).next_multiple_of(2) + 1;
             let last = if last < 0 { i64::try_from(words).expect("few") + last } else { last };
             for index in 1..words {

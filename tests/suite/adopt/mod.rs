@@ -18,12 +18,12 @@ mod transactions;
 /// Deletes the lock if the value holds it.
 const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 
-/// A proxy before these primaries and this upstream, which adopts `lock:*`.
+/// Options for a proxy that adopts `lock:*`, with these primaries and this upstream.
 fn adopting<A: Into<String>>(primaries: impl IntoIterator<Item = A>, upstream: &Server) -> ProxyOptions {
     patient(primaries).argument("--upstream").argument(upstream.address()).set("adopt", "lock:*")
 }
 
-/// Shared primaries, a server of the test's own, and a proxy before both.
+/// Shared primaries, a dedicated upstream, and a proxy in front of both.
 struct Front {
     primaries: &'static Fleet,
     upstream: Server,
@@ -39,7 +39,7 @@ impl Front {
     }
 }
 
-/// Primaries of the test's own, an upstream, and a proxy that grants the longest locks that there are.
+/// Starts dedicated primaries, an upstream, and a proxy with the largest possible `max_ttl_ms`.
 async fn with_long_locks(kind: Kind) -> (Fleet, Server, Proxy) {
     let (primaries, upstream) = (Fleet::start(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
     let proxy = Proxy::start(PROXY, adopting(primaries.addresses(), &upstream).set("max_ttl_ms", 86_400_000)).await;
@@ -47,12 +47,12 @@ async fn with_long_locks(kind: Kind) -> (Fleet, Server, Proxy) {
     (primaries, upstream, proxy)
 }
 
-/// Whether a busy machine has held up a grant for longer than is allowed for.
+/// Whether a grant failed because a busy machine delayed it too long.
 fn is_late(reply: &impl std::fmt::Debug) -> bool {
     format!("{reply:?}").contains("answered too late")
 }
 
-/// Asks until the reply is in time.
+/// Sends a command, and retries while the reply says that the grant was too late.
 async fn answered(client: &mut ByteClient, command: &[&str]) -> Value {
     loop {
         let reply = client.call(command).await;
@@ -62,22 +62,22 @@ async fn answered(client: &mut ByteClient, command: &[&str]) -> Value {
     }
 }
 
-/// The digest by which a server knows a script. Servers forget what they have loaded with their memory, or on SCRIPT FLUSH.
+/// Loads a script and returns its digest. A server keeps it until it restarts or receives SCRIPT FLUSH.
 async fn digest(server: &Server, script: &str) -> String {
     server.command(&["SCRIPT", "LOAD", script]).await.text()
 }
 
-/// A key of the test's own that is adopted.
+/// Returns a unique adopted key.
 fn lock() -> String {
     unique_key("lock:")
 }
 
-/// Takes the lock as most lock code does.
+/// Acquires the lock as most lock code does.
 async fn take(proxy: &Proxy, key: &str, value: &str) -> Value {
     answered(&mut proxy.connect().await, &["SET", key, value, "NX", "PX", "50000"]).await
 }
 
-/// Gives it back as most lock code does.
+/// Releases the lock as most lock code does.
 async fn release(proxy: &Proxy, key: &str, value: &str) -> Value {
     proxy.command(&["EVAL", RELEASE, "1", key, value]).await
 }

@@ -1,4 +1,4 @@
-//! What is no lock, on an adopted key: refused by name, and never run by the upstream.
+//! Commands on an adopted key that are not lock operations are refused by name, and never reach the upstream.
 
 use support::{Kind, Value, unique_key};
 
@@ -7,7 +7,7 @@ use super::{Front, lock, take};
 mod warnings;
 
 #[tokio::test]
-async fn what_is_no_lock_is_refused_and_never_reaches_the_upstream() {
+async fn non_lock_commands_are_refused_and_never_relayed() {
     for &kind in Kind::all() {
         let Front { upstream, proxy, .. } = Front::start(kind).await;
         let (key, data) = (lock(), unique_key("data"));
@@ -37,14 +37,14 @@ async fn what_is_no_lock_is_refused_and_never_reaches_the_upstream() {
         }
         assert!(!upstream.exists(&key).await);
         assert_eq!(client.call(&["GET", &data]).await, Value::bulk("v"));
-        // Scripts are loaded there as ever, and what names no adopted key is run.
+        // Scripts are still loaded on the upstream, and run there if they name no adopted key.
         let digest = client.call(&["SCRIPT", "LOAD", "return redis.call('get', KEYS[1])"]).await.text();
         assert_eq!(client.call(&["EVALSHA", &digest, "1", &data]).await, Value::bulk("v"));
     }
 }
 
 #[tokio::test]
-async fn each_way_that_is_refused_is_counted_and_logged_once() {
+async fn each_kind_of_refusal_is_counted_and_logged_once() {
     let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
     let (key, held, large) = (lock(), lock(), "x".repeat(4_056));
     let long_key = format!("{key:x<4097}");
@@ -101,7 +101,7 @@ async fn a_pipeline_keeps_its_order_around_adopted_locks() {
 }
 
 #[tokio::test]
-async fn a_key_behind_large_values_is_seen_or_the_request_refused() {
+async fn a_key_after_large_values_is_seen_or_the_request_refused() {
     let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
     let (key, data) = (lock(), unique_key("data"));
     let mut client = proxy.connect().await;
@@ -111,7 +111,7 @@ async fn a_key_behind_large_values_is_seen_or_the_request_refused() {
     assert!(
         client.call(&["MSET", &data, &too_large, "other", "v"]).await.is_error_with("ERR a request with several keys")
     );
-    // Commands with one key may be as large as ever.
+    // Single-key commands are not subject to the size limit.
     assert_eq!(client.call(&["SET", &data, &too_large]).await, Value::ok());
     assert_eq!(client.call(&["STRLEN", &data]).await, Value::Integer(2_000_000));
     assert!(!upstream.exists(&key).await);

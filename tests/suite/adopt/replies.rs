@@ -1,4 +1,4 @@
-//! What lock code is told is what one server would tell it, to the byte.
+//! Replies to lock code match those of a single server, byte for byte.
 
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value};
 
@@ -6,7 +6,7 @@ use super::{Front, adopting, digest, lock};
 use crate::common::{PROXY, voters};
 use support::servers::shared;
 
-/// Scripts as libraries have them, each with what it does. None is a library's own.
+/// Scripts in the style of lock libraries, each with its name and description. None is copied from a library.
 const SCRIPTS: [(&str, &str, &str); 13] = [
     (
         "release",
@@ -74,7 +74,7 @@ const SCRIPTS: [(&str, &str, &str); 13] = [
     ),
 ];
 
-/// One lock's life in a line each: commands, and scripts by their names. K is the key.
+/// Scenarios, one per line: a sequence of commands and script names. K is the key.
 const LIVES: &[&str] = &[
     "SET K me NX PX 50000; SET K you NX PX 50000; SET K me NX PX 50000; GET K; EXISTS K; PTTL K; TTL K; DEL K; GET K; EXISTS K; TTL K; PTTL K; DEL K",
     "set K me ex 50 nx; unlink K; UNLINK K; SETNX K me; SETNX K you; EXPIRE K 50; TTL K; PEXPIRE K 0; EXPIRE K 50; SETNX K you; PEXPIRE K 40000; PTTL K",
@@ -94,7 +94,7 @@ const LIVES: &[&str] = &[
     "extend_in_time K me 9 50000; SET K me NX PX 20000; extend_in_time K you 9 9000; extend_in_time K me 9 50000; PTTL K; extend_in_time K me 90000 9000",
 ];
 
-/// A time that is left passes while it is compared; what stands for something else is small.
+/// Rounds remaining ttls, which decrease during the comparison. Other integers are small, and stay as they are.
 fn without_time(value: Value) -> Value {
     match value {
         Value::Integer(left @ 10_000..) => Value::Integer((left + 5_000) / 10_000 * 10_000),
@@ -135,7 +135,7 @@ async fn every_idiom_is_answered_as_one_server_would() {
                     let name = line.split(' ').next().expect("a word");
                     let digest =
                         digests.iter().find(|(other, ..)| *other == name).map(|(_, digest, _)| digest.as_str());
-                    // By its text and by its digest in turn.
+                    // Alternate between EVAL and EVALSHA.
                     let digest = digest.filter(|_| index % 2 == 0);
                     let expected = say(&mut direct, line, &key, digest).await;
                     let answer = say(&mut adopted, line, &key, digest).await;
@@ -147,7 +147,8 @@ async fn every_idiom_is_answered_as_one_server_would() {
     }
 }
 
-/// As Spring's lock registry does it. Its client asks the upstream for nothing else, and may need no connection to it before.
+/// Spring's lock registry does this. Its client sends nothing else to the upstream, so it may have no connection to it
+/// yet.
 #[tokio::test]
 async fn a_release_is_published_whatever_its_client_did_before() {
     const UNLOCK: &str =

@@ -1,4 +1,4 @@
-//! Scripts are answered as one real server answers them, and leave the key as it does, however they are written.
+//! Scripts give the same reply and leave the same key as on a real server, however they are written.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ mod library;
 
 const UNLOCK: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('del', KEYS[1])";
 
-/// Times that are left pass while they are compared. All that are set here are whole multiples of 1,000 s.
+/// Rounds remaining ttls, which decrease during the comparison. All ttls set here are multiples of 1,000 s.
 fn without_time(value: Value) -> Value {
     match value {
         Value::Integer(left @ 500_000..) => Value::Integer((left + 500_000) / 1_000_000 * 1_000_000),
@@ -26,7 +26,7 @@ fn without_time(value: Value) -> Value {
     }
 }
 
-/// What a script answers on a key that this value holds, and the value and the expiry that it leaves.
+/// Runs a script on a key that `holder` holds. Returns the reply, and the key's value and ttl afterwards.
 async fn outcome(client: &mut ByteClient, script: &str, holder: Option<&str>) -> [Value; 3] {
     loop {
         client.call(&["DEL", "lock:k"]).await;
@@ -61,8 +61,8 @@ async fn every_wording_is_answered_as_one_server_would() {
     }
 }
 
-/// What each `$` and its letter may become; the first three of each end soon. The time that is left is only asked where
-/// the answer does not depend on the moment.
+/// The productions for each nonterminal (`$` and a letter). The first three of each terminate quickly. The remaining
+/// ttl is used only where the result does not depend on timing.
 const GRAMMAR: [(char, &str); 7] = [
     ('B', "$S|$S|return $V|$S $S|$S\n$B|$S; $B|$S return $V"),
     (
@@ -128,7 +128,7 @@ fn sha1(script: &str) -> String {
     ScriptDigest::of(script.as_bytes()).to_string()
 }
 
-/// Against Redis, whose words the errors have. `REDLOCK_SEEDS` says how many.
+/// Runs against Redis, whose error messages the proxy reproduces. `REDLOCK_SEEDS` sets the number of scripts.
 #[tokio::test]
 async fn random_scripts_end_as_on_a_server_to_the_byte() {
     let server = Server::start(Kind::Redis, ServerOptions::default()).await;
@@ -161,12 +161,12 @@ async fn random_scripts_end_as_on_a_server_to_the_byte() {
         let held = holder.map(|holder| HeldKey::by_value(holder.into(), left_ms));
         let before = holder.map_or(Value::NullBulk, Value::bulk);
         let evaluated = match code.evaluate(held.as_ref(), None) {
-            // The two things that no lock does, where the server has done them.
+            // The two effects that the proxy refuses, provided that they did occur on the server.
             Err(CommandError::AdoptedOverwrite(_)) if holder.is_some() && !after.0.is_null() && after.0 != before => {
                 continue;
             }
             Err(CommandError::AdoptedForEver(_)) if after.1 == -1 => continue,
-            // Lua leaves the length of such a list open.
+            // Lua leaves the length of a list with holes unspecified.
             Err(CommandError::AdoptedScript { reason, .. }) if reason.contains("gaps") => continue,
             evaluated => evaluated.expect(&what),
         };
@@ -188,7 +188,7 @@ async fn random_scripts_end_as_on_a_server_to_the_byte() {
 }
 
 #[tokio::test]
-async fn a_digest_is_known_once_its_text_has_come_by() {
+async fn a_digest_is_known_once_its_script_has_been_seen() {
     let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
     for way in 0..3 {
         let (key, text) = (lock(), format!("{UNLOCK} -- {way}{}", " ".repeat(9_000)));
@@ -211,7 +211,7 @@ async fn a_digest_is_known_once_its_text_has_come_by() {
 }
 
 #[tokio::test]
-async fn a_script_is_loaded_while_the_upstream_is_away() {
+async fn a_script_is_loaded_while_the_upstream_is_down() {
     let Front { mut upstream, proxy, .. } = Front::start(Kind::any()).await;
     let (key, digest) = (lock(), super::digest(&upstream, UNLOCK).await);
     assert_eq!(take(&proxy, &key, "me").await, Value::ok());
@@ -230,7 +230,7 @@ async fn a_lock_of_a_day_holds_json_about_its_holder() {
     const UNLOCK: &str =
         "return cjson.decode(redis.call('get', KEYS[1])).owner == ARGV[1] and redis.call('del', KEYS[1])";
     let (primaries, upstream, proxy) = with_long_locks(Kind::any()).await;
-    // The list as the file has it.
+    // The list syntax of the configuration file.
     let options = adopting(primaries.addresses(), &upstream).set("adopt", r#"["other", "lock:*"]"#);
     let other = Proxy::start(PROXY, options.set("max_ttl_ms", 86_400_000)).await;
     crate::common::voters(&other, 3).await;

@@ -1,5 +1,5 @@
-//! Commands by one value that are under way at the same time, through two proxies: they end as on one server, where one comes
-//! after the other. Lock code that extends in the background does so at every end of its work.
+//! Concurrent commands with the same value, through two proxies, behave as if one server had run them in sequence. Lock
+//! code that extends in the background has this race at every release.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::common::{PROXY, Random, no_primary_holds, relays, settled, voters};
 
 const EXTEND: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
 
-/// How often they meet.
+/// How many times each race is run.
 const ROUNDS: usize = 40;
 
-/// Two proxies before the same primaries, whose commands are some milliseconds under way: long enough to meet others there.
+/// Two proxies on the same primaries, with a few milliseconds of latency so that their commands overlap.
 struct Pair {
     relays: Vec<Relay>,
     proxies: [Proxy; 2],
@@ -21,7 +21,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// Only so many primaries can be reached.
+    /// Starts the proxies with only `reachable` of the primaries reachable.
     async fn start(kind: Kind, reachable: usize) -> Self {
         let (upstream, primaries) = (Server::start(kind, ServerOptions::default()).await, shared(kind, 3).await);
         let mut all = Vec::new();
@@ -50,18 +50,18 @@ impl Pair {
     }
 }
 
-/// How many primaries can be reached: all of three, and two, which then have to agree.
+/// The cases to test: all three primaries are reachable, or only two, which must then agree.
 fn all_and_two() -> impl Iterator<Item = (Kind, usize)> {
     Kind::all().iter().copied().cycle().zip([3, 2])
 }
 
-/// Extends the lock several times, one after the other.
+/// Extends the lock several times in sequence.
 async fn extend(proxy: &Proxy, key: &str) -> Vec<Value> {
     let mut client = proxy.connect().await;
     let mut answers = Vec::new();
     while answers.len() < 4 {
         let answer = client.call(&["EVAL", EXTEND, "1", key, "me", "50000"]).await;
-        // A machine that is busy holds up a reply now and then, for longer than is allowed for.
+        // A busy machine occasionally delays a reply beyond the allowance.
         if !matches!(&answer, Value::Error(text) if text.contains("answered too late")) {
             answers.push(answer);
         }
@@ -70,7 +70,7 @@ async fn extend(proxy: &Proxy, key: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_release_beside_extensions_by_its_value_ends_the_lock() {
+async fn a_release_concurrent_with_extensions_ends_the_lock() {
     for (kind, reachable) in all_and_two() {
         let pair = Pair::start(kind, reachable).await;
         let ([first, second], mut random) = (&pair.proxies, Random::new(33));
@@ -85,7 +85,7 @@ async fn a_release_beside_extensions_by_its_value_ends_the_lock() {
             let what = format!("{kind}, {reachable} primaries, round {round}: {released:?} beside {extended:?}");
             assert_eq!(released, Value::Integer(1), "{what}");
             assert_eq!(first.command(&["EXISTS", &key]).await, Value::Integer(0), "{what}");
-            // Nothing is left in the way of the next one.
+            // No leftover record blocks the next holder.
             assert_eq!(take(second, &key, "you").await, Value::ok(), "{what}");
             assert_eq!(second.command(&["DEL", &key]).await, Value::Integer(1), "{what}");
         }
@@ -110,10 +110,10 @@ async fn extensions_by_one_value_at_the_same_time_all_succeed() {
     }
 }
 
-/// An extension reaches one primary, and is overtaken by the release on the others. What it has signed there would be in the way of
-/// the next holder for the rest of its life, as soon as another primary is away.
+/// An extension reaches one primary, and the release overtakes it on the others. Unless it is deleted, the extended
+/// record would block the next holder until it expires, as soon as another primary is unreachable.
 #[tokio::test]
-async fn what_an_extension_signs_in_vain_is_deleted() {
+async fn records_of_a_failed_extension_are_deleted() {
     let (pair, primaries) = (Pair::start(Kind::any(), 3).await, shared(Kind::any(), 3).await);
     let [first, second] = &pair.proxies;
     let (to_first, to_second) = pair.relays.split_at(3);
@@ -124,7 +124,7 @@ async fn what_an_extension_signs_in_vain_is_deleted() {
         eventually(async || primaries.holding(&key).await == 3, "all to hold it").await;
         let record = primaries[2].get(&key).await;
 
-        // The extension looks at two of them, and does not know yet that it has.
+        // The extension reads two of the primaries, and their replies are delayed.
         to_second[0].set(Direction::ToServer, Fault::Hold);
         let looked = || [1, 2].map(|index: usize| to_second[index].bytes_read(Direction::ToClient));
         let before = looked();
@@ -138,7 +138,7 @@ async fn what_an_extension_signs_in_vain_is_deleted() {
         to_second[1].set(Direction::ToServer, Fault::Hold);
         eventually(async || primaries[2].get(&key).await != record, "the third one to be signed anew").await;
 
-        // The release does not see that.
+        // The release does not see the extended record.
         to_first[2].set(Direction::ToServer, Fault::Hold);
         assert_eq!(first.command(&["EVAL", RELEASE, "1", &key, "me"]).await, Value::Integer(1));
         pair.relays.iter().for_each(Relay::heal);
@@ -146,6 +146,6 @@ async fn what_an_extension_signs_in_vain_is_deleted() {
         no_primary_holds(primaries, &key).await;
         extended == Value::Integer(0)
     };
-    // A machine that is busy lets the extension pass now and then.
+    // On a busy machine the extension occasionally wins the race.
     eventually(is_overtaken, "an extension to come too late").await;
 }

@@ -5,7 +5,7 @@ use support::{ByteClient, Kind, Value};
 
 use super::{Front, is_late, lock, take};
 
-/// K and L are locks, D is data. What stands behind `other` comes from another client.
+/// Scenarios. K and L are locks, and D is a data key. A second client sends the commands prefixed with `other`.
 const LIVES: &[&str] = &[
     "SET K me NX EX 50; WATCH K; GET K; MULTI; DEL K; EXEC; GET K; MULTI; INCR D; EXEC",
     "SET K me NX EX 50; WATCH K; GET K; MULTI; PEXPIRE K 40000; EXEC; WATCH K; MULTI; GET K; UNLINK K; GET K; EXEC",
@@ -30,7 +30,7 @@ const LIVES: &[&str] = &[
     "SET K me NX EX 50; WATCH K; MULTI; PUBLISH D 1; DEL K; PUBLISH D K; EXEC; GET K",
 ];
 
-/// The replies; as a `pipeline`, all that a client says on end goes in one write.
+/// Runs a scenario and returns the replies. With `pipeline`, consecutive commands of one client are sent in one write.
 async fn live([mut client, mut other]: [ByteClient; 2], life: &str, key: &str, pipeline: bool) -> Vec<Value> {
     let (second, data) = (format!("{key}:2"), format!("data:{key}"));
     let (mut replies, lines) = (Vec::new(), life.split("; ").collect::<Vec<_>>());
@@ -73,7 +73,7 @@ async fn transactions_are_answered_as_one_server_would() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_kept_to_is_not_run_in_part() {
+async fn unsupported_transactions_are_not_partly_run() {
     let (front, key) = (Front::start(Kind::any()).await, lock());
     assert_eq!(take(&front.proxy, &key, "me").await, Value::ok());
     for life in [
@@ -97,7 +97,7 @@ async fn what_cannot_be_kept_to_is_not_run_in_part() {
 }
 
 #[tokio::test]
-async fn a_watched_lock_is_released_while_the_upstream_is_away() {
+async fn a_watched_lock_is_released_while_the_upstream_is_down() {
     let (mut front, key) = (Front::start(Kind::any()).await, lock());
     assert_eq!(take(&front.proxy, &key, "me").await, Value::ok());
     front.upstream.kill();

@@ -1,4 +1,4 @@
-//! The right to a vote, of whichever kind, and to report the fencing counter that was raised behind it.
+//! A ticket for any kind of vote, together with the ticket for the fencing counter raise that follows the request.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use redlock_proxy::primary::{NoVoteReason, Ticket, Vote};
 use super::canaries::Canary;
 use super::primary::Answer;
 
-/// The raise behind a request that can be a vote: silent unless it is answered, as every ticket is that is dropped.
+/// The ticket for the raise that follows a request, if any. Like every ticket, it counts as silent if it is dropped.
 type Behind = Option<Ticket<RaiseVote>>;
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Ballot {
         }
     }
 
-    /// The answer to a raise that stood behind the request: it is reported first.
+    /// Reports the reply to the raise that followed the request. This must precede the request's own vote.
     pub(super) fn raised(&mut self, vote: RaiseVote) {
         if let Self::Acquire(_, behind) | Self::TakeOver(_, behind) = self
             && let Some(ticket) = behind.take()
@@ -46,7 +46,7 @@ impl Ballot {
         }
     }
 
-    /// When something is `wrong` with the answer, what it says has been done, but is no vote.
+    /// Casts the vote for a reply. If `wrong` is set, the operation was executed, but its vote does not count.
     pub(super) fn answer(self, answer: Answer, wrong: Option<&NoVoteReason>) {
         match (self, answer) {
             (Self::Acquire(ticket, _), Answer::Acquire(vote, left_ms)) => {
@@ -66,7 +66,7 @@ impl Ballot {
 
     pub(super) fn silent(self, reason: NoVoteReason, canary: Option<Canary>) {
         match self {
-            // As far as that matters here, refused is what was never run.
+            // For this purpose a refusal is equivalent to a request that was never executed.
             Self::Acquire(ticket, _) if canary == Some(Canary::PutBackWhereSilent) => {
                 ticket.answer(AcquireVote::Held(Holder::Unknown));
             }

@@ -1,7 +1,7 @@
-//! One rule broken at a time, at the seams only: the production code is unchanged. Each must be caught, and by the
-//! promise that it breaks.
+//! Mutation tests for the simulation. Each canary breaks one rule at a seam, leaving the production code unchanged, and
+//! must be caught as a violation of the expected guarantee.
 //!
-//! A canary that sings no more says that the generator has lost the histories which that rule is there for.
+//! If a canary is no longer caught, the generator has stopped producing the histories that its rule protects against.
 
 use super::checker::Claim;
 use super::directed::{
@@ -17,25 +17,25 @@ use super::{from_environment, run};
 pub(super) enum Canary {
     /// N/2 primaries are enough.
     QuorumOfHalf,
-    /// A reply says ttl - drift, however late it is written.
+    /// A reply reports a validity of ttl - drift, however late it is written.
     ValidityWithoutElapsed,
     /// No allowance is made for primaries whose clocks run fast.
     NoDrift,
     /// A command's attempts, and its retry through another proxy, use one token.
     TokenReused,
-    /// All attempts of a client have its value alone for their record.
+    /// All attempts of a client use its bare value as their record.
     BareValue,
-    /// What did not answer is not asked to delete either.
+    /// No withdrawal is sent to primaries that did not reply.
     WithdrawalSkippedForSilent,
-    /// A release or an extension that never left counts as "there is no such record".
+    /// A release or an extension that was never sent counts as "no such record".
     UnsentCountedAsAbsent,
-    /// An extension may shorten.
+    /// An extension may shorten the ttl.
     ExtendWithoutGreaterThan,
-    /// The key of a shared lock ends with who came last, whoever has it longer.
+    /// A shared lock's key expires with its latest holder, even if an earlier holder has a longer ttl.
     SharedEndOfTheLast,
-    /// Taking over asks whose record it is, not which.
+    /// A take-over compares only the record's owner, not the whole token.
     SigningByPrefix,
-    /// What lock code has decided by a look is written over whichever record is there by then.
+    /// Lock code commits its change without checking that the record is still the one that it read.
     CommitWithoutComparing,
     /// Lock code is run again after an error, although it may have had an effect.
     RepeatedAfterAnEffect,
@@ -47,21 +47,21 @@ pub(super) enum Canary {
     InventedHolder,
     /// A withdrawal deletes its grant even after another client has confirmed it.
     ConfirmedGrantWithdrawn,
-    /// A take-over that is not wanted any more is also withdrawn where it went.
+    /// An abandoned take-over is also withdrawn from the primaries on which it succeeded.
     TakeOverWithdrawnWhereSigned,
-    /// A new connection does not end the former ones.
+    /// A new connection does not kill the link's previous connections.
     NoKill,
-    /// A new connection ends the last one before it only.
+    /// A new connection kills only its immediate predecessor.
     OnlyTheLastKilled,
     /// Two nodes are one server.
     OneServerVotesTwice,
-    /// A lock of a session is released when its connection ends in good order, whatever ended it.
+    /// A session lock is released on any clean close of its connection, whatever caused it.
     ReleasedAtTheEndOfTheStream,
     /// A renewal sets a record again where its first SET got no answer.
     PutBackWhereSilent,
-    /// Who does not want to wait asks the primaries although others wait in the queue.
+    /// A client without WAIT goes to the primaries although there are waiters in the queue.
     NewcomersPassTheLine,
-    /// Who wants to wait is kept waiting for a second longer.
+    /// A waiter is kept waiting one second too long.
     WaitsASecondLonger,
     /// A fencing number needs a majority of the primaries that granted the lock.
     MajorityOfGrantersForTheFence,
@@ -71,28 +71,29 @@ pub(super) enum Canary {
     NoLookBehindTheRaise,
     /// A larger fencing number is drawn whenever a primary has not answered in time.
     FenceStepAtEveryRepetition,
-    /// Nobody looks whether a primary may have forgotten.
+    /// Primaries are not checked for data loss.
     QuarantineOff,
-    /// That a quarantined primary has no such record counts.
+    /// A quarantined primary's "no such record" counts as a vote.
     AbsenceCountedInQuarantine,
-    /// A primary that has forgotten is sound at once.
+    /// A primary that has lost data may vote again immediately.
     MaxTtlNotWaitedOut,
-    /// It is enough that there is a marker.
+    /// Only the marker's existence is checked, not its value.
     ExistsInsteadOfGet,
-    /// Only an idle link's probe looks.
+    /// The marker is checked only by the probes of an idle link.
     ProbesOnly,
-    /// A marker is accepted for whatever process it is found in.
+    /// A marker is accepted regardless of the server's run id.
     RunIgnored,
-    /// Clocks are not looked at.
+    /// Clock steps are not detected.
     ClockStepIgnored,
-    /// How far a primary's clock was ahead is forgotten when its link is lost, and that it has stepped.
+    /// A primary's clock offset, and any detected step, are forgotten when its link is lost.
     StepForgottenWithTheLink,
-    /// Primaries that have all been started a moment ago, and are without a marker, are a new set.
+    /// Primaries that have all just started and have no marker are treated as a new set.
     NewSetToldByUptime,
 }
 
 impl Canary {
-    /// Where to look for what only much haste, or owners without patience, bring about soon.
+    /// Returns the kind of world that exposes this canary quickly, if it needs one, such as rapid requests or owners
+    /// that retry early.
     pub(super) fn best_caught_in(self) -> Option<Mood> {
         match self {
             Self::MajorityOfGrantersForTheFence | Self::RaiseCountedOnRefusers => Some(Mood::Haste),
@@ -108,11 +109,11 @@ impl Canary {
     }
 }
 
-/// What else breaks when a primary that has forgotten votes.
+/// The guarantees that may also break when a primary votes after losing data.
 const FORGOTTEN: &[Claim] = &[Claim::Exclusion, Claim::ValidityStands, Claim::ReleasedIsGone, Claim::FenceOrder];
 
-/// Looks for a world, among at most `most`, in which the broken rule breaks the promise. Another promise may break in
-/// other worlds, but none that is not among those that `may` break by this rule.
+/// Searches at most `most` worlds for one in which the canary violates `promise`. Other worlds may violate only the
+/// guarantees in `may`.
 #[track_caller]
 fn must_be_caught(canary: Canary, promise: Claim, may: &[Claim], most: u64) {
     let first = from_environment("REDLOCK_SEED").unwrap_or(0);
@@ -172,7 +173,7 @@ fn an_extension_that_shortens_lets_two_hold_one_lock() {
 }
 
 #[test]
-fn a_shared_lock_that_ends_with_who_came_last_lets_a_writer_in() {
+fn shared_expiry_of_the_latest_reader_lets_a_writer_in() {
     must_be_caught(Canary::SharedEndOfTheLast, Claim::Exclusion, &[Claim::ValidityStands], 200);
 }
 
@@ -202,7 +203,7 @@ fn one_server_with_two_votes_denies_a_held_lock() {
     must_be_caught(Canary::OneServerVotesTwice, Claim::ValidityStands, &[Claim::Exclusion, Claim::Progress], 100);
 }
 
-/// No luck brings this about: the history is prescribed step by step.
+/// Random worlds do not produce this history, so it is scripted step by step.
 #[test]
 fn restore_after_silent_set_revives_a_released_lock() {
     assert_eq!(put_back_behind_a_release(None), None);
@@ -215,8 +216,8 @@ fn a_release_at_an_orderly_end_lets_two_hold_one_lock() {
     must_be_caught(Canary::ReleasedAtTheEndOfTheStream, Claim::Exclusion, &[], 200);
 }
 
-/// A client asks again elsewhere while its first request lies in a balancer that stands still. No luck brings this
-/// about.
+/// A client retries through another proxy while its first request is stuck in a stalled load balancer. Random worlds do
+/// not produce this history.
 #[test]
 fn releasing_a_late_take_over_lets_two_hold_one_lock() {
     assert_eq!(late_take_over(None), None);
@@ -233,8 +234,8 @@ fn missed_wake_up_of_a_waiter_is_found() {
     must_be_caught(Canary::WaitsASecondLonger, Claim::Overdue, &[], 50);
 }
 
-/// In these worlds an adopted lock is released within microseconds of its extension. A slow primary may then keep a record of it until
-/// its ttl, with a canary or without: docs/guarantees.md names that.
+/// In these worlds an adopted lock is released within microseconds of its extension. A slow primary may then keep a
+/// record until it expires, with or without a canary, as docs/guarantees.md describes.
 const LEFT_ON_A_MINORITY: &[Claim] = &[Claim::Ghost];
 
 #[test]

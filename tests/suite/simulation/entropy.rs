@@ -1,5 +1,5 @@
-//! Randomness that depends on nothing but the seed, the client, its command and the try: what one client does leaves the
-//! tokens of the others as they were.
+//! Randomness derived only from the seed, the client, the command and the attempt, so that one client's actions do not
+//! change the tokens of others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,38 +13,38 @@ use super::network::World;
 use crate::common::Random;
 
 tokio::task_local! {
-    /// The command on whose behalf tokens are made.
+    /// The command for which tokens are currently generated.
     pub(super) static COMMAND: Command;
 }
 
-/// One try of a command.
+/// One attempt of a command.
 pub(super) struct Command {
-    /// What the client asked for; a retry through another proxy is the same command.
+    /// Identifies the command. A retry through another proxy has the same number.
     pub(super) number: u64,
-    /// Which of its tries this is.
+    /// The attempt number.
     pub(super) attempt: u64,
     pub(super) drawn: AtomicU64,
-    /// How many tokens were made.
+    /// Number of tokens generated.
     pub(super) tokens: AtomicU64,
-    /// Who asked, of whom, for which key.
+    /// The client that sent the command.
     pub(super) caller: Arc<ClientPresence>,
     pub(super) world: Arc<World>,
     pub(super) key: usize,
 }
 
 impl Command {
-    /// Runs what is done on its behalf.
+    /// Runs `work` with this command as the task-local context.
     pub(super) fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         COMMAND.scope(self, work)
     }
 }
 
-/// What the coordinators of one world draw from.
+/// The entropy source of the coordinators in one world.
 #[derive(Debug)]
 pub(super) struct SeededEntropy {
     seed: u64,
     canary: Option<Canary>,
-    /// How often the proxy has drawn on nobody's behalf.
+    /// Number of draws made outside any command.
     drawn: AtomicU64,
 }
 

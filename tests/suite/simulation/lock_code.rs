@@ -1,7 +1,7 @@
-//! Worlds of lock code: scripts and watched transactions, from their text to the primaries, beside RLOCK on the same key.
+//! Simulates lock code end to end: scripts and watched transactions, competing with RLOCK for the same key.
 //!
-//! A worker is two clients with one value, as a library with a watchdog is: one extends, through whichever proxy, while the other
-//! releases. They know no tokens, so the referee goes by their replies alone.
+//! A worker is two clients with the same value, like a library with a watchdog: one extends through any proxy while the
+//! other releases. They have no tokens, so the referee judges them by their replies alone.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,7 @@ use crate::common::Random;
 
 const TTL_MS: u64 = 300;
 
-/// Without a look, taking over what the value holds, and behind a look.
+/// Acquisition scripts: without reading first, overwriting a lock with the same value, and after a read.
 const TAKE: [&str; 3] = [
     "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) and 1 or 0",
     "return (redis.call('get', KEYS[1]) or ARGV[1]) == ARGV[1] and redis.call('psetex', KEYS[1], ARGV[2], ARGV[1]) and 1 or 0",
@@ -41,10 +41,10 @@ const HOLDS: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and 1 or 0";
 
 #[derive(Default)]
 struct Referee {
-    /// Who was last told that it holds the lock, and until when it counts on that.
+    /// The worker that was last granted the lock, and until when it relies on it.
     holder: Mutex<(u64, Micros)>,
     commands: AtomicU64,
-    /// Locks of lock code that were released beside an extension.
+    /// Number of adopted locks that were released concurrently with an extension.
     released: AtomicU64,
 }
 
@@ -70,7 +70,7 @@ impl Worker {
 
     async fn hold(&self, random: &mut Random) {
         let until = self.counts_on(TTL_MS);
-        // Some work until the lock has ended.
+        // Some workers keep working until the lock has expired.
         sleep(Duration::from_millis(if random.percent(10) { TTL_MS + random.between(30, 80) } else { 5 })).await;
         match self.ask(self.script(EXTEND)).await {
             Some(true) => drop(self.counts_on(TTL_MS)),
@@ -129,7 +129,7 @@ impl Worker {
         (proxy, Arc::clone(&caller), Command { number, attempt: 0, drawn, tokens, caller, world, key: 0 })
     }
 
-    /// Whether the reply is more than 0; `None` where there is none.
+    /// Runs the code and returns whether its reply is positive, or `None` if it failed.
     async fn ask(&self, code: LockCode) -> Option<bool> {
         let (proxy, caller, command) = self.command();
         let served = command.run(proxy.serve(&code, Ttl::from_millis(1_000)?, &caller)).await.ok()?;
@@ -139,7 +139,7 @@ impl Worker {
         Some(served.evaluated.replies != [Reply::Integer(0)])
     }
 
-    /// It was told just now that it holds the lock for so long; returns until when.
+    /// Records that this worker has just been granted the lock for `millis`, and returns when that ends.
     fn counts_on(&self, millis: u64) -> Micros {
         let now = self.around.world.now();
         let (other, until) =
@@ -164,7 +164,7 @@ impl Worker {
     }
 }
 
-/// How many locks were released in the world of this seed, or which promise broke and how.
+/// Runs the world of this seed. Returns the number of releases, or the violated guarantee with a description.
 async fn world(seed: u64, canary: Option<Canary>) -> Result<u64, (Claim, String)> {
     let pace = Pace { late_messages: 10 * (seed % 2), ..ORDINARY };
     let plan = Plan { keys: 1, permit_clients: 0, memory_loss: None, pace, ..Plan::new(seed, canary) };
@@ -195,7 +195,7 @@ fn lock_code_holds_no_lock_twice_and_none_stays() {
     let (first, seeds) =
         (from_environment("REDLOCK_SEED").unwrap_or(0), from_environment("REDLOCK_SEEDS").unwrap_or(100));
     let run = |seed| on_a_paused_clock(world(seed, None)).unwrap_or_else(|(claim, what)| panic!("{claim:?}: {what}"));
-    // In world 260 an extension overtakes a release, whose proxy is cut off before it has looked again.
+    // In world 260 an extension overtakes a release, whose proxy is cut off before it can read the lock again.
     let released: u64 = (first..first + seeds).chain([260]).map(run).sum();
     println!("{seeds} seeds: {released} releases beside an extension");
     assert!(released > 3 * seeds, "a world in which little happens proves little");

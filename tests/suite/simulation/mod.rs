@@ -1,22 +1,20 @@
 //! Many small worlds in which everything goes wrong that may, each from one seed.
 //!
-//! The production coordinator and the lock core run unchanged, several proxies over the same primaries, on tokio's
-//! paused clock. What stands at the other side of the `LockNode` seam is a model: [`primary`] (keys, expiry, a clock
-//! that drifts), [`network`] (connections that delay, stop, break and deliver late, as the [`faults`] have it),
-//! [`link`] (one proxy's ordered link to one primary, with the production rule for whom to end after a reconnect).
-//! [`client`]s do what clients do, and those of [`sessions`] let their proxy renew. [`checker`] knows the answers that
-//! each of them got and says when a promise is broken, [`fences`] the same of fencing numbers. [`canaries`] break one
-//! rule each, to prove that the checker would notice.
+//! A deterministic simulation. The production coordinator and lock core run unchanged on tokio's paused clock, as
+//! several proxies over the same primaries. Everything beyond the `LockNode` trait is a model: [`primary`] (keys,
+//! expiry, a drifting clock), [`network`] (connections that delay, stall, break and deliver late, as [`faults`]
+//! dictates) and [`link`] (one proxy's ordered link to one primary, with the production rule for which connections to
+//! kill after a reconnect). [`client`]s generate the workload, and those in [`sessions`] let their proxy renew their
+//! locks. [`checker`] sees every client's replies and reports violated guarantees; [`fences`] does the same for fencing
+//! numbers. [`canaries`] break one rule each, to prove that the checker would notice.
 //!
-//! A world lives through two fault phases. After each the network heals and everything comes to rest; then nobody may
-//! still wait for an answer, no record may be left that was withdrawn, and a free lock can be taken through every
-//! proxy.
+//! A world has two fault phases. After each, the network heals and the system settles. Then no client may still be
+//! waiting for a reply, no withdrawn record may remain, and a free lock must be available through every proxy.
 //!
-//! In some worlds primaries forget ([`memory_loss`]), and the production quarantine tracker says which of them vote
-//! ([`quarantine`]). In the others a record leaves a primary by its expiry or by a release only.
+//! In some worlds primaries lose data ([`memory_loss`]), and the production quarantine tracker decides which of them
+//! vote ([`quarantine`]). In the others, a record disappears only by expiry or release.
 //!
-//! Beside these worlds there is one in which nothing breaks, and more is asked of the primaries than they can serve
-//! ([`overload`], [`busy`]).
+//! A separate world has no faults, but more load than the primaries can serve ([`overload`], [`busy`]).
 //!
 //! One seed gives one history. `REDLOCK_SEED=7` runs that one alone; `REDLOCK_SEEDS=20000` runs more than usual.
 //! `--nocapture` shows a digest of all histories: a change that only rearranges code leaves it as it is.
@@ -80,12 +78,12 @@ use self::tally::Tally;
 use self::test_bed::{Proxies, TestBed};
 use crate::common::{Random, from_environment};
 
-/// How long clients are at work before the network heals.
+/// How long the clients run before the network heals.
 const FAULT_PHASE: Micros = 3_000_000;
-/// Everything has come to rest so long after a fault phase at the latest: what is late, the silence of a link that
-/// waits for it, and the reconnects.
+/// Maximum time to settle after a fault phase. It covers late messages, the silence timeout of a link that waits for
+/// them, and reconnects.
 const SETTLING: Micros = 4_000_000;
-/// A command begun at the end of a fault phase has ended by then: three attempts, their waits, a late reply.
+/// Maximum duration of a command that starts at the end of a fault phase: three attempts, their waits and a late reply.
 const COMMANDS_END: Duration = Duration::from_secs(4);
 
 /// How a world ended.
@@ -95,7 +93,7 @@ struct Outcome {
     tally: Tally,
 }
 
-/// A broken promise, with all that is needed to look into it.
+/// A violated guarantee, with everything needed to debug it.
 struct Broken {
     plan: Plan,
     violation: Violation,
@@ -105,7 +103,7 @@ struct Broken {
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { plan, violation, history } = self;
-        // Who runs one seed alone wants all of it.
+        // Show the whole history when a single seed is run.
         let lines = from_environment("REDLOCK_SEED").map_or(150, |_| usize::MAX);
         writeln!(f, "{:?} is broken: {}", violation.claim, violation.what)?;
         writeln!(f, "{plan:?}\n\nThe history of key {}, at its end:", violation.key)?;
@@ -115,7 +113,7 @@ impl fmt::Display for Broken {
     }
 }
 
-/// Runs one world to its end, or to the first broken promise.
+/// Runs one world to its end, or to the first violation.
 fn run(plan: Plan) -> Result<Outcome, Box<Broken>> {
     on_a_paused_clock(live(plan))
 }
@@ -129,7 +127,7 @@ fn on_a_paused_clock<T>(world: impl Future<Output = T>) -> T {
     runtime.block_on(world)
 }
 
-/// A world that goes on by itself, in which nobody does anything yet.
+/// Starts a world and the task that drives it, without any clients yet.
 fn begin(plan: &Plan, random: &mut Random, counters: &Arc<Counters>) -> (Arc<TestBed>, JoinHandle<()>) {
     let primaries = plan.primaries(random);
     let mut state = State::new(plan, primaries, Random::stream(plan.seed, 4));
@@ -184,7 +182,7 @@ async fn live(plan: Plan) -> Result<Outcome, Box<Broken>> {
     })
 }
 
-/// The proxies renew what is bound to connections, as long as this lives.
+/// Starts the proxies' session lock renewal, which runs until the returned set is dropped.
 fn keep_leases(around: &TestBed) -> JoinSet<()> {
     around.proxies.all().into_iter().map(Coordinator::keep_leases).collect()
 }
@@ -197,7 +195,7 @@ fn coordinator(plan: &Plan, world: &Arc<World>, proxy: usize, counters: &Arc<Cou
     Coordinator::new(nodes.collect(), plan.rules(proxy), world.clock(), entropy, Arc::clone(counters))
 }
 
-/// Another process in the place of each that has ended.
+/// Replaces each proxy that has stopped with a new instance.
 fn restart_proxies(plan: &Plan, around: &TestBed, counters: &Arc<Counters>, keepers: &mut JoinSet<()>) {
     for proxy in around.world.with(|state| std::mem::take(&mut state.ended)) {
         let coordinator = coordinator(plan, &around.world, proxy, counters);
@@ -211,7 +209,7 @@ fn restart_proxies(plan: &Plan, around: &TestBed, counters: &Arc<Counters>, keep
     }
 }
 
-/// Clients at work, and one fault after the other.
+/// Runs the clients while injecting a sequence of faults.
 async fn fault_phase(
     plan: &Plan,
     around: &Arc<TestBed>,
@@ -258,7 +256,8 @@ async fn fault_phase(
     }
 }
 
-/// The network has healed: nothing may stay under way or be left behind, and the next lock is to be had at once.
+/// Checks that, once the network has healed, nothing stays in flight or is left behind, and locks are available
+/// immediately.
 async fn recovery_check(plan: &Plan, around: &Arc<TestBed>, phase: usize) {
     let world = &around.world;
     let latest = world.now() + SETTLING;
@@ -283,8 +282,8 @@ async fn recovery_check(plan: &Plan, around: &Arc<TestBed>, phase: usize) {
     wait_queue::is_served(plan, around, 10_000 * (phase + 1)).await;
 }
 
-/// Primaries that have forgotten vote again, in bounded time: a second look, two quarantines (a step may be seen within
-/// another one) and what it takes to write markers.
+/// Waits for primaries that lost data to vote again. The time limit allows for a second probe, two quarantines (a clock
+/// step may be detected during the first) and writing the markers.
 async fn all_vote_again(plan: &Plan, around: &TestBed) -> bool {
     let world = &around.world;
     let latest = world.now() + SETTLING + 2 * (plan.pace.longest_ttl_ms() * 1_000 + plan.probe_interval);
@@ -300,10 +299,10 @@ async fn all_vote_again(plan: &Plan, around: &TestBed) -> bool {
     true
 }
 
-/// A ttl later nothing holds any lock.
+/// Checks that every lock is free after the longest ttl.
 async fn every_lock_is_free_in_the_end(plan: &Plan, around: &Arc<TestBed>) {
     let set_back = around.world.with(|state| state.primaries.iter().map(|primary| primary.set_back).max());
-    // The records of adopted locks live longer than was asked.
+    // The records of adopted locks outlive the requested ttl.
     let longest = Duration::from_millis(LONGEST_TTL_MS + LONGEST_TTL_MS / 10);
     tokio::time::sleep(longest + Duration::from_micros(set_back.unwrap_or(0))).await;
     for key in 0..plan.keys {
@@ -329,7 +328,7 @@ async fn take_through_every_proxy(plan: &Plan, around: &Arc<TestBed>, number: us
     }
 }
 
-/// The worlds of these seeds, on all cores; panics with the smallest seed that breaks a promise.
+/// Runs the worlds of these seeds on all cores, and panics with the smallest seed that violates a guarantee.
 fn run_all(seeds: Range<u64>) -> Tally {
     let (next, digest) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
     let (total, first_broken) = (Mutex::new(Tally::default()), Mutex::new(None::<Box<Broken>>));
@@ -376,7 +375,8 @@ fn a_thousand_seeds_hold_no_lock_twice() {
     let tally = run_all(0..seeds);
     let per_second = u128::from(seeds) * 1_000 / began.elapsed().as_millis().max(1);
     println!("{seeds} seeds, {per_second} in a second:\n{tally}");
-    // A world in which little happens proves little: about half of what a thousand seeds bring today.
+    // Guard against worlds in which too little happens. The minimums are about half of the usual rates over a thousand
+    // seeds.
     let enough = [
         ("grants", tally.grants, 15),
         ("take-overs", tally.take_overs, 2),

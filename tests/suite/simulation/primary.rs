@@ -1,7 +1,7 @@
-//! A model primary: what the commands and scripts of a real one do to a handful of keys, on a clock of its own.
+//! A model primary: the effects of a real one's commands and scripts on a few keys, with its own clock.
 //!
-//! The clock runs fast or slow within the allowance, and reads whole milliseconds: a record may go up to a millisecond
-//! before its time, as it may on a real server.
+//! The clock drifts within the allowance and has millisecond resolution, so a record may expire up to a millisecond
+//! early, as on a real server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::record::Slot;
 /// Microseconds since the simulation began, on the clock that the proxies read.
 pub(super) type Micros = u64;
 
-/// An operation as it travels.
+/// An operation as it is sent over the simulated network.
 #[derive(Debug, Clone)]
 pub(super) enum Work {
     Acquire {
@@ -32,7 +32,7 @@ pub(super) enum Work {
     Look {
         key: usize,
     },
-    /// Who has each of these permits of the lock?
+    /// Reads the holders of these permits of the lock.
     LookAtPermits {
         key: usize,
         permits: Vec<usize>,
@@ -58,7 +58,7 @@ pub(super) enum Work {
         until: Moment,
         notice: Option<Bytes>,
     },
-    /// Raise the key's counter; `looks`: and report whether the record bears the token then.
+    /// Raises the key's fencing counter. If `looks` is set, also reports whether the record still has the token.
     Raise {
         key: usize,
         token: Token,
@@ -97,12 +97,12 @@ impl Work {
         }
     }
 
-    /// Whether it needs memory.
+    /// Whether the operation allocates memory on the primary.
     pub(super) fn sets(&self) -> bool {
         matches!(self, Self::Acquire { .. } | Self::TakeOver { .. } | Self::Revise { .. } | Self::Raise { .. })
     }
 
-    /// What everybody who listens hears of when it has been run.
+    /// Returns the notice that is published to subscribers when the operation runs.
     pub(super) fn notice(&self) -> Option<&Bytes> {
         match self {
             Self::Release { notice, .. } => notice.as_ref(),
@@ -112,12 +112,12 @@ impl Work {
     }
 }
 
-/// What a primary answers.
+/// A primary's reply.
 #[derive(Debug, Clone)]
 pub(super) enum Answer {
     Hello,
     Killed(i64),
-    /// With how long the record in the way lives on.
+    /// The vote, and the remaining ttl of the conflicting record in milliseconds.
     Acquire(AcquireVote, Option<u64>),
     Look(InspectVote),
     Permits(PermitsVote),
@@ -127,25 +127,25 @@ pub(super) enum Answer {
     Raise(RaiseVote),
     Published,
     OutOfMemory,
-    /// To a probe, and to a marking.
+    /// The reply to a probe or a marker write.
     Probed,
-    /// It is a replica.
+    /// The server is a replica.
     ReadOnly,
 }
 
-/// What a link learns of a primary with every answer.
+/// The state of a primary that a link observes with every reply.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
-    /// The process.
+    /// The run id of the server process.
     pub(super) run: Arc<str>,
     pub(super) marker: Option<Bytes>,
     pub(super) members: Option<Bytes>,
-    /// What its clock shows.
+    /// The server's wall-clock time.
     pub(super) micros: Micros,
     pub(super) is_replica: bool,
 }
 
-/// All that is lost with a process, unless it was saved.
+/// The data that a restart loses, unless it was saved in a snapshot.
 #[derive(Debug, Clone)]
 struct Memory {
     records: Vec<Slot>,
@@ -165,14 +165,14 @@ impl Memory {
 pub(super) struct Primary {
     number: usize,
     memory: Memory,
-    /// What was saved last.
+    /// The latest snapshot.
     snapshot: Option<Memory>,
-    /// How often it was started again.
+    /// Number of restarts.
     restarts: u32,
     pub(super) is_replica: bool,
-    /// When it last got records back that were deleted since, or lost some.
+    /// When the primary last lost records, or got deleted records back.
     pub(super) forgot_at: Option<Micros>,
-    /// Its clock when the simulation began, and what it has been moved by since.
+    /// The clock's value at the start of the simulation, plus all steps since.
     offset: Micros,
     /// How far its clock was moved backward.
     pub(super) set_back: Micros,
@@ -186,7 +186,7 @@ const SECOND: u64 = 1_000_000;
 const EPOCH: Micros = 1_763_765_000 * SECOND;
 
 impl Primary {
-    /// `parts_per_million` fast (or slow, when negative).
+    /// Creates a primary whose clock runs fast by `parts_per_million`, or slow if that is negative.
     pub(super) fn new(
         number: usize,
         keys: usize,
@@ -208,7 +208,7 @@ impl Primary {
         }
     }
 
-    /// Runs one operation; also returns in a word what became of it.
+    /// Runs one operation. Returns the reply, and a short description of the outcome.
     pub(super) fn execute(&mut self, now: Micros, work: &Work) -> (Answer, &'static str) {
         let clock_ms = self.clock_ms(now);
         match work {
@@ -315,7 +315,7 @@ impl Primary {
         }
     }
 
-    /// Raises a fencing counter, and looks for the record of `token` where there is one.
+    /// Raises a fencing counter and, if `token` is given, checks for its record.
     fn raise(
         &mut self,
         key: usize,
@@ -335,12 +335,12 @@ impl Primary {
         (Answer::Raise(RaiseVote::Raised(before, ours)), what)
     }
 
-    /// What its clock shows.
+    /// Returns the primary's wall-clock time.
     pub(super) fn wall_clock(&self, now: Micros) -> Micros {
         self.clock(now)
     }
 
-    /// What a refill reads under the key, or under the name of its counter.
+    /// Returns what a refill reads from the key, or from its fencing counter.
     pub(super) fn stored(&mut self, now: Micros, (key, is_counter): (usize, bool)) -> Stored {
         if is_counter {
             let text = |number: FenceNumber| Stored::Text(number.value().to_string().into(), u64::MAX);
@@ -350,7 +350,7 @@ impl Primary {
         self.slot(key, clock_ms).stored(clock_ms)
     }
 
-    /// What a refill's script does.
+    /// Applies an edit, as a refill's script does.
     pub(super) fn edit(&mut self, now: Micros, key: usize, edit: &Edit) {
         let (clock_ms, token) = (self.clock_ms(now), |value: &Bytes| Token::new(value.clone()).expect("a token"));
         let slot = self.slot(key, clock_ms);
@@ -364,27 +364,27 @@ impl Primary {
         }
     }
 
-    /// Whose records lie under the key.
+    /// Returns the tokens of the key's unexpired records.
     pub(super) fn holders(&self, key: usize, now: Micros) -> impl Iterator<Item = &Token> {
         self.memory.records[key].tokens(self.clock_ms(now))
     }
 
-    /// Somebody who goes through no proxy takes the key, for ever.
+    /// Sets the key without an expiry, as a client that bypasses the proxies would.
     pub(super) fn occupy(&mut self, key: usize, value: Token) {
         self.memory.records[key] = Slot::of(value, u64::MAX / 2_000_000);
     }
 
-    /// Somebody who goes through no proxy deletes the key.
+    /// Deletes the key, as a client that bypasses the proxies would.
     pub(super) fn vacate(&mut self, key: usize) {
         self.memory.records[key] = Slot::default();
     }
 
-    /// When the key will be free, if nobody touches it: in the past when it is free already.
+    /// Returns when the key will be free if left alone. The time is in the past if it is already free.
     pub(super) fn free_at(&self, key: usize) -> Micros {
         (self.memory.records[key].end_ms() * 1_000).saturating_sub(self.offset) * SECOND / self.rate
     }
 
-    /// Which process it is.
+    /// Returns the run id of the current process.
     pub(super) fn run(&self) -> Arc<str> {
         let restarts = if self.canary == Some(Canary::RunIgnored) { 0 } else { self.restarts };
         format!("{:x}{restarts:04x}", self.number).into()
@@ -401,7 +401,7 @@ impl Primary {
         }
     }
 
-    /// Replaces the marker and the record of the members, if both still are what was found.
+    /// Replaces the marker and the membership record if both still match `found`.
     pub(super) fn mark_both(&mut self, found: &Marks, written: &Marks) -> bool {
         let marker = written.marker.as_ref().expect("no marker is deleted");
         let replaces = self.memory.members == found.members && self.mark(found.marker.as_ref(), marker);
@@ -411,7 +411,7 @@ impl Primary {
         replaces
     }
 
-    /// Replaces the marker, if it still is what was found.
+    /// Replaces the marker if it still matches `found`.
     pub(super) fn mark(&mut self, found: Option<&Bytes>, marker: &Bytes) -> bool {
         let replaces = !self.is_replica && self.memory.marker.as_ref() == found;
         if replaces {
@@ -420,12 +420,12 @@ impl Primary {
         replaces
     }
 
-    /// Its memory as it is now is what it may be started from.
+    /// Takes a snapshot for a later restart.
     pub(super) fn save(&mut self) {
         self.snapshot = Some(self.memory.clone());
     }
 
-    /// Another process, with nothing in its memory, or with what was saved last.
+    /// Restarts the server, empty or from the latest snapshot.
     pub(super) fn restart(&mut self, now: Micros, from_snapshot: bool) {
         self.restarts += 1;
         self.is_replica = false;
@@ -440,8 +440,8 @@ impl Primary {
         self.forgot_at = Some(now);
     }
 
-    /// It remembers from now on what the other does. (Each record ends when the other's does: with clocks an hour apart
-    /// it might lie here for an hour, which hurts nobody's lock, but does not come to an end within a world.)
+    /// Replaces the data with a copy of `other`'s. Each record keeps its remaining ttl. With absolute expiry and clocks
+    /// an hour apart it could stay for an hour, which is safe but would outlast the world.
     pub(super) fn copy(&mut self, now: Micros, other: &Self) {
         let (here, there) = (self.clock_ms(now), other.clock_ms(now));
         self.memory = other.memory.clone();
@@ -449,13 +449,13 @@ impl Primary {
         self.forgot_at = Some(now);
     }
 
-    /// Whether its marker is one of its own.
+    /// Whether the marker names the current process.
     pub(super) fn is_marked(&self) -> bool {
         let marker = self.memory.marker.as_ref().and_then(|marker| Marker::parse(marker));
         marker.is_some_and(|marker| marker.run == self.run())
     }
 
-    /// Moves its clock.
+    /// Steps the clock by `by` microseconds.
     pub(super) fn step(&mut self, now: Micros, by: i64) {
         self.offset = self.offset.checked_add_signed(by).expect("far from the beginning of time");
         if by < 0 {
@@ -473,7 +473,7 @@ impl Primary {
         self.clock(now) / 1_000
     }
 
-    /// The key's place, emptied when its time has passed.
+    /// Returns the key's slot, after removing expired records.
     fn slot(&mut self, key: usize, clock_ms: u64) -> &mut Slot {
         let slot = &mut self.memory.records[key];
         slot.sweep(clock_ms);
@@ -485,7 +485,7 @@ fn adopted(token: &Token) -> Option<AdoptedRecord> {
     AdoptedRecord::parse(&Bytes::copy_from_slice(token.as_bytes()))
 }
 
-/// What stands before the last colon of a token.
+/// Returns the part of a token before its last colon.
 fn owner_of(token: &[u8]) -> Option<&[u8]> {
     token.iter().rposition(|byte| *byte == b':').map(|colon| &token[..colon])
 }

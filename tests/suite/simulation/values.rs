@@ -1,6 +1,7 @@
-//! Clients that take their locks as lock code does, with one value for all attempts, among the clients of RLOCK.
+//! Clients that acquire as lock code does, with one value for all attempts, and compete with RLOCK clients.
 //!
-//! They extend and release by the token, so that the checker can follow every record. `linearizable` covers the other commands.
+//! They extend and release by the token, so that the checker can follow every record. `linearizable` covers the other
+//! commands.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use redlock_proxy::lock::{Drift, Moment, Owner, Ttl, Validity};
 
 use super::permits::FIRST_CLIENT;
 
-/// Who a client is to the primaries: an owner, which gets anew what it holds, or a value, which does not. Half of those that are
-/// no owners are nobody, and all that take permits, or show at the end that all is well: a reply to lock code that is late is an
-/// error, after which they would have to ask again.
+/// Returns a client's identity: an owner, which can reacquire a lock that it holds, or a value, which cannot. Half of
+/// the non-owners have neither. Nor do clients that take permits or run the final checks, because a late reply to lock
+/// code is an error that they would have to retry.
 pub(super) fn signers(number: usize, is_owner: bool) -> (Option<Owner>, Option<Owner>) {
     let name = Bytes::from(format!("client-{number}"));
     if is_owner {
@@ -26,11 +27,11 @@ pub(super) fn signers(number: usize, is_owner: bool) -> (Option<Owner>, Option<O
     (None, has_value.then(|| Owner::of_value(name).expect("a short name")))
 }
 
-/// A lock, and what its client counts on.
+/// An acquired lock, by the validity that its client relies on.
 pub(super) enum Taken {
-    /// What is left of the record's life when the reply is written.
+    /// The validity is the record's remaining ttl when the reply is written.
     ByToken(Grant),
-    /// All that it has asked for, from the reply on.
+    /// The validity is the full requested ttl, counted from the reply.
     ByValue(AdoptedLock),
 }
 
@@ -53,7 +54,8 @@ impl Taken {
     }
 }
 
-/// Takes a lock: for a value as lock code does, unless it waits or wants a number, which such code cannot; for others as RLOCK.
+/// Acquires a lock. A client with a value uses lock code, unless it waits or needs a fencing number, which lock code
+/// cannot do. All others use RLOCK.
 pub(super) async fn acquire(
     coordinator: Arc<Coordinator>,
     request: AcquireRequest,

@@ -1,26 +1,27 @@
-//! What the tests and the benchmarks of redlock-proxy stand on.
+//! The harness for the tests and benchmarks of redlock-proxy.
 //!
-//! Nothing in here knows the proxy's code: it speaks bytes and processes, so that a test proves what a client on the wire sees
-//! and not what a function returned. In reading order:
+//! It does not depend on the proxy's code. It works with bytes and processes, so that a test checks what a client sees
+//! on the wire rather than what a function returns. In reading order:
 //!
 //! * [`servers`] starts real Redis, Valkey or Dragonfly servers on free ports, kills, restarts and stalls them.
-//! * [`proxy`] runs the real `redlock-proxy` binary and keeps what it logged.
-//! * [`client`] is a client that sends exactly the bytes it is told and tells replies apart to the byte ([`resp`]).
-//! * [`relay`] stands between two of them and delays, swallows, cuts and resets.
-//! * [`wall_clock`] shows a program another time of day.
-//! * [`scripted`] is a server that answers what a test wants, and remembers what it was asked; and one that answers as a
-//!   Dragonfly does.
-//! * [`certificates`] are made by an authority of the test's own.
-//! * [`history`] decides whether a history of grants ever had two holders at once, numbers that did not rise, records that
-//!   outlived their locks, or locks that nobody could have.
+//! * [`proxy`] runs the real `redlock-proxy` binary and captures its log.
+//! * [`client`] sends exactly the given bytes and distinguishes replies byte for byte ([`resp`]).
+//! * [`relay`] forwards connections and injects faults: delays, dropped bytes, truncation and resets.
+//! * [`wall_clock`] fakes a program's wall-clock time.
+//! * [`scripted`] has a mock server that sends scripted replies and records its requests, and one that imitates
+//!   Dragonfly.
+//! * [`certificates`] issues certificates from a test CA.
+//! * [`history`] checks a history of grants for concurrent holders, fencing numbers that did not increase, records that
+//!   outlived their locks, and locks that no client could acquire.
 //! * [`linearizable`] runs random programs on one key, and checks that their history is that of one Redis key.
 //! * [`waiting`] waits for conditions, [`programs`] runs client programs such as redis-cli, [`driver`] those of Redlock
 //!   libraries.
 //!
-//! **How it fails.** By panicking, with a message that says what was waited for: a harness whose errors must be handled by each
-//! test is a second thing to test. The time-outs in here ([`PATIENCE`]) are against hanging only; no test may rest on their length.
+//! **Failures** are panics, with a message that says what was being waited for: errors that each test had to handle
+//! would be one more thing to test. The timeouts ([`PATIENCE`]) only guard against hangs; no test may depend on their
+//! length.
 //!
-//! **What it leaves behind.** Nothing: every process it starts dies with the test process, however that ends (`process`).
+//! **Cleanup** is automatic: every child process dies with the test process, however that ends (`process`).
 
 pub mod waiting;
 mod ports;

@@ -1,6 +1,6 @@
-//! A time of day that can be set, for one program: a server, or the proxy.
+//! A fake wall clock for one program: a server or the proxy.
 //!
-//! Debian's libfaketime stands between the program and the C library, which it asks for the time. Redis hangs under it
+//! Debian's libfaketime intercepts the program's calls to the C library's time functions. Redis hangs under it
 //! ([`Kind::can_be_shown_a_clock`]).
 
 use std::fs;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::proxy::ProxyOptions;
 use crate::servers::{Kind, ServerOptions};
 
-/// A time of day that can be set. The program's monotonic clock stays the machine's.
+/// An adjustable wall clock. The program's monotonic clock is not affected.
 #[derive(Debug)]
 pub struct WallClock {
     folder: TempDir,
@@ -31,9 +31,9 @@ impl WallClock {
         clock
     }
 
-    /// From now on it is so much later than it is, or earlier: `+10y`, `-10y`, `+90` (seconds).
+    /// Sets the offset from the real time: `+10y`, `-10y`, `+90` (seconds).
     pub fn shift(&self, offset: &str) {
-        // Replaced rather than rewritten: it is read at any moment.
+        // Replace the file atomically, because it may be read at any moment.
         let new = self.folder.path().join("new");
         fs::write(&new, offset).and_then(|()| fs::rename(&new, self.file())).expect("the folder is ours");
     }
@@ -42,7 +42,7 @@ impl WallClock {
         self.folder.path().join("offset")
     }
 
-    /// What a program needs in its environment to be shown this time of day.
+    /// Returns the environment variables that make a program use this clock.
     fn environment(&self) -> [(&'static str, String); 4] {
         [
             ("LD_PRELOAD", libfaketime().display().to_string()),
@@ -54,7 +54,7 @@ impl WallClock {
 }
 
 impl ProxyOptions {
-    /// The proxy is shown this time of day.
+    /// Makes the proxy use this clock.
     #[must_use]
     pub fn shown(self, clock: &WallClock) -> Self {
         clock.environment().into_iter().fold(self, |options, (name, value)| options.environment(name, value))
@@ -62,7 +62,7 @@ impl ProxyOptions {
 }
 
 impl ServerOptions {
-    /// The server is shown this time of day.
+    /// Makes the server use this clock.
     #[must_use]
     pub fn shown(mut self, clock: &WallClock) -> Self {
         self.environment.extend(clock.environment().map(|(name, value)| (name.to_owned(), value)));
@@ -86,15 +86,15 @@ fn libfaketime() -> PathBuf {
         .expect("libfaketime is installed: run `make setup`")
 }
 
-/// Removes what libfaketime keeps in shared memory for the process of this number, which was killed.
+/// Removes libfaketime's shared memory files for the killed process with this id.
 pub(crate) fn clean_up_after(process: u32) {
     for file in left_by(process) {
-        // Most processes are shown no clock.
+        // Most processes do not use a fake clock, so the file may not exist.
         fs::remove_file(file).ok();
     }
 }
 
-/// What is there of a process that is shown a clock, and of nobody else.
+/// Returns the paths of the files that libfaketime creates for this process, if it uses a fake clock.
 pub(crate) fn left_by(process: u32) -> [PathBuf; 2] {
     [format!("faketime_shm_{process}"), format!("sem.faketime_sem_{process}")]
         .map(|name| Path::new("/dev/shm").join(name))

@@ -1,10 +1,10 @@
-//! The small Redis behind a scripted node: what a lock's primary is asked, and no more.
+//! A minimal Redis for scripted nodes, with only the commands that a primary receives.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Who asks: what a server knows of one connection.
+/// The server's state for one connection.
 #[derive(Debug)]
 pub(super) struct Caller {
     pub(super) id: u64,
@@ -58,14 +58,14 @@ impl Default for Store {
     }
 }
 
-/// 40 hex digits that no other node of this process has; the process's start makes them differ between processes too.
+/// Returns 40 hex digits that are unique within this process. A timestamp makes them differ between processes too.
 fn new_run_id() -> String {
     static RUNS: AtomicU64 = AtomicU64::new(1);
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos());
     format!("{:016x}{:024x}", RUNS.fetch_add(1, Ordering::Relaxed), nanos)
 }
 
-/// What the name of the record ends with in which proxies write what they know of a primary's memory.
+/// The suffix of the marker key, with which proxies detect that a primary has lost data.
 const MARKER: &[u8] = b"redlock-proxy:marker";
 
 const COMMANDS: [&str; 26] = [
@@ -121,7 +121,7 @@ impl Store {
         self.entry(key).map(|entry| entry.value.clone())
     }
 
-    /// Replaces the marker, and the record of the members, if both still are what was found.
+    /// Replaces the marker and the membership record if both still match `found`.
     fn mark(&mut self, keys: [&[u8]; 2], found: [&[u8]; 2], written: [&[u8]; 2]) -> Vec<u8> {
         let is_found = keys.iter().zip(found).all(|(key, found)| self.value(key).unwrap_or_default() == found);
         if is_found {
@@ -136,7 +136,7 @@ impl Store {
         self.entries.get_mut(key)
     }
 
-    /// Runs a command and gives its reply in bytes; `kill` closes another connection and says whether there was one.
+    /// Runs a command and returns its encoded reply. `kill` closes another connection and returns whether it existed.
     pub(super) fn execute(
         &mut self,
         caller: &mut Caller,
@@ -182,7 +182,7 @@ impl Store {
             // Nothing is ever published to it.
             ("SUBSCRIBE", [channel]) => [b"*3\r\n$9\r\nsubscribe\r\n", &bulk(channel)[..], b":1\r\n"].concat(),
             ("EVALSHA", _) => error("NOSCRIPT No matching script. Please use EVAL."),
-            // As a primary that takes part in a quorum it can be marked.
+            // The script that writes the marker, which a primary needs in order to vote.
             ("EVAL", [_, keys, key, members, _, found, found_members, marker, new_members])
                 if keys == b"3" && key.ends_with(MARKER) =>
             {
@@ -196,7 +196,7 @@ impl Store {
         }
     }
 
-    /// Every field, whatever section was asked for: who reads INFO looks for names.
+    /// Returns every field regardless of the requested section, since callers look fields up by name.
     fn info(&self) -> Vec<u8> {
         let lines: Vec<String> = self.info.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect();
         bulk(lines.concat())
@@ -275,10 +275,10 @@ impl Store {
     }
 }
 
-/// The key, the value to compare with, and the arguments behind them.
+/// The key, the value to compare with, and the remaining arguments.
 type Compared<'a> = (&'a [u8], &'a [u8], &'a [Vec<u8>]);
 
-/// Of a script call with one key, a `DELEX key IFEQ value` or a `DELIFEQ key value`.
+/// Parses a script call with one key, `DELEX key IFEQ value` or `DELIFEQ key value`.
 fn compared(arguments: &[Vec<u8>]) -> Option<Compared<'_>> {
     match (super::name_of(arguments).as_str(), arguments) {
         ("EVAL" | "EVALSHA", [_, _, _, key, value, rest @ ..]) | ("DELEX", [_, key, _, value, rest @ ..]) => {
