@@ -70,7 +70,7 @@ fuzz: ## each fuzz target for SECONDS=5; ONLY=name for some (6 min cold)
 .PHONY: upgrade
 upgrade: ## tests of a fleet in which one proxy is of a former release, built from its commit (8 min cold); FORMER=0.2.0: that one
 	@scripts/tools redis valkey
-	for release in $(or $(FORMER),0.1.0 0.2.0); do \
+	for release in $(or $(FORMER),0.1.0 0.2.0 0.3.0); do \
 	  former=$$(scripts/former $$release) && \
 	  $(test_environment) REDLOCK_FORMER=$$former $(CARGO) test --locked --test suite -- upgrade || exit 1; \
 	done
