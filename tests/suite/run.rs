@@ -18,12 +18,26 @@ use std::process::{Output, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use support::{Kind, Proxy, eventually};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::SignalKind;
 
 use crate::common::{PROXY, Rig, SharedRig, patient, start};
 
 /// Returns the rig that most tests share.
 async fn rig() -> &'static SharedRig {
+    handle_ignored_signals();
     Rig::shared(Kind::all()[0], 3).await
+}
+
+/// Under `nohup`, or as a shell's background job, the tests ignore some signals, and so would every `run` that they
+/// start. A handled signal is reset to its default in a child.
+fn handle_ignored_signals() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    for signal in [Signal::HUP, Signal::INT, Signal::QUIT].map(Signal::as_raw) {
+        if mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0) {
+            drop(tokio::signal::unix::signal(SignalKind::from_raw(signal)).expect("it can be handled"));
+        }
+    }
 }
 
 /// Starts a second proxy in front of the same primaries, to imitate another host.

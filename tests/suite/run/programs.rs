@@ -196,7 +196,7 @@ async fn errors_name_the_problem() {
         (&address, &["x"], 64, "COMMAND"),
         ("127.0.0.1:1", &["x", "true"], 69, "cannot ask for the lock: 127.0.0.1:1: "),
         ("http://x", &["x", "true"], 64, "redis://"),
-        (&address, &["--primary", "nowhere", "x", "true"], 78, "nowhere"),
+        (&address, &["--primary", "nowhere", "x", "true"], 78, "the address has no port"),
     ] {
         let ended = ended(run(proxy, words)).await;
         assert_eq!((ended.status, ended.output.as_str()), (Some(status), ""), "{words:?}: {ended:?}");
