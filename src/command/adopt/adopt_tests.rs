@@ -84,7 +84,7 @@ fn a_lock_is_changed_by_its_value_or_by_its_key() {
 }
 
 #[test]
-fn a_shared_lock_has_no_value_to_read_or_compare() {
+fn a_shared_lock_has_no_value_to_read_and_equals_none() {
     let adopt = Adopt::new(vec!["k".to_owned()], HashMap::new()).expect("a pattern");
     let wrong_type = || Reply::from(CommandError::WrongType);
     for (line, reply) in [
@@ -94,9 +94,11 @@ fn a_shared_lock_has_no_value_to_read_or_compare() {
         ("GETRANGE k 0 -1", wrong_type()),
         ("STRLEN k", wrong_type()),
         ("SET k me NX GET EX 5", wrong_type()),
-        ("SET k me IFEQ me EX 5", wrong_type()),
-        ("DELIFEQ k me", wrong_type()),
-        ("DELEX k IFEQ me", wrong_type()),
+        ("SET k me IFEQ me EX 5", Reply::Null),
+        ("DELIFEQ k me", Reply::Integer(0)),
+        ("DELEX k IFEQ me", Reply::Integer(0)),
+        ("EVAL return(redis.call('get',KEYS[1])==ARGV[1])and(1)or(0) 1 k me", Reply::Integer(0)),
+        ("EVAL return(redis.call('get',KEYS[1]))and(1)or(0) 1 k", Reply::Integer(1)),
         ("EVAL return(redis.pcall('get',KEYS[1])) 1 k", wrong_type()),
         ("MGET k", Reply::Array(vec![Reply::Null])),
         ("TYPE k", Reply::Status("zset".into())),

@@ -194,7 +194,7 @@ impl<'a> OneKey<'a> {
                     && has(b"xx")
                     && !has(b"get")
                     && !has(b"ifeq")
-                    && self.is_held_by(value) != Ok(true) =>
+                    && !self.is_held_by(value) =>
             {
                 // Run it against a missing key, which validates the arguments and writes nothing.
                 Self::new(self.name, None, self.now_ms).run(words)
@@ -239,9 +239,9 @@ impl<'a> OneKey<'a> {
             ("del" | "unlink" | "delex", []) => truth(self.delete()),
             ("getdel", []) => (self.get()?, self.delete()).0,
             ("getex", options) => self.get_and_expire(options)?,
-            ("delifeq", [value]) => truth(self.is_held_by(value)? && self.delete()),
+            ("delifeq", [value]) => truth(self.is_held_by(value) && self.delete()),
             ("delex", [option, value]) if option.eq_ignore_ascii_case(b"ifeq") => {
-                truth(self.is_held_by(value)? && self.delete())
+                truth(self.is_held_by(value) && self.delete())
             }
             ("expire", [time, options @ ..]) => truth(self.expire(name, b"ex", time, options)?),
             ("pexpire", [time, options @ ..]) => truth(self.expire(name, b"px", time, options)?),
@@ -303,8 +303,8 @@ impl<'a> OneKey<'a> {
         Ok(self.value()?.map_or(Reply::Null, Reply::Bulk))
     }
 
-    fn is_held_by(&mut self, value: &Bytes) -> Result<bool, CommandError> {
-        Ok(self.value()?.as_ref() == Some(value) && self.held.as_ref().is_some_and(|held| held.by == HeldBy::Value))
+    fn is_held_by(&mut self, value: &Bytes) -> bool {
+        self.consult(Consulted::Value).is_some_and(|held| held.by == HeldBy::Value && held.value == value)
     }
 
     /// GETRANGE: both bounds are inclusive, and negative ones count from the end.
@@ -376,7 +376,7 @@ impl<'a> OneKey<'a> {
         };
         let former = get.map(|_| self.get()).transpose()?;
         let may_write = match condition {
-            Some((_, Some(expected))) => self.is_held_by(expected)?,
+            Some((_, Some(expected))) => self.is_held_by(expected),
             Some((option, None)) => self.exists() == (option == b"xx"),
             None => true,
         };
@@ -405,7 +405,7 @@ impl<'a> OneKey<'a> {
             Err(mistake) => return Ok(mistake.into()),
             Ok(left_ms) => left_ms,
         };
-        if left_ms == Some(0) || self.is_held_by(value)? {
+        if left_ms == Some(0) || self.is_held_by(value) {
             self.write(value, left_ms);
         }
         Ok(reply)

@@ -60,11 +60,13 @@ async fn a_key_of_another_type_is_taken_and_has_no_value() {
         primary.command(&["PEXPIRE", &key, "50000"]).await;
     }
     assert!(take(&proxy, &key, "me").await.is_null());
-    assert!(release(&proxy, &key, "me").await.is_error_with("WRONGTYPE"));
+    assert_eq!(release(&proxy, &key, "me").await, Value::Integer(0));
     assert_eq!(proxy.command(&["EXISTS", &key]).await, Value::Integer(1));
     assert!(proxy.command(&["GET", &key]).await.is_error_with("WRONGTYPE"));
+    let copy = ["EVAL", "return tostring(redis.call('get', KEYS[1]))", "1", &key];
+    assert!(proxy.command(&copy).await.is_error_with("WRONGTYPE"));
     assert!(proxy.command(&["PTTL", &key]).await.integer() > 0);
-    for command in [&["DEL", &key][..], &["PEXPIRE", &key, "9"]] {
+    for command in [&["DEL", &key][..], &["DELIFEQ", &key, "me"], &["PEXPIRE", &key, "9"]] {
         assert_eq!(proxy.command(command).await, Value::Integer(0), "{command:?}");
     }
     assert_eq!(primaries.holding(&key).await, 3);
@@ -78,7 +80,7 @@ async fn a_shared_lock_is_held_until_its_last_holder_leaves() {
     let readers = [granted(&proxy.command(&rlock).await), granted(&proxy.command(&rlock).await)];
     for reader in readers {
         assert!(take(&proxy, &key, "me").await.is_null());
-        assert!(release(&proxy, &key, "me").await.is_error_with("WRONGTYPE"));
+        assert_eq!(release(&proxy, &key, "me").await, Value::Integer(0));
         assert_eq!(proxy.command(&["EXISTS", &key]).await, Value::Integer(1));
         assert_eq!(proxy.command(&["RUNLOCK", &key, &reader.token]).await, Value::Integer(1));
     }

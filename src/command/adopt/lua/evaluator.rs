@@ -8,6 +8,7 @@ use super::library::{Builtin, global, protected};
 use super::tree::{Expression, ExpressionId, Statement};
 use super::value::{LuaTable, LuaValue, first, truncated};
 use super::{Access, Halt, Invocation, Lua, gaps, too_deep};
+use crate::command::CommandError;
 use crate::command::adopt::one_key::OneKey;
 use crate::limits::{SCRIPT_DEPTH, SCRIPT_STEP_BYTES, SCRIPT_STEPS};
 use crate::protocol::Reply;
@@ -306,6 +307,9 @@ impl<'a, 'key> Evaluation<'a, 'key> {
     /// Lua prefixes a library function's error with the position of the call, unless the caller is `pcall`.
     fn call_from_script(&mut self, builtin: Builtin, arguments: &[LuaValue]) -> Result<Vec<LuaValue>, Halt> {
         arguments.iter().try_for_each(LuaValue::require_known)?;
+        if arguments.contains(&LuaValue::Opaque) {
+            return Err(Halt::ErrorReply(CommandError::WrongType.to_string()));
+        }
         self.call(builtin, arguments).map_err(|halt| match halt {
             Halt::Raised(message) => self.error(message),
             other => other,
@@ -389,6 +393,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
         let table = match value {
             LuaValue::Nil | LuaValue::Boolean(false) | LuaValue::Function(_) => return Ok(Reply::Null),
             LuaValue::Unknown(_) => return value.require_known().map(|()| Reply::Null),
+            LuaValue::Opaque => return Ok(CommandError::WrongType.into()),
             LuaValue::Boolean(true) => return Ok(Reply::Integer(1)),
             LuaValue::Number(number) => return Ok(Reply::Integer(truncated(*number))),
             LuaValue::Text(text) => return Ok(Reply::Bulk(text.clone())),

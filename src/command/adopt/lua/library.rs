@@ -6,6 +6,7 @@ use super::Halt;
 use super::evaluator::Evaluation;
 use super::format::format;
 use super::value::{LuaTable, LuaValue, number_in, truncated};
+use crate::command::CommandError;
 use crate::limits::SCRIPT_BYTES;
 use crate::protocol::Reply;
 
@@ -88,6 +89,7 @@ impl Evaluation<'_, '_> {
         let bad_argument = || Halt::BadArgument(reason());
         let value = match (builtin, arguments) {
             (Builtin::RedisCall | Builtin::RedisPcall, _) => match self.command(arguments)? {
+                Some(reply) if reply == CommandError::WrongType.into() => LuaValue::Opaque,
                 Some(Reply::Error(text)) if builtin == Builtin::RedisCall => {
                     return Err(Halt::ErrorReply(text.into_owned()));
                 }

@@ -21,6 +21,9 @@ pub(super) enum LuaValue {
     /// A value that only a real server could produce, by its description. A script may store it in a variable and
     /// return it from a function; any other use refuses the script.
     Unknown(&'static str),
+    /// The value of a shared lock, which has none. It is truthy and equals no string, so a script that compares before
+    /// it releases finds that someone else holds the lock. Returning it or passing it to a function is `WRONGTYPE`.
+    Opaque,
 }
 
 impl LuaValue {
@@ -46,6 +49,7 @@ impl LuaValue {
             Self::Table(_) => "table",
             Self::Function(_) => "function",
             Self::Unknown(_) => "unknown",
+            Self::Opaque => "userdata",
         }
     }
 
