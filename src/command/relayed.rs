@@ -358,7 +358,8 @@ impl KnownCommand {
             b"psync" | b"sync" => Self::leaving(Does::Always(Effect::Replicate)),
             b"replconf" => Self::leaving(Does::Replconf),
             b"asking" | b"cluster" | b"failover" | b"module" | b"pfselftest" | b"readonly" | b"readwrite"
-            | b"replicaof" | b"slaveof" => Self::leaving(ONE_REPLY),
+            | b"replicaof" | b"slaveof" | b"addreplicaof" | b"repltakeover" | b"rm" => Self::leaving(ONE_REPLY),
+            b"stick" => Self { keys: Places::From(1), ..Self::leaving(ONE_REPLY) },
             b"shutdown" => Self::leaving(ONE_REPLY).about(Topic::Kill),
             b"select" => Self::leaving(ONE_REPLY).about(Topic::Select),
             b"watch" => Self { keys: Places::From(1), ..Self::leaving(ONE_REPLY) }.about(Topic::Watch),

@@ -47,11 +47,14 @@ async fn keys_of_all_commands_are_where_servers_say() {
         let mut compared = 0;
         for command in commands {
             let Value::Array(parts) = command else { panic!("a command") };
-            let (name, arity) = (parts[0].text(), parts[1].integer().unsigned_abs());
+            let (name, arity) = (parts[0].text().to_lowercase(), parts[1].integer().unsigned_abs());
             let is_moving =
                 matches!(&parts[2], Value::Array(flags) if flags.iter().any(|flag| flag.text() == "movablekeys"));
             assert!(!is_moving || MOVING.contains(&name.as_str()), "{name} finds its keys in a way of its own");
-            if is_moving || CHANNELS.contains(&name.as_str()) || CONTAINERS.contains(&name.as_str()) {
+            // Dragonfly has no flag for moving keys, and lists the subcommands of ACL as commands.
+            let is_skipped = |names: &[&str]| names.contains(&name.as_str());
+            let is_dragonfly_only = kind == Kind::Dragonfly && (is_skipped(&MOVING) || name.contains(' '));
+            if is_moving || is_dragonfly_only || is_skipped(&CHANNELS) || is_skipped(&CONTAINERS) {
                 continue;
             }
             let [first, last, step] = [3, 4, 5].map(|index| parts[index].integer());
