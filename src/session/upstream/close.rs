@@ -17,7 +17,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::Interest;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::gate::ClientId;
+use super::gate::{Aside, ClientId};
 use super::moving::WaitMark;
 use super::{
     Consent, LastBarrier, LastRequest, OwnQuestion, RelayEvent, RequestGate, SessionView, UpstreamConnection,
@@ -176,6 +176,8 @@ impl UpstreamRelay {
         // A partly sent request will never be completed, so it gets no reply.
         let expects_replies =
             if self.delimiter.is_between_requests() { self.expects_replies() } else { self.mode.expects_before_last() };
+        // The client does not wait for a deferred write, but Dragonfly drops it if EOF arrives before it has run.
+        let expects_replies = expects_replies || self.asides.iter().any(|aside| matches!(aside, Aside::Write(_)));
         // With an unreliable reply count, waiting might never end, unless a barrier has resynchronized the count.
         !expects_replies
             || self.is_cut_short()
