@@ -27,11 +27,12 @@ spec:
             - --set=admin.listen=0.0.0.0:9379
           ports:
             - {name: redlock-admin, containerPort: 9379}
-          # The application starts when locks can be taken.
+          # The application starts when locks can be taken. A new set of primaries may wait for as long as a day, and a
+          # restart would not help, so this probe never gives up.
           startupProbe:
             httpGet: {path: /ready, port: redlock-admin}
             periodSeconds: 1
-            failureThreshold: 120
+            failureThreshold: 2147483647
           livenessProbe:
             httpGet: {path: /live, port: redlock-admin}
           resources:
