@@ -91,8 +91,8 @@ torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valk
 	  $(FAILOVERS:%=--failovers %) $(SET:%=--set %)
 
 .PHONY: bench
-bench: ## benchmark locks and the relay against baselines and Redlock libraries (30 min); QUICK=1 is a smoke test (3 min)
-	@scripts/tools redis valkey node go java strace valgrind
+bench: ## benchmark locks and the relay against baselines, Redlock libraries and etcd (30 min); QUICK=1 is a smoke test (3 min)
+	@scripts/tools redis valkey node go java etcd strace valgrind
 	$(test_environment) $(CARGO) run --locked --release --package bench -- \
 	  $(if $(QUICK),--rounds 1 --seconds 0.3 --print-only)
 

@@ -13,6 +13,7 @@ pub mod contended;
 pub mod counts;
 pub mod dead;
 pub mod distinct;
+pub mod etcd;
 pub mod fan_in;
 pub mod memory;
 pub mod options;

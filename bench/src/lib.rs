@@ -22,6 +22,7 @@ pub mod front;
 pub mod instructions;
 pub mod others;
 pub mod peers;
+pub mod etcd;
 pub mod trace;
 pub mod cases;
 pub mod series;

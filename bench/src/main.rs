@@ -9,8 +9,8 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, fan_in, memory, options, overload,
-    peers, relay, trouble,
+    Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, memory, options,
+    overload, peers, relay, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -87,6 +87,8 @@ enum Case {
     Overload,
     /// Redlock libraries, for distinct keys and for one
     Peers,
+    /// etcd: distinct keys, one key, and a server that is killed
+    Etcd,
     /// Commands and system calls of a lock
     Counts,
     /// GET and SET through the proxy and through a raw copy
@@ -160,6 +162,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Trouble => vec![trouble::measure(parts, plan)],
         Case::Overload => vec![overload::measure(parts, plan)],
         Case::Peers => peers::measure(&stand(), plan),
+        Case::Etcd => etcd::measure(parts, plan),
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
         Case::Relay => relay::measure(&front(), plan),
         Case::FanIn => [fan_in::measure, fan_in::beside_a_slow_reader].map(|case| case(&front(), plan)).into(),

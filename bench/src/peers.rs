@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::programs::{self, STARTUP_TIMEOUT};
 use crate::series::{Processor, Run};
-use crate::stand::Stand;
+use crate::stand::{Stand, Used};
 
 /// A timeout that only guards against hangs.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,10 +56,17 @@ impl Peer {
 
     fn start(stand: &Stand, name: &str, run: &Path) -> Result<Self, String> {
         let ports: Vec<String> = stand.primary_ports().iter().map(u16::to_string).collect();
-        let environment = [("PRIMARY_PORTS".to_owned(), ports.join(" "))];
+        Self::start_with(stand, name, run, &[("PRIMARY_PORTS".to_owned(), ports.join(" "))])
+    }
+
+    /// Starts the helper program `run` with these environment variables.
+    ///
+    /// # Errors
+    /// Fails if the program cannot be started or does not become ready.
+    pub fn start_with(stand: &Stand, name: &str, run: &Path, environment: &[(String, String)]) -> Result<Self, String> {
         let errors = NamedTempFile::new().expect("a temporary file can be made");
         let to_file: File = errors.as_file().try_clone().expect("a descriptor can be duplicated");
-        let driver = stand.wait(Driver::start(run, &environment, to_file.into(), STARTUP_TIMEOUT));
+        let driver = stand.wait(Driver::start(run, environment, to_file.into(), STARTUP_TIMEOUT));
         let driver = driver.map_err(|reason| with_stderr(&reason, &errors))?;
         let version = driver.title().rsplit(' ').next().unwrap_or_default();
         Ok(Self { name: format!("{name} {version}"), driver, errors })
@@ -75,18 +82,37 @@ impl Peer {
         stand: &Stand,
         keys: Keys,
         clients: usize,
+        spans: [Duration; 2],
+        name: &str,
+    ) -> Result<Run, String> {
+        self.drive_on(stand, keys, clients, spans, name, || Used { proxy: Duration::ZERO, ..stand.used() })
+    }
+
+    /// Like `drive`, for a program that uses other servers than the primaries. `servers` returns their CPU time so far.
+    ///
+    /// # Errors
+    /// Fails as `drive` does.
+    pub fn drive_on(
+        &mut self,
+        stand: &Stand,
+        keys: Keys,
+        clients: usize,
         [warm_up, span]: [Duration; 2],
         name: &str,
+        servers: impl Fn() -> Used,
     ) -> Result<Run, String> {
         let order = if keys == Keys::Distinct { "distinct" } else { "contended" };
         let order = |span: Duration| format!("drive {order} {clients} {} {name}", span.as_millis());
         // An invalid result is ignored here; the measured run would repeat it.
         self.ask(stand, &order(warm_up), warm_up)?;
-        let used = |driver: &Driver| driver.footprint().map(|used| used.processor).unwrap_or_default();
-        let before = (used(&self.driver), stand.used().primaries);
+        let used = |driver: &Driver| {
+            let Used { proxy, primaries } = servers();
+            [driver.footprint().map(|used| used.processor).unwrap_or_default(), proxy, primaries]
+        };
+        let before = used(&self.driver);
         let answer = self.ask(stand, &order(span), span)?;
-        let after = (used(&self.driver), stand.used().primaries);
-        let spent = [after.0.saturating_sub(before.0), after.1.saturating_sub(before.1)];
+        let after = used(&self.driver);
+        let spent = std::array::from_fn(|process| after[process].saturating_sub(before[process]));
         run(&answer, keys, spent).map_err(|reason| with_stderr(&reason, &self.errors))
     }
 
@@ -103,7 +129,10 @@ impl Peer {
 
     /// Sends the instruction `order` to the Redlock library's helper program, and returns its reply. The instruction is
     /// expected to run for `span`; the timeout is `FINISH_TIMEOUT` longer.
-    fn ask(&mut self, stand: &Stand, order: &str, span: Duration) -> Result<String, String> {
+    ///
+    /// # Errors
+    /// Fails if the helper program exits or times out.
+    pub fn ask(&mut self, stand: &Stand, order: &str, span: Duration) -> Result<String, String> {
         let answer = stand.wait(async { timeout(span + FINISH_TIMEOUT, self.driver.order(order)).await });
         let answer =
             answer.unwrap_or_else(|_| Err(format!("has not answered {FINISH_TIMEOUT:?} after its time was up")));
@@ -124,10 +153,10 @@ fn granted(answer: &str, seconds: usize) -> Result<Vec<f64>, String> {
     if granted.len() == seconds { Ok(granted) } else { Err(format!("has not counted {seconds} seconds: {answer}")) }
 }
 
-/// Parses the JSON result of a Redlock library's benchmark run. `client` and `primaries` are the CPU times that the
-/// library and the servers used. The rate counts handovers to another client if the key is contended, and otherwise
+/// Parses the JSON result of a Redlock library's benchmark run. `client`, `proxy` and `primaries` are the CPU
+/// times of those processes. The rate counts handovers to another client if the key is contended, and otherwise
 /// lock-and-release pairs.
-fn run(answer: &str, keys: Keys, [client, primaries]: [Duration; 2]) -> Result<Run, String> {
+fn run(answer: &str, keys: Keys, [client, proxy, primaries]: [Duration; 3]) -> Result<Run, String> {
     let answered: Value = serde_json::from_str(answer).map_err(|_| answer.to_owned())?;
     let number = |field: &str| answered[field].as_f64().ok_or_else(|| format!("has no {field}: {answer}"));
     let pairs = number("pairs")?;
@@ -146,7 +175,7 @@ fn run(answer: &str, keys: Keys, [client, primaries]: [Duration; 2]) -> Result<R
         failures: answered["errors"].as_u64().unwrap_or_default(),
         first_failure: None,
         unfairness: Some(*most as f64 / *least as f64),
-        processor: Processor { client_us: each(client), proxy_us: 0.0, primaries_us: each(primaries) },
+        processor: Processor { client_us: each(client), proxy_us: each(proxy), primaries_us: each(primaries) },
     })
 }
 

@@ -76,7 +76,7 @@ fn entrants(peers: &[Peer], case: &'static str, clients: &[usize]) -> Vec<(Serie
 }
 
 /// Returns the warm-up and measurement durations.
-fn spans(plan: &Plan, keys: Keys) -> [Duration; 2] {
+pub(super) fn spans(plan: &Plan, keys: Keys) -> [Duration; 2] {
     let load = plan.load(Pace::Closed);
     let span = if keys == Keys::Contended { load.span.max(SHORTEST_CONTENDED) } else { load.span };
     [load.warm_up, span]
@@ -92,7 +92,8 @@ fn proxy(stand: &Stand, plan: &Plan, keys: Keys, clients: usize) -> Run {
     Run::new(&measured, &measured.latencies, processor).with_unfairness(waiters.unfairness())
 }
 
-fn table(all: &[Series], keys: Keys) -> String {
+/// Formats `all` as a table that compares each series with the proxy's.
+pub(super) fn table(all: &[Series], keys: Keys) -> String {
     let mut headings = vec![
         "by",
         "clients",

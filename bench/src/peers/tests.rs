@@ -1,6 +1,6 @@
 use super::*;
 
-const SPENT: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(4)];
+const SPENT: [Duration; 3] = [Duration::from_millis(2), Duration::ZERO, Duration::from_millis(4)];
 
 #[test]
 fn driver_result_is_parsed() {

@@ -297,6 +297,11 @@ impl Fleet {
         self.iter().map(Server::address).collect()
     }
 
+    /// Removes the last server from the group, and returns it. It runs until it is dropped.
+    pub fn pop(&mut self) -> Option<Server> {
+        self.0.pop()
+    }
+
     /// Returns the value of `key` on each server.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Vec<Option<String>> {
         let mut values = Vec::with_capacity(self.len());
