@@ -109,6 +109,13 @@ package: ## install a .deb of the debug build in a clean Debian, and take a lock
 	scripts/dist "$${CARGO_TARGET_DIR:-target}/debug/redlock-proxy"
 	scripts/try-package
 
+.PHONY: chart
+chart: ## render and validate the Helm chart, and run its pods and the sidecar's as local processes (needs root)
+	@scripts/tools redis ip linters helm
+	$(CARGO) build --locked --bin redlock-proxy
+	$(test_environment) unshare --net --mount --pid --fork --kill-child --mount-proc \
+	  $(REDLOCK_CACHE)/linters/bin/python -B tests/deploy/main.py "$${CARGO_TARGET_DIR:-target}/debug/redlock-proxy" $(ONLY)
+
 .PHONY: doc
 doc: ## build the API documentation; warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
@@ -120,8 +127,9 @@ deny: ## check licences, banned and duplicate crates, and sources; works offline
 	$(cached_tools)/cargo-deny --offline --locked check licenses bans sources
 
 .PHONY: lint
-lint: ## lint the Dockerfile and the YAML files, and validate the Kubernetes manifests
-	@scripts/tools linters
+lint: ## lint the Dockerfile, the Helm chart and the YAML files, and validate the Kubernetes manifests
+	@scripts/tools linters helm
+	PATH="$(cached_tools):$$PATH" helm lint --strict --quiet deploy/helm/redlock-proxy --set dragonfly.enabled=true
 	$(REDLOCK_CACHE)/linters/bin/hadolint Dockerfile
 	$(REDLOCK_CACHE)/linters/bin/yamllint --strict --config-file .ci/yamllint.yaml docker-compose.yml .ci $(wildcard config) deploy examples/sidecar
 	$(REDLOCK_CACHE)/linters/bin/kubernetes-validate --strict --quiet deploy/kubernetes/*.yaml

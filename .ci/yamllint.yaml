@@ -1,4 +1,6 @@
 extends: default
+# Helm's templates are not YAML until they are rendered.
+ignore: [deploy/helm/*/templates]
 rules:
   line-length: {max: 120}
   document-start: disable

@@ -30,7 +30,7 @@ spec:
             - --
             - /app/server
           env:
-            # The service and the secret of deployment.yaml. The password must need no escapes in a URL.
+            # The Helm chart's default Service and Secret. The password must need no escapes in a URL.
             - name: PROXY_PASSWORD
               valueFrom:
                 secretKeyRef: {name: redlock-proxy, key: password}

@@ -1,5 +1,4 @@
-//! The Prometheus, Grafana and Kubernetes files in deploy/ use existing metrics and settings, and alerts fire when they
-//! should.
+//! The Prometheus and Grafana files in deploy/ use existing metrics, and alerts fire when they should.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +12,7 @@ use support::programs::Listening;
 use support::{Fleet, Kind, Proxy, Server, ServerOptions, TIMEOUT, run_program, shared, unique_key};
 use tokio::time::{Duration, sleep};
 
-use crate::common::{PROXY, admin_address, get, get_until, granted, patient, start};
+use crate::common::{admin_address, get, get_until, granted, patient, start};
 
 const ALERTS: &str = "deploy/prometheus/alerts.yaml";
 const DASHBOARD: &str = "deploy/grafana/redlock-proxy.json";
@@ -138,28 +137,4 @@ async fn every_query_of_the_dashboard_has_an_answer() {
     }
     assert!(!worker.is_finished(), "locks were taken all the time");
     worker.abort();
-}
-
-#[tokio::test]
-async fn the_kubernetes_manifests_have_settings_that_exist() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (file, password) = (folder.path().join("redlock-proxy.yaml"), folder.path().join("password"));
-    let manifest = |name: &str| fs::read_to_string(format!("deploy/kubernetes/{name}.yaml")).expect("it exists");
-
-    let deployment = manifest("deployment");
-    let (_, settings) = deployment.split_once("redlock-proxy.yaml: |\n").expect("a configuration");
-    let settings: Vec<&str> = settings.lines().map_while(|line| line.strip_prefix("    ")).collect();
-    let settings = settings.join("\n").replace("/run/secrets/redlock-proxy/password", &password.display().to_string());
-    fs::write(&file, settings).expect("the write succeeds");
-    fs::write(&password, "secret\n").expect("the write succeeds");
-
-    let sidecar = manifest("sidecar");
-    let flags: Vec<&str> = sidecar.lines().filter_map(|line| line.trim_start().strip_prefix("- --")).collect();
-    let flags: Vec<String> = flags.iter().map(|flag| format!("--{flag}")).collect();
-    for arguments in [vec!["--config".to_owned(), file.display().to_string()], flags] {
-        let output = run_program(PROXY, &[vec!["check".to_owned()], arguments].concat(), &[]).await;
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        assert!(printed.contains("lock-3.example:6379") && printed.contains("listen: \"0.0.0.0:9379\""), "{printed}");
-    }
 }

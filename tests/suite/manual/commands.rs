@@ -145,6 +145,7 @@ followed! {
     the_page_of_deployments_can_be_followed = "docs/deployments.md",
     the_page_of_existing_locks_can_be_followed = "docs/existing-locks.md",
     the_page_of_guarantees_can_be_followed = "docs/guarantees.md",
+    the_page_for_kubernetes_can_be_followed = "docs/kubernetes.md",
     the_page_of_monitoring_can_be_followed = "docs/monitoring.md",
     the_page_for_operations_can_be_followed = "docs/operations.md",
     the_page_of_primaries_can_be_followed = "docs/primaries.md",

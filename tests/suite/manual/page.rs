@@ -55,7 +55,7 @@ impl Page {
         let mut pages = Self::manual();
         let others = ["ARCHITECTURE.md", "CHANGELOG.md", "bench/README.md", "tests/peers/README.md", "tests/README.md"];
         let tests = ["tests/interop/README.md", "tests/torture/README.md", "fuzz/README.md"];
-        pages.extend(others.iter().chain(&tests).map(|path| Self::read(path)));
+        pages.extend(others.iter().chain(&tests).chain(&["SECURITY.md"]).map(|path| Self::read(path)));
         pages
     }
 

@@ -1,0 +1,112 @@
+{{- if .Values.dragonfly.enabled }}
+{{- $name := include "redlock-proxy.name" . }}
+{{- $selector := include "redlock-proxy.selector" (list . "primary") }}
+{{- $apart := dict "topologyKey" .Values.dragonfly.topologyKey "labelSelector" (dict "matchLabels" (fromJson $selector)) }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}-primary
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "redlock-proxy.labels" . | nindent 4 }}
+spec:
+  replicas: 3
+  serviceName: {{ $name }}-primary
+  # No primary of a new set votes until all of them run, so OrderedReady would never start the second one.
+  podManagementPolicy: Parallel
+  # An update replaces one pod at a time, and waits until that pod is ready.
+  updateStrategy: {type: RollingUpdate}
+  selector:
+    matchLabels: {{ $selector }}
+  template:
+    metadata:
+      labels: {{ $selector }}
+    spec:
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.dragonfly.nodeSelector }}
+      tolerations: {{ toJson .Values.dragonfly.tolerations }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.dragonfly.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $apart }}}]
+          {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        # The image's user `dfly`.
+        runAsUser: 999
+        runAsGroup: 999
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: dragonfly
+          image: {{ .Values.dragonfly.image | quote }}
+          args:
+            - dragonfly
+            - --logtostderr
+            # No persistence: the proxies copy the locks to a restarted primary from the other two.
+            - --dbfilename=
+            - --proactor_threads=1
+            - --maxmemory={{ .Values.dragonfly.maxmemory }}
+            # Default seccomp profiles may block io_uring, which also needs locked memory.
+            - --force_epoll
+            - --primary_port_http_enabled=false
+            # Disables the daily update check, which contacts the vendor's server.
+            - --version_check=false
+          env:
+            - name: DFLY_requirepass
+              valueFrom:
+                secretKeyRef:
+                  name: {{ .Values.dragonfly.auth.secretName | quote }}
+                  key: {{ .Values.dragonfly.auth.secretKey | quote }}
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+          ports:
+            - {name: redis, containerPort: 6379}
+          livenessProbe:
+            tcpSocket: {port: redis}
+            failureThreshold: 6
+          # Ready means voting, so that rolling updates and the disruption budget wait for a restarted primary.
+          readinessProbe:
+            exec:
+              command:
+                - bash
+                - -c
+                - | {{- .Files.Get "files/votes.bash" | trim | nindent 18 }}
+                - votes
+                - {{ $name }}-admin.{{ .Release.Namespace }}.svc
+                - {{ include "redlock-proxy.primaryDomain" . }}
+            periodSeconds: 2
+            timeoutSeconds: 10
+            # Outlasts the time that a proxy needs to notice that the previous server has gone.
+            successThreshold: 3
+          resources: {{ toJson .Values.dragonfly.resources }}
+          securityContext: {{- include "redlock-proxy.containerSecurity" . | nindent 12 }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-primary
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "redlock-proxy.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  # The proxies must reach a primary before it can vote, and so before it is ready.
+  publishNotReadyAddresses: true
+  selector: {{ $selector }}
+  ports:
+    - {name: redis, port: 6379, targetPort: redis}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}-primary
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "redlock-proxy.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ $selector }}
+{{- end }}

@@ -1,0 +1,67 @@
+# docs/kubernetes.md explains the chart. Set `dragonfly.enabled`, or name your own primaries in `config`.
+
+image:
+  # Push the image that the Dockerfile builds to your registry, and name it here.
+  repository: redlock-proxy
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+replicas: 2
+
+# The proxy's configuration file, with any key of docs/configuration.md except `listen` and `admin.listen`. It is stored
+# in a ConfigMap, so refer to passwords with `password_file` or ${VARIABLE}.
+config:
+  log:
+    format: json
+
+# The existing Secret with the password that clients send. With an empty name, the chart sets no password.
+auth:
+  secretName: redlock-proxy
+  secretKey: password
+# An existing Secret of type kubernetes.io/tls. If it is set, clients must connect with TLS.
+tls:
+  secretName: ""
+# More existing Secrets. Each key becomes the file /run/secrets/SECRET/KEY, to which `config` can refer.
+secrets: []
+# Environment variables of the proxy, as in a pod's specification.
+env: []
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  # The labels by which your Prometheus selects ServiceMonitors.
+  labels: {}
+  interval: 15s
+
+resources:
+  requests: {cpu: 100m, memory: 64Mi}
+  limits: {memory: 512Mi}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+
+# Three Dragonfly servers as the primaries.
+dragonfly:
+  enabled: false
+  image: docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1
+  # The existing Secret with the password that the proxies send to the primaries. It must not end in a newline.
+  auth:
+    secretName: redlock-proxy
+    secretKey: primaries-password
+  # `required` never puts two primaries into one topology domain. `preferred` is for trials on fewer than three nodes.
+  antiAffinity: required
+  # Use topology.kubernetes.io/zone to survive the loss of a zone.
+  topologyKey: kubernetes.io/hostname
+  # Keep it below the memory limit. Dragonfly needs at least 256mb.
+  maxmemory: 512mb
+  resources:
+    requests: {cpu: 100m, memory: 768Mi}
+    limits: {memory: 768Mi}
+  nodeSelector: {}
+  tolerations: []

@@ -1,0 +1,118 @@
+"""The pods of the chart and the sidecar run as their manifests describe them, and their probes tell the truth."""
+
+import re
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import yaml
+from cluster import Cluster, eventually
+from helm import ROOT, Release
+
+PASSWORD = "p@ss/w%rd, \"$x\" #1"
+SECRETS = {"redlock-proxy": {"password": f"{PASSWORD}\n", "primaries-password": "0 th:er"}}
+DAY_MS = 86_400_000
+# Lock commands must not time out on a slow machine.
+PATIENT = {"node_timeout_ms": 10_000, "silence_timeout_ms": 20_000}
+
+
+def ask(pod, *words, options=("-a", PASSWORD)):
+    """Sends a command to the pod's port for clients, and returns the lines of the reply."""
+    command = ["redis-cli", "--no-auth-warning", "-h", pod.address, *options, *words]
+    return subprocess.run(command, capture_output=True, text=True).stdout.splitlines()
+
+
+def noted(release, words):
+    """Returns the arguments of the `kubectl exec` command in the release's notes that ends with `words`."""
+    deployment = release.one("Deployment")["metadata"]["name"]
+    return re.search(rf"exec -it deployment/{deployment} -- (.* {words})$", release.notes, re.M)[1].split()
+
+
+class Pods(unittest.TestCase):
+    def cluster(self, resources=(), secrets=SECRETS):
+        cluster = Cluster(resources, secrets)
+        self.addCleanup(cluster.close)
+        return cluster
+
+    def install(self, values, proxies=1, secrets=SECRETS):
+        """Starts the pods of a release with Dragonfly primaries, and waits until they pass their liveness probes."""
+        release = Release({"dragonfly": {"enabled": True}, **values})
+        cluster = self.cluster(release.resources, secrets)
+        stateful_set = release.one("StatefulSet")
+        names = [f"{stateful_set['metadata']['name']}-{index}" for index in range(stateful_set["spec"]["replicas"])]
+        primaries = [cluster.start(name, release.template("StatefulSet")) for name in names]
+        proxies = [cluster.start(f"proxy-{index}", release.template("Deployment")) for index in range(proxies)]
+        for pod in cluster.pods:
+            pod.wait_for("livenessProbe")
+        return release, cluster, proxies, primaries
+
+    def test_new_set_waits_without_a_restart(self):
+        release, cluster, [proxy], primaries = self.install({"config": {"max_ttl_ms": DAY_MS, **PATIENT}})
+        eventually(lambda: proxy.exec(*noted(release, "primaries")).stdout.count(" quarantined ") == 3, "a new set")
+        for pod in cluster.pods:
+            self.assertTrue(pod.passes("livenessProbe"))
+            self.assertFalse(pod.passes("readinessProbe"))
+            self.assertNotIn("startupProbe", pod.container)
+
+    def test_rolling_update_waits_for_every_proxy(self):
+        config = {"new_set": "at_once", **PATIENT}
+        _, cluster, [proxy, lagging], primaries = self.install({"config": config}, proxies=2)
+        for pod in [proxy, lagging, *primaries]:
+            pod.wait_for("readinessProbe")
+        self.assertRegex(ask(proxy, "RLOCK", "job", "60000", options=())[0], "^NOAUTH")
+        self.assertRegex(ask(primaries[0], "DBSIZE", options=())[0], "^NOAUTH")
+        token, _ = ask(proxy, "RLOCK", "job", "60000")
+
+        for old in reversed(primaries):
+            cluster.delete(old)
+            for each in [proxy, lagging]:
+                eventually(lambda: "primaries_voting:2" in ask(each, "INFO", "redlock"), "the loss to be noticed")
+            # One proxy's DNS cache does not have the new pod yet.
+            lagging.unresolved = [old.name]
+            new = cluster.start(old.name, old.template)
+            eventually(lambda: "primaries_voting:3" in ask(proxy, "INFO", "redlock"), "the new pod to vote")
+            self.assertFalse(new.passes("readinessProbe"))
+            lagging.unresolved = []
+            new.wait_for("readinessProbe")
+
+        # Every primary has lost its data, and the lock is still held.
+        self.assertEqual(ask(lagging, "RLOCK", "job", "60000"), [""])
+        self.assertEqual(ask(lagging, "RUNLOCK", "job", token), ["1"])
+
+    def test_tls_secret_secures_the_clients_port(self):
+        folder = Path(tempfile.mkdtemp())
+        request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=proxy -keyout tls.key -out tls.crt"
+        subprocess.run(["openssl", *request.split()], cwd=folder, check=True, capture_output=True)
+        secrets = {**SECRETS, "certificate": {file.name: file.read_text() for file in folder.iterdir()}}
+        values = {"tls": {"secretName": "certificate"}, "auth": {"secretName": ""}}
+        release, _, [proxy], _ = self.install({**values, "config": {"new_set": "at_once", **PATIENT}}, secrets=secrets)
+        eventually(lambda: proxy.exec(*noted(release, "primaries")).returncode == 0, "the primaries to vote")
+        self.assertEqual(len(ask(proxy, "RLOCK", "job", "60000", options=["--tls", "--cacert", folder / "tls.crt"])), 2)
+        self.assertNotIn("PONG", ask(proxy, "PING", options=()))
+
+    def test_values_in_the_manual_start_a_proxy(self):
+        blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.S)
+        self.assertTrue(blocks)
+        for values in blocks:
+            release = Release(yaml.safe_load(values))
+            cluster = self.cluster(release.resources, {**SECRETS, "redis": {"password": "secret"}})
+            proxy = cluster.start("proxy", release.template("Deployment"))
+            proxy.wait_for("livenessProbe")
+            # A proxy with an upstream gets clients although its primaries are unreachable.
+            self.assertEqual(proxy.passes("readinessProbe"), "upstream:" in values)
+
+    def test_sidecar_outlasts_the_longest_quarantine(self):
+        template = yaml.safe_load((ROOT / "deploy/kubernetes/sidecar.yaml").read_text())["spec"]["template"]
+        cluster = self.cluster()
+        server = {"image": "redis", "args": ["redis-server", "--save", "", "--protected-mode", "no"]}
+        for number in [1, 2, 3]:
+            cluster.external[f"lock-{number}.example"] = cluster.start("primary", template, server).address
+        sidecar = cluster.start("application", template, template["spec"]["initContainers"][0])
+        show = ["redlock-proxy", "primaries", "--via", "unix:/run/redlock-proxy/proxy.sock"]
+        eventually(lambda: sidecar.exec(*show).stdout.count(" quarantined ") == 3, "a new set")
+
+        self.assertTrue(sidecar.passes("livenessProbe"))
+        self.assertFalse(sidecar.passes("startupProbe"))
+        probe = sidecar.container["startupProbe"]
+        self.assertGreater(probe["periodSeconds"] * probe["failureThreshold"] * 1000, 2 * DAY_MS)
