@@ -162,9 +162,13 @@ worker_threads: 0 # threads, 0 to 256
 # Whether clients may forcibly release other clients' locks with RBREAK. Each use is logged.
 rbreak: true # true or false
 
+# The users as whom clients authenticate, each with a name, a password, and the lock names that it may lock, inspect and
+# break. If empty, every client has every right.
+users: [] # users, at most 256 of them
+
 auth:
-  # The password that clients must send with AUTH. Null or empty disables authentication. Cannot be combined with
-  # password_file.
+  # The password that clients must send with AUTH. Null or empty disables authentication, unless `users` is set. Cannot
+  # be combined with password_file.
   password: null # text
   # A file whose first line is the password.
   password_file: null # a path

@@ -8,10 +8,12 @@ use std::fmt::Write;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 
 use bytes::Bytes;
 use dashmap::DashMap;
 
+use crate::config::DEFAULT_USER;
 use crate::lock::Moment;
 use crate::protocol::Version;
 
@@ -33,9 +35,11 @@ pub struct Client {
     /// The time at which the last request was read, as a [`Moment`] in microseconds.
     last_request: AtomicU64,
     details: Mutex<ClientDetails>,
+    /// The waker of the task that serves the client, once that task runs.
+    waker: Mutex<Option<Waker>>,
 }
 
-/// The name, library and protocol version that a client sets with `HELLO` and `CLIENT`.
+/// The name, library, protocol version and user that a client sets with `HELLO`, `CLIENT` and `AUTH`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientDetails {
     /// The connection name, or empty if unset.
@@ -46,6 +50,8 @@ pub struct ClientDetails {
     pub library_version: Bytes,
     /// The connection's protocol version.
     pub version: Version,
+    /// The name of the connection's user. `None` if it has not sent `AUTH`, or no `users` are configured.
+    pub user: Option<Arc<str>>,
 }
 
 impl Clients {
@@ -65,6 +71,7 @@ impl Clients {
             connected_at: now,
             last_request: AtomicU64::new(now.as_micros()),
             details: Mutex::default(),
+            waker: Mutex::default(),
         });
         self.connected.insert(id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }
@@ -86,6 +93,11 @@ impl Clients {
         clients.sort_unstable_by_key(|client| client.id);
         clients
     }
+
+    /// Wakes the task of every connected client, so that it notices a change of the configuration.
+    pub fn wake_all(&self) {
+        self.connected.iter().filter_map(|client| client.waker().clone()).for_each(Waker::wake);
+    }
 }
 
 impl Client {
@@ -104,6 +116,11 @@ impl Client {
         let name = self.details().name;
         let name = String::from_utf8_lossy(&name);
         if name.is_empty() { self.address.clone() } else { format!("{} {name}", self.address) }
+    }
+
+    /// Registers the waker of the client's task, for [`Clients::wake_all`]. It stays registered after a wake-up.
+    pub fn set_waker(&self, waker: &Waker) {
+        *self.waker() = Some(waker.clone());
     }
 
     /// Records that a request was read at `now`, which resets the idle time.
@@ -129,10 +146,11 @@ impl Client {
         // Writing to a string cannot fail.
         let _ = write!(
             line,
-            " name={} age={} idle={} flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 user=default resp={} lib-name={} lib-ver={}",
+            " name={} age={} idle={} flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 user={} resp={} lib-name={} lib-ver={}",
             text(&details.name),
             now.since(self.connected_at).as_secs(),
             now.since(Moment::from_micros(self.last_request.load(Ordering::Relaxed))).as_secs(),
+            details.user.as_deref().unwrap_or(DEFAULT_USER),
             protocol_number(details.version),
             text(&details.library_name),
             text(&details.library_version),
@@ -144,6 +162,10 @@ impl Client {
     /// no invariant that a panic could break.
     fn lock(&self) -> MutexGuard<'_, ClientDetails> {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn waker(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.waker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,6 +16,7 @@ mod raw;
 mod read;
 mod servers;
 mod settings;
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,7 @@ use self::read::Values;
 pub use self::servers::PrimaryAddress;
 pub use self::settings::{Flag, Sources};
 use self::settings::{GivenValues, Shown};
+pub use self::users::{DEFAULT_USER, User, Users};
 use crate::command::adopt::Adopt;
 use crate::limits::{LISTEN_DEFAULT, MULTITHREADED_SERVER_LINKS, NODE_TIMEOUT_MS_DEFAULT};
 use crate::lock::{Drift, Quorum, Ttl};
@@ -108,6 +110,8 @@ pub struct Config {
     pub shutdown_grace: Duration,
     /// `worker_threads`: the number of threads that serve clients. 0 means one for every two cores.
     pub worker_threads: usize,
+    /// `users`: the users with their passwords and rights. If there are none, every client has every right.
+    pub users: Vec<Arc<User>>,
     /// `auth.password`, or the content of `auth.password_file`; never empty.
     pub password: Option<Secret>,
     /// `auth.second_password`, or the content of `auth.second_password_file`: another password that clients may use,
@@ -138,9 +142,9 @@ impl Config {
         Effective::load(sources).map(|effective| (effective.config, effective.warnings))
     }
 
-    /// The passwords that AUTH accepts. Empty if no authentication is required.
-    pub fn passwords(&self) -> Vec<Secret> {
-        self.password.iter().chain(&self.second_password).cloned().collect()
+    /// Returns all users that clients can authenticate as: those of `users`, and the one that `auth.*` defines.
+    pub fn all_users(&self) -> Users {
+        Users::new(&self.users, self.password.iter().chain(&self.second_password).cloned().collect())
     }
 
     /// Returns the maximum number of connections to each primary.
@@ -425,7 +429,8 @@ fn config(values: &mut Values) -> Option<Config> {
     let adopt = values.adopt(upstream.is_some());
     let quorum = quorum(values, total, primaries_key(&primaries));
     let password = values.password(&keys::AUTH_PASSWORD, &keys::AUTH_PASSWORD_FILE);
-    if password.is_none() && listen.iter().any(|listen| !listen.address.is_local()) {
+    let users = values.users(password.is_some());
+    if password.is_none() && users.is_empty() && listen.iter().any(|listen| !listen.address.is_local()) {
         values.warn(&keys::LISTEN, "other machines may connect, and there is no auth.password");
     }
     let silence_timeout = duration(values, &keys::SILENCE_TIMEOUT_MS);
@@ -460,6 +465,7 @@ fn config(values: &mut Values) -> Option<Config> {
         new_set: values.choice(&keys::NEW_SET),
         shutdown_grace: duration(values, &keys::SHUTDOWN_GRACE_MS),
         worker_threads: size(values, &keys::WORKER_THREADS),
+        users,
         password,
         second_password: values.password(&keys::AUTH_SECOND_PASSWORD, &keys::AUTH_SECOND_PASSWORD_FILE),
         session: SessionConfig {
@@ -575,6 +581,10 @@ fn quorum(values: &mut Values, total: usize, source: &Key) -> Option<Quorum> {
 fn check_pairs(values: &mut Values, config: &Config) {
     if config.second_password.is_some() && config.password.is_none() {
         values.report(&keys::AUTH_SECOND_PASSWORD, "requires auth.password; set that as well, or instead");
+    }
+    if !config.users.is_empty() && config.admin.as_ref().is_some_and(|address| !address.is_local()) {
+        let text = "shows lock names to other machines whatever `users` allows; let only operators reach it";
+        values.warn(&keys::ADMIN_LISTEN, text);
     }
     if config.listen.iter().any(|listen| listen.replicas) && matches!(config.upstream, None | Some(Upstream::Server(_)))
     {
@@ -697,6 +707,7 @@ impl Effective {
             let (now, later) = match key.path {
                 "primaries" | "cluster" if key.path == primaries_key(&old.primaries).path => primaries,
                 "upstream" => upstream,
+                "users" => (old.users != next.users, false),
                 "auth.password" => (has_other_password, false),
                 "auth.second_password" => (old.second_password != next.second_password, false),
                 path => (shown != new_shown && is_live(path), shown != new_shown && !is_live(path)),
@@ -708,8 +719,8 @@ impl Effective {
                 (*shown, *location) = (new_shown.clone(), new_location.clone());
             }
         }
-        let Config { max_wait, password, second_password, rbreak, limits, log, .. } = new.config;
-        self.config = Config { max_wait, password, second_password, rbreak, limits, log, ..self.config.clone() };
+        let Config { max_wait, users, password, second_password, rbreak, limits, log, .. } = new.config;
+        self.config = Config { max_wait, users, password, second_password, rbreak, limits, log, ..self.config.clone() };
         changes
     }
 }

@@ -44,7 +44,7 @@ impl Counter {
 pub enum ErrorKind {
     /// An unknown or malformed command.
     Syntax,
-    /// A password that is missing or wrong.
+    /// A password that is missing or wrong, or a right that the user lacks.
     Authentication,
     /// The error reply was sent because a request exceeded a configured limit.
     Limit,
@@ -237,7 +237,7 @@ counters! {
     Counter relay_bytes_out,
     /// Error replies to commands that are unknown or malformed.
     Counter errors_syntax,
-    /// Error replies because of a missing or wrong password.
+    /// Error replies because of a missing or wrong password, or a right that the user lacks.
     Counter errors_auth,
     /// Error replies because of a configured limit.
     Counter errors_limit,

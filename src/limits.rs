@@ -57,6 +57,12 @@ pub const ADOPTED_QUEUED_BYTES: usize = 256 * 1024;
 pub const ADOPTED_WARNINGS: usize = 256;
 /// Maximum number of configured keys and patterns of adopted locks (applications' own `SET NX` locks).
 pub const ADOPTED_PATTERNS: usize = 256;
+/// Maximum number of configured users.
+pub const USERS: usize = 256;
+/// Maximum length of a user's name, in bytes.
+pub const USER_NAME_BYTES: usize = 64;
+/// Maximum number of key patterns for one right of one user.
+pub const USER_PATTERNS: usize = 256;
 
 /// Maximum number of locks in one RMLOCK, RMUNLOCK or RMEXTEND.
 pub const KEYS_PER_COMMAND: usize = 64;

@@ -21,7 +21,7 @@ pub use self::info::primaries;
 use crate::clients::Clients;
 use crate::command::CommandError;
 use crate::command::table::LocalCommand;
-use crate::config::{Limits, Secret};
+use crate::config::Limits;
 use crate::counters::{Counters, ErrorKind};
 use crate::latency::Latency;
 use crate::lock::{Moment, Quorum};
@@ -68,8 +68,8 @@ fn reply(
         C::Select => connection::select(arguments),
         C::Reset => Ok(connection.reset()),
         C::Quit => Ok(Reply::OK),
-        C::Hello => connection::hello(arguments, connection, view),
-        C::Auth => connection::auth(arguments, connection, view.passwords),
+        C::Hello => connection::hello(arguments, connection),
+        C::Auth => connection::auth(arguments, connection),
         C::ClientGetName => Ok(connection::name(connection)),
         C::ClientSetName => connection::set_name(arguments, connection),
         C::ClientSetInfo => connection::set_info(arguments, connection),
@@ -114,8 +114,6 @@ pub struct ServerView<'a> {
     pub descriptor_limit: u64,
     /// The configured limits.
     pub limits: &'a Limits,
-    /// The accepted client passwords. Empty if no authentication is required.
-    pub passwords: &'a [Secret],
     /// The proxy's counters.
     pub counters: &'a Counters,
     /// The registry of connected clients.

@@ -2,10 +2,13 @@
 //! pure function of the request and the connection's state.
 //!
 //! Checks run in the same order as in Redis, so that a client gets the same error: unknown command, arity,
-//! authentication, and then the arguments themselves.
+//! authentication, and then the arguments themselves. A user's [`Rights`] are checked last, on the parsed command.
+
+mod rights;
 
 use bytes::Bytes;
 
+pub use self::rights::{Denied, Patterns, Rights};
 use crate::command::table::{self, Action, LocalCommand, LockVerb};
 use crate::command::{
     CommandError, CommandLimits, Effect, LockCommand, Options, Rbreak, Relayed, Rextend, Rinspect, Rlock, Rlocks,
@@ -22,7 +25,7 @@ pub enum SessionMode {
     Open,
 }
 
-/// Whether clients must authenticate with a password that the proxy itself checks.
+/// Whether the proxy itself checks clients' passwords, because it has `auth.password` or `users`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProxyPassword {
     /// The proxy checks the password in `AUTH` and `HELLO`.

@@ -333,7 +333,7 @@ async fn open(config: &Config, mut inherited: Inherited) -> Result<Vec<BoundList
             // A placeholder address, used only in error messages.
             let unknown = Listen::from(Address::Unix(socket.to_string().into()));
             let bound = BoundListener::new(socket.listen(), &unknown)?;
-            if config.password.is_none() && !bound.address.is_local() {
+            if config.password.is_none() && config.users.is_empty() && !bound.address.is_local() {
                 tracing::warn!(address = %bound.address, "other machines may connect, and there is no auth.password");
             }
             listeners.push(bound);
@@ -530,7 +530,7 @@ impl Services {
         served.subscribe()
     }
 
-    /// Applies `config` to new connections. Existing connections keep their previous settings.
+    /// Applies `config` to new connections. Existing connections keep their previous settings, except for `users`.
     fn reconfigure(&self, config: &Config, max_clients: usize) {
         let service = self.everything.borrow().reconfigured(config, max_clients);
         for other in [&self.locks_only, &self.replicas] {

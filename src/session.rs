@@ -24,6 +24,7 @@ mod operators;
 mod service;
 mod session_locks;
 mod upstream;
+mod users;
 
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
@@ -31,6 +32,7 @@ use std::io;
 use std::io::ErrorKind;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use tokio::io::Interest;
 use tokio::time::Instant;
@@ -46,6 +48,7 @@ use self::reply_queue::{ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
 use self::upstream::{Received, RelayEvent, RelayStep, SessionView, UpstreamRelay};
+use self::users::UserUpdates;
 use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
 use crate::coordinator::ClientPresence;
@@ -72,7 +75,14 @@ pub fn follow_mode(script: &[u8]) {
 async fn serve(service: Arc<Service>, socket: Socket, peer: Peer) {
     // Boxed: a future reserves space for a value at every move.
     let session = Box::new(Session::new(service, socket, &peer));
-    let span = tracing::info_span!("client", id = session.connection.client().id(), %peer);
+    let client = session.connection.client();
+    // The task's waker never changes (see `InOrder`), so it is registered only once.
+    poll_fn(|context| {
+        client.set_waker(context.waker());
+        Poll::Ready(())
+    })
+    .await;
+    let span = tracing::info_span!("client", id = client.id(), %peer);
     span.in_scope(|| tracing::debug!("connected"));
     let mut run = pin!(session.run());
     poll_fn(|context| {
@@ -88,6 +98,7 @@ struct Session {
     service: Arc<Service>,
     client: ClientStream,
     connection: Connection,
+    user_updates: UserUpdates,
     replies: ReplyQueue<LockReply>,
     key_queues: KeyQueues<QueuedCommand>,
     /// Lock commands that are ready to start.
@@ -110,8 +121,8 @@ struct Session {
     /// Whether the last request was a setup command such as `HELLO` or `AUTH`, so that the client's first real command
     /// is still to come.
     is_in_handshake: bool,
-    /// A client's `RESET` request that is postponed until its lock commands in flight have completed.
-    reset: Option<LocalRequest>,
+    /// A client's `RESET` or change of user that is postponed until its lock commands in flight have completed.
+    postponed: Option<LocalRequest>,
     /// Forwards the client's ordinary commands to the upstream server. `None` if no upstream is configured.
     relay: Option<Box<UpstreamRelay>>,
 }
@@ -124,14 +135,16 @@ impl Session {
         }
         let local_address = socket.local_address().map(|address| address.to_string()).unwrap_or_default();
         let registration = service.clients.register(peer.to_string(), local_address, service.clock.now());
+        let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
-            connection: Connection::new(registration, service.proxy_password()),
+            connection: Connection::new(registration, users),
+            user_updates,
             idle: Idle::new(service.limits.idle_timeout),
             relay: service.upstreams.clone().map(|upstreams| UpstreamRelay::new(upstreams, &service.limits)),
             locks: SessionLocks::new(Arc::clone(&service.coordinator)),
             held: HeldLocks::default(),
             is_in_handshake: false,
-            reset: None,
+            postponed: None,
             timer: ClientTimer::default(),
             service,
             replies: if socket.is_encrypted() { ReplyQueue::unbatched() } else { ReplyQueue::default() },
@@ -157,14 +170,19 @@ impl Session {
                 self.finish(completed);
             }
             self.read();
+            // After the read, so that a request that was sent after a reload is checked against the new users.
+            if self.user_updates.is_pending() {
+                self.reload_users();
+            }
             self.decide();
             // Start locks: a command sends its requests to the primaries when its future is first polled.
             while let Some(queued) = self.next_startable() {
+                let Self { service, connection, presence, .. } = &*self;
                 let lock_session = self.locks.lock_session();
                 if queued.command.waits() {
-                    commands.push_waiting(queued.wait_in_queue(&self.service, &self.presence, lock_session));
+                    commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session));
                 } else {
-                    commands.push(queued.execute(&self.service, &self.presence, lock_session));
+                    commands.push(queued.execute(service, connection, presence, lock_session));
                 }
             }
             self.relay();
@@ -193,6 +211,7 @@ impl Session {
                     self.start_drain();
                 }
                 () = self.timer.elapsed() => self.on_timer(),
+                () = self.user_updates.pending() => {}
             }
         }
         // Boxed, so that the memory of the closing future is not reserved for the whole life of the connection.
@@ -272,8 +291,8 @@ impl Session {
 
     /// Runs the complete requests in the input buffer, at most `REQUESTS_PER_YIELD` of them.
     fn run_requests(&mut self) {
-        if let Some(reset) = self.reset.take_if(|_| self.in_flight == 0) {
-            self.answer_locally(&reset);
+        if let Some(request) = self.postponed.take_if(|_| self.in_flight == 0) {
+            self.answer_locally(&request);
         }
         if self.client.needs_input {
             return;
@@ -294,11 +313,11 @@ impl Session {
         }
     }
 
-    /// Whether the session can take another request from its client: it is not closing or waiting to run a `RESET`, and
+    /// Whether the session can take another request from its client: it is not closing, has postponed no request, and
     /// is within the limits on commands in flight and on unwritten replies.
     fn can_accept_request(&self) -> bool {
         self.client.runs_requests()
-            && self.reset.is_none()
+            && self.postponed.is_none()
             && self.in_flight < self.service.limits.pipeline_depth
             && self.replies.unwritten_bytes() <= self.service.limits.buffer_bytes
     }
@@ -332,6 +351,12 @@ impl Session {
     /// an error, or closes the connection. Used both with and without an upstream.
     #[inline]
     fn dispatch(&mut self, route: Route, now: Moment) {
+        // Every lock command passes this check, however it was read.
+        if let Route::Lock(command) = &route
+            && let Err(error) = self.connection.authorize(|rights| rights.check(command))
+        {
+            return self.refuse(error);
+        }
         match route {
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());
@@ -341,20 +366,34 @@ impl Session {
             }
             Route::Lock(LockCommand::Rprimaries) => self.reply(&local::primaries(&self.service.server_view(now))),
             Route::Lock(command) => self.enter(command, now),
-            // Deferred, because RESET must also release the session locks that earlier commands are still acquiring.
-            Route::Local(request) if request.command == LocalCommand::Reset && self.in_flight > 0 => {
-                self.reset = Some(request);
+            Route::Local(request) if self.in_flight > 0 && self.is_barrier(request.command) => {
+                self.postponed = Some(request);
             }
             Route::Local(request) => self.answer_locally(&request),
-            Route::Refuse(error) => {
-                self.service.counters.count_error(error.kind());
-                self.reply(&error.into());
-            }
+            Route::Refuse(error) => self.refuse(error),
             Route::Close => {
                 tracing::debug!("closing a client that sent an HTTP request");
                 self.client.stage = ClientStage::Stopped;
             }
         }
+    }
+
+    /// Returns whether `command` must wait until the client's lock commands in flight have completed.
+    fn is_barrier(&self, command: LocalCommand) -> bool {
+        match command {
+            // RESET must also release the session locks that earlier commands are still acquiring.
+            LocalCommand::Reset => true,
+            // A queued command must start as the user who sent it.
+            LocalCommand::Auth | LocalCommand::Hello => self.connection.has_users(),
+            _ => false,
+        }
+    }
+
+    /// Counts `error` and queues it as the reply.
+    #[cold]
+    fn refuse(&mut self, error: CommandError) {
+        self.service.report_error(self.connection.client(), &error);
+        self.reply(&error.into());
     }
 
     /// Handles a command that the proxy answers from its own state.
@@ -431,8 +470,10 @@ impl Session {
     /// Returns the next lock command that may start.
     fn next_startable(&mut self) -> Option<QueuedCommand> {
         while let Some(queued) = self.startable.pop_front() {
-            // Do not acquire a lock whose grant cannot be delivered. Releases are still sent.
-            if self.client.stage != ClientStage::Broken || !queued.command.takes() {
+            // Do not acquire a lock whose grant cannot be delivered. Releases are still sent, unless a reload has
+            // closed the connection and taken its user away.
+            if self.client.stage != ClientStage::Broken || (!queued.command.takes() && self.connection.user().is_some())
+            {
                 return Some(queued);
             }
             self.in_flight -= 1;
@@ -764,7 +805,7 @@ impl Session {
                 ClientStage::Open => false,
                 ClientStage::Ended => {
                     let is_finished = self.relay.as_ref().is_none_or(|relay| relay.is_finished());
-                    self.client.needs_input && self.reset.is_none() && self.replies.is_empty() && is_finished
+                    self.client.needs_input && self.postponed.is_none() && self.replies.is_empty() && is_finished
                 }
                 ClientStage::Stopped => true,
                 ClientStage::Broken => !self.relay.as_ref().is_some_and(|relay| relay.holds_release()),
@@ -780,7 +821,8 @@ impl Session {
         }
         match &self.relay {
             None => {
-                (!self.client.needs_input && self.can_accept_request()) || (self.reset.is_some() && self.in_flight == 0)
+                (!self.client.needs_input && self.can_accept_request())
+                    || (self.postponed.is_some() && self.in_flight == 0)
             }
             Some(relay) => {
                 relay.wants_recheck()

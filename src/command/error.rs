@@ -42,6 +42,14 @@ pub enum CommandError {
     /// The connection has to authenticate first.
     #[error("NOAUTH Authentication required.")]
     NoAuthentication,
+    /// The connection's user lacks a right that the command needs.
+    #[error("NOPERM User {user} has no permissions to {action}")]
+    NoPermission {
+        /// The user's name.
+        user: String,
+        /// What was refused, with the key or the command: `lock the 'job' key`.
+        action: String,
+    },
     /// The command has an option that is unknown, is repeated, or lacks its value.
     #[error("ERR syntax error")]
     Syntax,
@@ -242,7 +250,7 @@ impl CommandError {
     /// Returns the category under which the proxy's error statistics count this error.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::NoAuthentication => ErrorKind::Authentication,
+            Self::NoAuthentication | Self::NoPermission { .. } => ErrorKind::Authentication,
             Self::KeyTooLong(_) | Self::TooManyKeys | Self::AdoptedKeysUnseen(_) => ErrorKind::Limit,
             _ => ErrorKind::Syntax,
         }

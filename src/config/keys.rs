@@ -356,9 +356,12 @@ keys! {
         "Number of threads that serve clients. 0 means one for every two cores.";
     RBREAK: Boolean = "rbreak", "", Boolean(true),
         "Whether clients may forcibly release other clients' locks with RBREAK. Each use is logged.";
+    USERS: Special = "users", "users", Special(Kind::Words(limits::USERS)),
+        "The users as whom clients authenticate, each with a name, a password, and the lock names that it may lock, \
+         inspect and break. If empty, every client has every right.";
     AUTH_PASSWORD: Special = "auth.password", "", Special(Kind::Secret),
-        "The password that clients must send with AUTH. Null or empty disables authentication. Cannot be combined \
-         with password_file.";
+        "The password that clients must send with AUTH. Null or empty disables authentication, unless `users` is \
+         set. Cannot be combined with password_file.";
     AUTH_PASSWORD_FILE: Special = "auth.password_file", "", Special(Kind::SecretFile),
         "A file whose first line is the password.";
     AUTH_SECOND_PASSWORD: Special = "auth.second_password", "", Special(Kind::Secret),

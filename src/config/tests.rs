@@ -9,6 +9,7 @@ mod shown;
 mod sources;
 mod spelling;
 mod tls;
+mod users;
 mod values;
 
 use std::fs;

@@ -345,6 +345,11 @@ impl LockSession {
         std::mem::take(&mut self.lock().unreported)
     }
 
+    /// Returns whether `predicate` accepts the name of every session lock of this connection.
+    pub fn all_names(&self, predicate: impl Fn(&[u8]) -> bool) -> bool {
+        self.bound().iter().all(|held| predicate(held.name.unpack().0.lock_name()))
+    }
+
     pub(super) fn last_activity(&self) -> Moment {
         Moment::from_micros(self.last_activity.load(Ordering::SeqCst))
     }

@@ -3,35 +3,34 @@
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::{PROXY_VERSION, REDIS_VERSION, Refusal, ServerView, bulk};
 use crate::clients::{Client, Registration, protocol_number};
 use crate::command::{CommandError, integer, printable};
-use crate::config::Secret;
+use crate::config::{DEFAULT_USER, User, Users};
 use crate::lock::Moment;
 use crate::protocol::{Reply, Version};
-use crate::router::{ProxyPassword, SessionMode};
+use crate::router::{Denied, ProxyPassword, Rights, SessionMode};
 
-/// The state of a client connection: its identity, protocol version and authentication status.
+/// The state of a client connection: its identity, protocol version and user.
 #[derive(Debug)]
 pub struct Connection {
     registration: Registration,
     version: Version,
-    password: ProxyPassword,
-    authenticated: bool,
+    /// The users as whom the client can authenticate.
+    users: Arc<Users>,
+    /// The connection's user, or `None` if the client must authenticate first.
+    user: Option<Arc<User>>,
 }
 
 impl Connection {
     /// Creates a connection in its initial state: RESP2, unnamed, and authenticated only if no password is required.
-    pub fn new(registration: Registration, password: ProxyPassword) -> Self {
-        Self {
-            registration,
-            version: Version::default(),
-            password,
-            authenticated: password == ProxyPassword::NotRequired,
-        }
+    pub fn new(registration: Registration, users: Arc<Users>) -> Self {
+        let user = users.anonymous().cloned();
+        Self { registration, version: Version::default(), users, user }
     }
 
     /// Returns the connection's entry in the client registry.
@@ -46,11 +45,66 @@ impl Connection {
 
     /// Returns the session mode, which depends on whether the client has authenticated.
     pub fn mode(&self) -> SessionMode {
-        if self.authenticated { SessionMode::Open } else { SessionMode::Unauthenticated }
+        if self.user.is_some() { SessionMode::Open } else { SessionMode::Unauthenticated }
     }
 
-    pub(super) fn authenticate(&mut self) {
-        self.authenticated = true;
+    /// Returns whether the proxy checks this connection's passwords itself, instead of relaying them to the upstream.
+    pub fn proxy_password(&self) -> ProxyPassword {
+        self.users.proxy_password()
+    }
+
+    /// Returns whether the proxy authenticates this connection, so that the upstream need not confirm it.
+    pub fn is_authenticated_by_proxy(&self) -> bool {
+        self.proxy_password() == ProxyPassword::Required
+    }
+
+    /// Returns whether the `users` setting applies to this connection. If not, it has every right once authenticated.
+    pub fn has_users(&self) -> bool {
+        self.users.are_configured()
+    }
+
+    /// Returns the connection's user, or `None` if the client must authenticate first.
+    pub fn user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref()
+    }
+
+    /// Runs `check` on the rights of the connection's user, and turns a denial into the error for the client.
+    #[inline]
+    pub fn authorize<'a>(&self, check: impl FnOnce(&Rights) -> Result<(), Denied<'a>>) -> Result<(), CommandError> {
+        if !self.has_users() {
+            return Ok(());
+        }
+        let Some(user) = &self.user else { return Err(CommandError::NoAuthentication) };
+        check(&user.rights).map_err(|denied| denied.error(&user.name))
+    }
+
+    /// Switches the connection to reloaded `users`, and returns its previous user. The connection keeps the user of the
+    /// same name. It has none afterwards if that user was removed, or now needs a password where it needed none.
+    pub fn set_users(&mut self, users: Arc<Users>) -> Option<Arc<User>> {
+        let previous = self.user.take();
+        let user = match &previous {
+            Some(user) if !user.passwords.is_empty() => users.find(user.name.as_bytes()).cloned(),
+            _ => users.anonymous().cloned(),
+        };
+        self.users = users;
+        self.set_user(user);
+        previous
+    }
+
+    /// Makes `user` the connection's user. With `None`, the client must authenticate again.
+    pub fn set_user(&mut self, user: Option<Arc<User>>) {
+        let name = user.as_ref().filter(|_| self.has_users()).map(|user| Arc::clone(&user.name));
+        self.registration.update(|details| details.user = name);
+        self.user = user;
+    }
+
+    /// Switches to the user `name` if `password` is right, and otherwise changes nothing.
+    fn authenticate(&mut self, name: &[u8], password: &[u8]) -> Result<(), Refusal> {
+        let Some(user) = self.users.find(name).filter(|user| is_password_of(user, password)).cloned() else {
+            return Err(Refusal::authentication("WRONGPASS invalid username-password pair or user is disabled."));
+        };
+        self.set_user(Some(user));
+        Ok(())
     }
 
     /// Switches the connection to `version`.
@@ -68,7 +122,7 @@ impl Connection {
     /// `RESET`: restores the connection's initial state. The library name and version from `CLIENT SETINFO` are kept,
     /// since the client library has not changed.
     pub fn reset(&mut self) -> Reply {
-        self.authenticated = self.password == ProxyPassword::NotRequired;
+        self.set_user(self.users.anonymous().cloned());
         self.name(&Bytes::new());
         self.set_version(Version::default());
         Reply::Status("RESET".into())
@@ -105,11 +159,10 @@ pub(super) fn select(arguments: &[Bytes]) -> Result<Reply, Refusal> {
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 ///
 /// All options are validated before any takes effect. The reply uses the requested protocol version.
-pub(super) fn hello(arguments: &[Bytes], connection: &mut Connection, view: &ServerView<'_>) -> Result<Reply, Refusal> {
+pub(super) fn hello(arguments: &[Bytes], connection: &mut Connection) -> Result<Reply, Refusal> {
     let hello_options = HelloOptions::parse(arguments)?;
     if let Some((user, password)) = hello_options.credentials {
-        check(user, password, view.passwords)?;
-        connection.authenticate();
+        connection.authenticate(user, password)?;
     } else if connection.mode() == SessionMode::Unauthenticated {
         return Err(Refusal::authentication(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
@@ -183,35 +236,26 @@ fn hello_reply(connection: &Connection) -> Reply {
     ])
 }
 
-/// The name of the proxy's only user: `default`, as in Redis.
-const USER: &[u8] = b"default";
-
 /// `AUTH [username] password`. A failure leaves the connection as it was, authenticated or not.
-pub(super) fn auth(arguments: &[Bytes], connection: &mut Connection, passwords: &[Secret]) -> Result<Reply, Refusal> {
+pub(super) fn auth(arguments: &[Bytes], connection: &mut Connection) -> Result<Reply, Refusal> {
     match arguments {
-        [_] if passwords.is_empty() => {
+        [_] if connection.users.anonymous().is_some() => {
             return Err(Refusal::authentication(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
             ));
         }
-        [given] => check(USER, given, passwords)?,
-        [user, given] => check(user, given, passwords)?,
+        [given] => connection.authenticate(DEFAULT_USER.as_bytes(), given)?,
+        [name, given] => connection.authenticate(name, given)?,
         _ => return Err(CommandError::Syntax.into()),
     }
-    connection.authenticate();
     Ok(Reply::OK)
 }
 
-/// Checks a user name and password. If no password is configured, the default user may log in with any password.
-pub(super) fn check(user: &[u8], given: &[u8], passwords: &[Secret]) -> Result<(), Refusal> {
-    let is_valid =
-        passwords.iter().fold(passwords.is_empty(), |any, one| any | constant_time_eq(given, one.expose().as_bytes()));
-    if is_valid && user == USER {
-        Ok(())
-    } else {
-        Err(Refusal::authentication("WRONGPASS invalid username-password pair or user is disabled."))
-    }
+/// Returns whether `given` is one of the passwords of `user`. A user without passwords may log in with any.
+fn is_password_of(user: &User, given: &[u8]) -> bool {
+    let passwords = &user.passwords;
+    passwords.iter().fold(passwords.is_empty(), |any, one| any | constant_time_eq(given, one.expose().as_bytes()))
 }
 
 /// Constant-time comparison. The running time depends only on the client's input, so it reveals neither where the two

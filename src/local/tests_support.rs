@@ -9,13 +9,13 @@ use bytes::Bytes;
 use super::{Connection, LocalAnswer, ServerView, Snapshot, answer};
 use crate::clients::Clients;
 use crate::command::CommandLimits;
-use crate::config::{Limits, Secret};
+use crate::config::{Limits, Secret, Users};
 use crate::counters::Counters;
 use crate::latency::Latency;
 use crate::lock::{Drift, Moment, Quorum, Ttl};
 use crate::primary::{PrimarySnapshot, PrimaryState};
 use crate::protocol::{Reply, Request};
-use crate::router::{ProxyPassword, Route, route};
+use crate::router::{Route, route};
 
 pub(super) struct Fixture {
     pub(super) connection: Connection,
@@ -24,7 +24,6 @@ pub(super) struct Fixture {
     pub(super) latency: Latency,
     pub(super) limits: Limits,
     pub(super) now: Moment,
-    password: Option<Secret>,
 }
 
 impl Fixture {
@@ -41,16 +40,12 @@ impl Fixture {
         let now = Moment::from_micros(0);
         let registration = clients.register("10.0.0.1:1".to_owned(), "127.0.0.1:6379".to_owned(), now);
         Self {
-            connection: Connection::new(
-                registration,
-                if password.is_some() { ProxyPassword::Required } else { ProxyPassword::NotRequired },
-            ),
+            connection: Connection::new(registration, Arc::new(Users::new(&[], password.into_iter().collect()))),
             clients,
             counters: Counters::default(),
             latency: Latency::new(),
             limits: limits(),
             now,
-            password,
         }
     }
 
@@ -82,7 +77,6 @@ impl Fixture {
                     max_clients: 9_000,
                     descriptor_limit: 10_032,
                     limits: &self.limits,
-                    passwords: self.password.as_slice(),
                     counters: &self.counters,
                     clients: &self.clients,
                     latency: &self.latency,

@@ -22,11 +22,13 @@ use crate::command::adopt::DeferredWrite;
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
 };
+use crate::config::User;
 use crate::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Extended, ExtendedSeveral, Extension, Grant, LockSession,
     NoQuorum, Released, ReleasedSeveral,
 };
 use crate::latency::{Durations, Histogram};
+use crate::local::Connection;
 use crate::lock::{Moment, Resource, Ttl, Validity, record_of};
 use crate::protocol::Reply;
 
@@ -158,6 +160,7 @@ impl QueuedCommand {
     pub(super) fn wait_in_queue(
         self,
         service: &Arc<Service>,
+        connection: &Connection,
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
     ) -> WaitingCommand {
@@ -165,7 +168,7 @@ impl QueuedCommand {
         let timer = timer(&command, read_at);
         let LockCommand::Rlock(Rlock { resource, ttl, options }) = command else {
             let queued = Self { reply, command, read_at };
-            return Box::pin(queued.execute(service, presence, lock_session));
+            return Box::pin(queued.execute(service, connection, presence, lock_session));
         };
         let resources = Resources::One(resource.clone());
         let Some(slots) = LockSlots::reserve(&service.coordinator, lock_session.as_ref(), options.session, 1) else {
@@ -194,6 +197,7 @@ impl QueuedCommand {
     pub(super) fn execute(
         self,
         service: &Arc<Service>,
+        connection: &Connection,
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
     ) -> impl Future<Output = CompletedCommand> + Send + use<> {
@@ -218,7 +222,10 @@ impl QueuedCommand {
                         lock_session,
                     )),
                     LockCommand::Rextend(command) => Box::pin(extend(command, coordinator)),
-                    command => Box::pin(run(command, read_at, Arc::clone(service), presence, lock_session)),
+                    command => {
+                        let user = connection.user().filter(|_| connection.has_users()).cloned();
+                        Box::pin(run(command, read_at, Arc::clone(service), user, presence, lock_session))
+                    }
                 };
                 Either::Right(run)
             }
@@ -278,15 +285,17 @@ async fn extend(Rextend { resource, token, ttl }: Rextend, coordinator: Arc<Coor
     }
 }
 
-/// Runs any lock command.
+/// Runs any lock command. `user` is the client's user, or `None` if no `users` are configured.
 async fn run(
     command: LockCommand,
     read_at: Option<Moment>,
     service: Arc<Service>,
+    user: Option<Arc<User>>,
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
 ) -> Settled<LockReply> {
     let coordinator = Arc::clone(&service.coordinator);
+    let user = user.as_deref();
     match command {
         LockCommand::Rlock(Rlock { resource, ttl, options }) => {
             acquire((Resources::One(resource), ttl, options), read_at, coordinator, presence, lock_session).await
@@ -328,10 +337,10 @@ async fn run(
             };
             Settled::Reply(Rinspect::found(lock, primaries))
         }
-        LockCommand::Rlocks(command) => Settled::Reply(operators::list(command, &service, &presence).await),
+        LockCommand::Rlocks(command) => Settled::Reply(operators::list(command, user, &service, &presence).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
-        LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, coordinator, &presence).await),
-        LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, &service).await),
+        LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
+        LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, user, &service).await),
         LockCommand::Adopted(command) => adopted::run(*command, service, presence).await,
         // The session answers RPRIMARIES from local state, so it never gets here.
         LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),
@@ -553,6 +562,16 @@ impl<C> KeyQueues<C> {
                 start(command);
             }
         }
+    }
+
+    /// Returns the keys that the connection's commands use or are queued for.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Resource> {
+        self.alone.iter().chain(self.busy.keys())
+    }
+
+    /// Returns the commands that may not start yet, in no particular order.
+    pub(super) fn queued(&self) -> impl Iterator<Item = &C> {
+        self.waiting.values().map(|(command, _)| command).chain(self.blocked.iter().map(|(.., command)| command))
     }
 
     fn enter_queues(&mut self, resources: &Resources, command: C) -> Option<C> {

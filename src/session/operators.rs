@@ -1,5 +1,8 @@
 //! Operator commands that arrive over a client connection: RPRIMARIES APPLY and BEGIN change the members, RBREAK breaks
 //! another client's lock, and RLOCKS lists the held locks.
+//!
+//! Each function takes the client's `user`, which is `None` if no `users` are configured. The session has already
+//! checked that this user may run the command.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -10,6 +13,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Service;
 use crate::command::{ApplyPrimaries, HeldLock, MembersChange, Rbreak, Rlocks, glob};
+use crate::config::User;
 use crate::coordinator::{ClientPresence, Coordinator, LockHolder, NoQuorum, Released};
 use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES};
 use crate::lock::Resource;
@@ -18,8 +22,8 @@ use crate::protocol::Reply;
 use crate::telemetry::text;
 
 /// Runs RPRIMARIES APPLY or BEGIN, the operator commands that change which servers are the primaries for locks, and
-/// logs any change.
-pub(super) async fn apply_primaries(command: &ApplyPrimaries, service: &Service) -> Reply {
+/// logs any change. If there is a user, steps that change nothing are logged too.
+pub(super) async fn apply_primaries(command: &ApplyPrimaries, user: Option<&User>, service: &Service) -> Reply {
     let Some(primaries) = &service.applicable else {
         return Reply::Error("ERR this proxy has no primaries of its own".into());
     };
@@ -28,14 +32,22 @@ pub(super) async fn apply_primaries(command: &ApplyPrimaries, service: &Service)
         MembersChange::Begin { confirmation } => ("BEGIN", primaries.begin(confirmation.as_deref())),
     };
     let (client, sentence) = (&command.client, applied.to_string());
+    let user = user.map(|user| &*user.name);
     if matches!(applied, Applied::Changed { .. } | Applied::Raising(_) | Applied::Begun(..)) {
-        tracing::warn!(client, "RPRIMARIES {verb}: {sentence}");
+        tracing::warn!(user, client, "RPRIMARIES {verb}: {sentence}");
+    } else if user.is_some() {
+        tracing::info!(user, client, state = applied.state(), "RPRIMARIES {verb}");
     }
     ApplyPrimaries::applied(applied.state(), sentence, applied.confirmation())
 }
 
 /// Runs RBREAK, which ends another client's lock, and logs the outcome.
-pub(super) async fn break_lock(command: Rbreak, coordinator: Arc<Coordinator>, presence: &ClientPresence) -> Reply {
+pub(super) async fn break_lock(
+    command: Rbreak,
+    user: Option<&User>,
+    coordinator: Arc<Coordinator>,
+    presence: &ClientPresence,
+) -> Reply {
     let resource = command.resource.clone();
     let broken = coordinator.break_lock(resource, |token| command.is_holder(token), presence).await;
     let (outcome, reply) = match broken {
@@ -46,7 +58,8 @@ pub(super) async fn break_lock(command: Rbreak, coordinator: Arc<Coordinator>, p
         }
     };
     let (key, client) = (text(command.resource.as_bytes()), command.client);
-    tracing::warn!(key, holder = command.holder, client, outcome, "RBREAK");
+    let user = user.map(|user| &*user.name);
+    tracing::warn!(key, holder = command.holder, user, client, outcome, "RBREAK");
     reply
 }
 
@@ -54,6 +67,7 @@ pub(super) async fn break_lock(command: Rbreak, coordinator: Arc<Coordinator>, p
 struct Listing<'a> {
     service: &'a Arc<Service>,
     client: &'a ClientPresence,
+    user: Option<&'a User>,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
     /// Number of locks that may still be added to the RLOCKS reply. `bytes` is the remaining budget for their size.
@@ -76,12 +90,18 @@ impl From<NoVoteReason> for ListError {
     }
 }
 
-/// Runs RLOCKS: lists the matching locks held through any proxy, or as many as fit in one reply.
+/// Runs RLOCKS: lists the matching locks that are held through any proxy and that `user` may inspect, or as many as fit
+/// in one reply.
 ///
 /// A lock held by a quorum has a record on at least one of any N - quorum + 1 primaries. So that many primaries are
 /// scanned in batches, and each name is inspected as RINSPECT would. Memory is bounded by the size of the listing, not
 /// by the number of locks.
-pub(super) async fn list(command: Rlocks, service: &Arc<Service>, client: &ClientPresence) -> Reply {
+pub(super) async fn list(
+    command: Rlocks,
+    user: Option<&User>,
+    service: &Arc<Service>,
+    client: &ClientPresence,
+) -> Reply {
     // One listing at a time, because each opens connections to the primaries.
     let Ok(_turn) = service.listing.acquire().await else { return Reply::NullArray };
     let snapshot = (service.server_view(service.clock.now()).primaries)();
@@ -89,8 +109,15 @@ pub(super) async fn list(command: Rlocks, service: &Arc<Service>, client: &Clien
         return Reply::Error(format!("NOQUORUM {}", snapshot.without_quorum()).into());
     }
     let bytes = LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2);
-    let mut listing =
-        Listing { service, client, locks: Vec::new(), names: HashSet::new(), remaining_count: command.count, bytes };
+    let mut listing = Listing {
+        service,
+        client,
+        user,
+        locks: Vec::new(),
+        names: HashSet::new(),
+        remaining_count: command.count,
+        bytes,
+    };
     let mut missing = snapshot.quorum.total() - snapshot.quorum.needed() + 1;
     let mut failure = None;
     let voting = snapshot.primaries.iter().enumerate().filter(|(_, primary)| primary.state == PrimaryState::Up);
@@ -120,7 +147,11 @@ impl Listing<'_> {
     /// Scans the primary at `index` for locks whose names match the glob `pattern`, and adds them to the `RLOCKS` reply
     /// that is being built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
     async fn read(&mut self, index: usize, pattern: &[u8]) -> Result<(), ListError> {
-        let is_wanted = |name: &Resource| glob::matches_key(pattern, name.client_name().as_bytes());
+        let user = self.user;
+        let is_wanted = |name: &Resource| {
+            let name = name.lock_name();
+            glob::matches_key(pattern, name) && user.is_none_or(|user| user.rights.inspect.matches(name))
+        };
         let primaries = self.service.applicable.as_ref().ok_or(NoVoteReason::NotConnected)?;
         let mut keys = primaries.scan(index, &[b"*", pattern].concat()).await?;
         while !self.is_full()

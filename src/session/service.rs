@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
 use super::adopted::SetnxLocks;
@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::command::CommandError;
 use crate::command::adopt::{Adopt, Idiom, RelayedLock, ScriptTexts, shown};
 use crate::command::{CommandLimits, LockCommand};
-use crate::config::{Config, Limits, Secret, Tcp};
+use crate::config::{Config, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
 use crate::counters::Counters;
 use crate::drain::Drain;
@@ -29,7 +29,7 @@ use crate::lock::Moment;
 use crate::primary::{MaxTtl, Primaries};
 use crate::protocol::RequestLimits;
 use crate::relay::Upstreams;
-use crate::router::{ProxyPassword, SessionMode};
+use crate::router::SessionMode;
 use crate::telemetry::text;
 
 /// A session's handle to the proxy's shared state.
@@ -67,7 +67,8 @@ pub struct Service {
     /// A cache of the Lua scripts that clients have sent, so that the text of an `EVALSHA` is known.
     pub(super) scripts: Arc<ScriptTexts>,
     pub(super) setnx_locks: Arc<SetnxLocks>,
-    passwords: Vec<Secret>,
+    /// The users of the current configuration. Unlike other settings, they also change for open connections.
+    pub(super) users: watch::Sender<Arc<Users>>,
     server_info: ServerInfo,
     primaries: Arc<dyn Fn() -> Snapshot + Send + Sync>,
     /// The connections to this proxy's configured primaries (the lock servers). `RLOCKS` scans them, and `RPRIMARIES
@@ -127,7 +128,7 @@ impl Service {
             log_once: Arc::default(),
             adopt: config.adopt.clone(),
             scripts: Arc::default(),
-            passwords: config.passwords(),
+            users: watch::Sender::new(Arc::new(config.all_users())),
             server_info,
             primaries: Arc::new(primaries),
             applicable: None,
@@ -165,28 +166,29 @@ impl Service {
         if let Some(upstreams) = &self.upstreams {
             upstreams.set_limits(&config.limits);
         }
+        self.replace_users(config.all_users());
         let (key_bytes, max_wait) = (config.limits.key_bytes, config.max_wait);
         Arc::new(Self {
             limits: config.limits,
             command_limits: CommandLimits { key_bytes, max_wait, ..self.command_limits },
             rbreak: config.rbreak,
-            passwords: config.passwords(),
             server_info: ServerInfo { max_clients, ..self.server_info.clone() },
             ..self.clone()
         })
     }
 
+    /// Publishes reloaded users, and wakes all sessions so that idle ones apply them too.
+    fn replace_users(&self, users: Users) {
+        if self.users.borrow().are_configured() && !users.are_configured() {
+            tracing::warn!("`users` is now empty: every client that can connect has every right");
+        }
+        self.users.send_replace(Arc::new(users));
+        self.clients.wake_all();
+    }
+
     /// Returns the current limits for the arguments of lock commands.
     pub(super) fn command_limits(&self) -> CommandLimits {
         CommandLimits { max_ttl: self.max_ttl.ttl(), ..self.command_limits }
-    }
-
-    pub(super) fn requires_password(&self) -> bool {
-        !self.passwords.is_empty()
-    }
-
-    pub(super) fn proxy_password(&self) -> ProxyPassword {
-        if self.requires_password() { ProxyPassword::Required } else { ProxyPassword::NotRequired }
     }
 
     /// Returns references to the proxy's counters, limits and other state at `now`, from which the reply to a command
@@ -201,7 +203,6 @@ impl Service {
             max_clients: self.server_info.max_clients,
             descriptor_limit: self.server_info.descriptor_limit,
             limits: &self.limits,
-            passwords: &self.passwords,
             counters: &self.counters,
             clients: &self.clients,
             latency: &self.latency,
@@ -223,6 +224,8 @@ pub(super) struct LogOnce {
     refused_write: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
+    /// When a `NOPERM` error was last logged.
+    no_permission: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
     /// The commands and scripts for which a warning has been logged that the proxy refuses to run them on an adopted
     /// lock (an application's own `SET NX` lock). The map's key is the advice given in that warning.
@@ -233,10 +236,18 @@ impl Service {
     /// Counts a failed TLS handshake and logs the reason, at most once a second, since any peer can trigger it.
     pub(super) fn report_tls_failure(&self, peer: &str, reason: &str) {
         self.counters.tls_failures.increment();
-        let mut logged = self.log_once.tls.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged = Some(Instant::now());
+        if may_log(&self.log_once.tls) {
             tracing::warn!(peer, reason, "a client is refused");
+        }
+    }
+
+    /// Counts an error reply to `client`. If a missing right caused it, also logs it, at most once a second.
+    pub(super) fn report_error(&self, client: &Client, error: &CommandError) {
+        self.counters.count_error(error.kind());
+        if let CommandError::NoPermission { user, action } = error
+            && may_log(&self.log_once.no_permission)
+        {
+            tracing::warn!(user, client = client.named(), action, "NOPERM; this is logged at most once a second");
         }
     }
 
@@ -305,6 +316,16 @@ impl Service {
             );
         }
     }
+}
+
+/// Rate-limits a log message. Returns whether `LOG_INTERVAL` has passed since `logged`, and if so, sets that to now.
+fn may_log(logged: &Mutex<Option<Instant>>) -> bool {
+    let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+    if is_due {
+        *logged = Some(Instant::now());
+    }
+    is_due
 }
 
 impl LogOnce {

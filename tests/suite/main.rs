@@ -52,4 +52,5 @@ mod simulation;
 mod tls;
 mod traps;
 mod upstream_failover;
+mod users;
 mod waiting;

@@ -222,7 +222,8 @@ impl Embedded {
         let socket = folder.path().join("proxy.sock");
         config.listen = vec![Address::Unix(socket.clone()).into()];
         // It serves only lock commands, and needs no password because the socket's folder is private to this user.
-        (config.upstream, config.password) = (None, None);
+        (config.upstream, config.password, config.second_password) = (None, None, None);
+        config.users.clear();
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
         let (stop, stopped) = oneshot::channel();
         let server = tokio::spawn(server.run(async { _ = stopped.await }));

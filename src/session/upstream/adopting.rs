@@ -102,6 +102,12 @@ impl LockTransaction {
 }
 
 impl UpstreamRelay {
+    /// Returns the adopted locks (applications' own `SET NX` locks) that the client's open transaction watches or has
+    /// queued commands for.
+    pub(in crate::session) fn transaction_locks(&self) -> &[LockCode] {
+        self.transaction.as_ref().map_or(&[], |transaction| &transaction.codes)
+    }
+
     /// Intercepts the request that starts with `head` if it belongs to a transaction on adopted locks (applications'
     /// own `SET NX` locks) and the proxy must handle it. Returns the next processing step, or `None` if the request is
     /// routed as usual.
@@ -183,7 +189,12 @@ impl UpstreamRelay {
     pub(super) fn take_lock_code(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Option<RelayEvent> {
         let (service, name) = (session.service, shown(words.first()?).to_ascii_lowercase());
         let adopt = service.adopt.as_ref()?;
-        let read = || adopt.read_all(words, service.limits.key_bytes, &service.scripts);
+        // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
+        let authorize = |codes: &[LockCode]| session.connection.authorize(|rights| rights.check_adopted(codes));
+        let read = || {
+            let codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
+            authorize(&codes).map(|()| codes)
+        };
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         let is_relayed = self.mode.state() == ConnectionState::Transaction;
@@ -200,9 +211,10 @@ impl UpstreamRelay {
             ("script", [_, _, text]) => {
                 Ok(RelayEvent::Reply(Reply::Bulk(service.scripts.load(text).to_string().into())))
             }
-            ("watch", _) => {
-                adopt.read(words, service.limits.key_bytes, &service.scripts).and_then(|code| self.begin_watching(code))
-            }
+            ("watch", _) => adopt.read(words, service.limits.key_bytes, &service.scripts).and_then(|code| {
+                authorize(std::slice::from_ref(&code))?;
+                self.begin_watching(code)
+            }),
             _ => read().map(standalone_event),
         };
         let event = taken.unwrap_or_else(|error| {

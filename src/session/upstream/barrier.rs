@@ -232,7 +232,7 @@ impl UpstreamRelay {
     /// or down, the command may be run or refused without that confirmation.
     pub(super) fn admit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
         let knows = self.upstream_auth.state == AuthState::Confirmed
-            || session.service.requires_password()
+            || session.connection.is_authenticated_by_proxy()
             || self.upstreams.accepts_unauthenticated();
         let is_merge = needs_merge(&pending);
         if !is_merge && !knows && !self.mode.needs_barrier() && self.is_barrier_futile() {
@@ -417,6 +417,11 @@ impl UpstreamRelay {
     /// the action that the session must perform, or `None` if the request is a lock command that must wait for the
     /// upstream.
     fn authenticate(&mut self, session: &SessionView<'_>, request: Request) -> Option<RelayEvent> {
+        let is_transaction = self.mode.state() == ConnectionState::Transaction;
+        if is_transaction && session.connection.has_users() && !self.transaction_locks().is_empty() {
+            // Another user might lack the rights for the queued lock commands, and EXEC would then run only in part.
+            return self.refuse_misplaced(session, ConnectionState::Transaction, request);
+        }
         let is_hello = is_local(&request, LocalCommand::Hello);
         if self.is_open() && !self.has_dedicated_line() {
             // A shared connection's settings cannot be changed. The next line is opened with the client's new settings.
@@ -525,7 +530,7 @@ impl UpstreamRelay {
         let is_quit = is_local(&request, LocalCommand::Quit);
         if self.upstreams.auth_requirement() == AuthRequirement::Password
             && !is_quit
-            && !session.service.requires_password()
+            && !session.connection.is_authenticated_by_proxy()
         {
             return RelayEvent::refuse(CommandError::NoAuthentication);
         }
@@ -535,7 +540,7 @@ impl UpstreamRelay {
     /// Runs or refuses `pending` when the upstream cannot confirm that the client is authenticated. A lock command runs
     /// only if the upstream is known to require no password, or the proxy checks passwords itself.
     pub(super) fn decide_unavailable(&self, session: &SessionView<'_>, pending: Route) -> RelayEvent {
-        let is_known = session.service.requires_password();
+        let is_known = session.connection.is_authenticated_by_proxy();
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
         if needs_merge(&pending) && self.upstreams.when_down() == UpstreamDown::Close {
             return RelayEvent::Close;

@@ -122,7 +122,7 @@ impl UpstreamRelay {
         if let Some(step) = self.take_transactional(session, head) {
             return step;
         }
-        match router::destination(head, session.service.proxy_password()) {
+        match router::destination(head, session.connection.proxy_password()) {
             Destination::Authentication => self.read_when_settled(session, ReadFor::Authentication),
             Destination::Upstream(Effect::Exec) if self.mode.is_poisoned() && head.words == 1 => {
                 self.read_when_settled(session, ReadFor::DiscardingTransaction)
@@ -293,7 +293,8 @@ impl UpstreamRelay {
                 let is_resetting = std::mem::take(&mut self.upstream_auth.is_resetting);
                 // Wait for the reply to RESET only if the proxy must then require its password or repeat its setup
                 // commands.
-                if is_resetting && (session.service.requires_password() || !self.upstreams.setup_commands().is_empty())
+                if is_resetting
+                    && (session.connection.is_authenticated_by_proxy() || !self.upstreams.setup_commands().is_empty())
                 {
                     self.gate = RequestGate::Resetting;
                 }

@@ -1,0 +1,127 @@
+//! Access control: what a user may do with which locks.
+//!
+//! The check is a pure function of a user's rights and a parsed command. It runs for every lock command, so it
+//! allocates only to build a refusal. Commands that are relayed to the upstream are not checked.
+
+use crate::command::adopt::{Adopted, LockCode, shown};
+use crate::command::{CommandError, LockCommand, MembersChange, glob};
+use crate::lock::Resource;
+
+/// What one user may do. The rights are independent: none implies another.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Rights {
+    /// The locks that the user may acquire, extend and release. This also covers every command on an adopted lock (an
+    /// application's own `SET NX` lock).
+    pub lock: Patterns,
+    /// The locks that `RINSPECT` and `RLOCKS` show to the user.
+    pub inspect: Patterns,
+    /// The locks that the user may end with `RBREAK`.
+    pub break_: Patterns,
+    /// Whether the user may change the set of primaries, with `RPRIMARIES APPLY` and `RPRIMARIES BEGIN`.
+    pub admin: bool,
+}
+
+/// Why a user may not run a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Denied<'a> {
+    /// The user lacks the right, named as in the configuration, on this lock.
+    Key(&'static str, &'a Resource),
+    /// The user may not run the command with this name at all.
+    Command(&'static str),
+}
+
+impl Rights {
+    /// Returns the rights of a user who may do everything.
+    pub fn all() -> Self {
+        let every_key = || ["*"].into_iter().collect();
+        Self { lock: every_key(), inspect: every_key(), break_: every_key(), admin: true }
+    }
+
+    /// Checks that these rights allow `command`. A command on several locks needs the right on all of them.
+    pub fn check<'a>(&self, command: &'a LockCommand) -> Result<(), Denied<'a>> {
+        let lock = |resource| self.lock.require("lock", resource);
+        match command {
+            LockCommand::Rlock(command) => lock(&command.resource),
+            LockCommand::Runlock(command) => lock(&command.resource),
+            LockCommand::Rextend(command) => lock(&command.resource),
+            LockCommand::Rmlock(command) => command.resources.iter().try_for_each(lock),
+            LockCommand::Rmunlock(command) => command.resources.iter().try_for_each(lock),
+            LockCommand::Rmextend(command) => command.resources.iter().try_for_each(lock),
+            LockCommand::Adopted(command) => match &**command {
+                Adopted::Alone(code) => lock(&code.resource),
+                Adopted::Several(codes) | Adopted::Transaction(codes, _) => self.check_adopted(codes),
+            },
+            LockCommand::Rinspect(command) => self.inspect.require("inspect", &command.resource),
+            LockCommand::Rbreak(command) => self.break_.require("break", &command.resource),
+            LockCommand::Rlocks(_) if self.inspect.is_empty() => Err(Denied::Command("rlocks")),
+            LockCommand::ApplyPrimaries(command) if !self.admin => {
+                let is_apply = matches!(*command.order, MembersChange::Apply { .. });
+                Err(Denied::Command(if is_apply { "rprimaries|apply" } else { "rprimaries|begin" }))
+            }
+            // RLOCKS filters its reply by the `inspect` patterns.
+            LockCommand::Rlocks(_) | LockCommand::ApplyPrimaries(_) | LockCommand::Rprimaries => Ok(()),
+        }
+    }
+
+    /// Checks that these rights allow commands or scripts on adopted locks (applications' own `SET NX` locks). Each
+    /// `LockCode` can read and change only its own lock, so a script's text need not be examined.
+    pub fn check_adopted<'a>(&self, codes: &'a [LockCode]) -> Result<(), Denied<'a>> {
+        codes.iter().try_for_each(|code| self.lock.require("lock", &code.resource))
+    }
+}
+
+impl Denied<'_> {
+    /// Builds the `NOPERM` error for the user with this name.
+    #[cold]
+    pub fn error(self, user: &str) -> CommandError {
+        let action = match self {
+            Self::Key(right, resource) => format!("{right} the '{}' key", shown(resource.as_bytes())),
+            Self::Command(name) => format!("run the '{name}' command"),
+        };
+        CommandError::NoPermission { user: user.to_owned(), action }
+    }
+}
+
+/// A set of lock names, given by glob patterns as for `KEYS`. Empty by default.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Patterns(Box<[Pattern]>);
+
+/// A glob pattern, split at its first special character. Most patterns are a literal prefix and a star, and are then
+/// matched by one comparison.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Pattern {
+    prefix: Box<[u8]>,
+    rest: Box<[u8]>,
+}
+
+impl Patterns {
+    /// Returns whether the lock name `name` matches any of the patterns.
+    pub fn matches(&self, name: &[u8]) -> bool {
+        self.0.iter().any(|Pattern { prefix, rest }| {
+            name.strip_prefix(&**prefix).is_some_and(|tail| matches!(**rest, [b'*']) || glob::matches_key(rest, tail))
+        })
+    }
+
+    /// Returns whether there are no patterns, so that no name matches.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn require<'a>(&self, right: &'static str, resource: &'a Resource) -> Result<(), Denied<'a>> {
+        if self.matches(resource.as_bytes()) { Ok(()) } else { Err(Denied::Key(right, resource)) }
+    }
+}
+
+impl<T: AsRef<[u8]>> FromIterator<T> for Patterns {
+    fn from_iter<I: IntoIterator<Item = T>>(patterns: I) -> Self {
+        let split = |pattern: T| {
+            let pattern = pattern.as_ref();
+            let (prefix, rest) = pattern.split_at(pattern.iter().take_while(|byte| !b"*?[\\".contains(byte)).count());
+            Pattern { prefix: prefix.into(), rest: rest.into() }
+        };
+        Self(patterns.into_iter().map(split).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,24 @@
+//! Tests of the pattern matching behind rights. `tests/suite/users.rs` checks every command against every right.
+
+use proptest::prelude::*;
+
+use super::*;
+
+proptest! {
+    #[test]
+    fn split_patterns_match_the_same_names_as_globs(
+        patterns in prop::collection::vec(r"[ab*?\[\]\\^-]{0,5}", 0..4),
+        name in r"[abA*\]\\]{0,4}",
+    ) {
+        let expected = patterns.iter().any(|pattern| glob::matches_key(pattern.as_bytes(), name.as_bytes()));
+        prop_assert_eq!(patterns.iter().collect::<Patterns>().matches(name.as_bytes()), expected);
+    }
+}
+
+#[test]
+fn refusal_is_one_short_line_whatever_the_key() {
+    let resource = Resource::new(format!("a\r\n+OK{}", "x".repeat(1_000)), 4_096).expect("a valid name");
+    let line = Denied::Key("lock", &resource).error("billing").to_string();
+    assert!(line.starts_with("NOPERM User billing has no permissions to lock the 'a  +OKxx"), "{line}");
+    assert!(line.len() < 200, "{line}");
+}
