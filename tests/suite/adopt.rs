@@ -33,7 +33,12 @@ struct Front {
 
 impl Front {
     async fn start(kind: Kind) -> Self {
-        let (upstream, primaries) = (Server::start(kind, ServerOptions::default()).await, shared(kind, 3).await);
+        Self::with_upstream(kind, kind).await
+    }
+
+    /// Like `start`, with primaries of one `kind` and an `upstream` of another.
+    async fn with_upstream(kind: Kind, upstream: Kind) -> Self {
+        let (upstream, primaries) = (Server::start(upstream, ServerOptions::default()).await, shared(kind, 3).await);
         let proxy = Proxy::start(PROXY, adopting(primaries.addresses(), &upstream)).await;
         voters(&proxy, 3).await;
         Self { primaries, upstream, proxy }

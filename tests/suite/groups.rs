@@ -133,7 +133,11 @@ async fn each_reader_of_a_group_has_its_own_ttl() {
         let ((server, proxy), keys) = (one_primary(kind).await, keys("reader"));
         let commands = locking(&keys, &["SHARED"]);
         let now = async || {
-            let time = server.command(&["EVAL", "local t = redis.call('time') return t[1] * 1000 + t[2] / 1000", "0"]);
+            let time = server.command(&[
+                "EVAL",
+                "local t = redis.call('time') return t[1] * 1000 + math.floor(t[2] / 1000)",
+                "0",
+            ]);
             time.await.integer()
         };
         let before = now().await;

@@ -120,7 +120,9 @@ async fn no_stream_of_the_corpus_harms_another_client() {
 
 #[tokio::test]
 async fn no_stream_of_the_corpus_harms_others_with_an_upstream() {
-    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    // Dragonfly would stall while it fills a buffer for the 512 MiB that one stream announces.
+    let limited = ServerOptions { max_bulk_bytes: Some(16 << 20), ..ServerOptions::default() };
+    let upstream = Server::start(Kind::any(), limited).await;
     let options = patient(shared(Kind::any(), 3).await.addresses());
     replay_corpus(options.argument("--upstream").argument(upstream.address()), Upstream::Present).await;
 }

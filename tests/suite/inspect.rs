@@ -1,8 +1,8 @@
 //! RINSPECT and RPRIMARIES report lock holders and the state of the primaries, without revealing tokens.
 
-use support::{Fault, Kind, Value, eventually, unique_key};
+use support::{Fault, Kind, Server, ServerOptions, Value, eventually, unique_key};
 
-use crate::common::{Rig, every_rig, granted, occupy, resp3, take};
+use crate::common::{Rig, every_rig, granted, occupy, patient, resp3, start, take};
 
 fn names(map: &Value) -> Vec<String> {
     map.items().iter().step_by(2).map(Value::text).collect()
@@ -154,15 +154,14 @@ async fn rprimaries_shows_state_and_last_error() {
 
 #[tokio::test]
 async fn rprimaries_reports_an_eviction_policy() {
-    let mut rig = Rig::direct(Kind::any(), 3, &[]).await;
-    for (name, value) in [("maxmemory", "100mb"), ("maxmemory-policy", "allkeys-lru")] {
-        rig.fleet[0].config_set(name, value).await;
-    }
-    rig.proxy.restart().await;
-    rig.proxy.wait_ready().await;
-    let shown = rig.proxy.command(&["RPRIMARIES"]).await;
+    let server = Server::start(Kind::any(), ServerOptions { evicts: true, ..ServerOptions::default() }).await;
+    let proxy = start(patient([server.address()])).await;
+    let shown = proxy.command(&["RPRIMARIES"]).await;
     let reported = field(&shown.items()[0], "last_error");
-    assert!(reported.text().contains("evict") && reported.text().contains("allkeys-lru"), "{reported:?}");
+    assert!(
+        reported.text().contains("evict") && reported.text().contains(server.kind().eviction_policy()),
+        "{reported:?}"
+    );
     assert_eq!(field(&shown.items()[0], "state").text(), "up");
 }
 
@@ -201,7 +200,8 @@ async fn permit_is_found_and_broken_whatever_its_number() {
 async fn inspecting_a_free_lock_takes_few_commands() {
     const TIMES: u64 = 50;
     for &kind in Kind::all() {
-        let rig = Rig::direct(kind, 3, &[]).await;
+        // Each further link would add the commands that end its batches.
+        let rig = Rig::direct(kind, 3, &[("links_per_primary", 1)]).await;
         let mut client = rig.proxy.connect().await;
         for command in [&["RINSPECT", "free"][..], &["RBREAK", "free", "0123456789ab"]] {
             let before = rig.fleet[0].commands_processed().await;

@@ -123,7 +123,9 @@ async fn listed_names_are_those_that_clients_use() {
 #[tokio::test]
 async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
-    let fill = "for i = 1, 100000 do redis.call('set', 'many:' .. i, 'holder-' .. i, 'px', 600000) end";
+    // The first line is a comment, except on Dragonfly.
+    let fill = "--!df flags=allow-undeclared-keys\n\
+                for i = 1, 100000 do redis.call('set', 'many:' .. i, 'holder-' .. i, 'px', 600000) end";
     for server in rig.fleet.iter() {
         assert!(!server.command(&["EVAL", fill, "0"]).await.is_error());
     }

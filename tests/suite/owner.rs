@@ -234,7 +234,7 @@ async fn take_over_is_not_resent_after_the_attempt_has_failed() {
         let noscript_errors = async || {
             let mut counts = Vec::new();
             for server in rig.fleet.iter() {
-                counts.push(server.info("errorstat_NOSCRIPT").await);
+                counts.push(server.noscript_errors().await);
             }
             counts
         };

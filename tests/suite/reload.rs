@@ -101,7 +101,7 @@ async fn passwords_change_for_clients_and_primaries() {
     assert!(logged.contains("primaries, auth.password") && !logged.contains("second"), "{logged}");
     // Existing client connections stay authenticated. New connections, to the proxy and to the primary, use the new
     // password.
-    operator.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
+    support::servers::kill_other_clients(&mut operator).await;
     let mut client = support::ByteClient::connect(configured.proxy.address()).await;
     assert!(client.call(&["AUTH", "first"]).await.is_error_with("WRONGPASS"));
     assert_eq!(client.call(&["AUTH", "second"]).await, Value::simple("OK"));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::{Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
+use support::{Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
 use crate::common::{LONGEST_TTL, PROXY, ended, granted, patient, start};
 
@@ -202,7 +202,7 @@ async fn end_while_a_client_blocks(upstream: &Server, rights: &[String]) -> (Pro
 
 #[tokio::test]
 async fn upstream_rights_suffice_and_a_missing_one_is_named() {
-    for &kind in Kind::all() {
+    for kind in Kind::all_with(Feature::ClientUnblock) {
         let (upstream, rights) = (Server::start(kind, ServerOptions::default()).await, documented_upstream());
         let (proxy, has_reply) = end_while_a_client_blocks(&upstream, &rights).await;
         assert!(has_reply && !proxy.log().contains("NOPERM"), "{kind}: {}", proxy.log());

@@ -1,6 +1,6 @@
 //! Adopted locks while servers fail.
 
-use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
+use support::{Feature, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 use tokio::process::Command;
 
 use super::{Front, RELEASE, adopting, answered, digest, lock, release, take, with_long_locks};
@@ -43,8 +43,7 @@ async fn adopted_locks_are_extended_where_memory_is_exhausted() {
         for server in fleet.iter_mut() {
             server.config_set("maxmemory", "1").await;
         }
-        // Dragonfly then refuses every write to a string, even one that needs no memory.
-        if kind == Kind::Dragonfly {
+        if !kind.has(Feature::WritesWhenFull) {
             let is_refused = async || proxy.command(&["EXPIRE", &key, "40"]).await.is_error_with("TRYAGAIN NOQUORUM");
             eventually(is_refused, "the primaries to notice that they are out of memory").await;
             for server in fleet.iter_mut() {

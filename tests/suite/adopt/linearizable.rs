@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::linearizable::{Dialect, Profile, Spec, Summary, TcpConnection, Workload};
-use support::{Fleet, Kind, Proxy, Server, ServerOptions};
+use support::{Feature, Fleet, Kind, Proxy, Server, ServerOptions};
 
 use super::{adopting, lock};
 use crate::common::{HEAVY, from_environment, start};
@@ -45,7 +45,7 @@ async fn run(spec: Spec, profile: Profile, addresses: &[String]) -> Summary {
 #[tokio::test]
 async fn the_model_explains_the_histories_of_a_plain_server() {
     let spec = Spec { dialect: Dialect::Redis, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::ZERO };
-    for &kind in Kind::all() {
+    for kind in Kind::all_with(Feature::ReferenceReplies) {
         let server = Server::start(kind, ServerOptions::default()).await;
         let addresses = [server.address()];
         for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses))).await {

@@ -1,6 +1,6 @@
 //! Replies to lock code match those of a single server, byte for byte.
 
-use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value};
+use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value};
 
 use super::{Front, adopting, digest, lock};
 use crate::common::{PROXY, voters};
@@ -118,7 +118,7 @@ async fn say(client: &mut ByteClient, line: &str, key: &str, by_digest: Option<&
 #[tokio::test]
 async fn every_idiom_is_answered_as_one_server_would() {
     for &kind in Kind::all() {
-        let upstream = Server::start(kind, ServerOptions::default()).await;
+        let upstream = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
         let mut digests = Vec::new();
         for (name, form, text) in SCRIPTS {
             digests.push((name, digest(&upstream, text).await, form));

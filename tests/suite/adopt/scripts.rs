@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use redlock_proxy::command::CommandError;
 use redlock_proxy::command::adopt::{Adopt, HeldKey, KeyChange, ScriptDigest, ScriptTexts};
 use redlock_proxy::protocol::Version;
-use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually};
+use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value, eventually};
 
 use super::{Front, adopting, answered, is_late, lock, take, with_long_locks};
 use crate::common::{PROXY, Random, from_environment};
@@ -47,8 +47,9 @@ async fn every_wording_is_answered_as_one_server_would() {
     let wordings: Vec<&str> = include_str!("wordings.lua").split("\n-----\n").skip(1).collect();
     assert!(wordings.len() >= 40);
     for &kind in Kind::all() {
-        let (_primaries, upstream, proxy) = with_long_locks(kind).await;
-        let (mut direct, mut adopted) = (upstream.connect().await, proxy.connect().await);
+        let (_primaries, _upstream, proxy) = with_long_locks(kind).await;
+        let reference = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
+        let (mut direct, mut adopted) = (reference.connect().await, proxy.connect().await);
         for (version, line_end) in [("2", "\n"), ("3", "\r\n")] {
             direct.call(&["HELLO", version]).await;
             adopted.call(&["HELLO", version]).await;

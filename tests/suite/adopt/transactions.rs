@@ -1,7 +1,7 @@
 //! Transactions with adopted locks end as on one server, or are refused as a whole.
 
 use support::resp::encode_command;
-use support::{ByteClient, Kind, Value};
+use support::{ByteClient, Feature, Kind, Value};
 
 use super::{Front, is_late, lock, take};
 
@@ -78,7 +78,7 @@ async fn through(front: &Front, scenario: &str, key: &str, sending: Sending) -> 
 #[tokio::test]
 async fn transactions_are_answered_as_one_server_would() {
     for &kind in Kind::all() {
-        let front = Front::start(kind).await;
+        let front = Front::with_upstream(kind, kind.or_redis_for(Feature::ReferenceReplies)).await;
         for (scenario, (version, sending)) in SCENARIOS
             .iter()
             .flat_map(|scenario| [(scenario, (2, Sending::Pipelined)), (scenario, (3, Sending::OneByOne))])
@@ -89,13 +89,6 @@ async fn transactions_are_answered_as_one_server_would() {
             let mut replies = Vec::new();
             while replies.is_empty() || is_late(&replies) {
                 replies = through(&front, &scenario, &lock(), sending).await;
-            }
-            if kind == Kind::Dragonfly {
-                // It answers an aborted EXEC with a null bulk string.
-                replies
-                    .iter_mut()
-                    .filter(|reply| **reply == Value::NullArray)
-                    .for_each(|reply| *reply = Value::NullBulk);
             }
             assert_eq!(replies[1..], expected[1..], "{kind}: {scenario}");
         }

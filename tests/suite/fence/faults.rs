@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use support::{Direction, Fault, Fleet, Kind, Relay, ServerOptions, Value};
+use support::{Direction, Fault, Feature, Fleet, Kind, Relay, ServerOptions, Value};
 
 use super::counter;
 use super::work::{PROXIES, Work};
@@ -60,8 +60,12 @@ enum Cut {
     Skew,
 }
 
-/// Returns options for servers that keep all their data across a crash. Data loss is out of scope for these tests.
-pub(super) fn persistent() -> ServerOptions {
+/// Returns options for servers that keep all their data across a crash, if their `kind` can. Data loss is out of scope
+/// for these tests.
+pub(super) fn persistent(kind: Kind) -> ServerOptions {
+    if !kind.has(Feature::AppendOnlyFile) {
+        return ServerOptions::default();
+    }
     let arguments = ["--appendonly", "yes", "--appendfsync", "always"].map(str::to_owned).to_vec();
     ServerOptions { arguments, ..ServerOptions::default() }
 }
@@ -82,10 +86,10 @@ fn choose(random: &mut Random, count: usize, limit: usize) -> Vec<usize> {
 pub(super) async fn inject_server_faults(fleet: &mut Fleet, work: &Work, seed: u64) -> Tally {
     let mut random = Random::new(!seed);
     let mut tally = Tally::new();
-    let server_faults: &[(ServerFault, &str)] = match fleet[0].kind() {
-        // Dragonfly has no append-only file, so it would lose data if killed.
-        Kind::Dragonfly => &[STOP, FLUSH, AHEAD, FLUSH],
-        Kind::Redis | Kind::Valkey => &[STOP, FLUSH, KILL, FLUSH, AHEAD, FLUSH],
+    let server_faults: &[(ServerFault, &str)] = if fleet[0].kind().has(Feature::AppendOnlyFile) {
+        &[STOP, FLUSH, KILL, FLUSH, AHEAD, FLUSH]
+    } else {
+        &[STOP, FLUSH, AHEAD, FLUSH]
     };
     while !work.is_over() || tally.is_empty() {
         for &(server_fault, name) in server_faults {

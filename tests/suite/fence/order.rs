@@ -71,7 +71,7 @@ async fn total(work: &Work, counter: &str) -> u64 {
 }
 
 async fn numbers_rise(kind: Kind, grants: u64, seed: u64) {
-    let mut fleet = Fleet::start_with(kind, PRIMARIES, persistent()).await;
+    let mut fleet = Fleet::start_with(kind, PRIMARIES, persistent(kind)).await;
     let links = [relays(&fleet), relays(&fleet), relays(&fleet)];
     let proxies = [proxy(&links[0]).await, proxy(&links[1]).await, proxy(&links[2]).await];
     let keys = (0..KEYS).map(|_| unique_key("numbered")).collect();

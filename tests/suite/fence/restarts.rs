@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use support::{Fleet, Kind, Proxy, ProxyOptions, Value, unique_key};
+use support::{Feature, Fleet, Kind, Proxy, ProxyOptions, Value, unique_key};
 
 use super::faults::persistent;
 use super::{lock_and_release, second_rounds, take};
@@ -57,8 +57,8 @@ async fn passes_promptly(proxy: &Proxy, key: &str, last: &mut u64, what: &str) {
 /// the primaries have each missed some grants.
 #[tokio::test]
 async fn restart_with_counters_is_unnoticed_by_clients() {
-    for &kind in Kind::all() {
-        let mut fleet = Fleet::start_with(kind, 3, persistent()).await;
+    for kind in Kind::all_with(Feature::AppendOnlyFile) {
+        let mut fleet = Fleet::start_with(kind, 3, persistent(kind)).await;
         let options = |fleet: &Fleet| -> ProxyOptions { patient(fleet.addresses()).set("quarantine", "off") };
         let proxies = [start(options(&fleet)).await, start(options(&fleet)).await];
         let key = unique_key("restarted");

@@ -1,6 +1,6 @@
 //! The contents of markers, and how the proxy interprets them.
 
-use support::{Fleet, Kind, Proxy, Value, eventually, unique_key};
+use support::{Feature, Fleet, Kind, Proxy, Value, eventually, unique_key};
 
 use super::{MARKER, Quarantine, markers, state};
 use crate::common::{LONGEST_TTL, PROXY, granted, primary_field, reasons, start, voters};
@@ -14,7 +14,7 @@ async fn marker_has_set_size_max_ttl_and_run_id() {
         let _proxy = start(options).await;
         for server in fleet.iter() {
             let marker = server.get(MARKER).await.expect("it is marked");
-            let run = server.info("run_id").await.expect("INFO shows it");
+            let run = server.run_id().await;
             let words: Vec<&str> = marker.split(' ').collect();
             assert_eq!(words[..5], ["1", "pay.ments-1", "3", "30000", &run]);
             assert!(words[5].len() == 32 && words[6] == "sound", "{marker}");
@@ -37,7 +37,7 @@ async fn marker_key_has_the_prefix_and_cannot_be_locked() {
 
 #[tokio::test]
 async fn unwritable_marker_is_logged_once_and_retried() {
-    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let mut fleet = Fleet::start(Kind::any_with(Feature::MinReplicas), 3).await;
     let proxy = start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 1_000)).await;
     fleet[0].flushall().await;
     let set = async |replicas| fleet[0].command(&["CONFIG", "SET", "min-replicas-to-write", replicas]).await;

@@ -1,6 +1,6 @@
 //! A lock is held on two of three primaries, and one of the two loses its data.
 
-use support::{Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
+use support::{Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, eventually, unique_key};
 
 use super::{MARKER, Quarantine, markers, state};
 use crate::common::{LONGEST_TTL, Lock, granted, primary_field, reasons, start};
@@ -69,9 +69,7 @@ impl Stage {
             DataLoss::RestartFromSnapshot => {
                 // The snapshot has the state from before the lock: the marker, but no record.
                 forgetful.del(&self.key).await;
-                // SAVE fails while the background save for the replica is still running.
-                let saved = async || forgetful.command(&["SAVE"]).await == Value::ok();
-                eventually(saved, "a snapshot to be written").await;
+                forgetful.save().await;
                 forgetful.restart().await;
                 assert_eq!(forgetful.exists(MARKER).await, quarantine == Quarantine::Auto);
             }

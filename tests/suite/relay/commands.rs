@@ -1,7 +1,7 @@
 //! COMMAND through the proxy reports the upstream's commands plus the proxy's own, even where the upstream does not
 //! support the subcommand.
 
-use support::{ByteClient, Kind, ScriptedDragonfly, Value};
+use support::{ByteClient, Feature, Kind, ScriptedDragonfly, Value};
 
 use super::{Front, proxy_before};
 
@@ -11,8 +11,7 @@ const OWN: [&str; 10] =
 
 #[tokio::test]
 async fn command_lists_upstream_and_proxy_commands() {
-    // Dragonfly answers few of these.
-    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+    for kind in Kind::all_with(Feature::CommandIntrospection) {
         let front = Front::start(kind).await;
         let mut client = front.proxy.connect().await;
         let count = ["COMMAND", "COUNT"];

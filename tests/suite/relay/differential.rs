@@ -10,7 +10,7 @@
 //! relay.
 
 use futures_util::future::join_all;
-use support::{Kind, Proxy, ProxyOptions, Server, ServerOptions};
+use support::{Feature, Kind, Proxy, ProxyOptions, Server, ServerOptions};
 
 mod corpus;
 mod forger;
@@ -94,21 +94,18 @@ fn none(differences: &[String]) {
 }
 
 /// Server options that enable DEBUG, which can produce the RESP3 types that no ordinary command returns.
-fn with_debug(kind: Kind) -> ServerOptions {
-    let arguments = match kind {
-        Kind::Dragonfly => Vec::new(),
-        Kind::Redis | Kind::Valkey => vec!["--enable-debug-command".into(), "local".into()],
-    };
+fn with_debug() -> ServerOptions {
+    let arguments = vec!["--enable-debug-command".into(), "local".into()];
     ServerOptions { arguments, ..ServerOptions::default() }
 }
 
 /// Runs `test` for all server kinds concurrently, since most of the time is spent waiting.
 async fn every_kind<F: Future<Output = ()>>(test: impl Fn(Kind) -> F) {
-    join_all(Kind::all().iter().map(|&kind| test(kind))).await;
+    join_all(Kind::all_with(Feature::RepliesBeforeClose).map(test)).await;
 }
 
 async fn compare_all(kind: Kind, scripts: &[Script], seed: u64) {
-    let mut twins = Twins::start(kind, with_debug(kind)).await;
+    let mut twins = Twins::start(kind, with_debug()).await;
     let mut differences = Vec::new();
     let mut references = Vec::new();
     for script in scripts {
@@ -166,7 +163,7 @@ async fn keys_that_are_not_adopted_pass_unchanged() {
         Proxy::start(PROXY, patient(kind, upstream).await.set("adopt", "adopted:*")).await
     };
     every_kind(|kind| async move {
-        let twins = Twins::start_with(kind, with_debug(kind), adopting).await;
+        let twins = Twins::start_with(kind, with_debug(), adopting).await;
         let mut differences = Vec::new();
         let generated = (100..120).map(generated::script).collect();
         for script in [corpus::all(), recorded::all(), malformed::all(), generated].concat() {
@@ -190,7 +187,7 @@ async fn password_authentication_behaves_as_on_the_server() {
         Script::new("too long an argument before it").raw(A, *b"*2\r\n$4\r\nECHO\r\n$16385\r\n", 1).closed(A),
         Script::new("many arguments after it").on(A, "AUTH secret; DEL 1 2 3 4 5 6 7 8 9 10 11 12"),
     ];
-    for &kind in Kind::all() {
+    for kind in Kind::all_with(Feature::RepliesBeforeClose) {
         let options = ServerOptions { password: Some("secret".into()), ..ServerOptions::default() };
         let twins = Twins::start(kind, options).await;
         let mut differences = Vec::new();
@@ -231,9 +228,8 @@ async fn values_of_64_megabytes_pass_unchanged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn comparison_detects_tampered_replies() {
-    let options = with_debug(Kind::any());
-    let (direct, proxied_server) =
-        (Server::start(Kind::any(), options.clone()).await, Server::start(Kind::any(), options).await);
+    let kind = Kind::any_with(Feature::RepliesBeforeClose);
+    let (direct, proxied_server) = (Server::start(kind, with_debug()).await, Server::start(kind, with_debug()).await);
     // Wait for no replies, so that bytes withheld by the relay show up as a difference and not as a timeout.
     let script = Script::new("a few commands").expecting(0, A, "SET k v; GET k; MULTI; GET k; EXEC; PING");
     let reference = play(&script, &direct.address(), &direct, Cut::Whole).await.expect("every reply arrives");
@@ -264,7 +260,7 @@ async fn comparison_detects_tampered_replies() {
 async fn comparison_finds_no_difference_for_a_plain_relay() {
     every_kind(|kind| async move {
         let (direct, proxied_server) =
-            (Server::start(kind, with_debug(kind)).await, Server::start(kind, with_debug(kind)).await);
+            (Server::start(kind, with_debug()).await, Server::start(kind, with_debug()).await);
         let relay = Forger::start(proxied_server.address(), Forgery::None).await;
         let mut differences = Vec::new();
         for script in

@@ -10,8 +10,7 @@ use super::{Front, LONG, granted, proxy_before, sharing, voting};
 
 /// Starts a proxy whose upstream closes connections that have been idle for two seconds.
 async fn impatient(kind: Kind) -> Front {
-    let arguments =
-        if kind == Kind::Dragonfly { vec!["--timeout=2".into()] } else { vec!["--timeout".into(), "2".into()] };
+    let arguments = vec!["--timeout".into(), "2".into()];
     let upstream = Server::start(kind, ServerOptions { arguments, ..ServerOptions::default() }).await;
     let proxy = proxy_before(kind, &upstream.address()).await;
     let primaries = shared(kind, 3).await;

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::{ByteClient, Direction, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, shared};
+use support::{ByteClient, Direction, Feature, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, shared};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -271,9 +271,9 @@ async fn a_deep_pipeline_whose_replies_are_read_late_passes_whole() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_granted_after_a_value_beyond_the_protocol_limit() {
     const LENGTH: u64 = 513 * MEGABYTE;
-    let arguments = vec!["--proto-max-bulk-len".into(), "600mb".into()];
-    let kind = Kind::any();
-    let upstream = Server::start(kind, ServerOptions { arguments, ..ServerOptions::default() }).await;
+    let kind = Kind::any_with(Feature::HugeArguments);
+    let upstream =
+        Server::start(kind, ServerOptions { max_bulk_bytes: Some(600 * MEGABYTE), ..ServerOptions::default() }).await;
     let proxy = proxy_before(kind, &upstream.address()).await;
     voting(&proxy, shared(kind, 3).await).await;
     let mut client = proxy.connect().await;
@@ -289,7 +289,7 @@ async fn lock_is_granted_after_a_value_beyond_the_protocol_limit() {
 
 #[tokio::test]
 async fn bulk_over_the_limit_is_refused_at_any_length() {
-    let kind = Kind::any();
+    let kind = Kind::any_with(Feature::ReferenceReplies);
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let limited = options(shared(kind, 3).await.addresses(), &upstream.address());
     let limited = Proxy::start(PROXY, limited.set("limits.relayed_bulk_bytes", 16_384)).await;

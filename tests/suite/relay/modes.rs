@@ -1,7 +1,7 @@
 //! Lock commands in connection modes that do not allow them. They are rejected or not executed, and never acquire a
 //! lock that the client does not learn about.
 
-use support::{ByteClient, Kind, Value, unique_key};
+use support::{ByteClient, Feature, Kind, Value, unique_key};
 
 use super::{Front, LONG, granted, pipeline};
 
@@ -10,7 +10,12 @@ const DISCARDED: &str = "EXECABORT Transaction discarded because of previous err
 
 /// Runs `test` on every kind of server, in RESP2 and in RESP3. Its last argument is whether the client uses RESP3.
 async fn in_both_protocols(test: impl AsyncFn(&Front, ByteClient, bool)) {
-    for &kind in Kind::all() {
+    in_both_protocols_on(Kind::all().iter().copied(), test).await;
+}
+
+/// Like `in_both_protocols`, on these kinds of server.
+async fn in_both_protocols_on(kinds: impl Iterator<Item = Kind>, test: impl AsyncFn(&Front, ByteClient, bool)) {
+    for kind in kinds {
         let front = Front::start(kind).await;
         for is_resp3 in [false, true] {
             let mut client = front.proxy.connect().await;
@@ -173,11 +178,7 @@ async fn a_resp3_subscription_and_locks_do_not_disturb_each_other() {
 
 #[tokio::test]
 async fn subscribe_after_a_skipped_reply_is_tracked() {
-    in_both_protocols(async |front, mut client, is_resp3| {
-        if front.upstream.kind() == Kind::Dragonfly {
-            // Dragonfly does not support CLIENT REPLY.
-            return;
-        }
+    in_both_protocols_on(Kind::all_with(Feature::ClientReply), async |_, mut client, is_resp3| {
         let [job, channel] = ["job", "channel"].map(unique_key);
         client.send_raw(pipeline(&[&["CLIENT", "REPLY", "SKIP"], &["PING"], &["SUBSCRIBE", &channel]])).await;
         client.read_reply().await;
@@ -196,11 +197,7 @@ async fn subscribe_after_a_skipped_reply_is_tracked() {
 
 #[tokio::test]
 async fn without_replies_a_lock_command_is_neither_run_nor_answered() {
-    in_both_protocols(async |front, mut client, _| {
-        if front.upstream.kind() == Kind::Dragonfly {
-            // Dragonfly does not support CLIENT REPLY.
-            return;
-        }
+    in_both_protocols_on(Kind::all_with(Feature::ClientReply), async |front, mut client, _| {
         let [job, other] = ["job", "other"].map(unique_key);
         let rlock: &[&str] = &["RLOCK", &job, LONG];
         client
@@ -248,7 +245,7 @@ async fn a_monitoring_connection_is_raw() {
                 break reply;
             }
         };
-        assert!(answer.is_error_with("ERR unknown command 'RLOCK'"), "{answer:?}");
+        assert!(answer.is_error_with("ERR unknown command ") && answer.text().contains("RLOCK"), "{answer:?}");
         assert_eq!(front.primaries.holding(&job).await, 0);
     })
     .await;
@@ -263,7 +260,11 @@ async fn nothing_is_run_after_a_protocol_error() {
         let mut bytes = b"*x\r\n".to_vec();
         bytes.extend(pipeline(&[&["RLOCK", &job, LONG]]));
         client.send_raw(bytes).await;
-        assert_eq!(client.read_reply().await, Value::error("ERR Protocol error: invalid multibulk length"));
+        let reply = client.read_reply().await;
+        assert!(
+            reply.is_error() && reply.text().ends_with("ERR Protocol error: invalid multibulk length"),
+            "{reply:?}"
+        );
         client.expect_closed().await;
         assert_eq!(front.primaries.holding(&job).await, 0, "{kind}");
     }

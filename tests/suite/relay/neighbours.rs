@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::{ByteClient, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value, eventually, shared};
+use support::{
+    ByteClient, Feature, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value, eventually, shared,
+};
 
 use super::sharing::{clients, connections, front};
 use super::{PROXY, options, pipeline};
@@ -167,7 +169,7 @@ async fn restart_closes_idle_clients_even_if_info_is_denied() {
 
 #[tokio::test]
 async fn others_get_busy_from_an_endless_script_and_can_kill_it() {
-    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+    for kind in Kind::all_with(Feature::BusyScripts) {
         let (mut upstream, proxy) = front(kind).await;
         upstream.config_set("lua-time-limit", "3000").await;
         let greeting: &[&[&str]] = &[&["SELECT", "2"], &["HELLO", "2", "SETNAME", "web"], &["SET", "where", "2"]];
@@ -219,7 +221,7 @@ async fn password_change_closes_no_client_but_client_kill_does() {
         }))
         .await;
         assert!(clients(&proxy, 1).await[0].call(&["AUTH", "app", "old"]).await.is_error_with("WRONGPASS"));
-        upstream.command(&["CLIENT", "KILL", "USER", "app"]).await;
+        upstream.kill_clients_of("app").await;
         all[0].send(&["GET", "a"]).await;
         all[0].expect_closed().await;
     }
@@ -236,7 +238,7 @@ async fn client_can_auth_after_the_server_first_gets_a_password() {
 
 #[tokio::test]
 async fn proxy_probes_leave_no_entries_in_the_acl_log() {
-    let (upstream, proxy) = front(Kind::any()).await;
+    let (upstream, proxy) = front(Kind::any_with(Feature::HelloForAllUsers)).await;
     upstream.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+exists"]).await;
     let _client = client_after(&proxy, &[&["AUTH", "app", "secret"]]).await;
     // Wait for several of the proxy's probes of the upstream.

@@ -266,7 +266,7 @@ async fn truncated_reply_is_passed_on_and_the_client_closed() {
 
 #[tokio::test]
 async fn an_upstream_behind_a_unix_socket_serves_as_well() {
-    for &kind in Kind::all().iter().filter(|kind| **kind != Kind::Dragonfly) {
+    for &kind in Kind::all() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let socket = folder.path().join("upstream").display().to_string();
         let arguments = vec!["--unixsocket".into(), socket.clone()];

@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use redlock_proxy::limits::MOVE_TIMEOUT;
-use support::servers::shared;
-use support::{ByteClient, Direction, Fault, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
+use support::servers::{kill_other_clients, shared};
+use support::{
+    ByteClient, Direction, Fault, Feature, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key,
+};
 
 use super::{PROXY, options, pipeline};
 
@@ -102,7 +104,7 @@ async fn client_has_its_own_connection_only_while_it_has_state() {
 /// can block a shared connection.
 #[tokio::test]
 async fn unknown_commands_are_classified_by_asking_the_upstream() {
-    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+    for kind in Kind::all_with(Feature::CommandIntrospection) {
         // Names missing from the proxy's table, one of them with a known module's prefix, and a blocking module
         // command.
         let renamed = [["GET", "FETCH"], ["BLPOP", "TAKE"], ["BRPOP", "JSON.TAKE"], ["BZPOPMIN", "TS.READ"]];
@@ -133,7 +135,7 @@ async fn unknown_commands_are_classified_by_asking_the_upstream() {
 
 #[tokio::test]
 async fn database_and_user_follow_a_client_across_connections() {
-    let (upstream, proxy) = front(Kind::any()).await;
+    let (upstream, proxy) = front(Kind::any_with(Feature::DatabaseKeptByAuth)).await;
     let (mut one, mut other) = (proxy.connect().await, proxy.connect().await);
     one.call(&["SET", "where", "0"]).await;
     other.call(&["SELECT", "3"]).await;
@@ -219,7 +221,7 @@ async fn large_values_and_slow_readers_block_no_other_client() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streaming_client_gets_a_dedicated_connection() {
-    let (upstream, proxy) = front(Kind::any()).await;
+    let (upstream, proxy) = front(Kind::any_with(Feature::ClientListCommands)).await;
     let (mut busy, mut other) = (proxy.connect().await, proxy.connect().await);
     for client in [&mut busy, &mut other] {
         client.call(&["SET", "counter", "0"]).await;
@@ -279,8 +281,7 @@ async fn connection_closed_while_idle_is_not_reused() {
                 ended += 1;
             }
         }
-        let killed = control.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
-        assert!(matches!(killed, Value::Integer(0..)), "{killed:?}");
+        kill_other_clients(&mut control).await;
     }
     // A command that races with the close is lost, as it would be without a proxy.
     assert!(ended <= 10, "{ended} of 300 commands were sent on a dead connection");
@@ -335,7 +336,7 @@ async fn wait_covers_what_was_written_over_any_connection() {
 
 #[tokio::test]
 async fn wait_never_counts_a_replica_that_lacks_the_write() {
-    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+    for kind in Kind::all_with(Feature::ClientReply) {
         let (upstream, proxy) = front(kind).await;
         let mut replica = Server::start(kind, ServerOptions::default()).await;
         replica.replicate(&upstream).await;
@@ -406,8 +407,7 @@ async fn waitaof_covers_what_was_written_over_any_connection() {
 #[tokio::test]
 async fn a_client_that_has_to_connect_first_is_not_overtaken() {
     type Words<'a> = &'a [&'a str];
-    // Dragonfly's threads run the commands of two connections in any order.
-    let Some(&kind) = Kind::all().iter().find(|&&kind| kind != Kind::Dragonfly) else { return };
+    let kind = Kind::any_with(Feature::OrderAcrossConnections);
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let options = options(shared(kind, 3).await.addresses(), &upstream.address());
     let proxy = Proxy::start(PROXY, options.set("upstream_sharing", true).set("worker_threads", 1)).await;
@@ -446,7 +446,7 @@ async fn shown(monitor: &mut ByteClient, mut is_last: impl FnMut(&str) -> bool) 
 
 #[tokio::test]
 async fn monitor_shows_the_commands_of_clients_and_no_others() {
-    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+    for kind in Kind::all_with(Feature::ReferenceReplies) {
         let (upstream, proxy) = front(kind).await;
         upstream.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]).await;
         let (mut direct, mut monitor) = (ByteClient::connect(upstream.address()).await, proxy.connect().await);
@@ -487,7 +487,7 @@ async fn monitor_shows_the_commands_of_clients_and_no_others() {
 
 #[tokio::test]
 async fn a_monitor_gets_long_lines_and_its_own_replies() {
-    let (_upstream, proxy) = front(Kind::any()).await;
+    let (_upstream, proxy) = front(Kind::any_with(Feature::ReferenceReplies)).await;
     let (mut monitor, mut client) = (proxy.connect().await, proxy.connect().await);
     assert_eq!(monitor.call(&["MONITOR"]).await, Value::ok());
     let large = "x".repeat(4 * 1024 * 1024);

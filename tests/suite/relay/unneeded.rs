@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use support::servers::shared;
+use support::servers::{kill_other_clients, shared};
 use support::{Action, Kind, Proxy, ScriptedNode, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::passwords::may_lock;
@@ -38,7 +38,7 @@ async fn a_full_upstream_delays_no_lock() {
         assert_eq!(operator.call(&["CONFIG", "SET", "maxclients", "1"]).await, Value::ok());
         // Check both before and after the proxy notices.
         answers_by_itself(&proxy).await;
-        operator.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
+        kill_other_clients(&mut operator).await;
         eventually(async || proxy.info("upstream").await.as_deref() == Some("down"), "the proxy to find out").await;
         answers_by_itself(&proxy).await;
         // Relayed commands are served as soon as the upstream accepts connections again.

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
+use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -145,8 +145,7 @@ async fn silent_upstream_delays_the_first_lock_only_briefly() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_reply_skip_neither_delays_nor_shifts_replies() {
-    // Dragonfly does not support CLIENT REPLY.
-    for &kind in Kind::all().iter().filter(|&&kind| kind != Kind::Dragonfly) {
+    for kind in Kind::all_with(Feature::ClientReply) {
         let front = Front::start(kind).await;
         let mut client = front.proxy.connect().await;
         let skipped: [&[&str]; 4] =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use support::{Action, Fault, Fleet, Kind, Proxy, Relay, ScriptedNode, Server, ServerOptions, Value};
+use support::{Action, Fault, Feature, Fleet, Kind, Proxy, Relay, ScriptedNode, Server, ServerOptions, Value};
 use support::{Direction, eventually, unique_key};
 
 use crate::common::{
@@ -146,7 +146,7 @@ async fn primary_out_of_memory_is_no_holder() {
 /// holder's expiry, which can need more memory, but must still succeed on primaries that are out of memory.
 #[tokio::test]
 async fn shared_locks_are_extended_on_primaries_out_of_memory() {
-    for &kind in Kind::all() {
+    for kind in Kind::all_with(Feature::WritesWhenFull) {
         let mut rig = Rig::direct(kind, 3, &[]).await;
         let (mut client, mut bound) = (rig.proxy.connect().await, rig.proxy.connect().await);
         let [asked, renewed] = [(); 2].map(|()| unique_key("trap25"));

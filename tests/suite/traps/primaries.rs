@@ -1,7 +1,7 @@
 //! Hazards on the primaries: flushed scripts, keys of other types, demotion to a replica, one server under two
 //! addresses, and eviction.
 
-use support::{ByteClient, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
+use support::{ByteClient, Feature, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
 
 use crate::common::{
     LONGEST_TTL, PROXY, Rig, granted, no_primary_holds, patient, primary_field, reasons, start, voters,
@@ -43,9 +43,8 @@ async fn script_flush_during_operation_fails_nothing() {
             assert_eq!(client.read_replies(keys.len()).await, vec![Value::Integer(1); keys.len()]);
         }
         for server in rig.fleet.iter() {
-            let noscript_errors = server.info("errorstat_NOSCRIPT").await;
             assert!(
-                noscript_errors.is_some(),
+                server.noscript_errors().await > 0,
                 "{kind} must have been sent a flushed script, or this test shows nothing"
             );
         }
@@ -205,14 +204,15 @@ async fn a_primary_that_may_evict_keys_is_warned_of_and_votes() {
             arguments: ["--maxmemory", limit, "--maxmemory-policy", policy].map(str::to_owned).to_vec(),
             ..ServerOptions::default()
         };
+        let others = kind.or_redis_for(Feature::MaxmemoryPolicy);
         let servers = [
-            Server::start(kind, evicting("100mb", "allkeys-lru")).await,
-            Server::start(kind, evicting("100mb", "noeviction")).await,
-            Server::start(kind, evicting("0", "allkeys-lru")).await,
+            Server::start(kind, ServerOptions { evicts: true, ..ServerOptions::default() }).await,
+            Server::start(others, evicting("100mb", "noeviction")).await,
+            Server::start(others, evicting("0", "allkeys-lru")).await,
         ];
         let proxy = start(patient(servers.iter().map(Server::address)).set("quorum", 3)).await;
         let warning = proxy.wait_for_log("may evict keys").await;
-        assert!(warning.contains("WARN") && warning.contains("allkeys-lru"), "{warning}");
+        assert!(warning.contains("WARN") && warning.contains(kind.eviction_policy()), "{warning}");
         assert!(warning.contains(&servers[0].address()), "{warning}");
         assert_eq!(proxy.log().matches("may evict keys").count(), 1, "the others evict nothing:\n{}", proxy.log());
         granted(&proxy.command(&["RLOCK", &unique_key("trap44"), LONGEST_TTL]).await);

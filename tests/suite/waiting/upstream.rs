@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use support::{Kind, Proxy, Server, ServerOptions, Value, eventually, shared, unique_key};
+use support::{Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, shared, unique_key};
 
 use super::{LONG, Watch, queued, release};
 use crate::common::{LONGEST_TTL, Lock, granted, patient, start};
@@ -90,7 +90,7 @@ async fn lost_upstream_ends_the_wait_that_had_state_there() {
 
 #[tokio::test]
 async fn no_wait_inside_a_transaction_or_subscription() {
-    for &kind in Kind::all() {
+    for kind in Kind::all_with(Feature::ClientReply) {
         let (_upstream, proxy) = before_an_upstream(kind).await;
         let key = unique_key("multi");
         let lock = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);

@@ -52,7 +52,7 @@ pub use relay::{Direction, Fault, Relay};
 pub use resp::Value;
 pub use scripted::{Action, ScriptedDragonfly, ScriptedNode};
 pub use servers::{
-    Cluster, ClusterOptions, Fleet, Kind, Sentinel, Server, ServerOptions, TlsPort, shared, slot_of, tag_for,
+    Cluster, ClusterOptions, Feature, Fleet, Kind, Sentinel, Server, ServerOptions, TlsPort, shared, slot_of, tag_for,
 };
 pub use waiting::{TIMEOUT, eventually, unique_key};
 pub use wall_clock::WallClock;

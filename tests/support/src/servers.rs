@@ -24,11 +24,13 @@ use crate::resp::Value;
 use crate::waiting::{POLL_INTERVAL, TIMEOUT, eventually};
 
 mod cluster;
+mod feature;
 mod kind;
 mod sentinel;
 mod shared;
 mod tls;
 pub use cluster::{Cluster, ClusterOptions, Migration, SLOTS, slot_of, tag_for};
+pub use feature::Feature;
 pub use kind::Kind;
 pub use sentinel::Sentinel;
 pub use shared::shared;
@@ -47,6 +49,10 @@ pub struct ServerOptions {
     pub max_clients: Option<u32>,
     /// `--requirepass`. The harness authenticates with it too.
     pub password: Option<String>,
+    /// Whether the server evicts any key when its memory is full, under [`Kind::eviction_policy`].
+    pub evicts: bool,
+    /// The size limit of one argument, in bytes; Redis's default of 512 MiB when `None`.
+    pub max_bulk_bytes: Option<u64>,
     /// Extra command-line arguments for the server, appended after those that the test harness sets.
     pub arguments: Vec<String>,
     /// Extra environment variables.
@@ -169,12 +175,28 @@ impl Server {
     /// Returns a field from any INFO section, such as `run_id` or `uptime_in_seconds`.
     pub async fn info(&self, field: &str) -> Option<String> {
         let info = expect_no_error(self.command(&["INFO", "all"]).await, "INFO").text();
-        info_field(&info, field).map(str::to_owned)
+        // Dragonfly shows -1 for the statistics that it does not keep.
+        info_field(&info, field).filter(|value| *value != "-1").map(str::to_owned)
+    }
+
+    /// Returns the ID of the server process. Dragonfly has no `run_id`, but draws its replication ID at each start.
+    pub async fn run_id(&self) -> String {
+        let field = if self.kind == Kind::Dragonfly { "master_replid" } else { "run_id" };
+        self.info(field).await.expect("INFO shows it")
+    }
+
+    /// Returns how many `NOSCRIPT` errors the server has sent.
+    pub async fn noscript_errors(&self) -> u64 {
+        // Redis has `errorstat_NOSCRIPT:count=3`, and Dragonfly the whole error followed by `:3`.
+        let info = expect_no_error(self.command(&["INFO", "errorstats"]).await, "INFO").text();
+        let line = info.lines().find(|line| line.contains("NOSCRIPT"));
+        line.map_or(0, |line| line.rsplit([':', '=']).next().and_then(|count| count.parse().ok()).expect("a count"))
     }
 
     /// Returns how many times the server has run `command`, according to `INFO commandstats`.
     ///
     /// Prefer this to the total command count, which also includes the proxy's probes and the test's own queries.
+    /// Dragonfly counts all subcommands together, so `client|kill` is the count of `client` there.
     pub async fn calls(&self, command: &str) -> u64 {
         let [calls] = self.calls_of([command]).await;
         calls
@@ -184,6 +206,8 @@ impl Server {
     pub async fn calls_of<const N: usize>(&self, commands: [&str; N]) -> [u64; N] {
         let info = expect_no_error(self.command(&["INFO", "commandstats"]).await, "INFO").text();
         commands.map(|command| {
+            let command =
+                command.split_once('|').filter(|_| self.kind == Kind::Dragonfly).map_or(command, |(name, _)| name);
             let field = format!("cmdstat_{}", command.to_ascii_lowercase());
             let Some(statistics) = info_field(&info, &field) else { return 0 };
             let calls = statistics.split(',').find_map(|part| part.strip_prefix("calls=")?.parse().ok());
@@ -234,8 +258,31 @@ impl Server {
         expect_no_error(self.command(&["REPLICAOF", "NO", "ONE"]).await, "REPLICAOF NO ONE");
     }
 
-    /// Moves the running server to another port, which must be free.
+    /// Writes a snapshot, which the server loads at each restart from then on.
+    pub async fn save(&mut self) {
+        if self.kind == Kind::Dragonfly {
+            self.config_set("dbfilename", "dump").await;
+            self.options.arguments.push("--dbfilename=dump".to_owned());
+        }
+        // SAVE fails while a background save for a replica is still running.
+        eventually(async || self.command(&["SAVE"]).await == Value::ok(), "a snapshot to be written").await;
+    }
+
+    /// Closes the connections of the ACL user `user`. Dragonfly cannot select them, so it closes all connections.
+    pub async fn kill_clients_of(&self, user: &str) {
+        let mut client = self.connect().await;
+        if client.call(&["CLIENT", "KILL", "USER", user]).await.is_error() {
+            kill_other_clients(&mut client).await;
+        }
+    }
+
+    /// Moves the server with its data to another port, which must be free. Dragonfly has to restart for that.
     pub async fn move_to(&mut self, port: u16) {
+        if self.kind == Kind::Dragonfly {
+            self.save().await;
+            self.port = port;
+            return self.restart().await;
+        }
         self.config_set("port", &port.to_string()).await;
         self.port = port;
         eventually(async || answers(port, &self.options).await, format_args!("a server to answer on port {port}"))
@@ -341,6 +388,19 @@ impl Deref for Fleet {
 impl DerefMut for Fleet {
     fn deref_mut(&mut self) -> &mut [Server] {
         &mut self.0
+    }
+}
+
+/// Closes all ordinary connections to the server of `client`, except `client` itself.
+pub async fn kill_other_clients(client: &mut ByteClient) {
+    if !client.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await.is_error() {
+        return;
+    }
+    // Dragonfly has neither filter.
+    let own = client.call(&["CLIENT", "ID"]).await.integer().to_string();
+    let list = client.call(&["CLIENT", "LIST"]).await.text();
+    for id in list.split_whitespace().filter_map(|field| field.strip_prefix("id=")).filter(|id| *id != own) {
+        while client.call(&["CLIENT", "KILL", "ID", id]).await.integer() > 0 {}
     }
 }
 

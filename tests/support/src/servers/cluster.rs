@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::{Kind, Server, ServerOptions, expect_no_error};
+use super::{Feature, Kind, Server, ServerOptions, expect_no_error};
 use crate::history::leaks::Found;
 use crate::ports::free_port;
 use crate::relay::{Fault, Relay};
@@ -61,7 +61,7 @@ impl Cluster {
 
     /// Like `start`, with options.
     pub async fn start_with(kind: Kind, shards: usize, replicas: usize, options: ClusterOptions) -> Self {
-        let kind = if kind == Kind::Dragonfly { Kind::Redis } else { kind };
+        let kind = kind.or_redis_for(Feature::ClusterBus);
         let mut cluster = Self { kind, options, replicas, nodes: Vec::new(), isolated: None };
         cluster.start_nodes(shards * (1 + replicas)).await;
         for index in 0..cluster.nodes.len() {

@@ -35,6 +35,11 @@ impl Kind {
         Self::all()[0]
     }
 
+    /// Returns the eviction policy that a server reports if it was started with [`ServerOptions::evicts`].
+    pub fn eviction_policy(self) -> &'static str {
+        if self == Kind::Dragonfly { "cache" } else { "allkeys-lru" }
+    }
+
     /// Returns the path of the server binary. If it is missing, panics with instructions, because a skipped test proves
     /// nothing.
     pub(crate) fn binary(self) -> PathBuf {
@@ -95,6 +100,16 @@ impl Kind {
         }
         if let Some(password) = &options.password {
             option("requirepass", password);
+        }
+        let max_bulk_bytes = options.max_bulk_bytes.unwrap_or(512 << 20).to_string();
+        option(if self == Kind::Dragonfly { "max_bulk_len" } else { "proto-max-bulk-len" }, &max_bulk_bytes);
+        match self {
+            _ if !options.evicts => {}
+            Kind::Dragonfly => option("cache_mode", "true"),
+            Kind::Redis | Kind::Valkey => {
+                option("maxmemory", "100mb");
+                option("maxmemory-policy", self.eviction_policy());
+            }
         }
         arguments.extend(options.arguments.iter().map(OsString::from));
         if named().is_some_and(|named| named.kind == self) {

@@ -10,7 +10,7 @@ async fn every_kind_starts_and_restarts_empty() {
         assert_eq!(server.command(&["SET", "k", "v", "PX", "60000"]).await, Value::ok());
         assert_eq!(server.get("k").await.as_deref(), Some("v"));
         assert!((59_000..=60_000).contains(&server.pttl("k").await));
-        let run = server.info("run_id").await.or(server.info("master_replid").await).expect("a server shows its run");
+        let run = server.run_id().await;
 
         server.kill();
         assert!(ByteClient::try_connect(server.address()).await.is_err());
@@ -19,8 +19,7 @@ async fn every_kind_starts_and_restarts_empty() {
         assert_eq!(server.port(), port);
         assert_eq!(server.get("k").await, None);
         assert_eq!(server.pttl("k").await, -2);
-        let new_run = server.info("run_id").await.or(server.info("master_replid").await);
-        assert_ne!(new_run, Some(run));
+        assert_ne!(server.run_id().await, run);
     }
 }
 
