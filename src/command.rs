@@ -261,6 +261,9 @@ impl<'a> ArgumentCursor<'a> {
         match allowed {
             Some(ttl) if ttl <= limits.max_ttl => Ok(ttl),
             Some(_) => Err(CommandError::TtlNotInForce { command, smallest_ms, largest_ms, configured_ms }),
+            None if u64::try_from(millis).is_ok_and(|millis| millis > largest_ms) => {
+                Err(CommandError::TtlTooLong { command, smallest_ms, largest_ms })
+            }
             None => Err(CommandError::TtlRange { command, smallest_ms, largest_ms }),
         }
     }

@@ -390,6 +390,8 @@ pub struct Effective {
     pub config: Config,
     /// The warnings found while loading the configuration.
     pub warnings: Vec<Warning>,
+    /// Each key of the file that a flag or a variable overrides, with that flag or variable.
+    pub overridden: Vec<(&'static str, Location)>,
     shown: Vec<(&'static Key, Shown, Location)>,
 }
 
@@ -405,7 +407,7 @@ impl Effective {
         let unusual_whitespace = settings.unusual_whitespace();
         if problems.is_empty() { &mut warnings } else { &mut problems }.extend(unusual_whitespace);
         match (Problems::new(problems), config) {
-            (None, Some(config)) => Ok(Self { config, warnings, shown }),
+            (None, Some(config)) => Ok(Self { config, warnings, overridden: settings.overridden(), shown }),
             (Some(problems), _) => Err(problems),
             (None, None) => unreachable!("a configuration fails only with a finding"),
         }
@@ -684,7 +686,7 @@ pub struct Changes {
 /// Returns whether a reload can change the configuration key `key` without a restart.
 fn is_live(key: &str) -> bool {
     match key {
-        "max_wait_ms" | "rbreak" | "log.level" => true,
+        "max_ttl_ms" | "max_wait_ms" | "rbreak" | "log.level" => true,
         // These size memory or configure connections at startup.
         "limits.operations_per_primary" | "limits.reply_nesting" => false,
         key => key.starts_with("limits.") || key.starts_with("auth."),
@@ -699,6 +701,9 @@ impl Effective {
         // Passwords are updated first; any remaining difference needs a restart.
         let primaries = (renew(&of_primaries(old), &of_primaries(next)), old.primaries != next.primaries);
         let upstream = (renew(&upstream_passwords(old), &upstream_passwords(next)), old.upstream != next.upstream);
+        // `fence_retention_ms` changes only at a restart, and must stay at least `max_ttl_ms`.
+        let outlasts_fences = u128::from(next.max_ttl.as_millis()) > old.fence_retention.as_millis();
+        let max_ttl = if outlasts_fences { old.max_ttl } else { next.max_ttl };
         let has_other_password = old.password != next.password;
         for (key, shown, location) in &mut self.shown {
             let Some((_, new_shown, new_location)) = new.shown.iter().find(|(other, ..)| other.path == key.path) else {
@@ -708,6 +713,7 @@ impl Effective {
                 "primaries" | "cluster" if key.path == primaries_key(&old.primaries).path => primaries,
                 "upstream" => upstream,
                 "users" => (old.users != next.users, false),
+                "max_ttl_ms" if outlasts_fences => (false, true),
                 "auth.password" => (has_other_password, false),
                 "auth.second_password" => (old.second_password != next.second_password, false),
                 path => (shown != new_shown && is_live(path), shown != new_shown && !is_live(path)),
@@ -720,7 +726,8 @@ impl Effective {
             }
         }
         let Config { max_wait, users, password, second_password, rbreak, limits, log, .. } = new.config;
-        self.config = Config { max_wait, users, password, second_password, rbreak, limits, log, ..self.config.clone() };
+        self.config =
+            Config { max_ttl, max_wait, users, password, second_password, rbreak, limits, log, ..self.config.clone() };
         changes
     }
 }

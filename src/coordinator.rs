@@ -29,7 +29,7 @@ mod waiting;
 mod release;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -61,9 +61,10 @@ use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
 pub struct Coordinator {
     nodes: Box<[Arc<dyn LockNode>]>,
     rules: Rules,
-    /// The maximum lifetime of a lock record that is not renewed, cached from [`Rules::longest`]. A release retries its
-    /// deletes on unreachable primaries for this long.
-    longest: Duration,
+    /// The largest `max_ttl_ms` that has been configured since the proxy started.
+    max_ttl_ms: AtomicU64,
+    /// The result of [`Rules::longest`] for `max_ttl_ms`, in milliseconds.
+    longest_ms: AtomicU64,
     clock: Clock,
     entropy: Arc<dyn Entropy>,
     counters: Arc<Counters>,
@@ -100,7 +101,8 @@ impl Coordinator {
         Arc::new(Self {
             nodes: nodes.into(),
             rules,
-            longest: rules.longest(),
+            max_ttl_ms: rules.max_ttl.as_millis().into(),
+            longest_ms: rules.longest(rules.max_ttl).into(),
             clock,
             entropy,
             counters,
@@ -152,7 +154,20 @@ impl Coordinator {
 
     fn lease_rules(&self) -> LeaseRules {
         let SessionRules { max_lifetime, client_silence, .. } = self.rules.sessions;
-        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest }
+        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest() }
+    }
+
+    /// Returns the maximum lifetime of a lock record that is not renewed. A release retries its deletes on unreachable
+    /// primaries for this long.
+    fn longest(&self) -> Duration {
+        Duration::from_millis(self.longest_ms.load(Ordering::Acquire))
+    }
+
+    /// Allows for locks of up to `max_ttl` from now on. The allowance never shrinks, because longer locks may still be
+    /// held.
+    pub fn allow_ttl(&self, max_ttl: Ttl) {
+        self.longest_ms.fetch_max(self.rules.longest(max_ttl), Ordering::Release);
+        self.max_ttl_ms.fetch_max(max_ttl.as_millis(), Ordering::Release);
     }
 
     /// Returns the current quorum. A round keeps the quorum that it started with.
@@ -185,11 +200,12 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Returns the maximum lifetime of a lock record that is not renewed: `max_ttl_ms` plus the allowance for clock
-    /// drift, or the lifetime of the record of an adopted lock (an application's own `SET NX` lock) if that is longer.
-    fn longest(&self) -> Duration {
-        let plain = self.max_ttl.as_millis() + self.drift.of(self.max_ttl);
-        Duration::from_millis(plain.max(self.longest_adopted_record(self.max_ttl).as_millis()))
+    /// Returns the maximum lifetime in milliseconds of a lock record that is not renewed: `max_ttl` plus the allowance
+    /// for clock drift, or the lifetime of the record of an adopted lock (an application's own `SET NX` lock) if that is
+    /// longer.
+    fn longest(&self, max_ttl: Ttl) -> u64 {
+        let plain = max_ttl.as_millis() + self.drift.of(max_ttl);
+        plain.max(self.longest_adopted_record(max_ttl).as_millis())
     }
 
     /// Returns the maximum lifetime of the record of an adopted lock (an application's own `SET NX` lock). It exceeds

@@ -25,6 +25,7 @@ use crate::config::Limits;
 use crate::counters::{Counters, ErrorKind};
 use crate::latency::Latency;
 use crate::lock::{Moment, Quorum};
+use crate::primary::members::{SetWait, WaitCause};
 use crate::primary::{PrimarySnapshot, PrimaryState};
 use crate::protocol::Reply;
 use crate::relay::UpstreamState;
@@ -137,6 +138,8 @@ pub struct Snapshot {
     pub quorum: Quorum,
     /// Whether the proxy is ready: it is not draining, and a quorum may vote or no primaries are configured.
     pub ready: bool,
+    /// Why and for how long the whole set of primaries is quarantined, or `None` if it is not.
+    pub wait: Option<SetWait>,
 }
 
 impl Snapshot {
@@ -146,9 +149,13 @@ impl Snapshot {
     }
 
     /// Explains a missing quorum by listing the primaries that cannot vote, with the reasons:
-    /// `1 of 3 primaries vote, 2 needed: ADDRESS is down (…)`.
+    /// `1 of 3 primaries vote, 2 needed: ADDRESS is down (…)`. The wait of a new set is no fault, and is explained
+    /// in one sentence instead.
     pub fn without_quorum(&self) -> String {
-        let Self { primaries, voting, quorum, .. } = self;
+        let Self { primaries, voting, quorum, wait, .. } = self;
+        if let Some(wait) = wait.filter(|wait| wait.cause != WaitCause::DataLoss) {
+            return wait.to_string();
+        }
         let mut reason = format!("{voting} of {} primaries vote, {} needed", primaries.len(), quorum.needed());
         let silent = primaries.iter().filter(|primary| primary.state != PrimaryState::Up);
         for (primary, separator) in silent.zip([":"].into_iter().chain(std::iter::repeat(";"))) {
@@ -160,6 +167,9 @@ impl Snapshot {
             if let Some(error) = &primary.last_error {
                 let _ = write!(reason, " ({})", error.strip_prefix("quarantined: ").unwrap_or(error));
             }
+        }
+        if let Some(wait) = wait {
+            let _ = write!(reason, "; {wait}");
         }
         reason
     }

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rustix::process::{Resource as Rlimit, Rlimit as Bounds, getrlimit, setrlimit};
 use sd_notify::{NotifyState, notify};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -37,7 +38,7 @@ use crate::{admin, session};
 pub struct Server {
     config: Config,
     listeners: Vec<BoundListener>,
-    admin: Option<Listener>,
+    admin: Option<BoundListener>,
     addresses: Vec<Address>,
     clock: Clock,
     run_id: String,
@@ -80,6 +81,11 @@ impl Server {
         &self.addresses
     }
 
+    /// Returns the address of the status page (`admin.listen`), with the port that the kernel chose.
+    pub fn admin_address(&self) -> Option<&Address> {
+        self.admin.as_ref().map(|admin| &admin.address)
+    }
+
     /// Returns a handle that forces an immediate reload of the certificates when notified. They are also reloaded
     /// whenever their files change.
     pub fn renewal(&self) -> Arc<Notify> {
@@ -116,13 +122,14 @@ impl Server {
                 .with_primaries(Arc::clone(&primaries));
 
         let mut operators = JoinSet::new();
-        if let Some(listener) = admin {
+        operators.spawn(Arc::clone(&primaries).log_waits());
+        if let Some(BoundListener { listener, .. }) = admin {
             operators.spawn(admin::serve(Arc::clone(&service), listener));
         }
         let mut shutdown = std::pin::pin!(shutdown);
         // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
         tokio::select! {
-            _ = timeout(config.connect_timeout, primaries.settled()) => {}
+            _ = timeout(config.connect_timeout, primaries.settled().then(|()| primaries.max_ttl_stored())) => {}
             () = &mut shutdown => return,
         }
         let mut tasks = JoinSet::new();
@@ -146,6 +153,7 @@ impl Server {
                 () = &mut shutdown => break,
                 Reload { config, pending } = next(&mut reloads) => {
                     services.reconfigure(&config, max_clients(&config, descriptor_limit));
+                    reload_max_ttl(&config, &service.coordinator, &primaries).await;
                     drop(pending);
                 }
             }
@@ -161,16 +169,30 @@ impl Server {
     }
 }
 
+/// Applies a reloaded `max_ttl_ms`, and waits briefly for a higher value to be stored on the primaries.
+async fn reload_max_ttl(config: &Config, coordinator: &Coordinator, primaries: &Primaries) {
+    // The coordinator must allow for longer locks before any is granted.
+    coordinator.allow_ttl(config.max_ttl);
+    primaries.set_max_ttl(config.max_ttl);
+    let _ = timeout(config.connect_timeout, primaries.max_ttl_stored()).await;
+    check_max_ttl(config, primaries);
+}
+
 fn log_primaries(config: &Config, primaries: &Primaries) {
+    check_max_ttl(config, primaries);
+    tracing::info!(voting = primaries.voting(), of = config.primaries.len(), "primaries that may vote");
+}
+
+/// Warns if the configured `max_ttl_ms` is higher than the one in force.
+fn check_max_ttl(config: &Config, primaries: &Primaries) {
     let max_ttl_ms = primaries.max_ttl_limit().ttl().as_millis();
     if max_ttl_ms < config.max_ttl.as_millis() {
         tracing::warn!(
             configured = config.max_ttl.as_millis(),
             in_force = max_ttl_ms,
-            "max_ttl_ms is not in force: not all primaries have recorded it"
+            "max_ttl_ms is not in force: the primaries store it as soon as all of them are connected"
         );
     }
-    tracing::info!(voting = primaries.voting(), of = config.primaries.len(), "primaries that may vote");
 }
 
 /// Waits up to `grace`, during shutdown, for the clients to disconnect and for the primaries to answer every pending
@@ -228,10 +250,11 @@ fn snapshots(
     let (primaries, drain, quorum) = (Arc::clone(primaries), drain.clone(), config.quorum);
     move || {
         let quorum = primaries.quorum().unwrap_or(quorum);
+        let wait = primaries.wait();
         let primaries = primaries.snapshot();
         let voting = primaries.iter().filter(|primary| primary.state == PrimaryState::Up).count();
         let ready = (primaries.is_empty() || voting >= quorum.needed()) && !drain.has_begun();
-        Snapshot { primaries, voting, quorum, ready }
+        Snapshot { primaries, voting, quorum, ready, wait }
     }
 }
 
@@ -365,7 +388,7 @@ async fn open(config: &Config, mut inherited: Inherited) -> Result<Vec<BoundList
 
 /// Opens the admin listener, if one is configured. During a zero-downtime restart the previous proxy is still bound to
 /// this address, so it is bound with `SO_REUSEPORT` whenever the client sockets use that option or are inherited.
-async fn open_admin(config: &Config, inherited: &mut Inherited) -> Result<Option<Listener>, BindError> {
+async fn open_admin(config: &Config, inherited: &mut Inherited) -> Result<Option<BoundListener>, BindError> {
     let Some(address) = &config.admin else { return Ok(None) };
     let inherited_socket = inherited.take(address).await.transpose();
     let reuse_port = config.reuse_port || !inherited.is_empty();
@@ -375,7 +398,7 @@ async fn open_admin(config: &Config, inherited: &mut Inherited) -> Result<Option
     };
     let bound = BoundListener::new(listener, &Listen::from(address.clone()))?;
     tracing::info!(address = %bound.address, "serving metrics, health checks and the status page (admin.listen)");
-    Ok(Some(bound.listener))
+    Ok(Some(bound))
 }
 
 /// Whether `address` is IPv6 and another entry listens on the same port for IPv4, so that `[::]` must be IPv6-only.
@@ -486,6 +509,9 @@ impl Reloader {
 
     async fn apply(&mut self, new: Effective) {
         new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for (key, source) in &new.overridden {
+            tracing::warn!("{key}: the file's value has no effect, because {source} overrides it");
+        }
         let Changes { now, at_restart } = self.effective.reload(new);
         let config = self.effective.config.clone();
         if let Err(error) = self.level.set(&config.log.level) {

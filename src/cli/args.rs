@@ -217,12 +217,15 @@ pub enum PrimariesAction {
         #[arg(long, value_name = "PRIMARY")]
         without: Vec<String>,
     },
-    /// Recover a set that has lost too much data to recover by itself. Shows which primaries will be left out, and
-    /// asks for confirmation
+    /// Start a new set (with --now), or recover one that has lost too much data to recover by itself. Shows the risks,
+    /// and asks for confirmation
     Begin {
         /// The proxies to connect to.
         #[command(flatten)]
         proxies: ProxiesArgs,
+        /// State that no lock is held, so that locks are granted immediately instead of after `max_ttl_ms`
+        #[arg(long)]
+        now: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

@@ -39,6 +39,8 @@ use crate::telemetry;
 
 /// The port to which `redis-cli` connects by default.
 const DEFAULT_PORT: u16 = 6379;
+/// The port of the status page, unless it is taken or the proxy's address was chosen with `--listen`.
+const PAGE_PORT: u16 = 9379;
 /// Number of further ports to try if the default port is taken.
 const PORTS_TRIED: u16 = 100;
 
@@ -105,13 +107,16 @@ async fn run_dev(args: DevArgs) -> Result<(), DevError> {
         upstream: servers.upstream.address,
         primaries: servers.primaries.iter().map(|primary| primary.address).collect(),
     };
+    // Several instances with chosen addresses may start concurrently, so the kernel picks their pages' ports.
+    let page_port = if args.listen.is_some() { 0 } else { first_free(PAGE_PORT).unwrap_or(0) };
     let (listen, port_note) = listen_address(args.listen)?;
-    let announce = |listening: &[Address]| {
-        print(&(port_note + &description(&program, &addresses, folder.path(), listening)));
+    let announce = |server: &Server| {
+        let text = description(&program, &addresses, folder.path(), server.local_addresses(), server.admin_address());
+        print(&(port_note + &text));
     };
 
     let (up, supervisors) = supervise(servers);
-    let served = serve(&addresses, &listen, announce, shutdown).await;
+    let served = serve(&addresses, &listen, page_port, announce, shutdown).await;
     drop(up);
     supervisors.join_all().await;
     folder.remove().map_err(cannot("remove the folder"))?;
@@ -135,14 +140,15 @@ struct Addresses {
 async fn serve(
     addresses: &Addresses,
     listen: &Address,
-    announce: impl FnOnce(&[Address]),
+    page_port: u16,
+    announce: impl FnOnce(&Server),
     mut shutdown: ShutdownSignals,
 ) -> Result<(), DevError> {
     let flags = SettingsArgs {
         primaries: addresses.primaries.iter().map(ToString::to_string).collect(),
         upstream: Some(addresses.upstream.to_string()),
         listen: vec![listen.to_string()],
-        set: settings(|variable| env::var_os(variable).is_some()),
+        set: settings(page_port, |variable| env::var_os(variable).is_some()),
         ..SettingsArgs::default()
     };
     let (config, warnings) = Config::load(&flags.sources(env::vars_os()))?;
@@ -153,7 +159,7 @@ async fn serve(
     }
 
     let server = Server::bind(config, Inherited::default()).await?;
-    announce(server.local_addresses());
+    announce(&server);
     let (stop, stopped) = oneshot::channel();
     let signals = async {
         shutdown.wait().await;
@@ -170,12 +176,14 @@ async fn serve(
 }
 
 /// Returns the configuration keys and values that `redlock-proxy dev` overrides. Logging is reduced so that the startup
-/// output ends with the example command, and the connection limit is lowered to one that the machine can serve. Either
-/// override is skipped if `is_set` reports that its environment variable is set.
-fn settings(is_set: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+/// output ends with the example command, the connection limit is lowered to one that the machine can serve, and the
+/// status page is served on `page_port`. Each override is skipped if `is_set` reports that its variable is set.
+fn settings(page_port: u16, is_set: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+    let page = format!("{}:{page_port}", Ipv4Addr::LOCALHOST);
     let chosen = [
         ("log.level", "warn", "REDLOCK_PROXY_LOG__LEVEL"),
         ("limits.connections", "1000", "REDLOCK_PROXY_LIMITS__CONNECTIONS"),
+        ("admin.listen", page.as_str(), "REDLOCK_PROXY_ADMIN__LISTEN"),
     ];
     let chosen = chosen.into_iter().filter(|(_, _, variable)| !is_set(variable)).map(|(key, value, _)| (key, value));
     // The servers are new and have never held a lock, so they can vote immediately.
@@ -256,8 +264,15 @@ fn cannot(what: &'static str) -> impl FnOnce(io::Error) -> DevError {
     move |source| DevError::System { what, source }
 }
 
-/// Formats the startup message of `redlock-proxy dev`: the servers' addresses, the log folder and an example command.
-fn description(program: &Program, addresses: &Addresses, folder: &Path, listening: &[Address]) -> String {
+/// Formats the startup message of `redlock-proxy dev`: the servers' addresses, the log folder, the address of the
+/// status page and an example command.
+fn description(
+    program: &Program,
+    addresses: &Addresses,
+    folder: &Path,
+    listening: &[Address],
+    page: Option<&Address>,
+) -> String {
     let Program { path, kind, version } = program;
     let mut text = format!("{kind} {version} ({})\n", path.display());
     for (number, address) in (1..).zip(&addresses.primaries) {
@@ -268,6 +283,11 @@ fn description(program: &Program, addresses: &Addresses, folder: &Path, listenin
     for address in listening {
         let _ = writeln!(text, "  listening  {address}");
     }
+    let _ = match page {
+        Some(address @ Address::Tcp { .. }) => writeln!(text, "  status     http://{address}/"),
+        Some(address) => writeln!(text, "  status     {address}"),
+        None => Ok(()),
+    };
     if let Some(address) = listening.first() {
         let _ = writeln!(text, "\ntry: {} RLOCK job 30000", redis_cli(address));
     }

@@ -8,9 +8,9 @@
 //! set has been healthy for a while.
 //!
 //! `redlock-proxy primaries apply` has the proxy change the membership step by step, until the members of the set are
-//! the configured primaries. `redlock-proxy primaries begin` shows the proxy's plan for starting a set that is stuck,
-//! and confirms it. Both are safe to interrupt: progress is stored on the primaries, and the next run resumes from
-//! there.
+//! the configured primaries. `redlock-proxy primaries begin` shows the proxy's plan for starting a set that is stuck
+//! or, with `--now`, for ending a set's wait, and confirms it. Both are safe to interrupt: progress is stored on the
+//! primaries, and the next run resumes from there.
 
 use std::fmt;
 use std::io;
@@ -23,6 +23,7 @@ use super::proxy::{Proxy, not_a_proxy, table, with_proxy};
 use super::{Exit, print};
 use crate::config::{Address, Endpoint};
 use crate::limits::PING_TIMEOUT;
+use crate::primary::members::BEGIN_NOW;
 use crate::protocol::Answer;
 
 /// How long the primaries must stay healthy (able to keep a quorum if one is restarted) for `--wait` to succeed. This
@@ -45,7 +46,10 @@ pub(super) fn run(args: &PrimariesArgs) -> Exit {
         Some(PrimariesAction::Apply { proxies, without }) => {
             with_proxy(proxies, async |proxy| apply(&proxy, without).await)
         }
-        Some(PrimariesAction::Begin { proxies, yes }) => with_proxy(proxies, async |proxy| begin(&proxy, *yes).await),
+        Some(PrimariesAction::Begin { proxies, now, yes }) => {
+            let words: &[&str] = if *now { &["BEGIN", "NOW"] } else { &["BEGIN"] };
+            with_proxy(proxies, async |proxy| begin(&proxy, words, *yes).await)
+        }
         None => with_proxy(&args.proxies, async |proxy| Ok(watch(args, &proxy).await)),
     }
 }
@@ -88,6 +92,9 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_he
         }
     };
     print(&format!("{set}\n"));
+    if set.primaries.iter().filter(|primary| primary.why == "quarantined: new set").count() >= set.quorum.max(1) {
+        print(&format!("A new set waits, as expected. If no lock is held, end the wait with `{BEGIN_NOW}`.\n"));
+    }
     match next_restart {
         Ok(()) if is_healthy => {
             print("The next one may be restarted.\n");
@@ -262,10 +269,11 @@ async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
 }
 
 /// Runs `primaries begin`, which forces a stuck set of primaries to start voting, for example when a member is
-/// permanently gone. Prints the proxy's plan and prompts for confirmation, unless `is_confirmed` (`--yes`) is set.
-/// Exits with 0 if the set was started, and with 1 if that is unnecessary, impossible or declined.
-async fn begin(proxy: &Endpoint, is_confirmed: bool) -> io::Result<Exit> {
-    let [mut state, mut sentence, confirmation] = step(&mut Proxy::connect(proxy).await?, &["BEGIN"]).await?;
+/// permanently gone. `words` are the arguments of `RPRIMARIES`. Prints the proxy's plan and prompts for confirmation,
+/// unless `is_confirmed` (`--yes`) is set. Exits with 0 if the set was started or, with `--now`, grants locks already,
+/// and with 1 if starting it is unnecessary, impossible or declined.
+async fn begin(proxy: &Endpoint, words: &[&str], is_confirmed: bool) -> io::Result<Exit> {
+    let [mut state, mut sentence, confirmation] = step(&mut Proxy::connect(proxy).await?, words).await?;
     if state == "planned" {
         print(&format!("{sentence}.\n"));
         if !is_confirmed && !confirm() {
@@ -273,9 +281,10 @@ async fn begin(proxy: &Endpoint, is_confirmed: bool) -> io::Result<Exit> {
             return Ok(Exit::NotYet);
         }
         // Reconnect: the first connection could have hit an idle timeout during the prompt.
-        [state, sentence, _] = step(&mut Proxy::connect(proxy).await?, &["BEGIN", &confirmation]).await?;
+        let confirmed = [words, &[confirmation.as_str()]].concat();
+        [state, sentence, _] = step(&mut Proxy::connect(proxy).await?, &confirmed).await?;
     }
-    if state != "begun" {
+    if state != "begun" && state != "done" {
         eprintln!("{sentence}");
         return Ok(Exit::NotYet);
     }

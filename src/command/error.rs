@@ -13,6 +13,10 @@ use crate::limits::{ADOPTED_VALUE_BYTES, KEYS_PER_COMMAND, LISTED_LOCKS, OWNER_B
 use crate::lock::NameError;
 use crate::protocol::Reply;
 
+/// The advice in every error about a ttl above `max_ttl_ms`.
+const RAISE: &str = "for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it (SIGHUP), or restart \
+                     the proxy with --set max_ttl_ms=N";
+
 /// Maximum number of bytes of client input that an error reply quotes. It applies to the command name, and separately
 /// to all arguments together.
 const SHOWN_BYTES: usize = 128;
@@ -56,9 +60,19 @@ pub enum CommandError {
     /// An argument is not an integer in Redis' syntax, or is too large for 64 bits.
     #[error("ERR value is not an integer or out of range")]
     Integer,
-    /// The ttl exceeds the configured maximum, or is so short that nothing remains after the clock drift allowance.
+    /// The ttl is so short that nothing remains after the clock drift allowance, or too short for a `SESSION` lock.
     #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds")]
     TtlRange {
+        /// The command's name, in lower case.
+        command: &'static str,
+        /// The smallest ttl that is allowed.
+        smallest_ms: u64,
+        /// The largest ttl that is allowed.
+        largest_ms: u64,
+    },
+    /// The ttl exceeds the configured `max_ttl_ms`.
+    #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE}")]
+    TtlTooLong {
         /// The command's name, in lower case.
         command: &'static str,
         /// The smallest ttl that is allowed.
@@ -70,7 +84,7 @@ pub enum CommandError {
     /// stores a lower maximum.
     #[error(
         "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until all primaries have \
-         learnt max_ttl_ms={configured_ms}"
+         learnt max_ttl_ms={configured_ms}, for which all of them must be connected"
     )]
     TtlNotInForce {
         /// The command's name, in lower case.
@@ -133,7 +147,8 @@ pub enum CommandError {
     AdoptedClock,
     /// An application's command or script gives a lock that matches the `adopt` setting a ttl above `max_ttl_ms`.
     #[error(
-        "ERR invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms"
+        "ERR invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \
+         {RAISE}"
     )]
     AdoptedTtl {
         /// The command's name, in lower case.

@@ -1,5 +1,5 @@
-//! `RPRIMARIES [APPLY [WITHOUT primary ...] | BEGIN [confirmation]]`: show the primaries, or change the members of the
-//! set.
+//! `RPRIMARIES [APPLY [WITHOUT primary ...] | BEGIN [NOW] [confirmation]]`: show the primaries, change the members of
+//! the set, or start the set.
 
 use bytes::Bytes;
 
@@ -26,6 +26,9 @@ pub enum MembersChange {
     /// `confirmation`, the reply only describes what would be done and gives a code; sending that code as
     /// `confirmation` carries it out.
     Begin { confirmation: Option<String> },
+    /// Makes a set grant locks without waiting for lost locks to expire, on the operator's word that no lock is held.
+    /// It is planned and confirmed like `Begin`.
+    BeginNow { confirmation: Option<String> },
 }
 
 impl ApplyPrimaries {
@@ -50,8 +53,12 @@ impl LockCommand {
                 without.extend(std::iter::from_fn(|| arguments.option()).take(PRIMARIES - 1).map(text));
             }
             Some(MembersChange::Apply { without })
+        } else if !arguments.next_is(b"BEGIN") {
+            None
+        } else if arguments.next_is(b"NOW") {
+            Some(MembersChange::BeginNow { confirmation: arguments.option().map(text) })
         } else {
-            arguments.next_is(b"BEGIN").then(|| MembersChange::Begin { confirmation: arguments.option().map(text) })
+            Some(MembersChange::Begin { confirmation: arguments.option().map(text) })
         };
         arguments.finish()?;
         let change = |order| Self::ApplyPrimaries(ApplyPrimaries { client: String::new(), order: Box::new(order) });
@@ -86,6 +93,7 @@ pub(super) static RPRIMARIES: Entry = Entry {
                 "begin",
                 &[
                     Argument::pure_token("begin", "BEGIN"),
+                    Argument::pure_token("now", "NOW").optional(),
                     Argument::new("confirmation", ArgumentKind::String).optional(),
                 ],
             ),

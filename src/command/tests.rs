@@ -21,8 +21,12 @@ fn ttl_must_be_an_integer_in_range() {
         assert_eq!(ttl(word), Err(CommandError::Integer), "{word:?}");
     }
     let range = CommandError::TtlRange { command: "rlock", smallest_ms: 4, largest_ms: 60_000 };
-    for word in ["-1", "0", "3", "60001", "86400001", "9223372036854775807", "-9223372036854775808"] {
+    for word in ["-1", "0", "3", "-9223372036854775808"] {
         assert_eq!(ttl(word), Err(range.clone()), "{word}");
+    }
+    let too_long = CommandError::TtlTooLong { command: "rlock", smallest_ms: 4, largest_ms: 60_000 };
+    for word in ["60001", "86400001", "9223372036854775807"] {
+        assert_eq!(ttl(word), Err(too_long.clone()), "{word}");
     }
     assert_eq!((ttl("4"), ttl("60000")), (Ok(4), Ok(60_000)));
 }

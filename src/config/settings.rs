@@ -109,6 +109,8 @@ pub(super) struct Given {
 #[derive(Debug, Default)]
 pub(super) struct GivenValues {
     given: HashMap<&'static str, Given>,
+    /// The keys that the file sets, including those that another source overrides.
+    in_file: Vec<&'static str>,
     /// The file's name, for errors about the file as a whole.
     file: Option<Arc<str>>,
     /// Location and description of the file's first character that looks like whitespace but is not.
@@ -124,6 +126,7 @@ impl GivenValues {
             SourceReader { settings: Self::default(), findings: Vec::new(), environment: &sources.environment };
         if let Some(path) = &sources.file {
             reader.read_file(path);
+            reader.settings.in_file = reader.settings.given.keys().copied().collect();
         }
         reader.read_environment();
         reader.read_flags(&sources.flags);
@@ -132,6 +135,12 @@ impl GivenValues {
 
     pub(super) fn given(&self, key: &Key) -> Option<&Given> {
         self.given.get(key.path)
+    }
+
+    /// Returns each key of the file that a flag or a variable overrides, with that flag or variable.
+    pub(super) fn overridden(&self) -> Vec<(&'static str, Location)> {
+        let places = KEYS.iter().filter(|key| self.in_file.contains(&key.path)).map(|key| (key.path, self.place(key)));
+        places.filter(|(_, place)| matches!(place, Location::Flag(_) | Location::Variable(_))).collect()
     }
 
     /// Marks a configuration key's value as invalid and already reported, so that it causes no further errors.

@@ -6,7 +6,8 @@ use super::Coordinator;
 use super::round::AcquireRound;
 use crate::limits::NOQUORUM_LINE_BYTES;
 use crate::lock::{AcquireVerdict, NodeId, NodeSet, Quorum};
-use crate::primary::{NoVoteReason, NoVoteReasons};
+use crate::primary::members::{SetWait, WaitCause};
+use crate::primary::{NoVoteReason, NoVoteReasons, QuarantineReason};
 
 /// Why a lock command fails with `NOQUORUM` even though a quorum of primaries replied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,9 +74,11 @@ impl NoQuorum {
         Self { line: line.to_owned(), is_transient: false, is_busy: true }
     }
 
-    /// Marks the failure as transient if a membership change caused one of the missing votes.
-    fn caused_by(self, no_votes: &NoVoteReasons) -> Self {
-        Self { is_transient: is_transient(no_votes), ..self }
+    /// Refines the failure by the reasons for the missing votes: it is transient if a membership change caused one of
+    /// them, and the wait of a new set is reported as such, not as a fault of each primary.
+    fn caused_by(self, no_votes: &NoVoteReasons, quorum: Quorum) -> Self {
+        let line = new_set_wait(no_votes, quorum).map_or(self.line, |wait| format!("NOQUORUM {wait}"));
+        Self { line, is_transient: is_transient(no_votes), is_busy: self.is_busy }
     }
 
     pub(super) const fn is_transient(&self) -> bool {
@@ -105,6 +108,18 @@ fn is_transient(no_votes: &NoVoteReasons) -> bool {
         .any(|reason| matches!(reason, NoVoteReason::MembersUnknown | NoVoteReason::MembersChanged))
 }
 
+/// Returns the wait of a new set, if that is the only reason why the primaries did not vote.
+fn new_set_wait(no_votes: &NoVoteReasons, quorum: Quorum) -> Option<SetWait> {
+    let left = |reason: &NoVoteReason| match reason {
+        NoVoteReason::Quarantined(QuarantineReason::NewSet, left) => Some(*left),
+        _ => None,
+    };
+    let mut lefts = no_votes.iter().flatten().map(left).collect::<Option<Vec<_>>>()?;
+    lefts.sort_unstable();
+    let left = *lefts.get(quorum.needed() - 1).filter(|left| !left.is_zero())?;
+    Some(SetWait { cause: WaitCause::NewSet, left })
+}
+
 /// Returns why a round failed although a quorum replied: a membership change if one invalidated a vote, and otherwise
 /// disagreement among the primaries.
 fn shortfall_of(no_votes: &NoVoteReasons) -> Shortfall {
@@ -132,7 +147,7 @@ impl Coordinator {
                     shortfall = Shortfall::Number;
                     reasons.push(("the fencing number".to_owned(), "was not accepted by a quorum".to_owned()));
                 }
-                self.shortfall(answered, shortfall, &reasons).caused_by(&no_votes)
+                self.shortfall(answered, shortfall, &reasons).caused_by(&no_votes, self.quorum())
             }
         }
     }
@@ -149,7 +164,8 @@ impl Coordinator {
     }
 
     fn explain_as(&self, shortfall: Shortfall, answered: NodeSet, no_votes: &NoVoteReasons) -> NoQuorum {
-        self.shortfall(answered, shortfall, &self.reasons(answered, no_votes, shortfall)).caused_by(no_votes)
+        self.shortfall(answered, shortfall, &self.reasons(answered, no_votes, shortfall))
+            .caused_by(no_votes, self.quorum())
     }
 
     fn reasons(&self, answered: NodeSet, no_votes: &NoVoteReasons, shortfall: Shortfall) -> Vec<(String, String)> {

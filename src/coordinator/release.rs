@@ -126,7 +126,7 @@ impl Coordinator {
         let round = SingleRound::new(ReleaseTally::new(quorum), quorum);
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest);
+        let until = now.after(self.longest());
         let notice = self.release_notice(resource, now);
         for (id, node) in self.nodes(quorum) {
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
@@ -153,7 +153,7 @@ impl Coordinator {
     /// that lost its data, and afterwards it would be copied there. This must run before the client receives the grant,
     /// so that the client's release is ordered after it.
     pub(super) fn follow_up(&self, key: &KeyAttempt, token: &Token) {
-        let until = self.clock.now().after(self.longest);
+        let until = self.clock.now().after(self.longest());
         for (id, found) in key.round.follow_up() {
             let Ok(previous) = Token::of_record(found) else { continue };
             let successor =
@@ -176,7 +176,7 @@ impl Coordinator {
         self.restoring.forget(resource, token);
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest);
+        let until = now.after(self.longest());
         let notice = if wake == WakeWaiters::Yes { self.release_notice(resource, now) } else { None };
         for id in targets {
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());

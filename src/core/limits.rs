@@ -63,6 +63,11 @@ pub const ANNOUNCE_DELAY_MAX: Duration = Duration::from_millis(200);
 pub const FAILBACK_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of times that `FAILBACK_PAUSE` doubles when the proxy fails back repeatedly.
 pub const FAILBACK_DOUBLINGS: u8 = 7;
+/// While all primaries are quarantined, how often proxies store the time waited. A proxy's restart loses at most this
+/// much of the wait, plus the time until the proxy runs again.
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// For how long after an operator's statement that no lock is held the proxy may still end a quarantine because of it.
+pub const WAIVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest `set_name`, in bytes.
 pub const SET_NAME_BYTES: usize = 64;
 /// Maximum length of the name that identifies a primary in its set, in bytes. It fits any host name and port.

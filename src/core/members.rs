@@ -11,7 +11,8 @@
 //! A primary that restarts, is flushed, was a replica or has a clock step may have lost locks that are still held, and
 //! could grant them again. The loss shows in its [`Marker`] or its clock. The primary is marked `forgot` under a new
 //! epoch, and is *quarantined* until it has been [refilled](RefillOrder) or every lock that it may have lost has
-//! expired. If the loss was a failover, the old server may still be running; `failover` keeps it from voting.
+//! expired. If the loss was a failover, the old server may still be running; `failover` keeps it from voting. `wait`
+//! covers a set whose primaries are all quarantined, as those of a new set are.
 //!
 //! # Members
 //!
@@ -39,6 +40,7 @@ mod marker;
 mod peer;
 mod reason;
 mod record;
+mod wait;
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -57,8 +59,9 @@ use self::failover::{LastVote, Superseded, Views};
 pub use self::incarnations::{Incarnation, Incarnations};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 use self::peer::KnownPrimary;
-pub use self::reason::{BEGIN, EvictionPolicy, NoVoteReason, QuarantineReason};
+pub use self::reason::{BEGIN, BEGIN_NOW, EvictionPolicy, NoVoteReason, QuarantineReason};
 pub use self::record::{Members, Name, is_member_name};
+pub use self::wait::{SetWait, WaitCause, Waiver};
 use crate::limits::{MARKING_RETRY_DELAY, RECHECK_DELAY};
 use crate::lock::{Drift, Moment, NodeId, NodeSet, Quorum, Ttl};
 
@@ -184,9 +187,6 @@ pub struct Membership {
     /// Whether any primary was ever seen with trusted data (marked `sound`). Until then, a new set is indistinguishable
     /// from one that lost all data.
     has_seen_sound: bool,
-    /// Whether the proxy is raising the maximum ttl stored in each member's marker (the key that detects data loss) to
-    /// its own configured `max_ttl`.
-    is_raising: bool,
     /// Set while a reachable member lacks the newest membership record. Every primary whose latest probe was sent
     /// before this time is probed again, because the record may be written on that member only with fresh evidence that
     /// it is not obsolete.
@@ -234,7 +234,6 @@ impl Membership {
             incarnations: Incarnations::default(),
             views: Views::FIRST,
             has_seen_sound: false,
-            is_raising: false,
             wants_probes_since: None,
             quarantines: 0,
             has_changed: false,
@@ -298,7 +297,7 @@ impl Membership {
     /// Records that a link to this primary was lost or could not be opened.
     pub fn lost(&mut self, node: NodeId) {
         let peer = &mut self.peers[node.index()];
-        peer.is_busy = false;
+        (peer.is_busy, peer.waived_at) = (false, None);
         self.has_changed |= peer.is_reached.replace(false) != Some(false);
         self.end_view_of(node);
     }
@@ -336,12 +335,12 @@ impl Membership {
         self.recompute(now);
     }
 
-    /// Starts raising the maximum ttl stored in every member's marker (the key that detects data loss) to this proxy's
-    /// configured `max_ttl`, and returns that ttl. Returns `None` if no marker has a lower one.
-    pub fn raise_max_ttl(&mut self) -> Option<Ttl> {
-        self.is_raising = self.max_ttl_limit() < self.rules.max_ttl;
-        self.has_changed |= self.is_raising;
-        self.is_raising.then_some(self.rules.max_ttl)
+    /// Changes this proxy's configured `max_ttl`. A higher value is then written into the members' markers (the keys
+    /// that detect data loss). A lower one shortens no quarantine, because longer locks may still be held.
+    pub fn set_max_ttl(&mut self, max_ttl: Ttl) {
+        self.rules.max_ttl = max_ttl;
+        self.longest = self.longest.max(max_ttl);
+        self.has_changed = true;
     }
 
     fn record_probe(&mut self, node: NodeId, probe: &Observation) {
@@ -440,9 +439,9 @@ impl Membership {
             // All primaries were empty and now hold the proposed record, so none can have lost a lock.
             self.peers.iter_mut().for_each(|peer| peer.begins_with = peer.epoch.map(|(epoch, _)| epoch));
         }
+        self.apply_waivers(now);
         let waits = self.members().any(|peer| peer.is_reachable_and_read() && !self.holds_newest(peer));
         self.wants_probes_since = waits.then_some(now);
-        self.is_raising = self.is_raising && self.max_ttl_limit() < self.rules.max_ttl;
         self.has_changed = true;
     }
 
@@ -626,9 +625,7 @@ impl Membership {
     }
 
     fn quarantine_left(&self, peer: &KnownPrimary, now: Moment) -> Duration {
-        let since = peer.epoch.filter(|_| peer.is_marked(MarkerState::Forgot)).map_or(now, |(_, since)| since);
-        let exposed_until = peer.announcement.and_then(|announcement| announcement.exposed_until);
-        since.max(exposed_until.unwrap_or(since)).after(self.quarantine()).since(now)
+        self.quarantine().saturating_sub(peer.waited(now))
     }
 
     /// Returns the quorum for lock operations: its size follows from the members, and its nodes are the members that
@@ -673,8 +670,7 @@ impl Membership {
         Some(RefillOrder { marker, since, members, quarantine: self.quarantine(), sources, needed })
     }
 
-    /// Plans the restart of a set that cannot regain a quorum by itself (`RPRIMARIES BEGIN`). The members stay the same
-    /// if a quorum of them is reachable; otherwise the reachable primaries become the members.
+    /// Plans the restart of a set that cannot regain a quorum by itself (`RPRIMARIES BEGIN`).
     pub fn fresh_start(&self, now: Moment) -> Result<FreshStart, NoFreshStart> {
         if self.peers.iter().any(|peer| peer.is_reached.is_none()) {
             return Err(NoFreshStart::Unreached);
@@ -691,7 +687,15 @@ impl Membership {
         {
             return Err(NoFreshStart::Needless);
         }
-        let here: BTreeSet<&Name> = here().map(|peer| &peer.name).collect();
+        self.restart_plan()
+    }
+
+    /// Plans a restart of the set. The members stay the same if a quorum of them is reachable; otherwise the reachable
+    /// primaries become the members.
+    fn restart_plan(&self) -> Result<FreshStart, NoFreshStart> {
+        let (previous, needed) = (self.newest_or_configured(), self.quorum().needed());
+        let here: BTreeSet<&Name> =
+            self.peers.iter().filter(|peer| peer.is_reachable_and_read()).map(|peer| &peer.name).collect();
         let keeps = previous.names().iter().filter(|name| here.contains(name)).count() >= needed;
         let names = if keeps { previous.names().to_vec() } else { here.iter().copied().cloned().collect() };
         let members = previous.restarted_with(names).ok_or(NoFreshStart::Unreached)?;
@@ -751,6 +755,15 @@ impl Membership {
         members.filter_map(KnownPrimary::marker).map(|marker| marker.max_ttl).fold(self.rules.max_ttl, Ttl::min)
     }
 
+    /// Whether this proxy is writing its configured `max_ttl` into markers (the keys that detect data loss) that have a
+    /// lower one. It does so only while every member is connected: a member that it has not read does not limit the ttl,
+    /// and could keep the lower value unnoticed.
+    pub fn is_raising(&self) -> bool {
+        let is_connected = |peer: &&KnownPrimary| peer.is_reached == Some(true) && peer.marker().is_some();
+        self.max_ttl_limit() < self.rules.max_ttl
+            && self.newest().is_some_and(|members| self.members().filter(is_connected).count() == members.names().len())
+    }
+
     /// Returns the maximum lock ttl that is stored in the primary's marker key, or `None` if no marker has been read.
     pub fn max_ttl_of(&self, node: NodeId) -> Option<Ttl> {
         self.peers[node.index()].marker().map(|marker| marker.max_ttl)
@@ -774,8 +787,8 @@ impl Membership {
         self.quarantines
     }
 
-    /// Whether the primary belongs to a new set that skips the initial quarantine, and will vote within a few round
-    /// trips.
+    /// Whether the primary skips its quarantine, because of `new_set: at_once` or a [`Waiver`], and will vote within a
+    /// few round trips.
     pub fn is_beginning(&self, node: NodeId) -> bool {
         let peer = &self.peers[node.index()];
         let is_proposed =
@@ -830,9 +843,11 @@ impl Membership {
         let forgot = Marker { set, total: 0, max_ttl: self.longest, run, epoch, state, needs_record: false };
         let next = self.record_write(peer, &found, &forgot, now).map(|written| (written, now));
         let next = next.or_else(|| self.incarnations_write(peer, &found)).or_else(|| {
-            let (marker, due) = self.marker_write(peer, forgot, now)?;
-            let members = self.newest().map(|members| members.encode_for(&peer.name)).or(found.members.clone());
-            Some((Marks { marker: Some(self.encode_marker(marker)), members, ..found.clone() }, due))
+            let marking = self.marker_write(peer, forgot, now).map(|(marker, due)| {
+                let members = self.newest().map(|members| members.encode_for(&peer.name)).or(found.members.clone());
+                (Marks { marker: Some(self.encode_marker(marker)), members, ..found.clone() }, due)
+            });
+            marking.into_iter().chain(self.checkpoint_write(peer, &found, now)).min_by_key(|(_, due)| *due)
         });
         let is_stale = self.wants_probes_since.is_some_and(|since| observation.asked < since);
         let judged = peer
@@ -892,16 +907,26 @@ impl Membership {
             return is_whole.then_some((forgot, peer.observation.as_ref()?.first.after(RECHECK_DELAY)));
         }
         let Some(marker) = peer.own_marker().filter(|_| peer.loss.is_none()) else { return Some((forgot, now)) };
+        // A raise needs a new epoch: versions 0.1 and 0.2 take a marker's maximum ttl into account only with one.
         if marker.state == MarkerState::Sound {
-            let max_ttl = self.rules.max_ttl;
-            return (self.is_raising && marker.max_ttl < max_ttl).then(|| (Marker { max_ttl, ..marker.clone() }, now));
+            let must_raise = marker.max_ttl < self.rules.max_ttl && self.is_raising();
+            let raised = || Marker { max_ttl: self.rules.max_ttl, epoch: forgot.epoch, ..marker.clone() };
+            return must_raise.then(|| (raised(), now));
+        }
+        if marker.max_ttl < self.longest {
+            // The proxy that marked the loss may have missed a raise, and would end the quarantine too early.
+            return Some((forgot, now));
         }
         let sound = Marker { state: MarkerState::Sound, ..marker.clone() };
         if peer.begins_with == Some(marker.epoch) {
             return Some((sound, now));
         }
-        // A marker that has not been read yet may have a larger maximum ttl.
-        let has_read_enough = self.peers.iter().filter(|peer| peer.epoch.is_some()).count() >= self.quorum().needed();
+        // A marker that has not been read since the loss may have a larger maximum ttl.
+        let since = peer.epoch.map(|(_, since)| since);
+        let is_read = |other: &&KnownPrimary| {
+            other.name == peer.name || (other.epoch.is_some() && other.observation.as_ref().map(|it| it.asked) >= since)
+        };
+        let has_read_enough = self.peers.iter().filter(is_read).count() >= self.quorum().needed();
         let due = now.after(self.quarantine_left(peer, now)).max(peer.ignored_until.unwrap_or(now));
         (has_read_enough && peer.step.is_none() && self.has_begun()).then_some((sound, due))
     }

@@ -130,6 +130,7 @@ fn snapshot() -> Snapshot {
         voting: 1,
         quorum: Quorum::majority(2).expect("1 to 9"),
         ready: true,
+        wait: None,
     }
 }
 

@@ -2,33 +2,36 @@
 //!
 //! - `RPRIMARIES APPLY` makes the configured primaries the members of the set, one change at a time.
 //! - `RPRIMARIES BEGIN` restarts a set that cannot recover by itself.
+//! - `RPRIMARIES BEGIN NOW` also ends the quarantines, on the operator's word that no lock is held.
 //!
 //! Each call performs the next step, or reports what it is waiting for. All progress is stored on the primaries, so the
 //! next call continues from there, through any proxy. [`ChangeStep`] plans the steps, and [`Promise`] decides between
 //! concurrent changes.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use super::members::BEGIN;
+use super::members::{BEGIN, BEGIN_NOW};
 use super::members::{
     BallotNumber, CandidateState, ChangeStep, FreshStart, Members, Membership, Name, NoFreshStart, Obstacle, Outbid,
-    Promise,
+    Promise, Waiver,
 };
 use super::operation::{Negotiate, PaxosStateVote};
-use super::shared_members::SharedMembers;
+use super::shared_members::{POLL_INTERVAL, SharedMembers};
 use super::{Count, LockNode as _, Primaries, PrimaryState, SingleRound};
 use crate::entropy::{Entropy as _, SystemEntropy};
-use crate::limits::{PRIMARIES, REFILL_WAIT_MS_DEFAULT, ROUND_MAX_DURATION};
+use crate::limits::{PRIMARIES, REFILL_WAIT_MS_DEFAULT, ROUND_MAX_DURATION, WAIVER_TIMEOUT};
 use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
 
 /// Maximum number of Paxos ballots tried for one membership change when another proposer competes.
 const TRIES: u32 = 8;
 /// Maximum number of compare-and-set attempts per member in one Paxos phase.
 const CAS_ATTEMPTS: usize = 4;
+/// Why a set cannot be started while the proxy has no usable connection to a primary.
+const NO_PRIMARY: &str = "no primary can be used yet: `redlock-proxy primaries` shows why";
 
 /// The outcome of `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`: the step of a membership change that was performed, or what
 /// the change is waiting for.
@@ -46,6 +49,12 @@ pub enum Applied {
     /// `RPRIMARIES BEGIN` is restarting the set of primaries with these members. The set grants locks again after this
     /// delay.
     Begun(Members, Duration),
+    /// `RPRIMARIES BEGIN NOW` awaits confirmation of this plan for ending the quarantines.
+    PlannedNow(Waiver),
+    /// `RPRIMARIES BEGIN NOW` has ended the quarantines, and a quorum votes.
+    BegunNow,
+    /// `RPRIMARIES BEGIN NOW` has nothing to do, because a quorum votes already.
+    Granting,
     /// The maximum lock ttl, which is stored in the marker key on each primary, is being raised to this value.
     Raising(Ttl),
     /// The membership change cannot continue until these members vote, which takes at most this long.
@@ -58,21 +67,36 @@ pub enum Applied {
 }
 
 impl Applied {
-    /// Returns the code that an operator passes to `RPRIMARIES BEGIN` to confirm exactly this restart plan. `None` for
-    /// any outcome other than `Planned`.
+    /// Returns the code that an operator passes to `RPRIMARIES BEGIN` to confirm exactly this plan. `None` for an
+    /// outcome that is not a plan.
     pub fn confirmation(&self) -> Option<String> {
-        let Self::Planned(start, _) = self else { return None };
-        let digest = Sha256::new_with_prefix(start.members.encode()).chain_update(listed(&start.without)).finalize();
-        Some(format!("{:08x}", u32::from_be_bytes(*digest.first_chunk()?)))
+        let (start, scope) = match self {
+            Self::Planned(start, _) => (Some(start), String::new()),
+            Self::PlannedNow(Waiver { start, losses }) => (start.as_ref(), format!("now {losses:?}")),
+            _ => return None,
+        };
+        let mut digest = Sha256::new_with_prefix(scope);
+        if let Some(start) = start {
+            digest = digest.chain_update(start.members.encode()).chain_update(listed(&start.without));
+        }
+        Some(format!("{:08x}", u32::from_be_bytes(*digest.finalize().first_chunk()?)))
+    }
+
+    /// Returns whether the operator has confirmed this plan. Fails if `confirmation` is the code of another plan.
+    fn is_confirmed(&self, confirmation: Option<&str>) -> Result<bool, String> {
+        if confirmation.is_some() && confirmation != self.confirmation().as_deref() {
+            return Err("this does not confirm what would be done now: ask for the plan again".to_owned());
+        }
+        Ok(confirmation.is_some())
     }
 
     /// The outcome as one machine-readable word.
     pub const fn state(&self) -> &'static str {
         match self {
-            Self::Done => "done",
+            Self::Done | Self::Granting => "done",
             Self::Changed { .. } => "changed",
-            Self::Planned(..) => "planned",
-            Self::Begun(..) => "begun",
+            Self::Planned(..) | Self::PlannedNow(_) => "planned",
+            Self::Begun(..) | Self::BegunNow => "begun",
             Self::Raising(_) => "raising",
             Self::Waiting(..) | Self::Settling(_) => "waiting",
             Self::Blocked(_) => "blocked",
@@ -99,19 +123,23 @@ impl fmt::Display for Applied {
                 let pause = if before.names().len() == 1 { ", and no lock is granted until then" } else { "" };
                 write!(f, "{} s{pause}", seconds(*wait + *quarantine))
             }
-            Self::Planned(FreshStart { members, without }, pause) => {
-                write!(
-                    f,
-                    "the set would begin again with the members {members}, and grant no lock for {} s. ",
-                    seconds(*pause)
-                )?;
-                if !without.is_empty() {
-                    write!(f, "It would do without {}. ", listed(without))?;
-                }
-                f.write_str(
-                    "If any proxy still grants locks by other primaries, or does so later, locks will have two holders",
-                )
+            Self::Planned(start, pause) => {
+                let (members, pause) = (&start.members, seconds(*pause));
+                write!(f, "the set would begin again with the members {members}, and grant no lock for {pause} s. ")?;
+                write_restart_risk(f, start)
             }
+            Self::PlannedNow(Waiver { start, losses }) => {
+                f.write_str("the set would grant locks immediately. ")?;
+                if losses.is_some() {
+                    f.write_str("The set was in use, and may have lost locks. ")?;
+                }
+                f.write_str("If a client still holds a lock from these primaries, it can get a second holder")?;
+                let Some(start) = start else { return Ok(()) };
+                write!(f, ". The set would begin again with the members {}. ", start.members)?;
+                write_restart_risk(f, start)
+            }
+            Self::BegunNow => f.write_str("the set has begun, and grants locks"),
+            Self::Granting => f.write_str("the set grants locks already"),
             Self::Begun(members, pause) => {
                 write!(
                     f,
@@ -134,6 +162,14 @@ impl fmt::Display for Applied {
             Self::Blocked(reason) => f.write_str(reason),
         }
     }
+}
+
+/// Writes which members a restart of the set leaves out, and what the restart risks.
+fn write_restart_risk(f: &mut fmt::Formatter<'_>, start: &FreshStart) -> fmt::Result {
+    if !start.without.is_empty() {
+        write!(f, "It would do without {}. ", listed(&start.without))?;
+    }
+    f.write_str("If any proxy still grants locks by other primaries, or does so later, locks will have two holders")
 }
 
 fn listed(names: &[Name]) -> String {
@@ -166,16 +202,18 @@ impl Primaries {
             shared.change(|known| {
                 let start = known.fresh_start(self.now()).map_err(|refusal| match refusal {
                     NoFreshStart::Needless => {
-                        "there is nothing to begin: a quorum of the members votes, or will by itself"
+                        let mut refusal =
+                            "there is nothing to begin: a quorum of the members votes, or will by itself".to_owned();
+                        if known.waiver(self.now()).is_ok() {
+                            let _ = write!(refusal, ". If no lock is held, end the wait with `{BEGIN_NOW}`");
+                        }
+                        refusal
                     }
-                    NoFreshStart::Unreached => "the primaries cannot be reached yet: start them first",
+                    NoFreshStart::Unreached => NO_PRIMARY.to_owned(),
                 })?;
                 let plan = Applied::Planned(start.clone(), known.quarantine());
-                if confirmation.is_none() {
+                if !plan.is_confirmed(confirmation)? {
                     return Ok(plan);
-                }
-                if plan.confirmation().as_deref() != confirmation {
-                    return Err("this does not confirm what would be done now: ask for the plan again".to_owned());
                 }
                 known.begin(start.clone(), self.now());
                 Ok(Applied::Begun(start.members, known.quarantine()))
@@ -184,12 +222,45 @@ impl Primaries {
         begun.unwrap_or_else(Applied::Blocked)
     }
 
-    fn shared(&self) -> Result<&SharedMembers, String> {
+    /// `RPRIMARIES BEGIN NOW`: ends the quarantines that keep the set from granting locks, and restarts the set first
+    /// if [`begin`](Self::begin) would. It takes a `confirmation` as `begin` does, and then waits until a quorum votes.
+    pub async fn begin_now(&self, confirmation: Option<&str>) -> Applied {
+        let waived = self.shared().and_then(|shared| {
+            shared.change(|known| {
+                let waiver = match known.waiver(self.now()) {
+                    Ok(waiver) => waiver,
+                    Err(NoFreshStart::Needless) => return Ok(Applied::Granting),
+                    Err(NoFreshStart::Unreached) => return Err(NO_PRIMARY.to_owned()),
+                };
+                let plan = Applied::PlannedNow(waiver.clone());
+                if !plan.is_confirmed(confirmation)? {
+                    return Ok(plan);
+                }
+                known.waive(waiver, self.now());
+                Ok(Applied::BegunNow)
+            })
+        });
+        if waived != Ok(Applied::BegunNow) {
+            return waived.unwrap_or_else(Applied::Blocked);
+        }
+        let deadline = self.now().after(WAIVER_TIMEOUT);
+        while self.quorum().is_some_and(|quorum| self.voting() < quorum.needed()) {
+            if self.now() > deadline {
+                let reason = "no quorum votes yet: see `redlock-proxy primaries`, and repeat the command";
+                tracing::warn!("RPRIMARIES BEGIN NOW: {reason}");
+                return Applied::Blocked(reason.to_owned());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Applied::BegunNow
+    }
+
+    pub(super) fn shared(&self) -> Result<&SharedMembers, String> {
         let shared = self.all.first().and_then(|primary| primary.members.as_deref());
         shared.ok_or_else(|| "`quarantine` is off: then the primaries do not know who belongs to the set".to_owned())
     }
 
-    fn now(&self) -> Moment {
+    pub(super) fn now(&self) -> Moment {
         self.all[0].inboxes[0].clock.now()
     }
 
@@ -255,9 +326,8 @@ impl Primaries {
                 "{obstacle}. The members are {members}. If too many of them are gone for good, run {BEGIN}"
             )),
             (ChangeStep::Blocked(obstacle), _) => Err(obstacle.to_string()),
-            (ChangeStep::Done, _) => {
-                Ok(shared.change(Membership::raise_max_ttl).map_or(Applied::Done, Applied::Raising))
-            }
+            (ChangeStep::Done, _) if known.is_raising() => Ok(Applied::Raising(self.max_ttl_limit.configured())),
+            (ChangeStep::Done, _) => Ok(Applied::Done),
         }
     }
 

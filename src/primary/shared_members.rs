@@ -3,37 +3,94 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::NoVoteReason;
 use super::link::handshake::unix_micros;
 use super::link::pipeline::TailAnswers;
-use super::members::{ClockReading, Epoch, MarkerTask, MemberRules, Membership, Name, Observation};
+use super::members::{ClockReading, Epoch, MarkerTask, MemberRules, Membership, Name, Observation, SetWait};
 use super::reason::{classify, is_wrong_type, unexpected};
+use super::{NoVoteReason, Primaries};
 use crate::config::{Config, NewSet, PrimaryAddress};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::lock::{Moment, NodeId, Quorum, Ttl};
 use crate::protocol::Answer;
 
-/// A shared, atomically updated value: the longest lock ttl that may be granted now.
+/// How often a task that waits for a write on the primaries checks whether the write has taken effect.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The longest lock ttl, as shared and atomically updated values: the one that may be granted now, and the configured
+/// one, which is higher until every primary has stored it.
 #[derive(Debug, Clone)]
-pub struct MaxTtl(Arc<AtomicU64>);
+pub struct MaxTtl(Arc<MaxTtlMillis>);
+
+#[derive(Debug)]
+struct MaxTtlMillis {
+    in_force: AtomicU64,
+    configured: AtomicU64,
+}
 
 impl MaxTtl {
     pub fn new(max_ttl: Ttl) -> Self {
-        Self(Arc::new(AtomicU64::new(max_ttl.as_millis())))
+        let millis = max_ttl.as_millis();
+        Self(Arc::new(MaxTtlMillis { in_force: millis.into(), configured: millis.into() }))
     }
 
+    /// Returns the longest ttl that may be granted now.
     pub fn ttl(&self) -> Ttl {
-        let millis = self.0.load(Ordering::Relaxed);
-        Ttl::from_millis(millis).expect("the value was stored from a valid ttl")
+        Ttl::clamped(self.0.in_force.load(Ordering::Acquire))
+    }
+
+    /// Returns the current value of the setting `max_ttl_ms`.
+    pub fn configured(&self) -> Ttl {
+        Ttl::clamped(self.0.configured.load(Ordering::Relaxed))
     }
 
     fn set(&self, max_ttl: Ttl) {
-        self.0.store(max_ttl.as_millis(), Ordering::Relaxed);
+        self.0.in_force.store(max_ttl.as_millis(), Ordering::Release);
+    }
+}
+
+/// The parts of the membership state that the server reports and reconfigures.
+impl Primaries {
+    /// Changes `max_ttl_ms`. A lower value is in force immediately, and a higher one once every primary has stored it.
+    pub fn set_max_ttl(&self, max_ttl: Ttl) {
+        self.max_ttl_limit.0.configured.store(max_ttl.as_millis(), Ordering::Relaxed);
+        match self.shared() {
+            Ok(shared) => shared.change(|known| known.set_max_ttl(max_ttl)),
+            Err(_) => self.max_ttl_limit.set(max_ttl),
+        }
+    }
+
+    /// Waits for as long as a raised `max_ttl_ms` is being stored on the primaries.
+    pub async fn max_ttl_stored(&self) {
+        while self.shared().is_ok_and(|shared| shared.read(Membership::is_raising)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns why and for how long the whole set is quarantined, or `None` if it is not.
+    pub fn wait(&self) -> Option<SetWait> {
+        self.shared().ok()?.read(|known| known.wait(self.now()))
+    }
+
+    /// Logs each time that the whole set begins to wait. Runs for as long as membership is tracked.
+    pub async fn log_waits(self: Arc<Self>) {
+        let Ok(shared) = self.shared() else { return };
+        let changed = Arc::new(Notify::new());
+        shared.wakes(Arc::clone(&changed));
+        let mut logged = None;
+        loop {
+            let wait = self.wait();
+            if let Some(wait) = wait.filter(|wait| Some(wait.cause) != logged) {
+                tracing::warn!("{wait}");
+            }
+            logged = wait.map(|wait| wait.cause);
+            changed.notified().await;
+        }
     }
 }
 

@@ -30,10 +30,13 @@ pub(super) async fn apply_primaries(command: &ApplyPrimaries, user: Option<&User
     let (verb, applied) = match &*command.order {
         MembersChange::Apply { without } => ("APPLY", Box::pin(primaries.apply(without)).await),
         MembersChange::Begin { confirmation } => ("BEGIN", primaries.begin(confirmation.as_deref())),
+        MembersChange::BeginNow { confirmation } => {
+            ("BEGIN NOW", Box::pin(primaries.begin_now(confirmation.as_deref())).await)
+        }
     };
     let (client, sentence) = (&command.client, applied.to_string());
     let user = user.map(|user| &*user.name);
-    if matches!(applied, Applied::Changed { .. } | Applied::Raising(_) | Applied::Begun(..)) {
+    if matches!(applied, Applied::Changed { .. } | Applied::Raising(_) | Applied::Begun(..) | Applied::BegunNow) {
         tracing::warn!(user, client, "RPRIMARIES {verb}: {sentence}");
     } else if user.is_some() {
         tracing::info!(user, client, state = applied.state(), "RPRIMARIES {verb}");

@@ -188,7 +188,11 @@ impl Service {
 
     /// Returns the current limits for the arguments of lock commands.
     pub(super) fn command_limits(&self) -> CommandLimits {
-        CommandLimits { max_ttl: self.max_ttl.ttl(), ..self.command_limits }
+        CommandLimits {
+            max_ttl: self.max_ttl.ttl(),
+            configured_max_ttl: self.max_ttl.configured(),
+            ..self.command_limits
+        }
     }
 
     /// Returns references to the proxy's counters, limits and other state at `now`, from which the reply to a command

@@ -294,7 +294,7 @@ impl Proxy {
             descriptor_limit: 1_024,
         };
         let quorum = config.quorum;
-        let snapshot = move || Snapshot { primaries: Vec::new(), voting: 3, quorum, ready: true };
+        let snapshot = move || Snapshot { primaries: Vec::new(), voting: 3, quorum, ready: true, wait: None };
         let service = Service::new(
             &config,
             coordinator,

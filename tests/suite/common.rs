@@ -33,7 +33,7 @@ pub(crate) use bystander::Bystander;
 pub(crate) use descriptors::{need_descriptors, with_descriptors};
 pub(crate) use environment::from_environment;
 pub(crate) use http::{Page, admin_address, get, get_until, request};
-pub(crate) use locks::{LONGEST_TTL, Lock, drift, granted, reasons, take, take_with_retries};
+pub(crate) use locks::{LONGEST_TTL, Lock, RAISE_MAX_TTL, drift, granted, reasons, take, take_with_retries};
 pub(crate) use proxies::{
     HEAVY, PATIENT_MS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3, settled, start, timed,
     voters,

@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 
+use crate::common::{get, get_until};
+
 const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");
 
 /// A running `redlock-proxy dev` process, and what it printed at startup.
@@ -108,6 +110,15 @@ async fn the_command_that_dev_prints_takes_a_lock() {
     let [token, validity] = &granted[..] else { panic!("a token and a validity, not {granted:?}") };
     assert!(validity.parse::<u64>().is_ok_and(|validity| (1..=30_000).contains(&validity)), "{validity}");
     assert_eq!(lines_of(&dev, &["RUNLOCK", "job", token]).await, ["1"]);
+}
+
+#[tokio::test]
+async fn dev_serves_the_status_page_that_it_prints() {
+    let dev = Dev::start().await;
+    let page = dev.printed.lines().find_map(|line| line.split_once("http://")?.1.strip_suffix('/'));
+    let page = page.unwrap_or_else(|| panic!("no page in:\n{}", dev.printed));
+    assert!(get(page, "/").await.headers.contains("text/html"));
+    get_until(page, "/ready", |answer| answer.status == 200).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use support::scripted::Recorded;
 use support::{ByteClient, Kind, ScriptedNode, Value};
 
-use crate::common::{Rig, patient, start};
+use crate::common::{RAISE_MAX_TTL, Rig, patient, start};
 
 /// A request and its expected error, without the leading `-` and the CRLF.
 type Row = (Vec<String>, String);
@@ -39,7 +39,8 @@ fn times() -> Vec<Row> {
     }
     for number in ["3", "1", "0", "-1", "-9223372036854775808", "60001", "9223372036854775807"] {
         for (name, line) in [("rlock", format!("RLOCK k {number}")), ("rextend", format!("REXTEND k t {number}"))] {
-            let error = format!("ERR invalid expire time in '{name}' command: 4 to 60000 milliseconds");
+            let advice = if number.starts_with(['6', '9']) { RAISE_MAX_TTL } else { "" };
+            let error = format!("ERR invalid expire time in '{name}' command: 4 to 60000 milliseconds{advice}");
             rows.push(row(&line, &error));
         }
     }

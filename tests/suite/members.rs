@@ -5,6 +5,7 @@ mod founding;
 mod lists;
 mod load;
 mod losses;
+mod starting;
 mod upgrade;
 
 use std::process::{Output, Stdio};

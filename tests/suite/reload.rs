@@ -3,10 +3,10 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
-use support::{Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, shared, unique_key};
+use support::{Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, shared, unique_key};
 use tempfile::TempDir;
 
-use crate::common::{granted, patient, start, voters};
+use crate::common::{RAISE_MAX_TTL, granted, patient, start, voters};
 
 /// A proxy with a configuration file, and the file's folder.
 struct Configured {
@@ -39,6 +39,42 @@ impl Configured {
 }
 
 const READ: &str = "configuration reloaded";
+
+#[tokio::test]
+async fn sighup_changes_max_ttl_for_connected_clients() {
+    for quarantine in ["auto", "off"] {
+        let fleet = Fleet::start(Kind::any(), 3).await;
+        let options = patient(fleet.addresses()).set("quarantine", quarantine);
+        let configured = Configured::start("attempts: 3\n", options).await;
+        let mut client = configured.proxy.connect().await;
+        let refused =
+            |most| format!("ERR invalid expire time in 'rlock' command: 4 to {most} milliseconds{RAISE_MAX_TTL}");
+        assert_eq!(client.call(&["RLOCK", "job", "300000"]).await, Value::error(refused(60_000)));
+
+        let logged = configured.reload("max_ttl_ms: 300000\n", READ).await;
+        assert!(logged.contains("changed=\"max_ttl_ms\"") && !logged.contains("WARN"), "{logged}");
+        let lock = granted(&client.call(&["RLOCK", "job", "300000"]).await);
+
+        configured.reload("max_ttl_ms: 5000\n", READ).await;
+        assert_eq!(client.call(&["RLOCK", "other", "300000"]).await, Value::error(refused(5_000)));
+        assert_eq!(client.call(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
+    }
+}
+
+#[tokio::test]
+async fn sighup_says_why_a_raised_max_ttl_has_no_effect() {
+    let fleet = shared(Kind::any(), 3).await;
+    let plain = || patient(fleet.addresses());
+    for (options, reason) in [
+        (plain().set("max_ttl_ms", 60_000), "because --set max_ttl_ms overrides it"),
+        (plain().environment("REDLOCK_PROXY_MAX_TTL_MS", "60000"), "because REDLOCK_PROXY_MAX_TTL_MS overrides it"),
+        (plain(), "require a restart keys=\"max_ttl_ms, fence_retention_ms\""),
+    ] {
+        let configured = Configured::start("fence_retention_ms: 60000\n", options).await;
+        configured.reload("max_ttl_ms: 300000\nfence_retention_ms: 300000\n", reason).await;
+        assert!(configured.proxy.command(&["RLOCK", &unique_key("job"), "300000"]).await.is_error_with("ERR invalid"));
+    }
+}
 
 #[tokio::test]
 async fn sighup_changes_limits_and_log_while_locks_are_held() {

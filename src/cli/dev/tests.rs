@@ -25,7 +25,8 @@ fn description_lists_addresses_and_a_command_to_try() {
     let program = Program { path: "/usr/bin/valkey-server".into(), kind: ServerKind::Valkey, version: "9.1.2".into() };
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let addresses = Addresses { upstream: local(7003), primaries: vec![local(7001), local(7002)] };
-    let text = description(&program, &addresses, Path::new("/folder"), &[tcp("127.0.0.1", 6379)]);
+    let page = tcp("127.0.0.1", 9379);
+    let text = description(&program, &addresses, Path::new("/folder"), &[tcp("127.0.0.1", 6379)], Some(&page));
     assert_eq!(
         text,
         "Valkey 9.1.2 (/usr/bin/valkey-server)\n\
@@ -34,16 +35,18 @@ fn description_lists_addresses_and_a_command_to_try() {
          \x20 upstream   127.0.0.1:7003\n\
          \x20 folder     /folder (the servers' logs; removed at the end)\n\
          \x20 listening  127.0.0.1:6379\n\
+         \x20 status     http://127.0.0.1:9379/\n\
          \n\
          try: redis-cli -p 6379 RLOCK job 30000\n"
     );
 }
 
 #[test]
-fn environment_overrides_the_log_level() {
+fn environment_overrides_the_log_level_and_the_page() {
     let keys = |settings: Vec<(String, String)>| settings.into_iter().map(|(key, _)| key).collect::<Vec<_>>();
-    assert_eq!(keys(settings(|_| false)), ["log.level", "limits.connections", "new_set"]);
-    assert_eq!(keys(settings(|variable| variable.ends_with("LOG__LEVEL"))), ["limits.connections", "new_set"]);
+    assert_eq!(keys(settings(0, |_| false)), ["log.level", "limits.connections", "admin.listen", "new_set"]);
+    let is_set = |variable: &str| variable.ends_with("LOG__LEVEL") || variable.ends_with("ADMIN__LISTEN");
+    assert_eq!(keys(settings(0, is_set)), ["limits.connections", "new_set"]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn leftmost_error_is_reported() {
     assert_eq!(parse("redlock-proxy:  x"), Err(CommandError::KeyReserved));
     assert_eq!(parse("job  x"), Err(CommandError::Token));
     assert_eq!(parse("job t x"), Err(CommandError::Integer));
-    let range = CommandError::TtlRange { command: "rextend", smallest_ms: 4, largest_ms: 60_000 };
+    let range = CommandError::TtlTooLong { command: "rextend", smallest_ms: 4, largest_ms: 60_000 };
     assert_eq!(parse("job t 60001"), Err(range));
     assert_eq!(parse("job t"), Err(CommandError::Arity("rextend")));
     assert_eq!(parse("job t 1000 x"), Err(CommandError::Arity("rextend")));

@@ -177,7 +177,7 @@ proptest! {
             Ok(_) => prop_assert!(arguments.len() >= 2),
             Err(E::Arity("rlock")) => prop_assert!(arguments.len() < 2),
             Err(
-                E::Integer | E::TtlRange { .. } | E::Syntax | E::Owner | E::KeyReserved
+                E::Integer | E::TtlRange { .. } | E::TtlTooLong { .. } | E::Syntax | E::Owner | E::KeyReserved
                 | E::Timeout | E::TimeoutNegative | E::TimeoutRange(_) | E::Permits | E::FenceConflict(_) | E::SharedPermits,
             ) => {}
             Err(error) => prop_assert!(false, "{error}"),

@@ -9,6 +9,8 @@ fn arguments_select_show_apply_or_begin() {
         ("apply without a b", MembersChange::Apply { without: vec!["a".into(), "b".into()] }),
         ("begin", MembersChange::Begin { confirmation: None }),
         ("begin 2a", MembersChange::Begin { confirmation: Some("2a".into()) }),
+        ("begin now", MembersChange::BeginNow { confirmation: None }),
+        ("begin now 2a", MembersChange::BeginNow { confirmation: Some("2a".into()) }),
     ] {
         let command = ApplyPrimaries { client: String::new(), order: Box::new(order) };
         assert_eq!(LockCommand::parse_rprimaries(&words(line)), Ok(LockCommand::ApplyPrimaries(command)));

@@ -4,6 +4,7 @@
 //! A later grant needs one of them, where its `SET` comes after the number.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Unserved;
@@ -67,7 +68,7 @@ impl Coordinator {
         let clock_micros = self.wall_clock_ms().unwrap_or(0).saturating_mul(1_000);
         let number = counters.next_number(clock_micros).ok_or(Unserved::Later("the primaries' clocks are wrong"))?;
         // The counters last this long, and so does the quarantine of a primary that has lost them.
-        let until = self.clock.now().after(Duration::from_millis(self.rules.max_ttl.as_millis()));
+        let until = self.clock.now().after(Duration::from_millis(self.max_ttl_ms.load(Ordering::Acquire)));
         let raised = self.raise_counter(WatchCounter::Watched, resource, number).await?;
         Ok((Registration { number, until }, raised))
     }
@@ -144,7 +145,8 @@ impl Coordinator {
             let round = self.submit_to_all(votes, self.rules.node_timeout, |ticket| operation::Raise {
                 resource: resource.clone(),
                 token: token.clone(),
-                raise: operation::CounterRaise { number, retention: self.longest, reads_record: false, ticket }.into(),
+                raise: operation::CounterRaise { number, retention: self.longest(), reads_record: false, ticket }
+                    .into(),
             });
             let raised = round.answer(|votes| votes.raised).await;
             if raised.len() >= round.quorum.needed() {

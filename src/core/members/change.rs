@@ -186,7 +186,9 @@ impl fmt::Display for Obstacle {
             Self::NoQuorum { voting, needed } => {
                 write!(f, "only {voting} members vote, and {needed} must: start them, or wait until they vote again")
             }
-            Self::Newcomer(name, CandidateState::Unreachable) => write!(f, "{name} cannot be reached: start it first"),
+            Self::Newcomer(name, CandidateState::Unreachable) => {
+                write!(f, "{name} is down: `redlock-proxy primaries` shows why")
+            }
             Self::Newcomer(name, _) => write!(f, "{name} is a replica, or belongs to another set"),
             Self::Pause(change) => {
                 write!(

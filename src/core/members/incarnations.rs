@@ -3,10 +3,14 @@
 //! The format is `1 <name> <counter>.<epoch> …`, with the names sorted. It lists the highest known incarnation of each
 //! member that has ever lost data; the entry under a server's own name is that server's incarnation. A member without
 //! an entry is in its original incarnation, which precedes all others.
+//!
+//! While the whole set is quarantined, a [`Checkpoint`] follows the entries: `+waited <milliseconds>.<epoch>`.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use core::fmt::Write as _;
+use core::time::Duration;
 
 use bytes::Bytes;
 
@@ -16,6 +20,8 @@ use super::{Members, Name};
 /// The format version, which is the first field of the list of incarnations (lifetimes of the members' data) that each
 /// member stores.
 const VERSION: &str = "1";
+/// The text that precedes a checkpoint. No member's name starts with `+`.
+const CHECKPOINT: &str = " +waited ";
 
 /// One lifetime of a member's data, from one data loss to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -51,7 +57,7 @@ pub struct Incarnations(BTreeMap<Name, Incarnation>);
 impl Incarnations {
     /// Parses a stored value. Returns `None` if no proxy of this version could have written it.
     pub fn parse(value: &[u8]) -> Option<Self> {
-        let mut words = core::str::from_utf8(value).ok()?.split(' ');
+        let mut words = core::str::from_utf8(value).ok()?.split(CHECKPOINT).next()?.split(' ');
         (words.next()? == VERSION).then_some(())?;
         let mut parsed = Self::default();
         while let Some(name) = words.next() {
@@ -88,6 +94,28 @@ impl Incarnations {
     /// and `other`.
     pub fn merge(&mut self, other: &Self) {
         other.0.iter().for_each(|(name, incarnation)| self.raise(name, *incarnation));
+    }
+}
+
+/// A lower bound on how long a primary has been quarantined, which proxies store on it for their successors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Checkpoint {
+    /// The random id in the marker that recorded the data loss. The checkpoint counts for no other loss.
+    pub(super) epoch: Epoch,
+    pub(super) waited: Duration,
+}
+
+impl Checkpoint {
+    /// Parses the checkpoint at the end of a stored crash vector, if there is a valid one.
+    pub(super) fn parse(value: &[u8]) -> Option<Self> {
+        let (millis, loss) = core::str::from_utf8(value).ok()?.split_once(CHECKPOINT)?.1.split_once('.')?;
+        Some(Self { epoch: epoch(loss)?, waited: Duration::from_millis(number(millis)?) })
+    }
+
+    /// Returns the encoded crash vector `vector`, followed by this checkpoint.
+    pub(super) fn append_to(self, vector: &[u8]) -> Bytes {
+        let text = format!("{CHECKPOINT}{}.{:032x}", self.waited.as_millis(), self.epoch.0);
+        [vector, text.as_bytes()].concat().into()
     }
 }
 

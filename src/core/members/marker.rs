@@ -23,7 +23,7 @@ const VERSION: &str = "1";
 /// proxy versions that know no membership records cannot parse it, and so ignore the primary's votes.
 const VERSION_WITH_RECORD: &str = "2";
 
-/// 128 random bits that change whenever a primary loses data or gets a new membership record.
+/// 128 random bits that change whenever a primary loses data, or gets a new membership record or maximum ttl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u128);
 

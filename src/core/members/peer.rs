@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::clock_watch::{ClockReading, ClockWatch};
 use super::failover::{Announcement, LastVote, Superseded};
+use super::incarnations::Checkpoint;
 use super::marker::{Epoch, Marker, MarkerState};
 use super::reason::QuarantineReason;
 use super::{Incarnation, Incarnations, Members, Memory, Name, Observation};
@@ -50,10 +51,14 @@ pub(super) struct KnownPrimary {
     /// Whether the primary appears never to have been used: it had no marker key when first probed, and has not lost
     /// one since. `None` before the first probe.
     pub(super) was_blank: Option<bool>,
-    /// The epoch (random id) in the marker (the key that detects data loss) with which the primary joined a new, empty
-    /// set, if it did. While its marker has this epoch, the primary may vote without first waiting for earlier locks to
-    /// expire.
+    /// The epoch (random id) of a data loss that cannot have cost a lock: the primary joined a new, empty set with it,
+    /// or an operator has stated that no lock is held. While its marker has this epoch, the primary may vote without
+    /// first waiting for earlier locks to expire.
     pub(super) begins_with: Option<Epoch>,
+    /// When an operator stated that no lock is held, until that statement has set `begins_with` or has lapsed.
+    pub(super) waived_at: Option<Moment>,
+    /// The latest checkpoint (the time that a quarantine has lasted) read from the primary, and when it was read.
+    pub(super) checkpoint: Option<(Checkpoint, Moment)>,
     /// Whether the proxy has started a write or a read of this primary's marker key (which detects data loss) and is
     /// still waiting for the reply.
     pub(super) is_busy: bool,
@@ -143,6 +148,8 @@ impl KnownPrimary {
             ignored_until: None,
             was_blank: None,
             begins_with: None,
+            waived_at: None,
+            checkpoint: None,
             is_busy: false,
             next_write_at: None,
             stored_incarnations: None,
@@ -170,6 +177,7 @@ impl KnownPrimary {
     /// data, even if the process is the same and the marker is its own. After a clock step or an eviction only locks are
     /// missing, so any later marker accounts for the loss.
     pub(super) fn record_loss(&mut self, reason: QuarantineReason) {
+        self.waived_at = None;
         if reason.taints_marker() {
             (self.observation, self.loss) = (None, Some((reason, StaleMarker::NotReadYet)));
             return;
@@ -217,6 +225,9 @@ impl KnownPrimary {
             if self.stored_incarnations != probe.incarnations {
                 self.stored_incarnations = owned(probe.incarnations.as_ref());
                 self.incarnations = probe.incarnations.as_deref().and_then(Incarnations::parse).unwrap_or_default();
+                if let Some(checkpoint) = probe.incarnations.as_deref().and_then(Checkpoint::parse) {
+                    self.checkpoint = Some((checkpoint, answered));
+                }
                 (self.next_write_at, has_changed) = (None, true);
             }
         }
@@ -269,7 +280,7 @@ impl KnownPrimary {
     /// Records that a probe found no marker. If the primary had one before, it has lost its data.
     fn on_missing_marker(&mut self) {
         if self.marker().is_some() {
-            self.reason = QuarantineReason::Flushed;
+            (self.reason, self.waived_at) = (QuarantineReason::Flushed, None);
         }
         if let Some((_, stale @ StaleMarker::NotReadYet)) = &mut self.loss {
             *stale = StaleMarker::Unmarked;

@@ -7,6 +7,8 @@ use core::time::Duration;
 /// The shell command with which an operator restarts a set of primaries that cannot regain a quorum by itself. Error
 /// messages suggest it.
 pub const BEGIN: &str = "redlock-proxy primaries begin";
+/// The shell command with which an operator states that no lock is held, and so ends the wait of a whole set.
+pub const BEGIN_NOW: &str = "redlock-proxy primaries begin --now";
 
 /// Why a primary may have lost lock records, and is therefore quarantined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -190,7 +192,7 @@ impl fmt::Display for NoVoteReason {
                 "superseded: two servers answer for this member, and its address leads this proxy to the older one",
             ),
             Self::Unbegun(missing) => {
-                write!(f, "of a new set, which begins when {missing} can be reached, or by {BEGIN}")
+                write!(f, "of a new set, which begins when {missing} can be used, or by {BEGIN}")
             }
             Self::Unmarked => {
                 write!(f, "without a marker, which others of the set have: start those that are away, or run {BEGIN}")

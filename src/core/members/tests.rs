@@ -6,6 +6,7 @@ use crate::members::NoVoteReason::{MembersChanged, MembersUnknown, Quarantined, 
 
 mod failover;
 mod random;
+mod wait;
 
 const SECOND: u64 = 1_000_000;
 /// How long a primary's votes are ignored after a data loss in these tests: a `max_ttl` of 60 s, plus 1 % and 2 ms for

@@ -76,3 +76,7 @@ pub(crate) async fn take_with_retries(proxy: &Proxy, key: &str, ttl: &str) -> Lo
     eventually(taken, format_args!("{key} to be taken")).await;
     lock.expect("it was waited for")
 }
+
+/// The advice that ends the error for a ttl above `max_ttl_ms`.
+pub(crate) const RAISE_MAX_TTL: &str = "; for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it \
+                                        (SIGHUP), or restart the proxy with --set max_ttl_ms=N";

@@ -7,7 +7,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::page::{Block, Page, ROOT, Run};
-use super::shell::Shell;
+use super::shell::{Outcome, Shell};
 use super::transcript::Tokens;
 
 /// Copies all files of the repository that git does not ignore into a temporary directory.
@@ -53,6 +53,17 @@ fn steps(block: &Block) -> Vec<Step> {
     steps
 }
 
+/// Runs a command of the manual. If its `shown` output has a prompt that is answered with `yes`, types that answer.
+fn run_step(shell: &mut Shell, command: &str, shown: &[String]) -> Outcome {
+    if !shown.iter().any(|line| line.ends_with("(yes/no) yes")) {
+        return shell.run(command);
+    }
+    let Outcome { lines, succeeded } = shell.run(&format!("echo yes | {command}"));
+    // A terminal would echo the answer.
+    let echoed = lines.join("\n").replace("(yes/no) ", "(yes/no) yes\n");
+    Outcome { lines: echoed.lines().map(str::to_owned).collect(), succeeded }
+}
+
 /// Runs the code blocks of a page of the manual. Returns a message for each command that fails, or prints something
 /// other than the page shows.
 fn run_page(page: &Page, folder: &Path) -> Vec<String> {
@@ -70,7 +81,7 @@ fn run_page(page: &Page, folder: &Path) -> Vec<String> {
                 let mut steps = steps(&block);
                 let last = if *run == Run::InBackground { steps.pop() } else { None };
                 for Step { command, shown } in steps {
-                    let outcome = shell.run(&tokens.put_into(&command));
+                    let outcome = run_step(&mut shell, &tokens.put_into(&command), &shown);
                     if !outcome.succeeded {
                         complain(format!("`{command}` fails: {:#?}", outcome.lines));
                     } else if let Err(difference) = tokens.compare(&shown, &outcome.lines) {

@@ -1,10 +1,10 @@
 //! `redlock-proxy primaries apply`: mutual exclusion holds while the list of primaries is changed under load.
 
-use support::{Fleet, Kind, Proxy, Value, unique_key};
+use support::{Fleet, Kind, Proxy, eventually, unique_key};
 
 use super::load::Load;
-use super::{LONGEST, apply, options, primaries, proxy, states};
-use crate::common::{PROXY, admin_address, get_until, granted, start, voters};
+use super::{LONGEST, apply, options, options_of_any_version, primaries, proxy, states};
+use crate::common::{PROXY, admin_address, former, get_until, granted, patient, start, voters};
 
 #[tokio::test]
 async fn a_dead_primary_is_replaced_under_load() {
@@ -53,17 +53,32 @@ async fn three_primaries_become_five_and_three_again() {
 #[tokio::test]
 async fn max_ttl_ms_is_raised_while_the_proxies_run() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    let former = proxy(&fleet, &[0, 1, 2]).await;
-    let raised = start(options(&fleet, &[0, 1, 2]).set("max_ttl_ms", "5000")).await;
-    assert!(matches!(raised.command(&["RLOCK", &unique_key("job"), "4000"]).await, Value::Error(_)));
-    let load = Load::start(&[&former, &raised]).await;
-    load.makes_progress().await;
-    let (code, text) = apply(&raised).await;
-    assert!(code == Some(0) && text.starts_with("max_ttl_ms is raised to 5000\n"), "{text}");
-    granted(&raised.command(&["RLOCK", &unique_key("job"), "4000"]).await);
+    let others = start(options(&fleet, &[0, 1, 2])).await;
+    let older = Proxy::start(former(), options_of_any_version(fleet.addresses())).await;
+    voters(&older, 3).await;
+    let load = Load::start(&[&others]).await;
+    let plain = || patient(fleet.addresses());
+    for (options, ttl) in [
+        (plain().set("max_ttl_ms", 100_000), "100000"),
+        (plain().environment("REDLOCK_PROXY_MAX_TTL_MS", "300000"), "300000"),
+    ] {
+        load.makes_progress().await;
+        let raised = Proxy::start(PROXY, options).await;
+        granted(&raised.command(&["RLOCK", ttl, ttl]).await);
+        assert_eq!(apply(&raised).await, (Some(0), "the configured primaries are the members of the set\n".into()));
+        eventually(async || older.command(&["RLOCK", ttl, LONGEST]).await.is_null(), "the lock to be seen").await;
+    }
     load.makes_progress().await;
     assert_eq!(load.end().await.concat(), [""; 0], "no client has noticed anything");
-    assert_eq!(raised.counter("primaries_voting").await, 3);
+
+    // The proxies with the lower value must not end a quarantine while a longer lock may be held.
+    for server in fleet.iter() {
+        server.command(&["FLUSHALL"]).await;
+    }
+    eventually(async || fleet.holding("redlock-proxy:marker").await == 3, "new markers").await;
+    for marker in fleet.get("redlock-proxy:marker").await.into_iter().flatten() {
+        assert!(marker.contains(" 300000 ") && marker.ends_with("forgot"), "{marker}");
+    }
 }
 
 #[tokio::test]

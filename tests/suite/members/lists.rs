@@ -53,7 +53,7 @@ async fn a_second_list_waits_for_the_shared_primary() {
     granted(&first.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
     let (head, why) = reasons(&second.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
     assert_eq!(head, "NOQUORUM 0 of 3 primaries answered, 2 needed");
-    assert!(why.iter().any(|(_, reason)| reason.contains(&format!("begins when {shared} can be reached"))), "{why:?}");
+    assert!(why.iter().any(|(_, reason)| reason.contains(&format!("begins when {shared} can be used"))), "{why:?}");
     // It restarts empty. The first proxy knows which set it belongs to.
     fleet[0].restart().await;
     is_left_out(&fleet, &second).await;

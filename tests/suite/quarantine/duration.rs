@@ -105,11 +105,8 @@ async fn a_new_set_grants_its_first_lock_when_max_ttl_has_passed() {
     let options = Quarantine::Auto.options(fleet.addresses()).set("new_set", "wait").set("max_ttl_ms", 2_000);
     let proxy = Proxy::start(PROXY, options).await;
     let key = unique_key("job");
-    let (head, why) = reasons(&proxy.command(&["RLOCK", &key, "2000"]).await);
-    assert_eq!(head, "NOQUORUM 0 of 3 primaries answered, 2 needed");
-    for (address, reason) in why {
-        assert!(reason.starts_with("quarantined for ") && reason.ends_with(" ms: new set"), "{address} {reason}");
-    }
+    let refused = proxy.command(&["RLOCK", &key, "2000"]).await;
+    assert!(refused.is_error_with("NOQUORUM new set: "), "{refused:?}");
     assert_eq!(proxy.info("ready").await.as_deref(), Some("0"));
     let witness = unique_key("witness");
     assert_eq!(fleet[0].command(&["SET", &witness, "", "PX", "1500"]).await, Value::ok());
@@ -128,7 +125,7 @@ async fn new_set_waits_for_a_primary_that_is_down() {
     let waits = async || {
         let (head, why) = reasons(&proxy.command(&["RLOCK", &unique_key("job"), SHORT_TTL]).await);
         let reason = format!(
-            "of a new set, which begins when {} can be reached, or by redlock-proxy primaries begin",
+            "of a new set, which begins when {} can be used, or by redlock-proxy primaries begin",
             fleet[2].address()
         );
         head == "NOQUORUM 0 of 3 primaries answered, 2 needed" && why[0].1 == reason

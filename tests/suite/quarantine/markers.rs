@@ -3,7 +3,7 @@
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually, unique_key};
 
 use super::{MARKER, Quarantine, markers, state};
-use crate::common::{LONGEST_TTL, PROXY, granted, primary_field, reasons, start, voters};
+use crate::common::{LONGEST_TTL, PROXY, RAISE_MAX_TTL, granted, primary_field, reasons, start, voters};
 
 #[tokio::test]
 async fn marker_has_set_size_max_ttl_and_run_id() {
@@ -90,22 +90,26 @@ async fn a_primary_of_another_set_does_not_vote_and_is_left_as_it_is() {
 
 #[tokio::test]
 async fn no_ttl_is_longer_than_every_marker_allows() {
-    let fleet = Fleet::start(Kind::any(), 3).await;
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
     let short = start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 5_000)).await;
-    let long = start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 90_000)).await;
+    // The markers are not raised while a primary is down.
+    fleet[2].kill();
+    let long = Proxy::start(PROXY, Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 90_000)).await;
     for (verb, arguments) in [("rlock", ["job", "5001"].as_slice()), ("rextend", &["job", "token", "5001"])] {
         let words: Vec<&str> = [verb].iter().chain(arguments).copied().collect();
         let expected = format!("ERR invalid expire time in '{verb}' command: 4 to 5000 milliseconds");
-        assert_eq!(short.command(&words).await, Value::error(expected.as_str()));
-        let expected = format!("{expected}, until all primaries have learnt max_ttl_ms=90000");
-        assert_eq!(long.command(&words).await, Value::error(expected));
+        assert_eq!(short.command(&words).await, Value::error(format!("{expected}{RAISE_MAX_TTL}")));
+        let until = "until all primaries have learnt max_ttl_ms=90000, for which all of them must be connected";
+        assert_eq!(long.command(&words).await, Value::error(format!("{expected}, {until}")));
     }
     // The second proxy warns its operator at startup, and RPRIMARIES shows the limit that is in force.
     long.wait_for_log("max_ttl_ms is not in force").await;
     assert!(!short.log().contains("not in force"), "{}", short.log());
     let shown = format!("{:?}", long.command(&["RPRIMARIES"]).await);
-    assert_eq!(shown.matches("$\"max_ttl_ms\", :5000").count(), 3, "{shown}");
+    assert_eq!(shown.matches("$\"max_ttl_ms\", :5000").count(), 2, "{shown}");
     granted(&long.command(&["RLOCK", &unique_key("job"), "5000"]).await);
+    fleet[2].restart().await;
+    eventually(async || !long.command(&["RLOCK", &unique_key("job"), "90000"]).await.is_error(), "a long lock").await;
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use support::{Direction, Fault, Fleet, Kind, Proxy, ScriptedNode, Server, Value, eventually, unique_key};
 
 use crate::common::{
-    LONGEST_TTL, Rig, a_quorum_holds, drift, every_primary_holds, every_rig, granted, no_primary_holds, occupy,
-    outlive, patient, reasons, settled, start, take, three_and_five,
+    LONGEST_TTL, RAISE_MAX_TTL, Rig, a_quorum_holds, drift, every_primary_holds, every_rig, granted, no_primary_holds,
+    occupy, outlive, patient, reasons, settled, start, take, three_and_five,
 };
 
 /// A lock that no client holds or can get, because each primary stores a different rival's token. RLOCK on it keeps
@@ -206,7 +206,8 @@ async fn ttl_without_validity_after_drift_is_refused() {
             for (verb, command) in [("rlock", &["RLOCK", "job"][..]), ("rextend", &["REXTEND", "job", "token"])] {
                 let refused = client.call(&[command, &[&ttl]].concat()).await;
                 let expected = format!("ERR invalid expire time in '{verb}' command: {smallest} to 60000 milliseconds");
-                assert_eq!(refused, Value::error(expected), "{ttl}");
+                let advice = if ttl.parse().is_ok_and(|ttl: i64| ttl > 60_000) { RAISE_MAX_TTL } else { "" };
+                assert_eq!(refused, Value::error(expected + advice), "{ttl}");
             }
         }
         settled(&proxy).await;

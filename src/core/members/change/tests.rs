@@ -107,7 +107,7 @@ fn each_change_leaves_a_quorum_that_votes() {
 fn blocked_change_reports_its_obstacle() {
     assert!(plan("abc", "abcd", "c").contains("would stop all locks"));
     assert!(plan("abc", "abd", "bc").starts_with("only 1 members vote, and 2 must"));
-    assert!(plan("abc", "abd", "cd").starts_with("d cannot be reached"));
+    assert!(plan("abc", "abd", "cd").starts_with("d is down"));
     assert_eq!(plan("abc", "abc", "c"), "wait");
 }
 

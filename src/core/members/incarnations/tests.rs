@@ -43,6 +43,15 @@ proptest! {
     }
 
     #[test]
+    fn a_checkpoint_round_trips_beside_the_entries(vector in any_vector(), millis: u64, epoch: u128) {
+        let checkpoint = Checkpoint { epoch: Epoch(epoch), waited: Duration::from_millis(millis) };
+        let plain = vector.encode(&members());
+        let value = checkpoint.append_to(&plain);
+        prop_assert_eq!((Checkpoint::parse(&plain), Checkpoint::parse(&value)), (None, Some(checkpoint)));
+        prop_assert_eq!(Incarnations::parse(&value), Some(vector));
+    }
+
+    #[test]
     fn merge_takes_the_maximum_of_each_entry(left in any_vector(), right in any_vector()) {
         let mut merged = left.clone();
         merged.merge(&right);
