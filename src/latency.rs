@@ -147,11 +147,11 @@ macro_rules! durations {
 }
 
 durations! {
-    /// Time from reading an RLOCK without WAIT to its verdict.
+    /// Time from reading an RLOCK or RMLOCK without WAIT, or an acquisition of an adopted lock, to its verdict.
     rlock_duration,
-    /// Time from reading a REXTEND to its verdict.
+    /// Time from reading a REXTEND, an RMEXTEND or a renewal of an adopted lock to its verdict.
     rextend_duration,
-    /// Time from reading a RUNLOCK to its verdict.
+    /// Time from reading a RUNLOCK, an RMUNLOCK or a release of an adopted lock to its verdict.
     runlock_duration,
     /// Time from reading a command with WAIT until it succeeds or fails.
     wait_duration,

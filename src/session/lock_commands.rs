@@ -18,7 +18,7 @@ use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, adopted, operators};
-use crate::command::adopt::DeferredWrite;
+use crate::command::adopt::{Adopted, DeferredWrite, KeyChange};
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
 };
@@ -55,7 +55,8 @@ pub(super) struct CompletedCommand {
     pub(super) blocking: Blocking,
     /// Whether the command was an acquire, an extend or a release.
     pub(super) op: LockOp,
-    /// The histogram that records the command's duration, and the start time. `None` if the command is not timed.
+    /// The histogram that records the command's duration, and the start time. `None` if the command is not timed,
+    /// or has recorded its duration itself.
     pub(super) timer: Option<Timer>,
     pub(super) settled: Settled<LockReply>,
 }
@@ -65,15 +66,22 @@ pub(super) struct CompletedCommand {
 type Timer = (fn(&Durations) -> &Histogram, Moment);
 
 /// Returns the histogram and start time for recording the command's duration, or `None` if it is not timed. Only
-/// `RLOCK`, `REXTEND`, `RUNLOCK` and commands with `WAIT` are timed, and only if they did not have to wait for another
-/// command on the same key (`read_at` is then `None`).
+/// acquisitions, extensions and releases are timed, and only if they did not have to wait for another command on the
+/// same key (`read_at` is then `None`).
 fn timer(command: &LockCommand, read_at: Option<Moment>) -> Option<Timer> {
-    let histogram: fn(&Durations) -> &Histogram = match command {
-        command if command.waits() => |durations| &durations.wait_duration,
-        LockCommand::Rlock(_) => |durations| &durations.rlock_duration,
-        LockCommand::Rextend(_) => |durations| &durations.rextend_duration,
-        LockCommand::Runlock(_) => |durations| &durations.runlock_duration,
-        _ => return None,
+    if command.waits() {
+        Some((|durations| &durations.wait_duration, read_at?))
+    } else {
+        timer_of(LockOp::of(command), read_at)
+    }
+}
+
+fn timer_of(op: LockOp, read_at: Option<Moment>) -> Option<Timer> {
+    let histogram: fn(&Durations) -> &Histogram = match op {
+        LockOp::Acquire => |durations| &durations.rlock_duration,
+        LockOp::Extend => |durations| &durations.rextend_duration,
+        LockOp::Release => |durations| &durations.runlock_duration,
+        LockOp::Nothing => return None,
     };
     Some((histogram, read_at?))
 }
@@ -303,7 +311,7 @@ async fn run(
         LockCommand::Runlock(command) => release(command, coordinator).await,
         LockCommand::Rextend(command) => extend(command, coordinator).await,
         LockCommand::Rmlock(Rmlock { resources, ttl, options }) => {
-            acquire((Resources::Several(resources), ttl, options), None, coordinator, presence, lock_session).await
+            acquire((Resources::Several(resources), ttl, options), read_at, coordinator, presence, lock_session).await
         }
         LockCommand::Rmunlock(Rmunlock { resources, token }) => {
             Settled::Reply(match coordinator.release_several(resources, token).await {
@@ -341,10 +349,42 @@ async fn run(
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
         LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, user, &service).await),
-        LockCommand::Adopted(command) => adopted::run(*command, service, presence).await,
+        LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence).await,
         // The session answers RPRIMARIES from local state, so it never gets here.
         LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),
     }
+}
+
+/// Runs a request on adopted locks (applications' own `SET NX` locks), and records its duration. Whether a script
+/// acquires, extends or releases is known only once it has run.
+async fn run_adopted(
+    command: Adopted,
+    read_at: Option<Moment>,
+    service: Arc<Service>,
+    presence: Arc<ClientPresence>,
+) -> Settled<LockReply> {
+    let takes = command.takes();
+    let settled = adopted::run(command, Arc::clone(&service), presence).await;
+    let op_of = |(change, _): (&KeyChange, _)| match change {
+        KeyChange::Take(..) => Some(LockOp::Acquire),
+        KeyChange::Renew(_) | KeyChange::Overwrite(..) => Some(LockOp::Extend),
+        KeyChange::Release => Some(LockOp::Release),
+        KeyChange::Nothing | KeyChange::Touch => None,
+    };
+    let done = match &settled {
+        Settled::Timed(LockReply::Adopted(reply)) => reply.changes().find_map(op_of),
+        _ => None,
+    };
+    // An acquisition that is refused or fails is timed too, like an RLOCK.
+    let op = done.unwrap_or(if takes { LockOp::Acquire } else { LockOp::Nothing });
+    if let Some((histogram, read_at)) = timer_of(op, read_at) {
+        let now = service.clock.now();
+        histogram(&service.counters.durations).record(now.since(read_at));
+        if done == Some(LockOp::Acquire) {
+            service.latency.record(now.as_micros().saturating_sub(read_at.as_micros()), now);
+        }
+    }
+    settled
 }
 
 /// Converts the outcome of an `RLOCK` or `RMLOCK` into its reply. If the lock was granted, `granted` builds the reply.
