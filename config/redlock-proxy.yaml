@@ -246,6 +246,11 @@ admin:
   # is disabled.
   listen: null # a port (on loopback), host:port or unix:/path
 
+metrics:
+  # Patterns of lock names, such as `job:*`. Each gets its own metrics of hold time, wait time and expired locks. A lock
+  # counts under the first pattern that it matches.
+  lock_patterns: [] # patterns, at most 32 of them
+
 log:
   # Log level or tracing filter. Logs go to stderr.
   level: "info" # error, warn, info, debug, trace, off, or comma-separated target=level

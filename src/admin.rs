@@ -6,10 +6,12 @@
 //!
 //! The server runs until shutdown is complete. `/ready` fails from the moment the drain begins.
 
+mod history;
 mod metrics;
+mod state;
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -20,25 +22,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::history::{History, Observation};
 use self::metrics::Metrics;
-use crate::coordinator::{BoundLockView, Coordinator};
-use crate::counters::Counters;
-use crate::limits::{
-    ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, SHOWN_LOCKS, SHOWN_QUEUES,
-};
-use crate::local::figures::{mode, upstream};
-use crate::local::{ServerView, Snapshot};
-use crate::lock::{Moment, Resource, Token};
+use crate::limits::{ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL};
+use crate::lock::Moment;
 use crate::net::{Listener, Socket};
-use crate::primary::PrimarySnapshot;
 use crate::primary::PrimaryState;
 use crate::session::Service;
-use crate::telemetry::text;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -59,13 +53,17 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 struct Admin {
     service: Arc<Service>,
     metrics: Metrics,
+    history: Mutex<History>,
 }
 
 /// Runs the admin HTTP server (metrics, health checks and the status page) forever. Dropping the future aborts all its
 /// connections.
 pub async fn serve(service: Arc<Service>, listener: Listener) {
     let metrics = Metrics::new(Arc::clone(&service));
-    let admin = Arc::new(Admin { service, metrics });
+    let history = Mutex::new(History::new(Observation::of(&service)));
+    let admin = Arc::new(Admin { service, metrics, history });
+    let mut sampler = JoinSet::new();
+    sampler.spawn(Arc::clone(&admin).record_history());
     let permits = Arc::new(Semaphore::new(ADMIN_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
@@ -89,6 +87,19 @@ pub async fn serve(service: Arc<Service>, listener: Listener) {
 }
 
 impl Admin {
+    /// Observes the proxy at a fixed interval, forever, so that the page shows the last minutes as soon as it is opened.
+    async fn record_history(self: Arc<Self>) {
+        loop {
+            sleep(HISTORY_INTERVAL).await;
+            let observation = Observation::of(&self.service);
+            self.history().record(observation);
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Serves the requests on one connection.
     async fn serve_connection(self: Arc<Self>, socket: Socket) {
         let answer = service_fn(|request| {
@@ -131,7 +142,7 @@ impl Admin {
             },
             "/state" => {
                 let reason = self.why_not_ready(now);
-                let state = state(&self.service.server_view(now), &self.service.coordinator, reason.as_deref());
+                let state = state::state(&self.service, &self.history(), reason.as_deref());
                 answer(StatusCode::OK, "application/json", state.to_string())
             }
             path => match PAGE.iter().find(|(name, ..)| *name == path) {
@@ -176,79 +187,4 @@ fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("x-content-type-options", HeaderValue::from_static("nosniff"));
     answer
-}
-
-/// Builds the JSON for `/state`, which the status page displays. `why_not_ready` is set if no lock can be granted.
-///
-/// The size of this snapshot is bounded whatever clients do: it lists only the first session locks and the longest
-/// queues, while the counters give the totals.
-fn state(view: &ServerView<'_>, coordinator: &Coordinator, why_not_ready: Option<&str>) -> Value {
-    let snapshot = (view.primaries)();
-    let percentiles = view.latency.percentiles(view.now);
-    let counters: serde_json::Map<String, Value> = Counters::TABLE
-        .iter()
-        .map(|metric| (metric.name.to_owned(), Value::from(metric.value(view.counters))))
-        .collect();
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "uptime_s": view.now.since(view.started).as_secs(),
-        "mode": mode(view),
-        "upstream": upstream(view),
-        "why_not_ready": why_not_ready,
-        "voting": snapshot.voting,
-        "quorum": snapshot.needed(),
-        "primaries": primaries(&snapshot, view.now),
-        "clients": view.clients.count(),
-        "latency_us": { "p50": percentiles.p50, "p99": percentiles.p99, "p999": percentiles.p999 },
-        "counters": counters,
-        "queues": queues(coordinator),
-        "sessions": sessions(view, coordinator),
-    })
-}
-
-fn primaries(snapshot: &Snapshot, now: Moment) -> Value {
-    let primary = |primary: &PrimarySnapshot| {
-        json!({
-            "address": primary.address,
-            "current_address": primary.current_address,
-            "slot": primary.slot,
-            "shard": primary.slot_owner.as_ref().map(|owner| owner.shard),
-            "node": primary.slot_owner.as_ref().map(|owner| &owner.node),
-            "state": primary.state.to_string(),
-            "since_s": now.since(primary.since).as_secs(),
-            "server": primary.server,
-            "quarantine_ms": u64::try_from(primary.quarantine.as_millis()).unwrap_or(u64::MAX),
-            "refill": primary.refill.as_ref().map(ToString::to_string),
-            "last_error": primary.last_error,
-            "rtt_us": u64::try_from(primary.round_trip.as_micros()).unwrap_or(u64::MAX),
-            "queue": primary.queue,
-            "operations": primary.operations,
-            "missing": primary.unknown + primary.unsent,
-        })
-    };
-    snapshot.primaries.iter().map(primary).collect()
-}
-
-/// Returns a JSON array of the locks with the most waiting clients, for the status page.
-fn queues(coordinator: &Coordinator) -> Value {
-    let queue = |(key, waiters): (Resource, usize)| json!({ "key": text(key.as_bytes()), "waiters": waiters });
-    coordinator.longest_queues(SHOWN_QUEUES).into_iter().map(queue).collect()
-}
-
-/// Returns a JSON array of up to `SHOWN_LOCKS` session locks: locks that this proxy renews while their clients stay
-/// connected.
-fn sessions(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
-    let session = |lock: BoundLockView| {
-        let client = view
-            .clients
-            .find(lock.client)
-            .map(|client| json!({ "address": client.address(), "name": text(&client.details().name) }));
-        json!({
-            "key": text(lock.resource.as_bytes()),
-            "owner": Token::owner_in(lock.token.as_bytes()).map(text),
-            "client": client,
-            "valid_ms": u64::try_from(lock.until.since(view.now).as_millis()).unwrap_or(u64::MAX),
-        })
-    };
-    coordinator.bound_locks(SHOWN_LOCKS).into_iter().map(session).collect()
 }

@@ -12,6 +12,7 @@ mod address;
 mod cluster;
 mod error;
 mod keys;
+mod metrics;
 mod raw;
 mod read;
 mod servers;
@@ -128,6 +129,8 @@ pub struct Config {
     /// `admin.listen`: the address of the HTTP server for metrics, health checks and the status page, or `None` to
     /// disable it.
     pub admin: Option<Address>,
+    /// `metrics.lock_patterns`: the patterns of lock names that get their own metrics, in order of precedence.
+    pub lock_patterns: Vec<String>,
     /// `log.*`: the log filter and format.
     pub log: Log,
 }
@@ -436,6 +439,7 @@ fn config(values: &mut Values) -> Option<Config> {
         values.warn(&keys::LISTEN, "other machines may connect, and there is no auth.password");
     }
     let silence_timeout = duration(values, &keys::SILENCE_TIMEOUT_MS);
+    let admin = values.admin();
     let config = Config {
         listen,
         listens_by_default: is_default,
@@ -478,7 +482,8 @@ fn config(values: &mut Values) -> Option<Config> {
         rbreak: values.boolean(&keys::RBREAK),
         tcp: tcp(values),
         limits: limits(values),
-        admin: values.admin(),
+        lock_patterns: values.lock_patterns(admin.is_some()),
+        admin,
         log: Log { level: values.log_level(), format: values.choice(&keys::LOG_FORMAT) },
     };
     check_pairs(values, &config);

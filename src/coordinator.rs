@@ -18,6 +18,7 @@ mod extend;
 mod admission;
 mod inspect;
 mod leases;
+mod lock_stats;
 mod queue_order;
 mod acquire;
 mod no_quorum;
@@ -28,8 +29,8 @@ mod round;
 mod waiting;
 mod release;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -44,8 +45,9 @@ pub use self::extend::{Extended, ExtendedSeveral, Extension};
 pub use self::inspect::{Inspection, LockHolder};
 use self::leases::Leases;
 pub use self::leases::{LockSession, LockSlot, Loss};
+pub use self::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::no_quorum::NoQuorum;
-pub use self::queue_order::QueueLimits;
+pub use self::queue_order::{HeldBy, QueueLimits, SeenHolder};
 pub use self::release::{Released, ReleasedSeveral};
 pub use self::round::ValidityWindow;
 use self::wait_queues::WaitQueues;
@@ -77,6 +79,8 @@ pub struct Coordinator {
     /// Allows only one scan of all permits of a semaphore at a time. The value is the earliest time for the next read,
     /// which limits the rate of scans.
     permit_scans: tokio::sync::Mutex<Instant>,
+    /// The statistics by lock name pattern. Unset if no patterns are configured.
+    stats: OnceLock<Box<LockStats>>,
 }
 
 impl Coordinator {
@@ -113,6 +117,7 @@ impl Coordinator {
             restoring,
             session_limits,
             permit_scans,
+            stats: OnceLock::new(),
         })
     }
 
@@ -289,12 +294,30 @@ pub struct BoundLockView {
     pub until: Moment,
 }
 
+/// A snapshot of one lock's wait queue, for monitoring.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueSummary {
+    pub resource: Resource,
+    pub waiters: usize,
+    /// The lock's holder according to the waiters' last attempt, or `None` if no attempt has found one.
+    pub holder: Option<SeenHolder>,
+    /// The ID of the holder's client, if the lock is a session lock on this proxy.
+    pub client: Option<u64>,
+}
+
 impl Coordinator {
-    /// Returns up to `max` locks with the longest wait queues, and the length of each queue. If there are very many
+    /// Returns up to `max` locks with the longest wait queues, longest first. If there are very many
     /// queues only some are examined, because the scan holds the mutex that all waiters need.
-    pub fn longest_queues(&self, max: usize) -> Vec<(Resource, usize)> {
+    pub fn longest_queues(&self, max: usize) -> Vec<QueueSummary> {
         let mut queues = self.queues.longest(max, QUEUES_SCANNED);
-        queues.sort_unstable_by(|(one, few), (other, many)| many.cmp(few).then_with(|| one.cmp(other)));
+        queues.sort_unstable_by(|one, other| (other.waiters, &one.resource).cmp(&(one.waiters, &other.resource)));
+        for QueueSummary { resource, holder, client, .. } in &mut queues {
+            let Some(SeenHolder { by: HeldBy::Record(record), since, is_exact }) = holder else { continue };
+            if let Some(granted_at) = self.stats().and_then(|stats| stats.granted_at(resource, record)) {
+                (*since, *is_exact) = (granted_at, true);
+            }
+            *client = Token::of_record(&*record).ok().and_then(|token| self.client_of(resource, &token));
+        }
         queues
     }
 

@@ -353,6 +353,22 @@ pub const SHOWN_LOCKS: usize = 500;
 pub const SHOWN_QUEUES: usize = 50;
 /// Maximum number of wait queues that are examined to find the longest ones.
 pub const QUEUES_SCANNED: usize = 10_000;
+/// Interval between the samples of the status page's graphs.
+pub const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of samples that are kept for the status page's graphs.
+pub const HISTORY_SAMPLES: usize = 300;
+/// Maximum number of events on the status page.
+pub const HISTORY_EVENTS: usize = 30;
+/// An event on the status page is merged with an equal one that occurred at most this long before.
+pub const EVENT_MERGE_WINDOW: Duration = Duration::from_secs(60);
+/// Maximum number of patterns in `metrics.lock_patterns`. Each adds about 55 time series.
+pub const LOCK_PATTERNS: usize = 32;
+/// Maximum length of a pattern in `metrics.lock_patterns`, in bytes.
+pub const LOCK_PATTERN_BYTES: usize = 200;
+/// Maximum number of held locks whose hold time is being measured. Further grants are only counted.
+pub const TRACKED_LOCKS: usize = 100_000;
+/// Minimum interval between two searches for expired entries in a full table of locks whose hold time is measured.
+pub const TRACKED_LOCKS_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent connections to `admin.listen`.
 pub const ADMIN_CONNECTIONS: usize = 16;
 /// Maximum lifetime of an admin connection, after which it is closed to free its slot.

@@ -18,6 +18,7 @@ mod line;
 mod replicas;
 mod selection;
 mod sharing;
+mod status;
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -41,6 +42,7 @@ pub use self::sharing::monitors::MonitorFilter;
 use self::sharing::moves::Moves;
 use self::sharing::pools::Pools;
 use self::sharing::reserve::{Login, Logins};
+pub use self::status::UpstreamStatus;
 use crate::config::{Config, Endpoint, Limits, Tcp, Upstream, UpstreamDown, UpstreamSharing};
 use crate::counters::Counters;
 use crate::drain::Drain;

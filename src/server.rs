@@ -109,6 +109,7 @@ impl Server {
         let entropy = Arc::new(SystemEntropy);
         let rules = rules(&config, SystemEntropy.jitter());
         let coordinator = Coordinator::new(primaries.nodes(), rules, clock, entropy, Arc::clone(&counters));
+        coordinator.collect_stats(&config.lock_patterns);
         let _listeners = NoticeListeners::start(&config, &primaries, &coordinator);
         let mut renewals = JoinSet::new();
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through

@@ -1,7 +1,7 @@
 //! `/metrics`: the counters of INFO and the latency histograms, in the Prometheus text format.
 //!
 //! A metric's name is `redlock_proxy_` followed by its INFO field name. Label cardinality is bounded whatever clients
-//! do: labels name a primary, a state or a reason, never a key or a client.
+//! do: labels name a primary, a state, a reason or a configured pattern, never a key or a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,9 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::counters::{Counters, MetricKind};
+use crate::coordinator::{HeldNow, PatternStats};
+use crate::counters::{Counter, Counters, MetricKind};
+use crate::latency::{Buckets, Histogram};
 use crate::local::figures::{DESCRIPTOR_LIMIT, PRIMARY_STATS, STATS, Value, mode, upstream};
 use crate::local::{ServerView, Snapshot};
 use crate::primary::refill::RefillStatus;
@@ -79,8 +81,7 @@ fn classic(text: &str) -> String {
     lines.join("\n")
 }
 
-/// A Prometheus collector that reads the proxy's counters and state on each scrape. No state is kept only for the
-/// metrics.
+/// A Prometheus collector that reads the proxy's counters and state on each scrape.
 struct ServiceMetrics(Arc<Service>);
 
 impl fmt::Debug for ServiceMetrics {
@@ -100,8 +101,10 @@ impl Collector for ServiceMetrics {
         }
         for (name, help, buckets) in view.counters.durations.all() {
             let mut metric = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
-            let count = buckets.counts.iter().map(|(_, count)| count).sum();
-            metric.encode_histogram::<NoLabelSet>(buckets.sum, count, &buckets.counts, None)?;
+            histogram(&mut metric, &buckets)?;
+        }
+        if let Some(stats) = self.0.coordinator.stats() {
+            encode_patterns(&mut encoder, &stats.collect(view.now))?;
         }
         encode_refills(&mut encoder, &snapshot)?;
         encode_primaries(&mut encoder, &snapshot)
@@ -124,6 +127,52 @@ fn encode_proxy(encoder: &mut DescriptorEncoder<'_>, view: &ServerView<'_>, snap
     let mut metric = encoder.encode_descriptor("upstream_state", help, None, MetricType::Gauge)?;
     for state in ["none", "up", "replica", "down"] {
         metric.encode_family(&Labels(&[("state", state)]))?.encode_gauge(&u64::from(state == is))?;
+    }
+    Ok(())
+}
+
+/// A metric with one time series for each lock name pattern: its name, its help text, and a function that reads it.
+type PatternMetric<T> = (&'static str, &'static str, fn(&PatternStats) -> &T);
+
+const PATTERN_HISTOGRAMS: [PatternMetric<Histogram>; 2] = [
+    ("pattern_hold_duration", "Time from the grant of a lock to its release through this proxy.", |stats| &stats.hold),
+    ("pattern_wait_duration", "Time that a command with WAIT waited, with or without success.", |stats| &stats.wait),
+];
+
+const PATTERN_COUNTERS: [PatternMetric<Counter>; 5] = [
+    ("pattern_granted", "Locks granted.", |stats| &stats.granted),
+    ("pattern_refused", "Requests refused because a lock was held.", |stats| &stats.refused),
+    ("pattern_expired", "Locks whose ttl ended without a release through this proxy.", |stats| &stats.expired),
+    ("pattern_unmatched_releases", "Releases of locks whose grant this proxy had no record of.", |stats| {
+        &stats.unmatched_releases
+    }),
+    ("pattern_untracked", "Grants that were not measured because too many locks were held.", |stats| &stats.untracked),
+];
+
+fn encode_patterns(encoder: &mut DescriptorEncoder<'_>, patterns: &[(&PatternStats, HeldNow)]) -> fmt::Result {
+    for (name, help, read) in PATTERN_HISTOGRAMS {
+        let mut metric = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
+        for (stats, _) in patterns {
+            histogram(&mut metric.encode_family(&Labels(&[("pattern", &stats.pattern)]))?, &read(stats).buckets())?;
+        }
+    }
+    for (name, help, read) in PATTERN_COUNTERS {
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (stats, _) in patterns {
+            let labels = [("pattern", stats.pattern.as_str())];
+            number(&mut metric.encode_family(&Labels(&labels))?, MetricKind::Counter, read(stats).value())?;
+        }
+    }
+    let help = "Locks that this proxy has granted, and has seen neither released nor expire.";
+    let mut metric = encoder.encode_descriptor("pattern_held", help, None, MetricType::Gauge)?;
+    for (stats, held) in patterns {
+        metric.encode_family(&Labels(&[("pattern", &stats.pattern)]))?.encode_gauge(&held.count)?;
+    }
+    let help = "Age of the oldest lock that this proxy has granted, and has seen neither released nor expire.";
+    let mut metric =
+        encoder.encode_descriptor("pattern_longest_hold", help, Some(&Unit::Seconds), MetricType::Gauge)?;
+    for (stats, held) in patterns {
+        metric.encode_family(&Labels(&[("pattern", &stats.pattern)]))?.encode_gauge(&held.longest.as_secs_f64())?;
     }
     Ok(())
 }
@@ -207,6 +256,11 @@ fn number(metric: &mut MetricEncoder<'_>, kind: MetricKind, value: u64) -> fmt::
         MetricKind::Counter => metric.encode_counter::<NoLabelSet, _, u64>(&value, None),
         MetricKind::Gauge => metric.encode_gauge(&value),
     }
+}
+
+fn histogram(metric: &mut MetricEncoder<'_>, buckets: &Buckets) -> fmt::Result {
+    let count = buckets.counts.iter().map(|(_, count)| count).sum();
+    metric.encode_histogram::<NoLabelSet>(buckets.sum, count, &buckets.counts, None)
 }
 
 /// The label names and values of one Prometheus time series.

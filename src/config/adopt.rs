@@ -15,16 +15,7 @@ impl Values {
     /// Reads `adopt`, the patterns of the keys that applications use as `SET NX` locks, and `adopt_scripts`, which
     /// describes their Lua scripts. Returns `None` if there are no patterns.
     pub(super) fn adopt(&mut self, has_upstream: bool) -> Option<Arc<Adopt>> {
-        let patterns = self.words(&keys::ADOPT, "lock:*", |pattern| {
-            if pattern.is_empty() {
-                Err("is empty; write a key or a pattern".to_owned())
-            } else if ["[\"", "['", "[*"].iter().any(|begin| pattern.starts_with(begin)) && !pattern.starts_with("[*]")
-            {
-                Err("looks like a list, and is none; write `[\"lock:*\", \"*:mutex\"]` or `lock:*,*:mutex`".to_owned())
-            } else {
-                Ok(())
-            }
-        });
+        let patterns = self.words(&keys::ADOPT, "lock:*", check_pattern);
         let mut scripts = HashMap::new();
         let example = "<SHA-1> release value -> 1 0 0";
         self.words(&keys::ADOPT_SCRIPTS, example, |line| {
@@ -50,7 +41,7 @@ impl Values {
     }
 
     /// Reads a possibly empty list of strings, and validates each with `check`.
-    fn words(
+    pub(super) fn words(
         &mut self,
         key: &'static Typed<Texts>,
         example: &str,
@@ -78,5 +69,16 @@ impl Values {
             self.show_list(key, words.iter().map(|word| format!("- {}", quote(word))).collect());
         }
         words
+    }
+}
+
+/// Validates one entry of a list of key patterns.
+pub(super) fn check_pattern(pattern: &str) -> Result<(), String> {
+    if pattern.is_empty() {
+        Err("is empty; write a key or a pattern".to_owned())
+    } else if ["[\"", "['", "[*"].iter().any(|begin| pattern.starts_with(begin)) && !pattern.starts_with("[*]") {
+        Err("looks like a list, and is none; write `[\"lock:*\", \"*:mutex\"]` or `lock:*,*:mutex`".to_owned())
+    } else {
+        Ok(())
     }
 }

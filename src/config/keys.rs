@@ -449,6 +449,9 @@ keys! {
     ADMIN_LISTEN: Special = "admin.listen", "", Special(Kind::Address),
         "Address of the HTTP server for metrics, health checks and the status page. It has no authentication. With \
          null, it is disabled.";
+    METRICS_LOCK_PATTERNS: Texts = "metrics.lock_patterns", "patterns", Texts(limits::LOCK_PATTERNS),
+        "Patterns of lock names, such as `job:*`. Each gets its own metrics of hold time, wait time and expired locks. \
+         A lock counts under the first pattern that it matches.";
     LOG_LEVEL: Special = "log.level", "", Special(Kind::Filter(limits::LOG_LEVEL_DEFAULT)),
         "Log level or tracing filter. Logs go to stderr.";
     LOG_FORMAT: Choice<LogFormat> = "log.format", "",

@@ -343,6 +343,13 @@ impl Coordinator {
             Decided::Unsettled(AcquireVerdict::Abandoned, _) => counters.rlock_abandoned.increment(),
             Decided::Unsettled(_, reason) => count_failure(counters, reason, &counters.rlock_noquorum),
         }
+        if let Some(stats) = self.stats() {
+            match &decided {
+                Decided::Granted(attempt) => stats.on_grant(request, attempt),
+                Decided::Held | Decided::Split => stats.on_refusal(&request.resources),
+                Decided::Unsettled(..) => {}
+            }
+        }
         match decided {
             Decided::Granted(attempt) => Acquired::Granted(Grant(attempt)),
             Decided::Held | Decided::Split => Acquired::Refused,
@@ -417,6 +424,9 @@ impl Drop for Attempt {
         for KeyAttempt { resource, round, lease } in self.keys() {
             if let Some(lease) = lease {
                 self.coordinator.end_lease(lease);
+            }
+            if let Some(stats) = self.coordinator.stats().filter(|_| round.was_won()) {
+                stats.on_withdrawal(resource, self.token.as_bytes());
             }
             self.coordinator.withdraw(
                 round.close(),

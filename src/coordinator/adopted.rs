@@ -162,7 +162,7 @@ impl Execution<'_> {
         loop {
             if let Some(served) = self.read_and_try().await? {
                 if self.has_attempted && served.evaluated.change == KeyChange::Nothing {
-                    self.coordinator.counters.rlock_refused.increment();
+                    self.count_refusal();
                 }
                 return Ok(served);
             }
@@ -281,7 +281,7 @@ impl Execution<'_> {
         match self.coordinator.take_adopted(&request, is_first, self.client).await? {
             TakeOutcome::Granted(lock) => Ok(Some(Served { evaluated, lock })),
             TakeOutcome::Held if self.refusal.is_some() => {
-                self.coordinator.counters.rlock_refused.increment();
+                self.count_refusal();
                 Ok(self.refusal.take().and_then(unchanged))
             }
             TakeOutcome::Held | TakeOutcome::Lost => Ok(None),
@@ -309,8 +309,24 @@ impl Execution<'_> {
             return Ok(None);
         }
         match self.coordinator.propose(&self.code.resource, state, read, proposal).await? {
-            Proposed::Chosen(lock) => Ok(evaluated.map(|evaluated| Served { evaluated, lock })),
+            Proposed::Chosen(lock) => {
+                let (resource, record) = (&self.code.resource, state.latest().as_bytes());
+                if self.releases {
+                    self.coordinator.note_release(resource, record, ReleaseVerdict::Released);
+                } else if let Some(lock) = &lock {
+                    self.coordinator.note_extension(resource.as_bytes(), record, lock.confirmed());
+                }
+                Ok(evaluated.map(|evaluated| Served { evaluated, lock }))
+            }
             Proposed::Lost => self.pause().await.map(|()| None),
+        }
+    }
+
+    /// Counts an acquisition that was refused because the lock is held.
+    fn count_refusal(&self) {
+        self.coordinator.counters.rlock_refused.increment();
+        if let Some(stats) = self.coordinator.stats() {
+            stats.on_refusal(std::slice::from_ref(&self.code.resource));
         }
     }
 
@@ -405,6 +421,7 @@ impl Execution<'_> {
             coordinator.report_loss(&held, "its key was deleted");
         }
         let (verdict, round) = coordinator.release_round(resource, &token).await;
+        coordinator.note_release(resource, token.as_bytes(), verdict);
         match verdict {
             ReleaseVerdict::Released => Ok(true),
             // Once it has deleted anything it must not run again, or it would meet the next holder.

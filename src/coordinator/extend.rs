@@ -146,6 +146,7 @@ impl Coordinator {
                     return Extended::Lost;
                 }
                 self.counters.rextend_extended.increment();
+                self.note_extension(resource.as_bytes(), token.as_bytes(), extension);
                 if let Some(restore) = restore {
                     restore.when_complete(Arc::clone(&round), extension);
                 }

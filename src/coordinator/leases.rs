@@ -35,7 +35,9 @@ use super::round::AcquireRound;
 use super::{BoundLockView, Coordinator};
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{RENEWAL_SLACK, RENEWALS_IN_FLIGHT};
-use crate::lock::{Confirmed, ExtendVerdict, Lease, LeaseStep, Moment, NodeSet, Packed, Resource, Token};
+use crate::lock::{
+    Confirmed, ExtendVerdict, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token,
+};
 use crate::primary::SingleRound;
 use crate::telemetry::text;
 
@@ -608,6 +610,7 @@ impl Coordinator {
         if self.end_lease(held) {
             self.counters.session_released_on_close.increment();
             let (resource, token) = held.name.unpack();
+            self.note_release(&resource, token.as_bytes(), ReleaseVerdict::Released);
             self.submit_releases(self.deletable(held).iter(), &resource, &token, WakeWaiters::Yes);
         }
     }
@@ -715,7 +718,10 @@ impl Coordinator {
             return None;
         }
         match verdict {
-            ExtendVerdict::Extended => self.counters.session_renewals.increment(),
+            ExtendVerdict::Extended => {
+                self.counters.session_renewals.increment();
+                self.note_extension(held.name.resource(), held.name.token(), *extension);
+            }
             ExtendVerdict::NoQuorum => self.counters.session_renewal_failures.increment(),
             ExtendVerdict::Lost => {}
         }

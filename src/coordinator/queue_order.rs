@@ -13,14 +13,17 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque};
+use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::NoQuorum;
+use bytes::Bytes;
+
+use super::{NoQuorum, QueueSummary};
 use crate::command::Resources;
 use crate::limits::QUEUE_POSITION_TTL;
-use crate::lock::{LockKind, Moment, NodeId, NodeSet, Owner, Resource};
+use crate::lock::{LockKind, Moment, NodeId, NodeSet, Owner, Resource, Token};
 
 /// Limits on the number of waiters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +66,47 @@ pub(super) struct LastAttempt {
     pub(super) tried_at: Moment,
     /// When the lock's current holder will lose it by expiry, or `None` if that is unknown.
     pub(super) free_at: Option<Moment>,
+}
+
+/// The holder of a lock, as the attempts of its waiters have found it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SeenHolder {
+    pub by: HeldBy,
+    /// When the holder got the lock if `is_exact` is set, and otherwise when an attempt first found it holding the lock.
+    pub since: Moment,
+    pub is_exact: bool,
+}
+
+/// Who holds a lock that clients wait for.
+#[derive(Clone, PartialEq, Eq)]
+pub enum HeldBy {
+    /// One holder has the lock exclusively, with this record on the primaries.
+    Record(Bytes),
+    /// The lock is shared by readers.
+    Readers,
+    /// The lock is a semaphore, and all of its permits are held.
+    Permits,
+}
+
+impl HeldBy {
+    /// Returns whether both describe the same acquisition, although a renewal may have rewritten the record.
+    fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Record(one), Self::Record(other)) => Token::grant_in(one) == Token::grant_in(other),
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Debug for HeldBy {
+    /// Omits the record, which is enough to release the lock.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Record(_) => "Record(<redacted>)",
+            Self::Readers => "Readers",
+            Self::Permits => "Permits",
+        })
+    }
 }
 
 /// What a waiter at the head of its queues uses to decide when to try again: the state of the queues of all locks that
@@ -112,6 +156,8 @@ struct Queue {
     /// began.
     released_on: NodeSet,
     announced_at: Option<Moment>,
+    /// The lock's holder, for the status page. Boxed, because the map of queues has many spare slots.
+    holder: Option<Box<SeenHolder>>,
 }
 
 #[derive(Debug)]
@@ -363,9 +409,19 @@ impl<W: Clone> QueueOrder<W> {
         self.waiters.get(&id).map_or(Resources::None, |waiter| waiter.resources.clone())
     }
 
-    /// Returns up to `max` locks with the longest queues, each with its number of waiters. Examines at most
+    /// Records the holder that an attempt has found on a lock, or `None` if it found the lock free. A holder that was
+    /// already known keeps its earlier time.
+    pub(super) fn set_holder(&mut self, resource: &Resource, seen: Option<SeenHolder>) {
+        let Some(queue) = self.by_resource.get_mut(resource) else { return };
+        match (&mut queue.holder, seen) {
+            (Some(known), Some(seen)) if known.by.is_same(&seen.by) => known.by = seen.by,
+            (holder, seen) => *holder = seen.map(Box::new),
+        }
+    }
+
+    /// Returns up to `max` locks with the longest queues, without their holders' clients. Examines at most
     /// `max_scanned` queues.
-    pub(super) fn longest(&self, max: usize, max_scanned: usize) -> Vec<(Resource, usize)> {
+    pub(super) fn longest(&self, max: usize, max_scanned: usize) -> Vec<QueueSummary> {
         let mut longest = BinaryHeap::new();
         for (resource, queue) in self.by_resource.iter().take(max_scanned) {
             longest.push(Reverse((queue.waiters.len(), resource)));
@@ -373,7 +429,11 @@ impl<W: Clone> QueueOrder<W> {
                 longest.pop();
             }
         }
-        longest.into_iter().map(|Reverse((waiters, resource))| (resource.clone(), waiters)).collect()
+        let summary = |Reverse((waiters, resource)): Reverse<(usize, &Resource)>| {
+            let holder = self.by_resource.get(resource).and_then(|queue| queue.holder.as_deref().cloned());
+            QueueSummary { resource: resource.clone(), waiters, holder, client: None }
+        };
+        longest.into_iter().map(summary).collect()
     }
 
     /// Returns whether any of these locks has an exclusive waiter.

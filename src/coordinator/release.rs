@@ -98,6 +98,7 @@ impl Coordinator {
     /// the caller must already have stopped its renewal.
     pub(super) async fn release_records(&self, resource: Resource, token: Token) -> Released {
         let (verdict, round) = self.release_round(&resource, &token).await;
+        self.note_release(&resource, token.as_bytes(), verdict);
         match verdict {
             ReleaseVerdict::Released => Released::Released,
             ReleaseVerdict::NotHeld => Released::NotHeld,

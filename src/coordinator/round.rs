@@ -272,6 +272,11 @@ impl AcquireRound {
         self.state.with(|state| state.core.took_over())
     }
 
+    /// Returns the previous tokens of the same owner that the attempt has asked primaries to replace.
+    pub(super) fn replaced(&self) -> Vec<Bytes> {
+        self.state.with(|state| state.core.replaced().to_vec())
+    }
+
     /// Returns whether a quorum granted the lock, but no quorum has accepted the fencing token that was requested with
     /// it.
     pub(super) fn lacks_number(&self) -> bool {

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 
-use super::QueueLimits;
 use super::notices::{RemoteWaiters, yield_delay};
-use super::queue_order::{Full, LastAttempt, Outcome, QueueOrder, QueueState, QueueView, WaiterId};
+use super::queue_order::{Full, LastAttempt, Outcome, QueueOrder, QueueState, QueueView, SeenHolder, WaiterId};
+use super::{QueueLimits, QueueSummary};
 use crate::clock::Clock;
 use crate::command::Resources;
 use crate::counters::Counters;
@@ -174,9 +174,13 @@ impl WaitQueues {
         if self.has_queues() { self.lock().queues.waiters_for(resource) } else { 0 }
     }
 
-    /// Returns up to `max` locks with the longest queues, each with its number of waiters. Examines at most
-    /// `max_scanned` queues.
-    pub(super) fn longest(&self, max: usize, max_scanned: usize) -> Vec<(Resource, usize)> {
+    /// Records the holder that a waiter's attempt has found on a lock, or `None` if it found the lock free.
+    pub(super) fn set_holder(&self, resource: &Resource, seen: Option<SeenHolder>) {
+        self.lock().queues.set_holder(resource, seen);
+    }
+
+    /// Returns up to `max` locks with the longest queues. Examines at most `max_scanned` queues.
+    pub(super) fn longest(&self, max: usize, max_scanned: usize) -> Vec<QueueSummary> {
         if self.has_queues() { self.lock().queues.longest(max, max_scanned) } else { Vec::new() }
     }
 

@@ -10,12 +10,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::acquire::{Attempt, Decided};
 use super::notices::BlockedWriterNotice;
-use super::queue_order::{LastAttempt, Outcome};
+use super::queue_order::{HeldBy, LastAttempt, Outcome, SeenHolder};
 use super::retry::MembershipBackoff;
 use super::round::AcquireRound;
 use super::wait_queues::{JoinError, QueueAnswer, QueuePosition, Turn};
@@ -75,6 +76,9 @@ impl Coordinator {
             let began = self.clock.now();
             let ended = self.wait_in_queue(&mut waiter, &client).await;
             self.log_wait_end(&waiter.request, began, &ended);
+            if let Some(stats) = self.stats().filter(|_| !matches!(ended, Waited::Rejected(_))) {
+                stats.on_wait(&waiter.request.resources, self.clock.now().since(began));
+            }
             match ended {
                 Waited::Won(attempt) => {
                     self.counters.wait_granted.increment();
@@ -150,6 +154,39 @@ impl Coordinator {
         let rounds = attempt.keys().map(|key| Arc::clone(&key.round));
         *estimate = std::mem::take(estimate).renew(rounds, attempt.key.round.window.started);
         self.decide(attempt, client).await
+    }
+
+    /// Records in the waiter's queues who holds its locks according to its last attempt, which began at `tried_at`. The
+    /// status page shows these holders, and so needs no requests of its own.
+    fn note_holders(&self, Waiter { request, estimate }: &Waiter, tried: &Decided, tried_at: Moment) {
+        let seen = |by| Some(SeenHolder { by, since: self.clock.now(), is_exact: false });
+        match tried {
+            Decided::Held if request.kind.permits().is_some() => {
+                self.queues.set_holder(request.resource(), seen(HeldBy::Permits));
+            }
+            _ if request.kind.permits().is_some() => {}
+            Decided::Granted(_) if request.kind.is_shared() => {
+                request.resources.iter().for_each(|resource| self.queues.set_holder(resource, seen(HeldBy::Readers)));
+            }
+            Decided::Granted(attempt) => {
+                let by = HeldBy::Record(Bytes::copy_from_slice(attempt.token.as_bytes()));
+                for resource in request.resources.iter() {
+                    let holder = SeenHolder { by: by.clone(), since: tried_at, is_exact: true };
+                    self.queues.set_holder(resource, Some(holder));
+                }
+            }
+            Decided::Held | Decided::Split | Decided::Unsettled(..) => {
+                for (resource, (round, _)) in request.resources.iter().zip(&estimate.locks) {
+                    match round.holder() {
+                        // Copied, so that the queue does not keep a link's read buffer alive.
+                        Some(record) => self.queues.set_holder(resource, seen(HeldBy::Record(record.to_vec().into()))),
+                        None if round.was_won() => self.queues.set_holder(resource, None),
+                        None if round.saw_readers() => self.queues.set_holder(resource, seen(HeldBy::Readers)),
+                        None => {}
+                    }
+                }
+            }
+        }
     }
 
     /// Joins the queues of the waiter's locks, and makes attempts whenever it is the head of all of them.
@@ -372,7 +409,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
                 return HeadOutcome::Overtaken(self.position);
             }
             let tried_at = self.coordinator.clock.now();
-            let Some((tried, took)) = self.attempt().await else {
+            let Some((tried, took)) = self.attempt(tried_at).await else {
                 return HeadOutcome::Finished(Waited::Abandoned);
             };
             if let Decided::Granted(attempt) = tried {
@@ -525,9 +562,9 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
             .map_or_else(AdmissionResult::Refused, |()| AdmissionResult::Admitted)
     }
 
-    /// Makes an attempt, and returns its result and duration. Returns `None` if the wait is cancelled in the meantime,
-    /// unless this is the initial attempt.
-    async fn attempt(&mut self) -> Option<(Decided, Duration)> {
+    /// Makes an attempt at `tried_at`, and returns its result and duration. Returns `None` if the wait is cancelled in
+    /// the meantime, unless this is the initial attempt.
+    async fn attempt(&mut self, tried_at: Moment) -> Option<(Decided, Duration)> {
         let is_initial_attempt = self.is_initial_attempt();
         self.has_tried = true;
         if self.waiter.request.kind.is_shared() && self.position.has_blocked_remote_writer() {
@@ -544,6 +581,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
                 () = self.client.wait_cancelled() => return None,
             }
         };
+        self.coordinator.note_holders(self.waiter, &tried, tried_at);
         Some((tried, began.elapsed()))
     }
 }

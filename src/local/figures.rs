@@ -101,11 +101,15 @@ pub fn mode(view: &ServerView<'_>) -> &'static str {
 
 /// Returns the state of the upstream as one word.
 pub fn upstream(view: &ServerView<'_>) -> &'static str {
-    match view.upstream {
-        None => "none",
-        Some(UpstreamState::Up) => "up",
-        Some(UpstreamState::Replica) => "replica",
-        Some(UpstreamState::Down) => "down",
+    view.upstream.map_or("none", upstream_state)
+}
+
+/// Returns the word for a state of a configured upstream.
+pub fn upstream_state(state: UpstreamState) -> &'static str {
+    match state {
+        UpstreamState::Up => "up",
+        UpstreamState::Replica => "replica",
+        UpstreamState::Down => "down",
     }
 }
 

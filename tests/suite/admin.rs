@@ -1,5 +1,8 @@
 //! `admin.listen`: Prometheus metrics, health checks and the read-only status page.
 
+mod page;
+mod patterns;
+
 use std::fs;
 
 use redlock_proxy::counters::{Counters, MetricKind};
@@ -76,7 +79,10 @@ async fn every_number_of_info_is_a_metric() {
 
 #[tokio::test]
 async fn promtool_accepts_the_metrics() {
-    let (_proxy, address) = start_with_admin(shared(Kind::any(), 3).await).await;
+    // The second pattern needs escaping as a label value.
+    let options = patient(shared(Kind::any(), 3).await.addresses()).set("metrics.lock_patterns", r#"job:*,a"b\*c"#);
+    let proxy = start(options.set("admin.listen", "127.0.0.1:0")).await;
+    let address = admin_address(&proxy).await;
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("metrics");
     fs::write(&file, get(&address, "/metrics").await.body).expect("the write succeeds");
@@ -87,6 +93,7 @@ async fn promtool_accepts_the_metrics() {
 
     let open = request(&address, "GET", "/metrics", "Accept: application/openmetrics-text;version=1.0.0\r\n").await;
     assert!(open.headers.contains("content-type: application/openmetrics-text; version=1.0.0"), "{}", open.headers);
+    assert!(open.body.contains(r#"_held{pattern="a\"b\\*c"} 0"#), "{}", open.body);
     assert!(open.body.ends_with("# EOF\n"), "{}", open.body);
 }
 

@@ -3,150 +3,276 @@
 
 const POLL_INTERVAL_MS = 2000;
 const TIMEOUT_MS = 5000;
+/** Rates are averaged over this many samples, which are a second apart. */
+const RATE_SAMPLES = 5;
+/** If at least this share of the lock requests fails, the failures are shown as an outage rather than a warning. */
+const OUTAGE_SHARE = 0.01;
+/** A primary that has missed a request is shown as in trouble for this long. */
+const MISS_SHOWN_MS = 5000;
+/** The graphs span at least this many samples, so that they do not stretch the first seconds after a start. */
+const MIN_GRAPH_SAMPLES = 60;
+
+const SYMBOLS = { good: "✓", warn: "!", bad: "✕" };
 
 const at = (id) => document.getElementById(id);
 
-/** Creates an element with the given text or children. */
-function make(name, content, attributes = {}) {
-  const element = document.createElement(name);
+function fill(element, content, attributes) {
   for (const [attribute, value] of Object.entries(attributes)) element.setAttribute(attribute, value);
-  element.append(...[content].flat());
+  element.append(...[content].flat().filter(Boolean));
   return element;
 }
 
+/** Creates an HTML element with the given text or children. Children that are null, false or empty are left out. */
+const make = (name, content, attributes = {}) => fill(document.createElement(name), content, attributes);
+const makeSvg = (name, content, attributes) => fill(document.createElementNS("http://www.w3.org/2000/svg", name), content, attributes);
+
 const count = (number) => number.toLocaleString("en");
 const one = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+const rate = (each) => (each >= 10 || each === 0 ? count(Math.round(each)) : each.toFixed(1));
+const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
+const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
 function duration(seconds) {
-  if (seconds < 120) return `${Math.max(0, Math.round(seconds))} s`;
+  if (seconds < 120) return `${Math.max(0, Math.floor(seconds))} s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
   if (seconds < 172800) return `${Math.floor(seconds / 3600)} h`;
   return `${Math.floor(seconds / 86400)} days`;
 }
 
-const latency = (micros) => (micros < 1000 ? `${micros} µs` : `${(micros / 1000).toPrecision(3)} ms`);
+function latency(micros) {
+  if (micros < 1000) return `${micros} µs`;
+  return micros < 999500 ? `${(micros / 1000).toPrecision(3)} ms` : `${(micros / 1e6).toFixed(1)} s`;
+}
+
+/** Returns a counter's rate per second at each sample, as a moving average. */
+function rates(samples, name) {
+  const recent = (series, index) => sum(series.slice(Math.max(0, index + 1 - RATE_SAMPLES), index + 1));
+  return samples[name].map((_, index) => (1000 * recent(samples[name], index)) / Math.max(1, recent(samples.ms, index)));
+}
+
+const currentRate = (samples, name) => rates(samples, name).at(-1) ?? 0;
+
+/** Returns how severe the current failures of lock requests are, or null if there are none. */
+function failureLevel(samples) {
+  const [failed, granted, refused] = ["failed", "granted", "refused"].map((name) => currentRate(samples, name));
+  if (failed === 0) return null;
+  return failed >= OUTAGE_SHARE * (failed + granted + refused) ? "bad" : "warn";
+}
+
+const missesRequests = ({ state, missed_ms_ago: ago }) => state === "up" && ago !== null && ago < MISS_SHOWN_MS;
+
+// The verdict
+
+/** Returns what is wrong with the proxy, most important first. Each problem has a level, a headline and a sentence. */
+function problems(state) {
+  const { primaries, voting, quorum, upstream, samples } = state;
+  const found = [];
+  const add = (level, headline, sentence) => found.push({ level, headline, sentence });
+  const canLock = primaries.length > 0 && !state.why_not_ready;
+  const but = (trouble) => (canLock ? `Locks can be taken, but ${trouble}` : capitalize(trouble));
+
+  if (state.draining) add("bad", "The proxy is shutting down", "It grants no more locks.");
+  else if (voting < quorum) add("bad", "No lock can be taken", state.why_not_ready);
+  else if (state.why_not_ready) add("bad", "New clients cannot take locks", `${capitalize(state.why_not_ready)}.`);
+  if (failureLevel(samples)) {
+    const sentence = `${rate(currentRate(samples, "failed"))} lock requests a second fail, because no quorum of primaries answers in time.`;
+    add(failureLevel(samples), "Lock requests are failing", sentence);
+  }
+  if (upstream?.state === "down") {
+    add("bad", but("the upstream is down"), "The upstream is down, so ordinary Redis commands fail.");
+  } else if (upstream?.state === "replica") {
+    add("warn", but("the upstream refuses writes"), "The upstream is a replica, so ordinary Redis commands can only read.");
+  }
+  if (voting >= quorum && voting < primaries.length) {
+    const margin = voting > quorum ? `${voting - quorum} more may fail.` : "If another one fails, no lock can be taken.";
+    add("warn", but("not every primary votes"), `${votes(state)} ${margin}`);
+  }
+  for (const { address } of primaries.filter(missesRequests)) {
+    add("warn", but("a primary misses requests"), `Primary ${address} answers too late, or with errors.`);
+  }
+  return ["bad", "warn"].flatMap((level) => found.filter((problem) => problem.level === level));
+}
+
+const votes = (state) => `${state.voting} of ${state.primaries.length} primaries vote, ${state.quorum} must agree.`;
+
+function showVerdict(level, headline, sentences) {
+  at("status").setAttribute("data-level", level);
+  at("verdict").replaceChildren(headline);
+  at("reasons").replaceChildren(...sentences.filter(Boolean).map((sentence) => make("p", sentence)));
+  document.title = `${SYMBOLS[level]} redlock-proxy`;
+}
+
+function showStatus(state) {
+  const found = problems(state);
+  const upstream = state.upstream?.state === "up" ? " The upstream is up." : "";
+  if (found.length > 0) showVerdict(found[0].level, found[0].headline, found.map((problem) => problem.sentence));
+  else if (state.primaries.length === 0) showVerdict("warn", "This proxy only relays", [`Locks need primaries.${upstream}`]);
+  else showVerdict("good", "Locks can be taken", [votes(state) + upstream]);
+}
+
+// The servers
 
 /** What a primary's state means for its vote. */
-const STATES = {
+const PRIMARY_STATES = {
   up: ["good", "votes"],
   connecting: ["warn", "is connecting"],
   quarantined: ["warn", "does not vote yet"],
-  down: ["bad", "cannot be reached"],
+  down: ["bad", "cannot vote"],
   replica: ["bad", "is a replica: it must be a primary"],
   duplicate: ["bad", "is the same server as another primary"],
   superseded: ["bad", "has been replaced by another server, but its address still leads here"],
   foreign: ["bad", "belongs to another set of primaries"],
+  outside: ["bad", "is not a member of the set"],
+  not_configured: ["warn", "is missing from this proxy's configuration"],
 };
 
-function primary(state) {
-  const [level, meaning] = STATES[state.state] ?? ["warn", state.state];
-  const details = [];
-  if (state.quarantine_ms > 0) {
-    details.push(`It may have lost locks. It votes again in ${duration(state.quarantine_ms / 1000)} at the latest, when they have expired.`);
-  }
-  if (state.refill) details.push(state.refill);
-  if (state.last_error && state.state !== "up") details.push(state.last_error);
-  if (state.shard) details.push(`shard ${state.shard}, node ${state.node.slice(0, 8)}`);
-  if (state.current_address && state.current_address !== state.address) details.push(`at ${state.current_address}`);
-  details.push(`${state.server ?? "unknown server"}, ${state.state} for ${duration(state.since_s)}`);
-  if (state.state === "up") details.push(`answers in ${latency(state.rtt_us)}, ${one(state.queue, "request")} in flight`);
-  const symbol = { good: "✓", warn: "…", bad: "✕" }[level];
-  return make("li", [
-    make("h3", state.address),
-    make("p", `${symbol} ${meaning}`, { class: "state", "data-level": level }),
-    ...details.map((detail) => make("p", detail, { class: "detail" })),
+const UPSTREAM_STATES = {
+  up: ["good", "is up"],
+  connecting: ["warn", "is being checked"],
+  replica: ["warn", "is a replica: it refuses writes"],
+  down: ["bad", "is down"],
+};
+
+const problem = (text) => text && make("p", text, { class: "problem" });
+const detail = (text) => text && make("p", text, { class: "detail" });
+
+function card(role, address, [level, meaning], lines) {
+  const heading = [make("p", role, { class: "role" }), make("h3", address), make("p", `${SYMBOLS[level]} ${meaning}`, { class: "state" })];
+  return make("li", [...heading, ...lines], { "data-level": level });
+}
+
+function primaryCard(primary) {
+  const { state, refill, votes_in_ms: votesInMs } = primary;
+  // A primary with a countdown shows no other time.
+  const countdown = votesInMs > 0 && ["warn", `votes in ${refill ? "about " : ""}${duration(Math.floor(votesInMs / 1000) + 1)}`];
+  const disputed = refill?.disputed ? `; the other primaries disagree on ${one(refill.disputed, "key")}` : "";
+  const since = !countdown && !refill && state !== "not_configured" && `${state} for ${duration(primary.since_s)}`;
+  const missing = missesRequests(primary) && ["warn", "misses requests"];
+  return card("Primary", primary.address, countdown || missing || (PRIMARY_STATES[state] ?? ["warn", state]), [
+    problem(state === "quarantined" && primary.problem ? `Quarantined: ${primary.problem}` : primary.problem),
+    refill?.locks > 0 && make("progress", [], { value: refill.copied, max: refill.locks, "aria-label": "Locks copied back" }),
+    problem(refill && `${count(refill.copied)} of ${one(refill.locks, "lock")} copied back${disputed}`),
+    problem(primary.not_refilled && `Its locks are not copied back: ${primary.not_refilled}`),
+    detail(primary.shard && `shard ${primary.shard}, node ${primary.node.slice(0, 8)}`),
+    detail(primary.current_address && primary.current_address !== primary.address && `at ${primary.current_address}`),
+    detail([primary.server, since].filter(Boolean).join(", ")),
+    detail(state === "up" && `${missing ? "" : `answers in ${latency(primary.rtt_us)}, `}${count(primary.queue)} in flight`),
   ]);
 }
 
-function showStatus(state) {
-  const voting = `${state.voting} of ${state.primaries.length} primaries vote, ${state.quorum} must agree.`;
-  const spare = state.voting - state.quorum;
-  let [level, verdict, reason] = ["good", "Locks can be taken", voting];
-  if (state.why_not_ready) {
-    [level, verdict, reason] = ["bad", "No lock can be taken", state.why_not_ready];
-  } else if (state.primaries.length === 0) {
-    [level, verdict, reason] = ["warn", "This proxy only relays", `Locks need primaries. The upstream is ${state.upstream}.`];
-  } else if (state.voting < state.primaries.length) {
-    const rest = spare > 0 ? `${spare} more may fail.` : "If another one fails, no lock can be taken.";
-    [level, verdict, reason] = ["warn", "Locks can be taken, but not every primary votes", `${voting} ${rest}`];
-  } else if (state.upstream === "down") {
-    [level, verdict, reason] = ["warn", "Locks can be taken, but the upstream is unreachable", "All other commands fail until it is back."];
-  }
-  at("status").dataset.level = level;
-  at("verdict").textContent = verdict;
-  at("reason").textContent = reason;
-  document.title = `${{ good: "✓", warn: "!", bad: "✕" }[level]} redlock-proxy`;
+function upstreamCard({ state, address, error, since_s: since }) {
+  return card("Upstream", address ?? "no server", UPSTREAM_STATES[state], [
+    problem(error?.startsWith(`${address}: `) ? error.slice(address.length + 2) : error),
+    detail(since !== undefined && `for ${duration(since)}`),
+  ]);
 }
 
-let before = null;
-
-/** Returns a counter's rate per second since the previous poll. */
-function rate(state, name) {
-  if (!before || state.uptime_s < before.state.uptime_s) return "…";
-  const seconds = (performance.now() - before.at) / 1000;
-  const each = (state.counters[name] - before.state.counters[name]) / seconds;
-  return each >= 10 || each === 0 ? count(Math.round(each)) : each.toFixed(1);
-}
-
-function showFigures(state) {
-  const { counters, latency_us: micros } = state;
-  const figures = [
-    ["Locks granted", `${rate(state, "rlock_granted")} /s`, `${count(counters.rlock_granted)} since start`],
-    ["Refused: held by others", `${rate(state, "rlock_refused")} /s`, `${count(counters.rlock_refused)} since start`],
-    ["Without a quorum", `${rate(state, "rlock_noquorum")} /s`, `${count(counters.rlock_noquorum)} since start`],
-    ["Median lock latency", micros.p50 ? latency(micros.p50) : "–", micros.p50 ? `p99 ${latency(micros.p99)}, last minute` : "none in the last minute"],
-    ["Clients", count(state.clients), `${one(counters.waiters, "client")} waiting`],
-    ["Session locks lost", count(counters.session_lost), "since start"],
+function showServers({ primaries, quorum, upstream }) {
+  const roles = [
+    primaries.length > 0 && `A lock is granted when ${quorum} of the ${primaries.length} primaries agree.`,
+    upstream ? "Ordinary Redis commands go to the upstream." : "There is no upstream: this proxy serves only locks.",
   ];
-  at("figures").replaceChildren(...figures.map(([name, value, detail]) =>
-    make("div", [make("dt", name), make("dd", [value, make("small", detail)])])));
+  at("roles").replaceChildren(roles.filter(Boolean).join(" "));
+  at("servers").replaceChildren(...primaries.map(primaryCard), ...(upstream ? [upstreamCard(upstream)] : []));
 }
 
-function showTables(state) {
-  const row = (cells) => make("tr", cells);
-  const number = (text) => make("td", text, { class: "number" });
-  const name = (text) => make("td", text === "" ? "(empty name)" : text);
-  at("queues").tBodies[0].replaceChildren(...state.queues.map((queue) => row([name(queue.key), number(count(queue.waiters))])));
-  at("waiters").textContent = state.counters.waiters ? `(${count(state.counters.waiters)})` : "";
-  at("queues").hidden = state.queues.length === 0;
-  at("no-queues").hidden = state.queues.length > 0;
+// The graphs
 
-  const client = (who) => (who ? [who.address, who.name].filter(Boolean).join(" ") : "gone");
-  at("sessions").tBodies[0].replaceChildren(...state.sessions.map((lock) =>
-    row([name(lock.key), make("td", lock.owner ?? ""), make("td", client(lock.client)), number(duration(lock.valid_ms / 1000))])));
-  const held = Math.max(state.counters.session_locks, state.sessions.length);
-  at("held").textContent = held ? `(${count(held)})` : "";
-  at("sessions").hidden = state.sessions.length === 0;
-  at("no-sessions").hidden = state.sessions.length > 0;
-  at("more-sessions").hidden = held <= state.sessions.length;
-  at("more-sessions").textContent = `And ${count(held - state.sessions.length)} more.`;
+/** Draws `values` from zero to their peak, with the newest at the right edge of a graph that fits `capacity` values. */
+function graph(values, capacity) {
+  const peak = Math.max(...values, 0) || 1;
+  const left = capacity - values.length + 1;
+  const points = values.map((value, index) => `${left + index},${(100 - (100 * value) / peak).toFixed(1)}`).join(" ");
+  const shapes = [makeSvg("polygon", [], { points: `${left},100 ${points} ${capacity},100` }), makeSvg("polyline", [], { points })];
+  return makeSvg("svg", shapes, { viewBox: `0 0 ${capacity} 100`, preserveAspectRatio: "none", "aria-hidden": "true" });
+}
+
+function showFigures({ samples, counters, upstream, latency_us: micros }) {
+  const capacity = Math.max(MIN_GRAPH_SAMPLES, samples.ms.length);
+  const minutes = Math.round(capacity / 60);
+  at("span").replaceChildren(minutes > 1 ? `The last ${minutes} minutes` : "The last minute");
+  const figure = (name, value, values, caption, attributes) =>
+    make("div", [make("dt", name), make("dd", [value, graph(values, capacity), make("small", caption)])], attributes);
+  const perSecond = (name, series, attributes) => {
+    const values = rates(samples, series);
+    return figure(name, `${rate(values.at(-1) ?? 0)} /s`, values, `peak ${rate(Math.max(...values, 0))} /s`, attributes);
+  };
+  const level = failureLevel(samples);
+  const median = micros.p50 ? `median ${latency(micros.p50)}` : "no recent lock";
+  at("figures").replaceChildren(
+    perSecond("Locks granted", "granted"),
+    perSecond("Refused: held", "refused"),
+    perSecond("Failed: no quorum", "failed", level ? { "data-level": level } : sum(samples.failed) > 0 ? { class: "failures" } : {}),
+    figure("Lock latency, p99", micros.p99 ? latency(micros.p99) : "–", samples.p99_us, median),
+    figure("Waiting clients", count(counters.waiters), samples.waiters, `peak ${count(Math.max(...samples.waiters, counters.waiters))}`),
+    ...(upstream ? [perSecond("Upstream traffic", "relayed")] : []),
+  );
+}
+
+// The lists
+
+/** Words that a table's header gives on a wide screen, and that each cell repeats on a phone. */
+const unit = (text) => make("span", text, { class: "unit" });
+const numberCell = (content) => make("td", content, { class: "number" });
+const nameCell = (text) => make("td", text === "" ? "(empty name)" : text);
+const client = (who) => (who ? [who.address, who.name].filter(Boolean).join(" ") : "gone");
+
+function showTable(id, rows, total) {
+  at(id).tBodies[0].replaceChildren(...rows.map((cells) => make("tr", cells)));
+  at(id).hidden = rows.length === 0;
+  at(`no-${id}`).hidden = rows.length > 0;
+  return total ? `(${count(total)})` : "";
+}
+
+function holderCells(holder) {
+  if (!holder) return [make("td", "not known yet"), numberCell([])];
+  const name = { shared: "readers", permits: "all permits are held" }[holder.mode] ?? holder.owner ?? make("code", holder.fingerprint);
+  const age = `${holder.age_is_exact ? "" : "at least "}${duration(holder.age_ms / 1000)}`;
+  return [make("td", [name, holder.client && make("small", client(holder.client))]), numberCell([unit("held for "), age])];
+}
+
+function showTables({ queues, sessions, counters }) {
+  const queue = ({ key, holder, waiters }) => [nameCell(key), ...holderCells(holder), numberCell([count(waiters), unit(" waiting")])];
+  at("waiters").replaceChildren(showTable("queues", queues.map(queue), counters.waiters));
+
+  const session = (lock) =>
+    [nameCell(lock.key), make("td", lock.owner), make("td", client(lock.client)), numberCell([unit("valid for "), duration(lock.valid_ms / 1000)])];
+  const held = Math.max(counters.session_locks, sessions.length);
+  at("held").replaceChildren(showTable("sessions", sessions.map(session), held));
+  at("more-sessions").replaceChildren(held > sessions.length ? `And ${count(held - sessions.length)} more.` : "");
+  at("lost-sessions").replaceChildren(counters.session_lost ? `${one(counters.session_lost, "session lock")} lost since the start.` : "");
+}
+
+function showEvents(events) {
+  const item = ({ level, text, count: times, ago_s: ago }) => {
+    const what = make("span", [text, times > 1 && make("span", ` × ${count(times)}`, { class: "count" })]);
+    return make("li", [make("b", SYMBOLS[level]), what, make("span", `${duration(ago)} ago`, { class: "count" })], { "data-level": level });
+  };
+  at("events").replaceChildren(...events.map(item));
 }
 
 function show(state) {
-  const relayed = state.primaries.length > 0 ? "locks, and everything else" : "everything";
-  const serves = state.mode === "relay" ? `${relayed} from the upstream, which is ${state.upstream}` : "locks only";
-  at("about").textContent = `version ${state.version}, running for ${duration(state.uptime_s)}, serves ${serves}`;
-  at("quorum").textContent = `${state.quorum} of ${state.primaries.length}`;
+  at("about").replaceChildren(`version ${state.version}, running for ${duration(state.uptime_s)}, ${one(state.clients, "client")}`);
   showStatus(state);
-  at("primaries").replaceChildren(...state.primaries.map(primary));
+  showServers(state);
   showFigures(state);
   showTables(state);
-  before = { state, at: performance.now() };
-  at("seen").textContent = `As of ${new Date().toLocaleTimeString()}; refreshed every ${POLL_INTERVAL_MS / 1000} seconds.`;
-  document.body.classList.remove("old");
+  showEvents(state.events);
+  at("seen").replaceChildren(`As of ${new Date().toLocaleTimeString()}; refreshed every ${POLL_INTERVAL_MS / 1000} seconds.`);
 }
+
+let hasResponded = false;
 
 async function poll() {
   try {
     const answer = await fetch("state", { signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
     show(await answer.json());
+    hasResponded = true;
+    document.body.setAttribute("class", "");
   } catch (error) {
-    at("status").dataset.level = "bad";
-    at("verdict").textContent = "The proxy does not respond";
-    at("reason").textContent = before ? "The data below is from its last response." : String(error.message);
-    document.title = "✕ redlock-proxy";
-    document.body.classList.add("old");
+    showVerdict("bad", "The proxy does not respond", [hasResponded ? "The data below is from its last response." : String(error.message)]);
+    document.body.setAttribute("class", "old");
   }
   setTimeout(poll, POLL_INTERVAL_MS);
 }

@@ -11,7 +11,7 @@ use crate::command::adopt::LockCode;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::{AcquireRequest, Coordinator, Grant, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS};
-use crate::lock::{AdoptedRecord, Moment, NodeSet, Resource, Revision, Ttl};
+use crate::lock::{AdoptedRecord, Confirmed, Moment, NodeSet, Resource, Revision, Ttl};
 use crate::primary::WallClock;
 
 /// The ttl that a client requested for an adopted lock (an application's own `SET NX` lock), checked against the
@@ -45,6 +45,11 @@ impl AdoptedLock {
 
     pub fn asked(&self) -> Duration {
         Duration::from_millis(self.asked_ms)
+    }
+
+    /// Returns the lifetime of the lock's records.
+    pub(super) fn confirmed(&self) -> Confirmed {
+        Confirmed { started: self.window.started, ttl: self.window.ttl }
     }
 
     /// Returns the grant, which the caller marks as delivered once the reply is sent. Dropping the grant instead

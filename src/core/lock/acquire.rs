@@ -244,6 +244,11 @@ impl AcquireTally {
         !self.take_over_sent.is_empty()
     }
 
+    /// Returns the previous tokens of the same owner that the attempt has asked primaries to replace.
+    pub fn replaced(&self) -> &[Bytes] {
+        &self.replaced
+    }
+
     /// Returns the primaries known so far never to have stored this attempt's token: the `SET` was not sent or was
     /// refused, and no take-over (replacing the token of a lock that the same `OWNER` already holds) followed.
     pub fn never_set(&self) -> NodeSet {

@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
 
-use super::adopted_record::AdoptedRecord;
+use super::adopted_record::{AdoptedRecord, GRANT_DIGITS};
 use super::shared::without_suffix;
 use crate::limits::{
     ADOPTED_VALUE_BYTES, HOLDER_BYTES, OWNER_BYTES, TOKEN_BYTES, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES,
@@ -223,6 +223,13 @@ impl Token {
     /// Returns the owner's name if the record `value` has the form of a token with an owner.
     pub fn owner_in(value: &[u8]) -> Option<&[u8]> {
         split_signed(without_suffix(value), is_name_digits).filter(|name| !name.is_empty() && name.len() <= OWNER_BYTES)
+    }
+
+    /// Returns the part of `record` that identifies one acquisition of a lock: the random digits that stay the same
+    /// when the record of an adopted lock (an application's own `SET NX` lock) is rewritten. Returns the whole record
+    /// if it is too short to be one of the proxy's tokens.
+    pub fn grant_in(record: &[u8]) -> &[u8] {
+        without_suffix(record).last_chunk::<TOKEN_HEX_DIGITS>().map_or(record, |digits| &digits[..GRANT_DIGITS])
     }
 
     /// Returns the client's value if `record` belongs to an adopted lock (an application's own `SET NX` lock). See

@@ -1,0 +1,143 @@
+//! `/state`: the JSON that the status page displays. It is not a stable interface.
+//!
+//! Its size is bounded whatever clients do: it lists only the first session locks and the longest queues, while the
+//! counters give the totals. Building it sends nothing to the primaries, and it contains no token.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::history::History;
+use crate::command::fingerprint;
+use crate::coordinator::{BoundLockView, Coordinator, HeldBy, QueueSummary};
+use crate::counters::Counters;
+use crate::limits::{SHOWN_LOCKS, SHOWN_QUEUES};
+use crate::local::ServerView;
+use crate::local::figures::upstream_state;
+use crate::lock::{Moment, Token};
+use crate::primary::refill::RefillStatus;
+use crate::primary::{PrimarySnapshot, PrimaryState};
+use crate::session::Service;
+use crate::telemetry::text;
+
+/// Builds the JSON for `/state`. `why_not_ready` is the reason that `/ready` gives, if it fails.
+pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<&str>) -> Value {
+    let view = service.server_view(service.clock.now());
+    let snapshot = (view.primaries)();
+    let percentiles = view.latency.percentiles(view.now);
+    let counters: serde_json::Map<String, Value> = Counters::TABLE
+        .iter()
+        .map(|metric| (metric.name.to_owned(), Value::from(metric.value(view.counters))))
+        .collect();
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "uptime_s": view.now.since(view.started).as_secs(),
+        "upstream": upstream(service, history, view.now),
+        "why_not_ready": why_not_ready,
+        "draining": service.drain.has_begun(),
+        "voting": snapshot.voting,
+        "quorum": snapshot.needed(),
+        "primaries": snapshot.primaries.iter().map(|one| primary(one, history, view.now)).collect::<Value>(),
+        "clients": view.clients.count(),
+        "latency_us": { "p50": percentiles.p50, "p99": percentiles.p99, "p999": percentiles.p999 },
+        "counters": counters,
+        "samples": history.samples(),
+        "events": history.events(view.now),
+        "queues": queues(&view, &service.coordinator),
+        "sessions": sessions(&view, &service.coordinator),
+    })
+}
+
+/// Returns the upstream's state, address and last error, or null if the proxy serves only locks.
+fn upstream(service: &Service, history: &History, now: Moment) -> Value {
+    let Some(upstreams) = &service.upstreams else { return Value::Null };
+    let Some(status) = upstreams.status() else { return json!({ "state": "connecting" }) };
+    json!({
+        "state": upstream_state(status.state),
+        "address": status.address,
+        "error": status.error,
+        "since_s": history.upstream_age(status.state, now).as_secs(),
+    })
+}
+
+fn primary(primary: &PrimarySnapshot, history: &History, now: Moment) -> Value {
+    let (progress, not_refilled) = match &primary.refill {
+        Some(RefillStatus::Running(progress)) => (Some(progress), None),
+        Some(RefillStatus::Blocked(error)) => (None, Some(error.to_string())),
+        None => (None, None),
+    };
+    // A refill ends the quarantine early, so its estimate replaces the remaining quarantine.
+    let votes_in = progress.map_or(primary.quarantine, |progress| progress.left);
+    json!({
+        "address": primary.address,
+        "current_address": primary.current_address,
+        "slot": primary.slot,
+        "shard": primary.slot_owner.as_ref().map(|owner| owner.shard),
+        "node": primary.slot_owner.as_ref().map(|owner| &owner.node),
+        "state": primary.state.to_string(),
+        "since_s": now.since(primary.since).as_secs(),
+        "server": primary.server,
+        "votes_in_ms": millis(votes_in),
+        "refill": progress.map(|done| json!({ "copied": done.copied, "locks": done.locks, "disputed": done.disputed })),
+        "not_refilled": not_refilled,
+        "problem": problem(primary).filter(|_| primary.state != PrimaryState::Up),
+        "rtt_us": u64::try_from(primary.round_trip.as_micros()).unwrap_or(u64::MAX),
+        "queue": primary.queue,
+        "missed_ms_ago": history.since_last_miss(&primary.address, now).map(millis),
+    })
+}
+
+/// Returns a primary's last error without the prefix of a quarantine. That prefix may state a remaining time, which was
+/// true only when the error was recorded.
+pub(super) fn problem(primary: &PrimarySnapshot) -> Option<&str> {
+    let error = primary.last_error.as_deref()?;
+    Some(error.strip_prefix("quarantined").and_then(|rest| rest.split_once(": ")).map_or(error, |(_, cause)| cause))
+}
+
+/// Returns a JSON array of the locks with the most waiting clients, each with its holder if that is known.
+fn queues(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
+    let queue = |QueueSummary { resource, waiters, holder, client }: QueueSummary| {
+        let holder = holder.map(|holder| {
+            let (mode, record) = match &holder.by {
+                HeldBy::Record(record) => ("exclusive", Some(&record[..])),
+                HeldBy::Readers => ("shared", None),
+                HeldBy::Permits => ("permits", None),
+            };
+            json!({
+                "mode": mode,
+                "owner": record.and_then(Token::owner_in).map(text),
+                "fingerprint": record.map(fingerprint),
+                "client": client.map(|id| client_of(view, id)),
+                "age_ms": millis(view.now.since(holder.since)),
+                "age_is_exact": holder.is_exact,
+            })
+        });
+        json!({ "key": text(resource.as_bytes()), "waiters": waiters, "holder": holder })
+    };
+    coordinator.longest_queues(SHOWN_QUEUES).into_iter().map(queue).collect()
+}
+
+/// Returns a JSON array of up to `SHOWN_LOCKS` session locks: locks that this proxy renews while their clients stay
+/// connected.
+fn sessions(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
+    let session = |lock: BoundLockView| {
+        json!({
+            "key": text(lock.resource.as_bytes()),
+            "owner": Token::owner_in(lock.token.as_bytes()).map(text),
+            "client": client_of(view, lock.client),
+            "valid_ms": millis(lock.until.since(view.now)),
+        })
+    };
+    coordinator.bound_locks(SHOWN_LOCKS).into_iter().map(session).collect()
+}
+
+/// Returns the address and name of the client with this ID, or null if it has disconnected.
+fn client_of(view: &ServerView<'_>, id: u64) -> Value {
+    let client = view.clients.find(id);
+    client.map(|client| json!({ "address": client.address(), "name": text(&client.details().name) })).into()
+}
+
+/// Converts a duration to whole milliseconds.
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

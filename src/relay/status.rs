@@ -1,0 +1,27 @@
+//! The upstream's health, for the status page.
+
+use super::{ChosenServer, UpstreamState, Upstreams};
+
+/// What the proxy knows about the upstream at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UpstreamStatus {
+    pub state: UpstreamState,
+    /// The address of the server that is selected as the upstream, or `None` if no server qualifies.
+    pub address: Option<String>,
+    /// Why the upstream is down, or `None` if it is not or the reason is unknown.
+    pub error: Option<String>,
+}
+
+impl Upstreams {
+    /// Returns the upstream's health, or `None` until a server has been selected or ruled out.
+    pub fn status(&self) -> Option<UpstreamStatus> {
+        let (state, chosen) = (self.state(), self.chosen.borrow().clone());
+        let error = match &chosen.server {
+            _ if state != UpstreamState::Down => None,
+            ChosenServer::Missing(error) => Some(error.text()),
+            ChosenServer::Undetermined => return None,
+            ChosenServer::Is(_) => self.recent_failure().map(|error| error.text()),
+        };
+        Some(UpstreamStatus { state, address: chosen.server().map(|server| server.address.to_string()), error })
+    }
+}
