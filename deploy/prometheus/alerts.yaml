@@ -52,16 +52,19 @@ groups:
 
       - alert: RedlockProxyNoQuorum
         expr: |
-          rate(redlock_proxy_rlock_noquorum_total[5m])
-            > 0.01 * (rate(redlock_proxy_rlock_granted_total[5m]) + rate(redlock_proxy_rlock_refused_total[5m])
-              + rate(redlock_proxy_rlock_noquorum_total[5m]))
+          rate(redlock_proxy_rlock_noquorum_total[5m]) + rate(redlock_proxy_rmlock_noquorum_total[5m])
+            > 0.01 * (rate(redlock_proxy_rlock_granted_total[5m]) + rate(redlock_proxy_rmlock_granted_total[5m])
+              + rate(redlock_proxy_rlock_refused_total[5m]) + rate(redlock_proxy_rmlock_refused_total[5m])
+              + rate(redlock_proxy_rlock_noquorum_total[5m]) + rate(redlock_proxy_rmlock_noquorum_total[5m]))
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "More than 1% of lock attempts through {{ $labels.instance }} fail with NOQUORUM"
 
       - alert: RedlockProxyBusy
-        expr: rate(redlock_proxy_busy_refused_total[5m]) > 0.01 * rate(redlock_proxy_rlock_granted_total[5m])
+        expr: |
+          rate(redlock_proxy_busy_refused_total[5m])
+            > 0.01 * (rate(redlock_proxy_rlock_granted_total[5m]) + rate(redlock_proxy_rmlock_granted_total[5m]))
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -82,6 +85,29 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of {{ $labels.instance }} have lost locks that they were still using"
+
+      # The next two rules need `metrics.lock_patterns`. A lock that is released through another proxy looks expired to
+      # the proxy that granted it, and is an unmatched release on the other, so the sums cover all proxies.
+      - alert: RedlockProxyLocksExpire
+        expr: |
+          sum by (pattern) (increase(redlock_proxy_pattern_expired_total[30m]))
+            - sum by (pattern) (increase(redlock_proxy_pattern_unmatched_releases_total[30m]))
+            > 0.5 + 0.05 * sum by (pattern) (increase(redlock_proxy_pattern_granted_total[30m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5% of the locks that match {{ $labels.pattern }} expire without a release"
+          description: "Their holders crash, do not release them, or work for longer than the ttl."
+
+      - alert: RedlockProxyLongWaits
+        expr: |
+          histogram_quantile(0.5, sum by (pattern, le) (rate(redlock_proxy_pattern_wait_duration_seconds_bucket[10m])))
+            > 10
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The median wait for locks that match {{ $labels.pattern }} is {{ $value | humanizeDuration }}"
+          description: "The status page shows who holds the locks that clients wait for."
 
       # A restart increments both counters.
       - alert: RedlockProxyPrimaryForgets

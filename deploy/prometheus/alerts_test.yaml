@@ -13,6 +13,17 @@ tests:
       - {series: 'redlock_proxy_rlock_granted_total{instance="a"}', values: 0+100x60}
       - {series: 'redlock_proxy_rlock_refused_total{instance="a"}', values: 0+100x60}
       - {series: 'redlock_proxy_rlock_noquorum_total{instance="a"}', values: 0+1x60}
+      - {series: 'redlock_proxy_rmlock_granted_total{instance="a"}', values: 0x60}
+      - {series: 'redlock_proxy_rmlock_refused_total{instance="a"}', values: 0x60}
+      - {series: 'redlock_proxy_rmlock_noquorum_total{instance="a"}', values: 0x60}
+      # Half of the locks are released through another proxy.
+      - {series: 'redlock_proxy_pattern_granted_total{instance="a",pattern="job:*"}', values: 0+100x60}
+      - {series: 'redlock_proxy_pattern_expired_total{instance="a",pattern="job:*"}', values: 0+50x60}
+      - {series: 'redlock_proxy_pattern_unmatched_releases_total{instance="a",pattern="job:*"}', values: 0x60}
+      - {series: 'redlock_proxy_pattern_unmatched_releases_total{instance="b",pattern="job:*"}', values: 0+50x60}
+      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="10.0"}', values: 0+90x60}
+      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="30.0"}', values: 0+100x60}
+      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="+Inf"}', values: 0+100x60}
       # A short burst of overload in the middle.
       - {series: 'redlock_proxy_busy_refused_total{instance="a"}', values: 0x20 90x40}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.001"}', values: 0+100x60}
@@ -44,7 +55,16 @@ tests:
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p2",state="superseded"}', values: 0x20 1 0x39}
       - {series: 'redlock_proxy_rlock_granted_total{instance="a"}', values: 0+100x60}
       - {series: 'redlock_proxy_rlock_refused_total{instance="a"}', values: 0+0x60}
-      - {series: 'redlock_proxy_rlock_noquorum_total{instance="a"}', values: 0+2x60}
+      - {series: 'redlock_proxy_rlock_noquorum_total{instance="a"}', values: 0+1x60}
+      - {series: 'redlock_proxy_rmlock_granted_total{instance="a"}', values: 0x60}
+      - {series: 'redlock_proxy_rmlock_refused_total{instance="a"}', values: 0x60}
+      - {series: 'redlock_proxy_rmlock_noquorum_total{instance="a"}', values: 0+1x60}
+      - {series: 'redlock_proxy_pattern_granted_total{instance="a",pattern="job:*"}', values: 0+100x60}
+      - {series: 'redlock_proxy_pattern_expired_total{instance="a",pattern="job:*"}', values: 0+50x60}
+      - {series: 'redlock_proxy_pattern_unmatched_releases_total{instance="a",pattern="job:*"}', values: 0+40x60}
+      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="10.0"}', values: 0+10x60}
+      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="30.0"}', values: 0+100x60}
+      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="+Inf"}', values: 0+100x60}
       - {series: 'redlock_proxy_busy_refused_total{instance="a"}', values: 0+50x60}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.05"}', values: 0+90x60}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.1"}', values: 0+100x60}
@@ -76,7 +96,9 @@ tests:
           - {labels: '{alertname="RedlockProxyBusy"}', value: 1}
           - {labels: '{alertname="RedlockProxyDown"}', value: 1}
           - {labels: '{alertname="RedlockProxyLimitReached"}', value: 1}
+          - {labels: '{alertname="RedlockProxyLocksExpire"}', value: 1}
           - {labels: '{alertname="RedlockProxyLocksLost"}', value: 1}
+          - {labels: '{alertname="RedlockProxyLongWaits"}', value: 1}
           - {labels: '{alertname="RedlockProxyNoLocks"}', value: 1}
           - {labels: '{alertname="RedlockProxyNoQuorum"}', value: 1}
           - {labels: '{alertname="RedlockProxyPrimaryDoesNotVote"}', value: 1}
