@@ -166,8 +166,9 @@ impl Admin {
         if self.service.drain.has_begun() {
             return Some("the proxy is shutting down".to_owned());
         }
-        let snapshot = (self.service.server_view(now).primaries)();
-        (!snapshot.ready).then(|| snapshot.without_quorum())
+        let view = self.service.server_view(now);
+        let snapshot = (view.primaries)();
+        (!snapshot.ready).then(|| snapshot.without_quorum()).or_else(|| view.waits_for_upstream(&snapshot))
     }
 }
 

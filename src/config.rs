@@ -13,32 +13,35 @@ mod cluster;
 mod error;
 mod keys;
 mod metrics;
+mod password;
 mod raw;
 mod read;
 mod servers;
 mod settings;
 mod users;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::address::{Address, AddressError, Endpoint, Secret};
+pub use self::address::{Address, AddressError, Endpoint};
 pub use self::cluster::Cluster;
 pub use self::error::{Finding, Location, Problems, Warning};
 use self::keys::{Integer, Typed};
 pub use self::keys::{KEYS, Key, Kind, URL_VARIABLE, VARIABLE_PREFIX};
+pub use self::password::{PasswordFile, Secret};
 use self::read::Values;
 pub use self::servers::PrimaryAddress;
 pub use self::settings::{Flag, Sources};
 use self::settings::{GivenValues, Shown};
 pub use self::users::{DEFAULT_USER, User, Users};
 use crate::command::adopt::Adopt;
+use crate::files::{Reloadable, Watched};
 use crate::limits::{LISTEN_DEFAULT, MULTITHREADED_SERVER_LINKS, NODE_TIMEOUT_MS_DEFAULT};
 use crate::lock::{Drift, Quorum, Ttl};
 pub use crate::telemetry::Format as LogFormat;
-use crate::tls::{ClientTls, Reloadable, ServerTls};
+use crate::tls::{ClientTls, ServerTls};
 
 /// The effective configuration. The fields' keys, units and ranges are explained in [`KEYS`].
 #[derive(Debug, Clone)]
@@ -133,6 +136,8 @@ pub struct Config {
     pub lock_patterns: Vec<String>,
     /// `log.*`: the log filter and format.
     pub log: Log,
+    /// The files from which the configured passwords are read. The passwords own them.
+    pub password_files: Vec<Weak<PasswordFile>>,
 }
 
 impl Config {
@@ -153,6 +158,12 @@ impl Config {
     /// Returns the maximum number of connections to each primary.
     pub fn max_links(&self) -> usize {
         if self.links_per_primary == 0 { MULTITHREADED_SERVER_LINKS } else { self.links_per_primary }
+    }
+
+    /// Returns the certificates and password files, which are polled for changes while the proxy runs.
+    pub fn watched_files(&self) -> Watched {
+        let passwords = self.password_files.iter().map(|file| Weak::clone(file) as Weak<dyn Reloadable>);
+        self.certificates().iter().map(Arc::downgrade).chain(passwords).collect()
     }
 
     /// All configured certificates and keys, which are reloaded while the proxy runs.
@@ -252,6 +263,19 @@ pub enum Upstream {
 }
 
 impl Upstream {
+    /// The explanation for an upstream address that leads back to the proxy.
+    pub const IS_THE_PROXY: &'static str = "is this proxy's own address, so commands would be relayed in a loop; name \
+        the server behind the proxy (in a container, localhost is the container itself), or change `listen`";
+
+    /// Returns the servers whose addresses are configured: the upstream's own, or its sentinels.
+    pub fn endpoints(&self) -> &[Endpoint] {
+        match self {
+            Self::Server(server) => std::slice::from_ref(server),
+            Self::Servers(servers) => servers,
+            Self::Service(service) => &service.sentinels,
+        }
+    }
+
     /// Returns whether the upstream is also one of the lock `primaries`, judging only by the configured addresses and
     /// Sentinel services.
     pub fn is_among(&self, primaries: &[PrimaryAddress]) -> bool {
@@ -404,7 +428,9 @@ impl Effective {
         let (settings, findings) = GivenValues::read(sources);
         let mut values = Values::new(settings, findings);
         let config = config(&mut values);
-        let Values { settings, mut problems, mut warnings, shown } = values;
+        let Values { settings, mut problems, mut warnings, shown, password_files } = values;
+        let password_files = password_files.iter().map(Arc::downgrade).collect();
+        let config = config.map(|config| Config { password_files, ..config });
         // An unusual whitespace character may explain the problems. If there are none, it may still have ended up in a
         // value, so warn.
         let unusual_whitespace = settings.unusual_whitespace();
@@ -485,7 +511,9 @@ fn config(values: &mut Values) -> Option<Config> {
         lock_patterns: values.lock_patterns(admin.is_some()),
         admin,
         log: Log { level: values.log_level(), format: values.choice(&keys::LOG_FORMAT) },
+        password_files: Vec::new(),
     };
+    check_loops(values, &config);
     check_pairs(values, &config);
     Some(config)
 }
@@ -574,6 +602,11 @@ fn quorum(values: &mut Values, total: usize, source: &Key) -> Option<Quorum> {
     values.show(&keys::QUORUM, quorum.needed().to_string());
     if total == 1 {
         values.warn(source, "one primary gives no redundancy: when it is down, no lock can be taken; configure three");
+    } else if total == 2 {
+        values.warn(
+            source,
+            "two primaries give no redundancy: when either is down, no lock can be taken; configure three",
+        );
     } else if total.is_multiple_of(2) {
         let (spare, fewer) = (total - majority.needed(), total - 1);
         let text =
@@ -581,6 +614,32 @@ fn quorum(values: &mut Values, total: usize, source: &Key) -> Option<Quorum> {
         values.warn(source, text);
     }
     Some(quorum)
+}
+
+/// Reports servers whose address is one on which the proxy itself listens.
+fn check_loops(values: &mut Values, config: &Config) {
+    let is_own = |server: &&Endpoint| config.listen.iter().any(|listen| server.address.leads_to(&listen.address));
+    if let Some(server) = config.upstream.iter().flat_map(Upstream::endpoints).find(is_own) {
+        let text = format!("{} {}", server.address, Upstream::IS_THE_PROXY);
+        // A socket from the service manager may replace the default address. The proxy checks again once it listens.
+        if config.listens_by_default {
+            values.warn(&keys::UPSTREAM, text);
+        } else {
+            values.report(&keys::UPSTREAM, text);
+        }
+    }
+    // This is only a warning, because `run --primary` loads the same configuration and listens on no port.
+    for primary in &config.primaries {
+        let servers = match primary {
+            PrimaryAddress::Server(server) => std::slice::from_ref(server),
+            PrimaryAddress::Service { service, .. } => &service.sentinels,
+            PrimaryAddress::Slot { cluster, .. } => &cluster.seeds,
+        };
+        if let Some(server) = servers.iter().find(is_own) {
+            let text = "is also where this proxy listens; name another server, or change `listen`";
+            return values.warn(primaries_key(&config.primaries), format!("{} {text}", server.address));
+        }
+    }
 }
 
 /// Reports errors and warnings for settings that conflict with each other, such as a `silence_timeout_ms` that is not
@@ -730,6 +789,9 @@ impl Effective {
                 (*shown, *location) = (new_shown.clone(), new_location.clone());
             }
         }
+        // A server that stays configured until a restart may still use a file that the new configuration does not name.
+        self.config.password_files.retain(|file| file.strong_count() > 0);
+        self.config.password_files.extend(new.config.password_files.iter().cloned());
         let Config { max_wait, users, password, second_password, rbreak, limits, log, .. } = new.config;
         self.config =
             Config { max_ttl, max_wait, users, password, second_password, rbreak, limits, log, ..self.config.clone() };
@@ -742,9 +804,10 @@ impl Effective {
 fn renew(old: &[(String, &Secret)], new: &[(String, &Secret)]) -> bool {
     let mut renewed = false;
     for (name, secret) in old {
-        if let Some((_, new)) = new.iter().find(|(other, new)| other == name && new != secret) {
+        if let Some((_, new)) = new.iter().find(|(other, _)| other == name) {
+            renewed |= new != secret;
+            // An equal password may now come from another file.
             secret.renew(new);
-            renewed = true;
         }
     }
     renewed

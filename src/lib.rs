@@ -13,6 +13,7 @@ pub mod runtime;
 pub mod protocol;
 pub mod command;
 pub mod router;
+pub mod files;
 pub mod tls;
 pub mod config;
 pub mod net;

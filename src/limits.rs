@@ -380,8 +380,8 @@ pub const ADMIN_HEADER_TIME: Duration = Duration::from_secs(5);
 pub const HANDSHAKE: Duration = Duration::from_millis(100);
 /// Timeout for a client's TLS handshake.
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
-/// Interval at which certificate files are checked for changes.
-pub const TLS_FILES_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which certificate files and password files are checked for changes.
+pub const FILES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long binding an address that is in use is retried, since the previous proxy may be about to release it.
 pub const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to bind a listen address that is still in use.
@@ -485,6 +485,8 @@ pub const RUN_STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RUN_ORDERS: usize = 8;
 /// How long `redlock-proxy run` waits for its lock to be released before it exits anyway.
 pub const RUN_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `extend` and `unlock` wait for a proxy's reply before they try the next proxy.
+pub const RUN_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 // Ranges and defaults of the configurable values, in milliseconds, bytes or counts, as each name says.
 

@@ -28,7 +28,7 @@ use crate::lock::{Moment, Quorum};
 use crate::primary::members::{SetWait, WaitCause};
 use crate::primary::{PrimarySnapshot, PrimaryState};
 use crate::protocol::Reply;
-use crate::relay::UpstreamState;
+use crate::relay::{UpstreamState, Upstreams};
 use crate::router::LocalRequest;
 
 /// The Redis version that the proxy reports in its own replies to `HELLO` and `INFO`.
@@ -123,8 +123,26 @@ pub struct ServerView<'a> {
     pub latency: &'a Latency,
     /// The state of the upstream, or `None` if no upstream is configured.
     pub upstream: Option<UpstreamState>,
+    /// The upstream, if it must confirm that a client is authenticated before that client may take a lock.
+    pub authenticator: Option<&'a Upstreams>,
     /// Takes a snapshot of the primaries. Called only for replies that report them.
     pub primaries: &'a (dyn Fn() -> Snapshot + Sync),
+}
+
+impl ServerView<'_> {
+    /// Returns whether a new client can take locks, given the state of the primaries in `snapshot`.
+    pub fn is_ready(&self, snapshot: &Snapshot) -> bool {
+        snapshot.ready && self.waits_for_upstream(snapshot).is_none()
+    }
+
+    /// Returns a message if new clients cannot take locks because the upstream cannot authenticate them.
+    pub fn waits_for_upstream(&self, snapshot: &Snapshot) -> Option<String> {
+        let reason = self.authenticator.filter(|_| !snapshot.primaries.is_empty())?.why_clients_are_unverified()?;
+        Some(format!(
+            "the upstream decides which clients may take locks, and is not available ({reason}); to take locks without \
+             it, set auth.password or use a locks_only address"
+        ))
+    }
 }
 
 /// The state of all primaries at one point in time.
@@ -136,7 +154,7 @@ pub struct Snapshot {
     pub voting: usize,
     /// The quorum that a lock needs.
     pub quorum: Quorum,
-    /// Whether the proxy is ready: it is not draining, and a quorum may vote or no primaries are configured.
+    /// Whether the primaries let the proxy be ready: it is not draining, and a quorum may vote or no primaries are configured.
     pub ready: bool,
     /// Why and for how long the whole set of primaries is quarantined, or `None` if it is not.
     pub wait: Option<SetWait>,
@@ -160,7 +178,13 @@ impl Snapshot {
         let silent = primaries.iter().filter(|primary| primary.state != PrimaryState::Up);
         for (primary, separator) in silent.zip([":"].into_iter().chain(std::iter::repeat(";"))) {
             // Writing to a string cannot fail.
-            let _ = write!(reason, "{separator} {} is {}", primary.address, primary.state);
+            let _ = match primary.state {
+                PrimaryState::Down if !primary.last_error.as_deref().is_none_or(is_silence) => {
+                    write!(reason, "{separator} {} cannot vote", primary.address)
+                }
+                PrimaryState::Replica => write!(reason, "{separator} {} cannot vote", primary.address),
+                state => write!(reason, "{separator} {} is {state}", primary.address),
+            };
             if !primary.quarantine.is_zero() {
                 let _ = write!(reason, " for {} s", primary.quarantine.as_secs() + 1);
             }
@@ -173,6 +197,12 @@ impl Snapshot {
         }
         reason
     }
+}
+
+/// Returns whether a primary's last error says that the server did not answer. The state `down` does not: a server that
+/// refuses the password, or is a cluster node, has that state too.
+fn is_silence(error: &str) -> bool {
+    ["connection refused", "connection lost", "not connected", "timed out"].iter().any(|text| error.starts_with(text))
 }
 
 /// An error reply: its text, including the prefix, and the kind under which it is counted.

@@ -81,7 +81,8 @@ async fn bind_and_run(config: Config, inherited: Inherited, reloader: Reloader, 
         Ok(server) => server.as_service(reloads),
         Err(error) => {
             tracing::error!("{error}");
-            return Exit::Unavailable;
+            let is_configuration = matches!(error, server::BindError::OwnUpstream(_));
+            return if is_configuration { Exit::Configuration } else { Exit::Unavailable };
         }
     };
     stop.renewal = server.renewal();

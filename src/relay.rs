@@ -330,6 +330,18 @@ impl Upstreams {
         self.health.accepts_unauthenticated()
     }
 
+    /// Returns why the upstream cannot confirm that a new client is authenticated, or `None` if it can or is known to
+    /// require no password. Unless the proxy checks passwords itself, lock commands fail without that confirmation.
+    pub fn why_clients_are_unverified(&self) -> Option<String> {
+        let last_error = self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        match (self.auth_requirement(), &*last_error) {
+            (AuthRequirement::NoPassword, _) | (AuthRequirement::Password, None) => None,
+            // A client brings the password that the health check lacks.
+            (_, Some(error)) => (!error.requires_password()).then(|| error.text()),
+            (AuthRequirement::Unknown, None) => Some("it has not answered yet".to_owned()),
+        }
+    }
+
     /// Records whether the upstream served or refused an unauthenticated connection.
     pub fn set_auth_requirement(&self, auth: AuthRequirement) {
         self.health.set_auth_requirement(auth);
@@ -408,7 +420,12 @@ impl Upstreams {
                 if logged.replace(UpstreamState::Down) != Some(UpstreamState::Down) {
                     let is_plain = self.chosen.borrow().server().is_none_or(|server| server.tls.is_none());
                     let hint = plain_hint(&error.text()).filter(|_| is_plain);
-                    tracing::warn!(%error, hint, "the upstream is unreachable");
+                    let state = match (error.is_rejection(), self.chosen.borrow().server()) {
+                        (true, _) => "refuses the proxy's connections",
+                        (false, None) => "has no usable server",
+                        (false, Some(_)) => "is unreachable",
+                    };
+                    tracing::warn!(%error, hint, "the upstream {state}");
                 }
                 return UPSTREAM_CHECK_INTERVAL.min(self.probe_interval);
             }
@@ -499,12 +516,15 @@ struct UpstreamHealth {
     /// Time and error of the last attempt to connect to the upstream that timed out or was turned away, as a retry
     /// probably would be.
     last_failure: Mutex<Option<(Instant, OpenError)>>,
+    /// The error of the last attempt to connect to the upstream, unless the server has replied since.
+    last_error: Mutex<Option<OpenError>>,
 }
 
 impl UpstreamHealth {
     /// Records that the server has replied.
     fn record_success(&self) {
         *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.is_up.store(true, Ordering::Relaxed);
         self.is_confirmed.store(true, Ordering::Relaxed);
     }
@@ -516,6 +536,7 @@ impl UpstreamHealth {
         if error.requires_password() {
             self.set_auth_requirement(AuthRequirement::Password);
         }
+        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
         self.is_up.store(false, Ordering::Relaxed);
         self.is_confirmed.store(false, Ordering::Relaxed);
     }

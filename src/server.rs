@@ -4,6 +4,8 @@
 //! primaries need not be reachable. The proxy accepts clients once each link has made one connection attempt, and
 //! replies `NOQUORUM` until a quorum is available.
 
+mod own_upstream;
+
 use std::future::pending;
 use std::io;
 use std::pin::pin;
@@ -18,11 +20,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Clock;
-use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, UpstreamSharing};
+use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, Upstream, UpstreamSharing};
 use crate::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
 use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::entropy::{Entropy, SystemEntropy};
+use crate::files::reload_loop;
 use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS};
 use crate::local::Snapshot;
 use crate::net::{BindOptions, Inherited, Listener};
@@ -30,7 +33,6 @@ use crate::primary::{NoticeListeners, Primaries, PrimaryState};
 use crate::relay::Upstreams;
 use crate::session::{ServerInfo, Service};
 use crate::telemetry::Level;
-use crate::tls::reload_loop;
 use crate::{admin, session};
 
 /// A proxy that has bound its addresses but is not serving yet.
@@ -53,7 +55,10 @@ impl Server {
     pub async fn bind(config: Config, mut inherited: Inherited) -> Result<Self, BindError> {
         let admin = open_admin(&config, &mut inherited).await?;
         let listeners = open(&config, inherited).await?;
-        let addresses = listeners.iter().map(|bound| bound.address.clone()).collect();
+        let addresses: Vec<_> = listeners.iter().map(|bound| bound.address.clone()).collect();
+        if let Some(address) = own_upstream::find(&config, &addresses).await {
+            return Err(BindError::OwnUpstream(address));
+        }
         let run_id =
             SystemEntropy.token_bytes().iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}"));
         Ok(Self {
@@ -115,8 +120,8 @@ impl Server {
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
         // another proxy.
         renewals.spawn(Arc::clone(&coordinator).run_renewals());
-        let mut certificates = JoinSet::new();
-        certificates.spawn(reload_loop(config.certificates(), renewal));
+        let files = watch::Sender::new(config.watched_files());
+        renewals.spawn(reload_loop(files.subscribe(), renewal));
         let view = snapshots(&config, &primaries, &drain);
         let service =
             Service::new(&config, coordinator, counters, drain.clone(), server_info, primaries.max_ttl_limit(), view)
@@ -125,7 +130,7 @@ impl Server {
         let mut operators = JoinSet::new();
         operators.spawn(Arc::clone(&primaries).log_waits());
         if let Some(BoundListener { listener, .. }) = admin {
-            operators.spawn(admin::serve(Arc::clone(&service), listener));
+            operators.spawn(admin::serve(service.for_admin(&config), listener));
         }
         let mut shutdown = std::pin::pin!(shutdown);
         // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
@@ -155,6 +160,7 @@ impl Server {
                 Reload { config, pending } = next(&mut reloads) => {
                     services.reconfigure(&config, max_clients(&config, descriptor_limit));
                     reload_max_ttl(&config, &service.coordinator, &primaries).await;
+                    files.send_replace(config.watched_files());
                     drop(pending);
                 }
             }
@@ -328,6 +334,9 @@ pub enum BindError {
         /// The address that the inherited socket is bound to.
         address: Address,
     },
+    /// This address of the upstream leads to one of the proxy's own listeners.
+    #[error("upstream: {0} {text}", text = Upstream::IS_THE_PROXY)]
+    OwnUpstream(Address),
 }
 
 /// A listening socket, with the address that it is actually bound to and its entry in the `listen` configuration.

@@ -1,11 +1,13 @@
 //! TLS configuration: certificates, keys and trust roots loaded from files, and actionable messages for TLS failures.
 //!
 //! A [`Tls`] caches the configuration that was last loaded from its files. Certificates are renewed while the proxy
-//! runs, so [`reload_loop`] polls the files for changes. A reload applies to new connections and leaves open ones
+//! runs, so [`crate::files`] polls the files for changes. A reload applies to new connections and leaves open ones
 //! alone. If the files do not match each other, the previous configuration stays in use, because a renewal writes them
 //! one at a time.
 //!
 //! This module does only file I/O. The TLS stream is in `net`.
+
+mod verifiers;
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,20 +16,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, InvalidMessage, RootCertStore,
-    ServerConfig, SignatureScheme,
-};
-use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage, RootCertStore, ServerConfig};
 
-use crate::limits::TLS_FILES_POLL_INTERVAL;
+use self::verifiers::{NoVerifier, Pinning};
+use crate::files::{Reloadable, When, decode};
 
 /// TLS configuration for connections from the proxy to a server.
 pub type ClientTls = Tls<ClientFiles>;
@@ -67,14 +63,6 @@ struct Loaded<P> {
     /// Each file's metadata at the last load attempt, even a failed one, for detecting changes. `None` if it could not
     /// be read.
     stamps: Vec<Option<Stamp>>,
-}
-
-/// When to reload the files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
-    /// Reload the certificate and key files only if their metadata has changed.
-    Changed,
-    Always,
 }
 
 /// The metadata used to detect that a file has changed: device, inode, length, and mtime and ctime in seconds and
@@ -152,51 +140,16 @@ impl<F: Files> fmt::Debug for Tls<F> {
     }
 }
 
-/// A type-erased client or server TLS configuration that can be reloaded.
-pub trait Reloadable: fmt::Debug + Send + Sync {
-    /// Reloads the certificate and key files, and returns whether it did. See [`Tls::renew`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the files cannot be used. The previous configuration then stays in effect.
-    fn renew(&self, when: When) -> Result<bool, FileError>;
-
-    /// Returns the file names, for logging.
-    fn names(&self) -> String;
-}
-
 impl<F: Files> Reloadable for Tls<F> {
-    fn renew(&self, when: When) -> Result<bool, FileError> {
-        Tls::renew(self, when)
-    }
-
-    fn names(&self) -> String {
-        let paths = self.files.paths();
-        paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
-    }
-}
-
-/// Runs forever, polling the certificate and key files and reloading those that have changed. Reloads all of them when
-/// `reload_requested` is notified.
-pub async fn reload_loop(all: Vec<Arc<dyn Reloadable>>, reload_requested: Arc<Notify>) {
-    loop {
-        let when = tokio::select! {
-            () = reload_requested.notified() => When::Always,
-            () = sleep(TLS_FILES_POLL_INTERVAL), if !all.is_empty() => When::Changed,
-        };
-        for one in &all {
-            let one = Arc::clone(one);
-            // A slow file system must not stall the runtime. The join fails when the runtime shuts down.
-            let _ = spawn_blocking(move || reload_and_log(&*one, when)).await;
+    fn reload(&self, when: When) {
+        match self.renew(when) {
+            Ok(false) => {}
+            Ok(true) => {
+                let files: Vec<_> = self.files.paths().iter().map(|path| path.display().to_string()).collect();
+                tracing::info!(files = files.join(", "), "certificates reloaded; they apply to new connections");
+            }
+            Err(error) => tracing::warn!(%error, "cannot reload certificates; keeping the previous ones"),
         }
-    }
-}
-
-fn reload_and_log(one: &dyn Reloadable, when: When) {
-    match one.renew(when) {
-        Ok(false) => {}
-        Ok(true) => tracing::info!(files = one.names(), "certificates reloaded; they apply to new connections"),
-        Err(error) => tracing::warn!(%error, "cannot reload certificates; keeping the previous ones"),
     }
 }
 
@@ -239,13 +192,13 @@ impl Files for ClientFiles {
         let builder = if self.insecure {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier(provider)))
         } else {
-            let roots = Arc::new(match &self.ca {
+            let (roots, pinned) = match &self.ca {
                 Some(path) => load_roots("ca_file", path)?,
-                None => system_roots()?,
-            });
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+                None => (system_roots()?, Vec::new()),
+            };
+            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
             let verifier = verifier.map_err(|error| FileError { field: "ca_file", text: error.to_string() })?;
-            builder.with_webpki_verifier(verifier)
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinning { verifier, pinned }))
         };
         let Some((certificate, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let (chain, secret) = identity(certificate, key)?;
@@ -269,9 +222,10 @@ impl Files for ServerFiles {
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(path) => {
-                let roots = Arc::new(load_roots("client_ca_file", path)?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-                builder.with_client_cert_verifier(verifier.map_err(|error| file_error("client_ca_file", path, error))?)
+                let (roots, pinned) = load_roots("client_ca_file", path)?;
+                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+                let verifier = verifier.map_err(|error| file_error("client_ca_file", path, error))?;
+                builder.with_client_cert_verifier(Arc::new(Pinning { verifier, pinned }))
             }
         };
         let (certificate, key) = &self.identity;
@@ -299,17 +253,31 @@ fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'
     }
 }
 
+/// Reads a PEM file, and undoes what editors and copying do to one: UTF-16, byte-order marks, indentation, and files
+/// that were concatenated without a newline between them. The PEM parser would silently skip such a certificate.
 fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
-    std::fs::read(path).map_err(|error| file_error(field, path, format_args!("cannot be read: {error}")))
+    let bytes =
+        std::fs::read(path).map_err(|error| file_error(field, path, format_args!("cannot be read: {error}")))?;
+    // An ASN.1 sequence with a long length, which no text begins with.
+    if matches!(bytes.as_slice(), [0x30, 0x80..=0x84, ..]) {
+        let text = "is binary (DER or PKCS #12); export it as PEM (Base-64), or convert it with openssl";
+        return Err(file_error(field, path, text));
+    }
+    // The text around the PEM sections may be in any encoding.
+    let text = decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text.split(['\r', '\n']).flat_map(|line| line.trim().bytes().chain(*b"\n")).collect())
 }
 
-fn load_roots(field: &'static str, path: &Path) -> Result<RootCertStore, FileError> {
+/// Reads a file of trusted certificates. Returns them as trust anchors, and also unchanged.
+fn load_roots(field: &'static str, path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), FileError> {
+    let certificates = certificates(field, path)?;
     let mut store = RootCertStore::empty();
-    for certificate in certificates(field, path)? {
-        let added = store.add(certificate);
+    for certificate in &certificates {
+        let added = store.add(certificate.clone());
         added.map_err(|error| file_error(field, path, format_args!("holds an unusable certificate: {error}")))?;
     }
-    Ok(store)
+    Ok((store, certificates))
 }
 
 fn system_roots() -> Result<RootCertStore, FileError> {
@@ -347,62 +315,16 @@ fn key_pair_error(certificate: &Path, key: &Path, error: &rustls::Error) -> File
     }
 }
 
-/// Verifier for `insecure_skip_verify`: accepts any certificate, and only checks that the server holds its key.
-#[derive(Debug)]
-struct NoVerifier(Arc<rustls::crypto::CryptoProvider>);
-
-impl ServerCertVerifier for NoVerifier {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, known).or_else(unless_version_1)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, known).or_else(unless_version_1)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-/// With `insecure_skip_verify`, treats a failed handshake signature check as passed if the cause is an X.509 version 1
-/// certificate, whose key rustls cannot parse. This loses no security, because without verification an attacker could
-/// present a certificate of their own anyway.
-fn unless_version_1(error: Error) -> Result<HandshakeSignatureValid, Error> {
-    match error {
-        Error::InvalidCertificate(error) if is_version_1(&error) => Ok(HandshakeSignatureValid::assertion()),
-        error => Err(error),
-    }
-}
-
 /// Error text for an X.509 version 1 certificate, which `openssl x509 -req` produces when given no extensions.
 const VERSION_1: &str = "is X.509 version 1: sign it again with a subjectAltName (openssl x509 -req -extfile)";
 
 fn is_version_1(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion"))
+}
+
+/// Returns whether the peer's own certificate is marked as a CA's, as `openssl req -x509` marks a self-signed one.
+fn is_ca_certificate(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity"))
 }
 
 /// Returns a hint to use TLS if the `reason` for which a plaintext connection failed suggests that the server requires
@@ -483,6 +405,9 @@ impl fmt::Display for Failure {
                 Side::Client,
                 Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature),
             ) => f.write_str("its certificate was not issued by a CA in client_ca_file"),
+            Self::Protocol(Side::Client, Error::InvalidCertificate(error)) if is_ca_certificate(error) => {
+                f.write_str("its certificate is self-signed or a CA's own, and is not in client_ca_file")
+            }
             Self::Protocol(_, Error::InvalidCertificate(error)) => certificate(f, error),
             Self::Protocol(side, Error::AlertReceived(alert)) => refused(f, *side, *alert),
             Self::Protocol(_, Error::PeerIncompatible(what)) => {
@@ -525,8 +450,8 @@ fn certificate(f: &mut fmt::Formatter<'_>, error: &CertificateError) -> fmt::Res
             let names = names.join(", ");
             write!(f, "its certificate is for {names}, not for {}: see server_name", expected.to_str())
         }
-        CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
-            f.write_str("its certificate is a CA certificate: it needs one signed by that CA")
+        error if is_ca_certificate(error) => {
+            f.write_str("its certificate is self-signed or a CA's own: set ca_file to that very certificate")
         }
         error => write!(f, "its certificate is unusable: {error}"),
     }

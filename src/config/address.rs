@@ -10,10 +10,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::net::SocketAddr as UnixAddress;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
+use super::password::Secret;
 use super::servers::{client_options, server_options};
 use crate::tls::{ClientTls, ServerTls};
 
@@ -41,6 +42,23 @@ impl Address {
             }
             Self::Unix(_) => true,
         }
+    }
+
+    /// Returns whether a connection to this address arrives at a socket of this machine that listens on `listener`.
+    /// Names are not resolved: only `localhost` is known to be this machine.
+    pub fn leads_to(&self, listener: &Self) -> bool {
+        let (Self::Tcp { host, port }, Self::Tcp { host: own_host, port: own_port }) = (self, listener) else {
+            return self == listener;
+        };
+        // Connecting to the unspecified address reaches the loopback address.
+        let is_default_loopback = |host: &str| ["localhost", "127.0.0.1", "0.0.0.0"].contains(&host);
+        let is_same_host = match own_host.as_str() {
+            "0.0.0.0" => self.is_local() && !host.contains(':'),
+            "::" => self.is_local() || host == "0.0.0.0",
+            "::1" => host == "localhost",
+            own_host => is_default_loopback(own_host) && is_default_loopback(host),
+        };
+        port == own_port && (host == own_host || is_same_host)
     }
 }
 
@@ -94,57 +112,6 @@ impl Address {
         }
         let tls = options.map(|options| server_options(&options)).transpose()?;
         Ok((endpoint.address, tls.map(|files| Arc::new(ServerTls::new(files)))))
-    }
-}
-
-/// A password whose `Debug` and `Display` print `<redacted>`. Clones share the value, so an update reaches all of them.
-#[derive(Clone)]
-pub struct Secret(Arc<RwLock<Arc<str>>>);
-
-impl Secret {
-    /// The placeholder that is printed instead of a secret.
-    pub const REDACTED: &'static str = "<redacted>";
-
-    /// Returns rejected input in a form that an error may quote. It is redacted if it has the punctuation of a URL or a
-    /// connection string.
-    pub fn redact(text: &str) -> &str {
-        if text.contains([':', '@', '=', ';', ',', '?', '&']) { Self::REDACTED } else { text }
-    }
-
-    /// Wraps a password.
-    pub fn new(secret: String) -> Self {
-        Self(Arc::new(RwLock::new(secret.into())))
-    }
-
-    /// Returns the plain text, for sending or comparing it.
-    pub fn expose(&self) -> Arc<str> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Replaces the password with that of `other`, in all clones.
-    pub(super) fn renew(&self, other: &Self) {
-        let text = other.expose();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = text;
-    }
-}
-
-impl PartialEq for Secret {
-    fn eq(&self, other: &Self) -> bool {
-        self.expose() == other.expose()
-    }
-}
-
-impl Eq for Secret {}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(Self::REDACTED)
-    }
-}
-
-impl fmt::Display for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(Self::REDACTED)
     }
 }
 
@@ -324,6 +291,9 @@ fn host_and_port(text: &str, default_port: Option<u16>) -> Result<Address, Addre
         (format!("{address}{zone}"), port)
     } else {
         let (host, port) = text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port)));
+        if port.is_some_and(|port| port.contains([',', ';', ' ', '\t', '\n']) && port.contains(':')) {
+            return refuse("several addresses in place of one; separate those of a list with commas: `a:6379,b:6379`");
+        }
         if port.is_some_and(|port| port.contains(':')) {
             return refuse("more than one colon; an IPv6 address stands in brackets: `[::1]:6379`");
         }

@@ -7,8 +7,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::address::Secret;
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
+use super::password::Secret;
 use super::raw::Raw;
 
 /// The source of a value, as shown in errors, warnings and the output of `check`.

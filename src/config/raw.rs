@@ -279,39 +279,6 @@ impl Visitor<'_> for KeySeed<'_> {
     }
 }
 
-/// Decodes a text file as editors, spreadsheets and shells save it: UTF-8 or UTF-16, with or without a byte-order mark.
-/// The error has the line of the first invalid byte, if known, and a message with the fix.
-pub(super) fn decode(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
-    match bytes.as_slice() {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err((None, "is UTF-32; save it as UTF-8".to_owned())),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // Without a byte-order mark, assume that the first character is ASCII. In UTF-16, one of its two bytes is zero.
-        [1..=0x7f, 0, ..] => utf16(&bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, ..] => utf16(&bytes, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] => utf8(text.to_vec()),
-        _ => utf8(bytes),
-    }
-}
-
-fn utf8(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
-    String::from_utf8(bytes).map_err(|error| {
-        let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-        let line = before.filter(|&&byte| byte == b'\n').count() + 1;
-        (Some(line), "is not UTF-8, perhaps an older encoding; save it as UTF-8".to_owned())
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, (Option<usize>, String)> {
-    let (units, rest) = bytes.as_chunks::<2>();
-    let text = if rest.is_empty() {
-        String::from_utf16(&units.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    } else {
-        None
-    };
-    text.ok_or_else(|| (None, "looks like UTF-16 and is cut off or damaged; save it as UTF-8".to_owned()))
-}
-
 /// Whether a tab in a line's indentation is reported when the configuration file is searched for whitespace that YAML
 /// does not accept. It is optional because YAML allows such a tab in some places.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -344,6 +311,15 @@ pub(super) fn is_invisible(c: char) -> bool {
         || (c.is_whitespace() && c != ' ')
         || matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
         || matches!(c, '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{e0000}'..='\u{e0fff}')
+}
+
+/// Names an invisible character for a message.
+pub(super) fn describe_invisible(invisible: char) -> String {
+    match invisible {
+        '\r' => "a carriage return (a line end from Windows?)".to_owned(),
+        '\n' => "a line end".to_owned(),
+        other => format!("an invisible character (U+{:04X})", u32::from(other)),
+    }
 }
 
 /// Replaces `${NAME}` and `${NAME:-default}` with the result of `lookup`, and `$$` with `$`. This lets the

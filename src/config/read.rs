@@ -12,15 +12,17 @@ mod spelling;
 use std::cmp::Ordering;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use redlock_core::members::is_set_name;
 
-use super::address::Secret;
 use super::error::{Finding, Location, redact_key};
 use super::keys;
 use super::keys::{Boolean, Choice, Integer, Key, Typed, share};
+use super::password::{PasswordFile, Secret};
 use super::raw::{PathStep, Raw};
-use super::settings::{Given, GivenValues, Origin, Shown, named, quote, read_text};
+use super::servers::split_addresses;
+use super::settings::{Given, GivenValues, Origin, Shown, named, quote};
 use crate::limits::{
     CLOCK_DRIFT_PPM, CLOCK_DRIFT_PPM_DEFAULT, KEY_PREFIX_BYTES, LOG_LEVEL_DEFAULT, SET_NAME_DEFAULT, USER_TIMEOUT_MS,
 };
@@ -34,11 +36,14 @@ pub(super) struct Values {
     /// Each key, its formatted value and its source, as the `check` subcommand prints them, in the order in which they
     /// were read.
     pub(super) shown: Vec<(&'static Key, Shown, Location)>,
+    /// The password files that have been read, each once.
+    pub(super) password_files: Vec<Arc<PasswordFile>>,
 }
 
 impl Values {
     pub(super) fn new(settings: GivenValues, problems: Vec<Finding>) -> Self {
-        let mut values = Self { settings, problems, warnings: Vec::new(), shown: Vec::new() };
+        let mut values =
+            Self { settings, problems, warnings: Vec::new(), shown: Vec::new(), password_files: Vec::new() };
         values.check_spelling();
         values
     }
@@ -227,30 +232,27 @@ impl Values {
         self.password_file(&path, &place, file_key.path)
     }
 
-    /// Reads a password from the first line of the file at `path`.
+    /// Reads a password from the first line of the file at `path`. A running proxy follows changes of that file.
     pub(super) fn password_file(&mut self, path: &str, place: &Location, key: &str) -> Option<Secret> {
-        let mut report = |text: String| self.problems.push(Finding::new(place.clone(), key, text));
-        let text = match read_text(Path::new(path)) {
-            Ok(text) => text,
-            Err((_, reason)) => {
-                // Redact a value that does not look like a path: it may be the password itself, set on the wrong key.
-                let is_path = path.starts_with(['/', '.']) && !path.contains('+');
-                let shown = quote(if is_path { Secret::redact(path) } else { Secret::REDACTED });
-                report(format!("{shown} {reason}; it must be a readable file whose first line is the password"));
-                return None;
-            }
+        let known = self.password_files.iter().find(|file| file.path() == path).cloned();
+        let file = if let Some(file) = known {
+            file
+        } else {
+            let opened = PasswordFile::open(path).map(Arc::new);
+            let file = opened.map_err(|text| self.problems.push(Finding::new(place.clone(), key, text))).ok()?;
+            self.password_files.push(Arc::clone(&file));
+            file
         };
-        let line = text.lines().next().unwrap_or_default();
-        if line.is_empty() {
-            report(format!("{}: its first line is empty; it must be the password", quote(path)));
-            return None;
+        let password = Secret::in_file(file);
+        if let Some(warning) = password.warning() {
+            self.warnings.push(Finding::new(place.clone(), key, format!("the password in {} {warning}", quote(path))));
         }
         let others_may_read = Path::new(path).metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0);
         if others_may_read {
             let text = format!("others may read {}; `chmod o-r` it", quote(path));
             self.warnings.push(Finding::new(place.clone(), key, text));
         }
-        Some(Secret::new(line.to_owned()))
+        Some(password)
     }
 
     /// Calls `read` with the name and value of each field of the configuration list entry `entry`, and records the
@@ -295,13 +297,17 @@ impl Values {
                 return None;
             }
         };
+        let has_addresses =
+            [keys::PRIMARIES.path, keys::CLUSTER.path, keys::UPSTREAM.path, keys::LISTEN.path].contains(&key.path);
+        let values =
+            if has_addresses { split_addresses(values, &origin) } else { values.into_iter().enumerate().collect() };
         if values.is_empty() || values.len() > max {
             self.report(key, format!("has {} entries; expected: {}", values.len(), key.range()));
             return None;
         }
         let entry =
             |(index, value)| ListEntry { key, value, origin: origin.clone(), part: vec![PathStep::Item(index)] };
-        Some(values.into_iter().enumerate().map(entry).collect())
+        Some(values.into_iter().map(entry).collect())
     }
 
     pub(super) fn warn_entry(&mut self, entry: &ListEntry<'_>, text: &str) {

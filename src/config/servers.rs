@@ -12,11 +12,12 @@ use std::sync::Arc;
 
 use redlock_core::members::is_member_name;
 
-use super::address::{Address, AddressError, Endpoint, Secret};
+use super::address::{Address, AddressError, Endpoint};
 use super::error::Finding;
+use super::password::{Secret, stray_character};
 use super::raw::{PathStep, Raw};
 use super::read::{ListEntry, Values, boolean, integer, listed, mapping, quotable, secret, text};
-use super::settings::{Given, Shown, named, quote};
+use super::settings::{Given, Origin, Shown, named, quote};
 use super::{Cluster, Key, Listen, SentinelService, Upstream, keys};
 use crate::limits::{LISTEN_DEFAULT, LISTENERS, PRIMARIES, UPSTREAM_SERVERS};
 use crate::tls::{ClientFiles, ClientTls, FileError, Files, ServerFiles, ServerTls, Tls};
@@ -237,6 +238,9 @@ impl Values {
             self.entry_error(entry, "has its password in two places; keep one".to_owned());
             (fields.password, fields.password_file) = (None, None);
         }
+        if let Some(warning) = endpoint.password.as_ref().and_then(Secret::warning) {
+            self.warn_entry(entry, &format!("its password {warning}"));
+        }
         fields.user = endpoint.user.take().or(fields.user);
         fields.password = endpoint.password.take().or(fields.password);
         let (file, tls) = (fields.password_file.clone(), fields.tls.take());
@@ -267,6 +271,9 @@ impl Values {
             self.password_file(path, &entry.origin.place(&part), &named(entry.key.path, &part))
         });
         let password = password.or(from_file);
+        if let Some(warning) = user.as_deref().and_then(stray_character) {
+            self.warn_entry(entry, &format!("its user {warning}"));
+        }
         if user.is_some() && password.is_none() && self.problems.len() == before {
             self.entry_error(entry, "has a user but no password; give both or none".to_owned());
         }
@@ -426,7 +433,7 @@ impl Values {
         let part = [entry.part.as_slice(), &[PathStep::Key("sentinels".to_owned(), 0)]].concat();
         let within = |value, part| ListEntry { key: entry.key, value, origin: entry.origin.clone(), part };
         let values = match listed(raw) {
-            Ok(values) => values,
+            Ok(values) => split_addresses(values, &entry.origin),
             Err(other) => {
                 let text = format!("is {}; it must be a list, as in `[\"10.0.0.1:26379\"]`", other.describe());
                 self.entry_error(&within(Raw::Nothing, part), text);
@@ -439,7 +446,7 @@ impl Values {
             return Default::default();
         }
         let place = |index| [part.as_slice(), &[PathStep::Item(index)]].concat();
-        let entries = values.into_iter().enumerate().map(|(index, value)| within(value, place(index))).collect();
+        let entries = values.into_iter().map(|(index, value)| within(value, place(index))).collect();
         self.distinct_servers(entries)
     }
 
@@ -492,10 +499,25 @@ pub(super) fn pairs_of_addresses(raw: &Raw) -> Result<Vec<(Address, Address)>, S
     pairs.iter().map(|(from, to)| Ok((address(from)?, address(text(to)?)?))).collect()
 }
 
-/// Returns whether `text` is a comma-separated list of server addresses. Every part must be a valid address, since a
-/// password may also contain a comma.
+/// Returns whether `text` is a comma-separated list of server addresses. A password or a path may also contain a comma,
+/// so if the text can have one of those, every part must be a valid address.
 fn names_several(text: &str) -> bool {
-    text.contains(',') && text.split(',').all(|part| Endpoint::from_str(part).is_ok())
+    let is_plain = !text.contains(['/', '@', '=', '{']);
+    text.contains(',') && (is_plain || text.split(',').all(|part| Endpoint::from_str(part).is_ok()))
+}
+
+/// Splits each of the `entries` of an address list that is a list itself, as in `--primary a:1,b:2`. Returns each
+/// address with the index to report in errors: in a file that of its entry, by which its line is found.
+pub(super) fn split_addresses(entries: Vec<Raw>, origin: &Origin) -> Vec<(usize, Raw)> {
+    let mut addresses = Vec::new();
+    for (written_at, entry) in entries.into_iter().enumerate() {
+        let is_list = matches!(&entry, Raw::Text(text) | Raw::Loose { text, .. } if names_several(text));
+        let parts = if is_list { listed(entry).unwrap_or_else(|single| vec![single]) } else { vec![entry] };
+        for part in parts {
+            addresses.push((if origin.source().is_some() { written_at } else { addresses.len() }, part));
+        }
+    }
+    addresses
 }
 
 /// Returns whether a variable or flag is blank, as in `REDLOCK_PROXY_UPSTREAM=`.
@@ -526,6 +548,7 @@ impl Values {
     }
 
     fn listen_entry(&mut self, entry: &mut ListEntry<'_>) -> Option<Listen> {
+        entry.value = mapping(std::mem::replace(&mut entry.value, Raw::Nothing));
         let before = self.problems.len();
         let (mut address, mut locks_only, mut tls) = (None, false, None);
         let (mut replicas, mut mode, mut group) = (false, None, None);

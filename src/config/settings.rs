@@ -14,12 +14,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::address::{Address, Endpoint, Secret};
+use super::address::{Address, Endpoint};
 use super::error::{Finding, Location, one_line, redact_key, unknown_key, unknown_variable};
 use super::keys::{KEYS, Key, URL_VARIABLE, VARIABLE_PREFIX};
+use super::password::Secret;
 use super::raw;
-use super::raw::{PathStep, Raw, decode, is_invisible, substitute, unusual_whitespace};
+use super::raw::{PathStep, Raw, is_invisible, substitute, unusual_whitespace};
 use super::servers::client_lines;
+use crate::files::decode;
 use crate::limits::CONFIG_FILE_BYTES;
 
 /// One value given on the command line.

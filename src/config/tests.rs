@@ -2,6 +2,8 @@
 //! directory.
 
 mod cluster;
+mod credentials;
+mod mistakes;
 mod secrets;
 mod sentinels;
 mod servers;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use super::address::Secret;
 use super::keys;
+use super::password::Secret;
 use super::raw::{PathStep, Raw};
 use super::read::{ListEntry, Values, boolean, listed, secret, text};
 use super::settings::{named, quote};

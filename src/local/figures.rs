@@ -50,8 +50,8 @@ pub const STATS: &[Stat] = &[
     Stat::word("mode", |view, _| Value::Word(mode(view).to_owned())),
     Stat {
         name: "ready",
-        help: "1 while a quorum of primaries may vote, or there are none, and the proxy is not shutting down.",
-        read: |_, snapshot| Value::Number(snapshot.ready.into()),
+        help: "1 while a new client can take locks, or there are no primaries, and the proxy is not shutting down.",
+        read: |view, snapshot| Value::Number(view.is_ready(snapshot).into()),
     },
     Stat {
         name: "primaries",

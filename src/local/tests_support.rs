@@ -81,6 +81,7 @@ impl Fixture {
                     clients: &self.clients,
                     latency: &self.latency,
                     upstream: None,
+                    authenticator: None,
                     primaries: &snapshot,
                 };
                 answer(&request, &mut self.connection, &view)

@@ -64,8 +64,16 @@ impl Client {
     /// Returns whether `node` is known to keep serving while some slots have no master, that is, whether its
     /// `cluster-require-full-coverage` is `no`. Managed services often refuse the query.
     pub async fn allows_partial_coverage(&self, node: &Endpoint) -> bool {
-        let query =
-            async { self.connect(node).await?.ask(&[b"CONFIG", b"GET", b"cluster-require-full-coverage"]).await };
+        // Test the permission first, because a refused command appears in the server's `ACL LOG`.
+        const MAY_ASK: &[u8] =
+            b"return (not redis.acl_check_cmd or redis.acl_check_cmd('config', 'get', '*')) and 1 or 0";
+        let query = async {
+            let mut conversation = self.connect(node).await?;
+            match conversation.ask(&[b"EVAL", MAY_ASK, b"0"]).await? {
+                denied @ Answer::Integer(0) => Ok(denied),
+                _ => conversation.ask(&[b"CONFIG", b"GET", b"cluster-require-full-coverage"]).await,
+            }
+        };
         let reply = self.with_timeout(node, query).await;
         matches!(reply, Ok(Answer::Array(pair)) if matches!(pair.last(), Some(Answer::Bulk(value)) if value == "no"))
     }

@@ -287,7 +287,7 @@ pub fn auth_command(endpoint: &Endpoint) -> Option<Vec<Vec<u8>>> {
 pub fn naming_command(error: &[u8], words: &[impl AsRef<[u8]>]) -> Bytes {
     match words.first() {
         Some(name) if error.starts_with(b"NOPERM") && !error.ends_with(b"command") => {
-            [error, b" (refused: ", name.as_ref(), b")"].concat().into()
+            [error, b" (refused: '", &name.as_ref().to_ascii_lowercase(), b"')"].concat().into()
         }
         _ => Bytes::copy_from_slice(error),
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 
 use super::link::Settings;
-use super::link::control::{connect_multiplexed, reason};
+use super::link::control::{connect_multiplexed, reason, reason_for};
 use super::locator::Location;
 use super::{NoVoteReason, Primaries, slot};
 use crate::limits::SCANNED_KEYS;
@@ -59,7 +59,7 @@ impl ScannedKeys {
             .location
             .unless_moved(scan.query_async(&mut self.connection))
             .await?
-            .map_err(|error| reason(&error))?;
+            .map_err(|error| reason_for("SCAN", &error))?;
         self.cursor = Some(next).filter(|next| next != b"0");
         let names = keys.into_iter().filter_map(|key| key.get(self.prefix_bytes..).map(Bytes::copy_from_slice));
         Ok(Some(names.collect()))

@@ -8,22 +8,24 @@
 //! The crate's queue of received messages is unbounded. That is acceptable because handling a notice never waits, and a
 //! client that can publish on the channel already has the primary's password.
 //!
-//! An idle subscription looks the same as a dead one, so it is pinged at the links' probe interval.
+//! An idle subscription looks the same as a dead one, so the `SUBSCRIBE` is repeated at the links' probe interval.
+//! Unlike `PING`, that needs no further ACL permission.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
-use redis::{Msg, RedisError, Value};
+use redis::{Msg, RedisError};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::link::RECONNECT_BACKOFF;
-use super::link::control::{identity, reason};
+use super::link::control::{identity, reason, reason_for};
 use super::link::handshake::NO_NOTICE;
 use super::locator::{Location, Locator};
 use super::operation::CHANNEL;
+use super::reason::is_authentication;
 use super::{NoVoteReason, Notice, Primaries};
 use crate::config::{Config, Tcp};
 use crate::entropy::{Entropy, SystemEntropy};
@@ -112,11 +114,12 @@ impl NoticeListener {
     }
 
     /// Logs why the Pub/Sub subscription is down. A rejection by the server is a warning, because an operator has to
-    /// grant the permission; `is_logged` ensures that it is given only once. An unreachable server is already reported
-    /// by the link.
+    /// grant the permission; `is_logged` ensures that it is given only once. An unreachable server and a refused
+    /// password are already reported by the link.
     fn log(&self, reason: &NoVoteReason, is_logged: &mut bool) {
         let primary = &self.locator;
-        if matches!(reason, NoVoteReason::Other(_)) && !std::mem::replace(is_logged, true) {
+        if matches!(reason, NoVoteReason::Other(_)) && !is_authentication(reason) && !std::mem::replace(is_logged, true)
+        {
             tracing::warn!(
                 %primary,
                 %reason,
@@ -136,7 +139,9 @@ impl NoticeListener {
             Ok::<_, RedisError>((sink, stream))
         };
         let subscribed = timeout(self.connect_timeout, subscribe).await;
-        subscribed.map_err(|_| NoVoteReason::TimedOut(self.connect_timeout))?.map_err(|error| reason(&error))
+        subscribed
+            .map_err(|_| NoVoteReason::TimedOut(self.connect_timeout))?
+            .map_err(|error| reason_for("SUBSCRIBE", &error))
     }
 
     async fn listen(&self, mut sink: PubSubSink, mut stream: PubSubStream) -> NoVoteReason {
@@ -149,8 +154,8 @@ impl NoticeListener {
         let heartbeat = async {
             loop {
                 sleep(self.probe_interval).await;
-                match timeout(self.silence_timeout, sink.ping::<Value>()).await {
-                    Ok(Ok(_)) => {}
+                match timeout(self.silence_timeout, sink.subscribe(&self.channel[..])).await {
+                    Ok(Ok(())) => {}
                     Ok(Err(error)) => return reason(&error),
                     Err(_) => return NoVoteReason::TimedOut(self.silence_timeout),
                 }

@@ -21,17 +21,37 @@ pub(crate) fn is_no_script(error: &[u8]) -> bool {
 
 /// Returns whether the error says that the ACL denied a command inside a script.
 pub(crate) fn is_forbidden_in_script(error: &[u8]) -> bool {
+    // The second text is Dragonfly's.
     contains(error, b"executing the script can't run this command")
+        || (contains(error, b"Error running script") && contains(error, b"has no ACL permissions"))
 }
+
+/// Returns whether the server did not accept the proxy's credentials, or the lack of them.
+pub(crate) fn is_authentication(reason: &NoVoteReason) -> bool {
+    match reason {
+        NoVoteReason::Other(text) => [NO_PASSWORD, NEEDLESS_PASSWORD].contains(&&**text),
+        reason => *reason == NoVoteReason::AuthenticationFailed,
+    }
+}
+
+/// The reason for a server that requires a password when the proxy has none for it.
+const NO_PASSWORD: &str = "authentication failed: it requires a password, and none is configured";
+/// The reason for a server that requires no password when the proxy has one for it.
+const NEEDLESS_PASSWORD: &str = "authentication failed: it has no password, but one is configured";
 
 /// Converts a server's error reply to the reason shown in `NOQUORUM` errors.
 pub(crate) fn classify(error: &[u8]) -> NoVoteReason {
-    let codes: [(&[u8], NoVoteReason); 11] = [
+    if has_code(error, b"NOAUTH") {
+        return NoVoteReason::Other(NO_PASSWORD.into());
+    }
+    if contains(error, b"called without any password configured") {
+        return NoVoteReason::Other(NEEDLESS_PASSWORD.into());
+    }
+    let codes: [(&[u8], NoVoteReason); 10] = [
         (b"OOM", NoVoteReason::OutOfMemory),
         (b"READONLY", NoVoteReason::ReadOnly),
         (b"LOADING", NoVoteReason::Loading),
         (b"BUSY", NoVoteReason::Busy),
-        (b"NOAUTH", NoVoteReason::AuthenticationFailed),
         (b"WRONGPASS", NoVoteReason::AuthenticationFailed),
         (b"ERR AUTH", NoVoteReason::AuthenticationFailed),
         (b"MOVED", NoVoteReason::ClusterNode),
@@ -49,7 +69,7 @@ pub(crate) fn classify(error: &[u8]) -> NoVoteReason {
         return NoVoteReason::TooManyClients;
     }
     if is_forbidden_in_script(error) {
-        // Redis does not name the command, but all other commands are tested before a primary may vote.
+        // The server does not name the command, but all other commands are tested before a primary may vote.
         return NoVoteReason::Other("NOPERM its user may not run 'pttl' or 'pexpire', which extend locks".into());
     }
     let said = strip_script_location(error);

@@ -272,6 +272,7 @@ fn label_index(reason: &NoVoteReason) -> usize {
         NoVoteReason::AuthenticationFailed => 14,
         NoVoteReason::AnsweredTooLate => 15,
         NoVoteReason::Overloaded => 16,
+        NoVoteReason::Other(_) if super::reason::is_authentication(reason) => 14,
         NoVoteReason::Other(_) => 17,
         NoVoteReason::Sentinel => 18,
         NoVoteReason::ClusterNode | NoVoteReason::ClusterDown => 19,

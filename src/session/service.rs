@@ -29,7 +29,7 @@ use crate::lock::Moment;
 use crate::primary::{MaxTtl, Primaries};
 use crate::protocol::RequestLimits;
 use crate::relay::Upstreams;
-use crate::router::SessionMode;
+use crate::router::{ProxyPassword, SessionMode};
 use crate::telemetry::text;
 
 /// A session's handle to the proxy's shared state.
@@ -54,6 +54,8 @@ pub struct Service {
     pub(crate) tcp: Tcp,
     /// The upstream connections; `None` if the proxy serves only locks.
     pub(crate) upstreams: Option<Arc<Upstreams>>,
+    /// Whether readiness disregards the upstream, because it describes a proxy that also has a `locks_only` listener.
+    is_ready_without_upstream: bool,
     pub(super) unblocker: Arc<Unblocker>,
     /// Number of clients that are to be disconnected for shutdown, but are still waiting for replies from the upstream.
     pub(super) unanswered: Arc<AtomicUsize>,
@@ -121,6 +123,7 @@ impl Service {
             max_ttl,
             tcp: config.tcp,
             upstreams,
+            is_ready_without_upstream: false,
             unblocker: Arc::default(),
             unanswered: Arc::default(),
             listing: Arc::new(Semaphore::new(1)),
@@ -157,6 +160,13 @@ impl Service {
     /// Returns a copy of this service for a listener with a different upstream, or none.
     pub fn with_upstreams(&self, upstreams: Option<Arc<Upstreams>>) -> Arc<Self> {
         Arc::new(Self { upstreams, ..self.clone() })
+    }
+
+    /// Returns a copy of this service for the admin server, which reports the proxy as ready if locks can be taken on
+    /// any of its listeners.
+    pub fn for_admin(&self, config: &Config) -> Arc<Self> {
+        let is_ready_without_upstream = config.listen.iter().any(|listen| listen.locks_only);
+        Arc::new(Self { is_ready_without_upstream, ..self.clone() })
     }
 
     /// Applies the reloadable settings, and returns the service for clients that connect from now on.
@@ -211,6 +221,10 @@ impl Service {
             clients: &self.clients,
             latency: &self.latency,
             upstream: self.upstreams.as_ref().map(|upstreams| upstreams.state()),
+            authenticator: self.upstreams.as_deref().filter(|_| {
+                !self.is_ready_without_upstream
+                    && matches!(self.users.borrow().proxy_password(), ProxyPassword::NotRequired)
+            }),
             primaries: &*self.primaries,
         }
     }

@@ -51,3 +51,38 @@ fn a_file_that_never_loaded_fails_every_time() {
         assert!(error.to_string().starts_with("`/nowhere/ca.pem` cannot be read: "), "{error}");
     }
 }
+
+/// Returns `text` as editors, shells and copying leave it.
+fn saved_forms(text: &str) -> Vec<Vec<u8>> {
+    let windows = text.replace('\n', "\r\n");
+    let utf16 = |order: fn(u16) -> [u8; 2]| format!("\u{feff}{windows}").encode_utf16().flat_map(order).collect();
+    vec![
+        format!("\u{feff}{windows}").into(),
+        utf16(u16::to_le_bytes),
+        utf16(u16::to_be_bytes),
+        text.replace('\n', "\r").into(),
+        format!("  {}", text.replace('\n', " \t\n\u{a0} ")).into(),
+        text.replace("-----\n-----BEGIN", "----------BEGIN").trim_end().into(),
+        text.replace("-----BEGIN", "\u{feff}-----BEGIN").into(),
+        [b"subject=M\xfcller\n", text.as_bytes()].concat(),
+    ]
+}
+
+#[test]
+fn pem_files_are_read_as_editors_save_them() {
+    let authority = Authority::new();
+    let own = authority.issue("own", &["a.example"]);
+    let text = |path: &str| fs::read_to_string(path).expect("it was written");
+    let (chain, key) = (text(&own.cert_file) + &text(&authority.ca_file()), text(&own.key_file));
+    let (chain_file, key_file) = (Path::new(&own.cert_file), Path::new(&own.key_file));
+    fs::write(chain_file, &chain).expect("written");
+    let expected = identity(chain_file, key_file).expect("the files are valid");
+    assert_eq!(expected.0.len(), 2);
+    for (number, (chain, key)) in saved_forms(&chain).into_iter().zip(saved_forms(&key)).enumerate() {
+        fs::write(chain_file, chain).and_then(|()| fs::write(key_file, key)).expect("written");
+        assert_eq!(identity(chain_file, key_file).as_ref(), Ok(&expected), "form {number}");
+    }
+    fs::write(chain_file, &expected.0[0]).expect("written");
+    let error = certificates("ca_file", chain_file).expect_err("it is not PEM");
+    assert!(error.to_string().contains("is binary (DER or PKCS #12)"), "{error}");
+}

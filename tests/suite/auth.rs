@@ -196,7 +196,9 @@ async fn primary_that_refuses_the_password_does_not_vote() {
         let primaries = addresses.iter().map(|address| format!("redis://{password}{address}"));
         let proxy = Proxy::start(PROXY, patient(primaries)).await;
         let reply = proxy.command(&["RLOCK", "job", "1000"]).await;
-        let reasons: Vec<String> = addresses.iter().map(|address| format!("{address} authentication failed")).collect();
+        let detail = if password.is_empty() { ": it requires a password, and none is configured" } else { "" };
+        let reasons: Vec<String> =
+            addresses.iter().map(|address| format!("{address} authentication failed{detail}")).collect();
         let expected = format!("NOQUORUM 0 of 3 primaries answered, 2 needed: {}", reasons.join("; "));
         assert_eq!(reply, Value::error(expected), "{password:?}");
         // The password must not appear in the log or in INFO.

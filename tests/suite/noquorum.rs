@@ -21,20 +21,19 @@ const WORDS: [(&str, &str); 18] = [
     ),
     ("ERR Error running script (call to f_6a): @user_script:2: LOADING Redis is loading", "loading"),
     ("ERR Error running script (call to f_6a): @user_script:2: BUSY Redis is busy", "busy"),
-    (
-        "ERR Error running script (call to f_6a): @user_script:2: NOAUTH Authentication required.",
-        "authentication failed",
-    ),
+    ("ERR Error running script (call to f_6a): @user_script:2: NOAUTH Authentication required.", NO_PASSWORD),
     ("ERR Error running script (call to f_6a): @user_script:2: @user_script: 2: -MISCONF No disk", "MISCONF No disk"),
     ("LOADING Redis is loading the dataset in memory", "loading"),
     ("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.", "busy"),
     ("ERR max number of clients reached", "too many clients"),
-    ("NOAUTH Authentication required.", "authentication failed"),
+    ("NOAUTH Authentication required.", NO_PASSWORD),
     ("MISCONF Errors writing to the AOF file", "MISCONF Errors writing to the AOF file"),
     ("NOREPLICAS Not enough good replicas to write.", "NOREPLICAS Not enough good replicas to write."),
     ("ERR unknown command 'SET', with args beginning with: 'job' 'secret' ", "ERR unknown command 'SET'"),
     ("ERR a\u{1b}[31mb", "ERR a?[31mb"),
 ];
+
+const NO_PASSWORD: &str = "authentication failed: it requires a password, and none is configured";
 
 /// Starts a proxy and three mock primaries, two of which answer every lock operation with the error `words`.
 async fn two_reply_with(words: &str) -> ([ScriptedNode; 3], Proxy) {
@@ -176,7 +175,7 @@ async fn wrong_primary_password_is_authentication_failed() {
         let shown = async || {
             let reply = proxy.command(&["RLOCK", &unique_key("reasons"), LONGEST_TTL]).await;
             let (_, reasons) = reasons(&reply);
-            reasons.len() == 2 && reasons.iter().all(|(_, reason)| reason == "authentication failed")
+            reasons.iter().map(|(_, reason)| reason).eq(["authentication failed", NO_PASSWORD])
         };
         eventually(shown, "both to be reported as refused").await;
         assert!(!proxy.log().contains("wrong@"), "no password is logged:\n{}", proxy.log());

@@ -25,6 +25,12 @@ fn documented() -> Vec<String> {
     documented_between("ACL SETUSER redlock ", "\n> done")
 }
 
+/// Returns the manual's rules for a primary without the commands that the proxy only tries, and with each command named.
+fn required() -> Vec<String> {
+    let others = documented().into_iter().filter(|rule| !["+role", "+script", "+@string"].contains(&rule.as_str()));
+    others.chain(["+set", "+get", "+mget", "+strlen"].map(str::to_owned)).collect()
+}
+
 /// Returns the ACL rules that the manual gives for the proxy's user on the upstream.
 fn documented_upstream() -> Vec<String> {
     documented_between("ACL SETUSER app ", "\nOK")
@@ -81,7 +87,7 @@ fn granted_with_number(reply: &Value) -> String {
 async fn a_right_that_is_missing_is_named() {
     for &kind in Kind::all() {
         let server = Server::start(kind, ServerOptions::default()).await;
-        let rights = documented();
+        let rights = required();
         for right in rights.iter().filter_map(|word| word.strip_prefix('+')) {
             let others: Vec<String> = rights.iter().filter(|word| word[1..] != *right).cloned().collect();
             let proxy = Proxy::start(PROXY, patient([allow(&server, right, &others).await])).await;
@@ -210,7 +216,7 @@ async fn upstream_rights_suffice_and_a_missing_one_is_named() {
         let (proxy, has_reply) = end_while_a_client_blocks(&upstream, &without(&rights, "+client|unblock")).await;
         assert!(!has_reply && proxy.log().contains("'client|unblock'"), "{kind}: {}", proxy.log());
 
-        let proxy = proxy_of_upstream(&upstream, &without(&rights, "+info")).await;
+        let proxy = proxy_of_upstream(&upstream, &without(&without(&rights, "+role"), "+info")).await;
         proxy.wait_for_log("'info'").await;
         let reply = proxy.command(&["GET", "key"]).await;
         assert!(matches!(&reply, Value::Error(text) if text.contains("'info'")), "{reply:?}");

@@ -91,7 +91,7 @@ async fn upstream_without_a_primary_counts_as_unavailable() {
     primary.kill();
     let proxy = proxy_before(&format!("{},{}", replica.address(), second.address())).await;
     upstream_is(&proxy, "down").await;
-    let line = proxy.wait_for_log("the upstream is unreachable").await;
+    let line = proxy.wait_for_log("the upstream has no usable server").await;
     assert!(line.contains(&format!("no primary: {}: is a replica", replica.address())), "{line}");
     assert!(!writes_to(&proxy, &replica).await);
 }
@@ -230,11 +230,11 @@ async fn sentinel_errors_are_logged() {
     let sentinel = Sentinel::start(SERVICE, &primary, None).await;
     let proxy = proxy_by_file(&format!("{{sentinels: ['{}'], service: other}}", sentinel.address())).await;
     upstream_is(&proxy, "down").await;
-    let line = proxy.wait_for_log("the upstream is unreachable").await;
+    let line = proxy.wait_for_log("the upstream has no usable server").await;
     assert!(line.contains("service other: ") && line.contains("No such master with that name"), "{line}");
     let guarded = Sentinel::start(SERVICE, &primary, Some("watch")).await;
     let proxy = proxy_by_file(&format!("{{sentinels: ['{}'], service: {SERVICE}}}", guarded.address())).await;
-    let line = proxy.wait_for_log("the upstream is unreachable").await;
+    let line = proxy.wait_for_log("the upstream has no usable server").await;
     assert!(line.contains("NOAUTH"), "{line}");
 }
 

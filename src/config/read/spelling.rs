@@ -10,7 +10,8 @@
 use super::{Values, listed};
 use crate::config::error::Finding;
 use crate::config::keys::{self, KEYS, Key};
-use crate::config::raw::{self, PathStep, Raw, is_invisible};
+use crate::config::password::stray_character;
+use crate::config::raw::{self, PathStep, Raw, describe_invisible, is_invisible};
 use crate::config::settings::{Given, named};
 
 /// Fields in which null turns authentication off.
@@ -120,10 +121,7 @@ fn password(value: &Raw, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
         _ => return None,
     };
     let misread = source.and_then(|source| misread(raw::spelling(source.text, &source.path)?, literal, source.text));
-    misread.or_else(|| {
-        let found = text.chars().find(|&c| is_invisible(c))?;
-        Some(Verdict::Warn(format!("contains {}, which counts as part of it", describe(found))))
-    })
+    misread.or_else(|| stray_character(text).map(Verdict::Warn))
 }
 
 /// Checks whether YAML has parsed some or all of a password as syntax. `spelling` is the source text, and `value` the
@@ -178,7 +176,7 @@ fn may_be_text(text: &str) -> bool {
 
 fn name(text: &str, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
     let outer_space = (text.starts_with(' ') || text.ends_with(' ')).then(|| "a space at its start or end".to_owned());
-    let found = text.chars().find(|&c| is_invisible(c)).map(describe).or(outer_space)?;
+    let found = text.chars().find(|&c| is_invisible(c)).map(describe_invisible).or(outer_space)?;
     // Inside quotes, spaces and escape sequences are visible, and so probably intentional.
     let is_visible = source.and_then(|source| raw::spelling(source.text, &source.path)).is_some_and(|spelling| {
         let written = spelling.trim_start().lines().next().unwrap_or_default();
@@ -190,12 +188,4 @@ fn name(text: &str, source: Option<&YamlSource<'_>>) -> Option<Verdict> {
         let remedy = "if running proxies already use it, write it in the file in double quotes, as in \"name\\r\"";
         Verdict::Refuse(format!("contains {found}; remove it, or, {remedy}"))
     })
-}
-
-fn describe(invisible: char) -> String {
-    match invisible {
-        '\r' => "a carriage return (a line end from Windows?)".to_owned(),
-        '\n' => "a line end".to_owned(),
-        other => format!("an invisible character (U+{:04X})", u32::from(other)),
-    }
 }

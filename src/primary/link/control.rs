@@ -57,7 +57,7 @@ impl Survey {
         let [info, set, delex, delifeq, others @ ..] = answers.as_slice() else {
             return Err(NoVoteReason::Other("fewer replies than commands".into()));
         };
-        let info = info.as_ref().map_err(reason).and_then(|info| {
+        let info = info.as_ref().map_err(|error| reason_for("INFO", error)).and_then(|info| {
             InfoDict::from_redis_value_ref(info)
                 .map_err(|error| NoVoteReason::Other(sanitized_text(error.to_string().as_bytes())))
         })?;
@@ -184,12 +184,24 @@ pub(crate) fn reason(error: &RedisError) -> NoVoteReason {
         NoVoteReason::ConnectionRefused
     } else if error.is_timeout() {
         NoVoteReason::NotConnected
+    } else if error.kind() == redis::ErrorKind::AuthenticationFailed {
+        NoVoteReason::AuthenticationFailed
     } else if let (Some(code), detail) = (error.code(), error.detail().unwrap_or_default()) {
         classify(format!("{code} {detail}").as_bytes())
     } else if error.is_io_error() || error.is_connection_dropped() {
         NoVoteReason::ConnectionLost
     } else {
         classify(error.to_string().as_bytes())
+    }
+}
+
+/// Converts the error that `command` returned to a reason, which names the command if the user may not run it.
+pub(crate) fn reason_for(command: &str, error: &RedisError) -> NoVoteReason {
+    match reason(error) {
+        NoVoteReason::Other(text) => {
+            NoVoteReason::Other(sanitized_text(&net::naming_command(text.as_bytes(), &[command])))
+        }
+        reason => reason,
     }
 }
 

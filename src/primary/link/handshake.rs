@@ -11,12 +11,11 @@ use std::sync::{Mutex, PoisonError};
 use redis::{InfoDict, Pipeline, RedisResult, Value};
 
 use super::Settings;
-use super::control::{Dialect, Survey, reason};
+use super::control::{Dialect, Survey, reason_for};
 use super::pipeline::TailAnswers;
 use super::wire::Wire;
 use crate::clock::Clock;
 use crate::lock::NodeId;
-use crate::net::naming_command;
 use crate::primary::operation::{CHANNEL, Script};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
 use crate::primary::slot::{self, Evictions, process_of};
@@ -304,12 +303,9 @@ pub(crate) fn check(answers: &[RedisResult<Value>]) -> Result<Vec<Missing>, NoVo
 /// Returns the reason if `command` is forbidden for this user or unknown to the server. Other errors are not about
 /// permissions, and are ignored.
 pub(crate) fn refusal(answer: &RedisResult<Value>, command: &str) -> Option<NoVoteReason> {
-    match reason(answer.as_ref().err()?) {
-        NoVoteReason::Other(words) if words.starts_with("NOPERM") || words.contains("unknown command") => {
-            Some(classify(&naming_command(words.as_bytes(), &[command])))
-        }
-        _ => None,
-    }
+    Some(reason_for(command, answer.as_ref().err()?)).filter(|reason| {
+        matches!(reason, NoVoteReason::Other(words) if words.starts_with("NOPERM") || words.contains("unknown command"))
+    })
 }
 
 /// The last known run id of each primary, used to keep one server from voting under two addresses.

@@ -13,7 +13,7 @@ use crate::limits::PRIMARY_REPLY_BYTES;
 use crate::net::{Conversation, Socket, Transport, connect};
 use crate::primary::NoVoteReason;
 use crate::primary::locator::Location;
-use crate::primary::reason::{classify, sanitized_text};
+use crate::primary::reason::{classify, is_authentication, sanitized_text};
 use crate::protocol::Answer;
 use crate::tls::Failure;
 
@@ -77,7 +77,7 @@ impl Wire {
         let mut wire = Self(conversation);
         if let Some(error) = wire.log_in(endpoint).await.map_err(|error| lost(&error))? {
             return Err(match classify(&error) {
-                NoVoteReason::Other(_) => NoVoteReason::AuthenticationFailed,
+                reason @ NoVoteReason::Other(_) if !is_authentication(&reason) => NoVoteReason::AuthenticationFailed,
                 reason => reason,
             });
         }

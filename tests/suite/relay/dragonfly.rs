@@ -138,6 +138,6 @@ async fn noperm_error_is_logged_with_the_command_name() {
     let upstream = format!("redis://{}/2", nodes[0].0.address());
     let proxy = Proxy::start(PROXY, options(nodes[1..].iter().map(|(node, _)| node.address()), &upstream)).await;
     for (_, command) in &nodes {
-        proxy.wait_for_log(&format!("has no ACL permissions (refused: {command})")).await;
+        proxy.wait_for_log(&format!("has no ACL permissions (refused: '{}')", command.to_lowercase())).await;
     }
 }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
+};
 use tempfile::TempDir;
 
 /// A certificate authority, and the temporary directory that holds the files it has issued.
@@ -61,14 +63,24 @@ impl Authority {
 
     /// Like `issue`, but the certificate expires on 1 January of `year`.
     pub fn issue_until(&self, file: &str, names: &[&str], year: i32) -> Identity {
-        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(names).expect("these are names");
-        params.distinguished_name.push(DnType::CommonName, file);
-        params.not_before = date_time_ymd(2000, 1, 1);
-        params.not_after = date_time_ymd(year, 1, 1);
-        params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate().expect("a key can be made");
-        let certificate = params.signed_by(&key, &self.issuer).expect("the parameters are right");
+        let certificate =
+            parameters(file, names, year).signed_by(&key, &self.issuer).expect("the parameters are right");
+        self.write(file, &certificate, &key)
+    }
+
+    /// Creates a self-signed certificate that expires on 1 January of `year`, in this authority's directory. If `is_ca`,
+    /// it is marked as a CA's, as `openssl req -x509` does.
+    pub fn self_signed(&self, file: &str, names: &[&str], is_ca: bool, year: i32) -> Identity {
+        let mut params = parameters(file, names, year);
+        if is_ca {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        let key = KeyPair::generate().expect("a key can be made");
+        self.write(file, &params.self_signed(&key).expect("the parameters are right"), &key)
+    }
+
+    fn write(&self, file: &str, certificate: &Certificate, key: &KeyPair) -> Identity {
         let (cert_file, key_file) = (self.file(&format!("{file}.pem")), self.file(&format!("{file}.key")));
         fs::write(&cert_file, certificate.pem()).expect("a file can be written");
         fs::write(&key_file, key.serialize_pem()).expect("a file can be written");
@@ -78,6 +90,16 @@ impl Authority {
     fn file(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
+}
+
+fn parameters(file: &str, names: &[&str], year: i32) -> CertificateParams {
+    let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+    let mut params = CertificateParams::new(names).expect("these are names");
+    params.distinguished_name.push(DnType::CommonName, file);
+    params.not_before = date_time_ymd(2000, 1, 1);
+    params.not_after = date_time_ymd(year, 1, 1);
+    params.use_authority_key_identifier_extension = true;
+    params
 }
 
 impl Default for Authority {
