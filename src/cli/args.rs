@@ -9,14 +9,14 @@ use clap::{Args, Parser, Subcommand, value_parser};
 use crate::config::{Address, Endpoint, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
 
-pub use super::run::RunArgs;
+pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
 
 const AFTER_HELP: &str = "\
 Every key of the configuration file can also be set by --set KEY=VALUE, or by the environment variable \
 REDLOCK_PROXY_<KEY>: upper case, `.` written as `__`, lists separated by commas. \
 Flags override variables, which override the file. `redlock-proxy check --primary localhost:6379` shows all keys.";
 
-const PRIMARY_HELP: &str = "A primary: host:port, redis://[user:password@]host[:port][/db], unix:/path or \"{sentinels: [...], service: NAME}\"; repeat for each primary";
+const PRIMARY_HELP: &str = "A primary: host:port, redis://[user:password@]host[:port][/db], unix:/path or \"{sentinels: [...], service: NAME}\"; repeat for each primary, or separate them with commas";
 const CLUSTER_HELP: &str =
     "A node of a Redis Cluster that stores the locks, in place of --primary: host:port or a URL; may be repeated";
 const UPSTREAM_HELP: &str =
@@ -53,6 +53,12 @@ pub enum Command {
     Break(BreakArgs),
     /// Run a command under a lock, so that it runs on one host at a time
     Run(RunArgs),
+    /// Take a lock that outlives this process, and print its token
+    Lock(LockArgs),
+    /// Extend a lock, given its token
+    Extend(ExtendArgs),
+    /// Release a lock, given its token
+    Unlock(UnlockArgs),
     /// Run the proxy with temporary local primaries and an upstream, to try it out
     Dev(DevArgs),
     /// Print a shell completion script: `source <(redlock-proxy completions bash)`

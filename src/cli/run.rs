@@ -8,7 +8,10 @@
 //! Either process can kill the command without the other. Normally the keeper does; `run` does if the keeper has died
 //! or stalled. So the command never runs past the lock's validity, unless both processes are suspended and the command
 //! is not. Storage that must be safe even then needs a fencing token.
+//!
+//! The subcommands `lock`, `extend` and `unlock` ([`steps`]) share the options, the client and the exit statuses of `run`.
 
+mod acquire;
 mod client;
 mod command;
 mod job;
@@ -16,6 +19,7 @@ mod keeper;
 mod options;
 mod renewal;
 mod signals;
+mod steps;
 
 use std::fs::File;
 use std::io;
@@ -37,8 +41,9 @@ use self::job::{before, margin};
 pub(super) use self::keeper::keep;
 use self::keeper::{Order, Report, encode_arguments, send_streams};
 pub use self::options::RunArgs;
-use self::options::Source;
 use self::signals::{CommandSignals, Received, SignalHistory, is_terminating};
+pub use self::steps::{ExtendArgs, LockArgs, UnlockArgs};
+pub(super) use self::steps::{extend, lock, unlock};
 use super::args::ExecArgs;
 use super::{Exit, exec};
 use crate::backoff::Backoff;
@@ -76,9 +81,7 @@ pub(super) fn run(run: &RunArgs) -> ExitCode {
         eprintln!("redlock-proxy run: {reason}");
         return Exit::Usage.into();
     }
-    if let Source::Primaries(settings) = run.source(None)
-        && let Err(problems) = client::config(*settings)
-    {
+    if let Err(problems) = client::check_config(&run.source) {
         eprintln!("{problems}");
         return Exit::Configuration.into();
     }
@@ -103,9 +106,14 @@ fn print_status(run: &RunArgs, text: &str) {
 }
 
 fn print_error(run: &RunArgs, text: &str) {
+    print_message("run", &run.key, text);
+}
+
+/// Prints a message of `subcommand` about the lock `key` to stderr.
+fn print_message(subcommand: &str, key: &str, text: &str) {
     // Strip control characters, so that a key or a reply cannot break the line.
-    let line: String = format!("{}: {text}", run.key).chars().filter(|c| !c.is_control()).collect();
-    eprintln!("redlock-proxy run: {line}");
+    let line: String = format!("{key}: {text}").chars().filter(|c| !c.is_control()).collect();
+    eprintln!("redlock-proxy {subcommand}: {line}");
 }
 
 async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
@@ -128,9 +136,10 @@ async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
             },
             report = keeper.next() => match report {
                 Some(Report::Held { until }) => break until,
-                Some(Report::Refused) => {
-                    print_status(run, "another client holds the lock");
-                    return Ok(RunEnd::Status(run.conflict_exit_code));
+                Some(Report::Notice { text }) => print_status(run, &text),
+                Some(Report::Refused { text }) => {
+                    print_status(run, &text);
+                    return Ok(RunEnd::Status(run.request.conflict_exit_code));
                 }
                 Some(Report::Invalid { reason }) => {
                     print_error(run, &reason);

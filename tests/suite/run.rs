@@ -8,6 +8,7 @@ mod faults;
 mod programs;
 mod rollout;
 mod signals;
+mod steps;
 mod terminal;
 mod tree;
 mod proxy_selection;

@@ -11,12 +11,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::options::{Source, SourceArgs};
 use crate::cli::args::{SettingsArgs, shown};
 use crate::clock::Clock;
-use crate::config::{Address, Config, Endpoint, Problems};
+use crate::config::{Address, Config, Endpoint, Problems, Secret, URL_VARIABLE};
 use crate::limits::RUN_CONNECT_TIMEOUT;
 use crate::lock::Moment;
-use crate::net::Inherited;
+use crate::net::{Inherited, auth_command};
 use crate::primary::connect_multiplexed;
 use crate::server::Server;
 
@@ -28,6 +29,19 @@ pub(super) enum ProxyAnswer {
     Error(String),
     /// No reply arrived, for this reason.
     NoReply(String),
+}
+
+/// Why a lock could not be acquired, extended or released. Each variant holds the message for the user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// Another client holds the lock, and the time to wait for it is up.
+    Refused(String),
+    /// The token does not hold the lock.
+    Lost(String),
+    /// No proxy could serve the request.
+    Unavailable(String),
+    /// The request is invalid: a proxy address is malformed, or the proxy rejects the key or the durations.
+    Invalid(String),
 }
 
 /// How a client that wants a lock should react to an error reply.
@@ -90,8 +104,7 @@ impl LockClient {
         let conversation = async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
-                // No response timeout is needed: the `timeout` below covers the whole request.
-                None => connect_multiplexed(proxy, None, RUN_CONNECT_TIMEOUT.min(time_limit), None).await?,
+                None => connect(proxy, RUN_CONNECT_TIMEOUT.min(time_limit)).await?,
             };
             let value = command.query_async::<Value>(&mut connection).await;
             Ok::<_, RedisError>((value, connection))
@@ -110,15 +123,49 @@ impl LockClient {
             },
             Ok(Err(error)) => match server_error(&error) {
                 // The proxy rejected `AUTH`.
-                Some(words) => return ProxyAnswer::Error(words),
+                Some(words) => {
+                    let warning = proxy.password.as_ref().and_then(Secret::warning);
+                    let warning = warning.map(|warning| format!(" The password {warning}.")).unwrap_or_default();
+                    return ProxyAnswer::Error(words + &warning);
+                }
                 None => error.to_string(),
             },
             Err(_) => format!("no answer within {}", shown(time_limit)),
         };
         let silence = format!("{}: {reason}", proxy.address);
-        self.turn += 1;
+        self.fail_over();
         ProxyAnswer::NoReply(silence)
     }
+
+    /// Makes the next request go to the next proxy.
+    pub(super) fn fail_over(&mut self) {
+        self.connection = None;
+        self.turn += 1;
+    }
+}
+
+/// Connects to `proxy`, and authenticates with its user and password. The connection has no response timeout.
+async fn connect(proxy: &Endpoint, time_limit: Duration) -> Result<MultiplexedConnection, RedisError> {
+    // The `redis` crate could send `AUTH` itself, but it discards the proxy's reason for a refusal.
+    let mut connection =
+        connect_multiplexed(&Endpoint { password: None, ..proxy.clone() }, None, time_limit, None).await?;
+    if let Some(words) = auth_command(proxy) {
+        Cmd::new().arg(words).exec_async(&mut connection).await?;
+    }
+    Ok(connection)
+}
+
+/// Creates a client for the proxies that `source` names. If it names primaries instead, also starts the in-process proxy
+/// that the client then uses.
+pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embedded>), Failure> {
+    let (addresses, embedded) = match source.resolve(env::var(URL_VARIABLE).ok()) {
+        Source::Proxies(addresses) => (addresses, None),
+        Source::Primaries(settings) => {
+            let embedded = Embedded::start(*settings).await.map_err(Failure::Unavailable)?;
+            (vec![embedded.address()], Some(embedded))
+        }
+    };
+    Ok((LockClient::new(&addresses, Clock::System).map_err(Failure::Invalid)?, embedded))
 }
 
 /// Returns the text of the server's error reply, or `None` if `error` is not one.
@@ -175,8 +222,15 @@ pub(super) fn classify_error(words: &str) -> ErrorClass {
         return ErrorClass::WaitAtMost(max_ms);
     }
     let is = |starts: &[&str]| starts.iter().any(|start| words.starts_with(start));
-    if is(&["NOAUTH", "WRONGPASS", "NOPERM"]) {
-        ErrorClass::Fatal(format!("{words} (its password goes into REDLOCK_PROXY_URL=redis://:password@host:port)"))
+    let denied = |advice: &str| ErrorClass::Fatal(format!("{words} ({advice})"));
+    if is(&["NOAUTH"]) {
+        denied("no password was given; set REDLOCK_PROXY_URL=redis://[user]:password@host:port")
+    } else if is(&["WRONGPASS"]) {
+        denied("correct the user or the password in REDLOCK_PROXY_URL or --via")
+    } else if is(&["ERR AUTH"]) {
+        denied("remove the password from REDLOCK_PROXY_URL or --via")
+    } else if is(&["NOPERM"]) {
+        denied("give this user the permission, or name another user in REDLOCK_PROXY_URL or --via")
     } else if is(&["ERR unknown command"]) {
         ErrorClass::Fatal("the server is not a redlock-proxy: it does not know RLOCK".to_owned())
     } else if is(&[
@@ -209,9 +263,17 @@ pub(super) struct Embedded {
     server: JoinHandle<()>,
 }
 
+/// Checks the configuration of the in-process proxy, if `source` needs one.
+pub(super) fn check_config(source: &SourceArgs) -> Result<(), Problems> {
+    match source.resolve(None) {
+        Source::Primaries(settings) => config(*settings).map(drop),
+        Source::Proxies(_) => Ok(()),
+    }
+}
+
 /// Loads the configuration of the in-process proxy that `redlock-proxy run` starts for `--primary` or `--config`, from
 /// `settings` and the environment.
-pub(super) fn config(settings: SettingsArgs) -> Result<Config, Problems> {
+fn config(settings: SettingsArgs) -> Result<Config, Problems> {
     Config::load(&settings.sources(env::vars_os())).map(|(config, _)| config)
 }
 
@@ -224,6 +286,8 @@ impl Embedded {
         // It serves only lock commands, and needs no password because the socket's folder is private to this user.
         (config.upstream, config.password, config.second_password) = (None, None, None);
         config.users.clear();
+        // A proxy on this host may use the same configuration file, and already listen on that address.
+        config.admin = None;
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
         let (stop, stopped) = oneshot::channel();
         let server = tokio::spawn(server.run(async { _ = stopped.await }));

@@ -11,15 +11,13 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::io::{BufRead, IoSlice, IoSliceMut, Write as _};
+use std::io::{BufRead, IoSlice, IoSliceMut, IsTerminal as _, Write as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::time::Duration;
 
 use clap::Parser as _;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-use redis::Value;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
@@ -28,24 +26,19 @@ use rustix::net::{
 use rustix::process::{Pid, Signal};
 use tokio::signal::unix::Signal as Listener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::sleep;
 
 use super::RunEnd;
-use super::client::{
-    Embedded, ErrorClass, Granted, LockClient, ProxyAnswer, classify_error, granted, rextend, rlock, runlock,
-};
+use super::acquire::{Request, take};
+use super::client::{Failure, open};
 use super::command::CommandSetup;
 use super::job::{Job, LockStatus};
-use super::options::{RunArgs, Source, Times};
+use super::options::{RunArgs, Times};
 use super::renewal::{LockPurpose, Renewer};
 use super::signals::ignore_termination;
-use crate::backoff::Backoff;
 use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
 use crate::clock::Clock;
-use crate::config::URL_VARIABLE;
-use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{RUN_ORDERS, RUN_RETRY_FIRST};
+use crate::limits::RUN_ORDERS;
 use crate::lock::Moment;
 
 /// The entry point of the keeper: the child process of `redlock-proxy run` that holds the lock and runs the user's
@@ -107,20 +100,15 @@ impl Keeper {
     /// Acquires the lock, runs the user's command and gives the lock up. `terminate` receives this process's SIGTERM.
     /// If the lock is not acquired, the error is the report that tells the parent process why.
     async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
-        let source = self.run.source(std::env::var(URL_VARIABLE).ok());
-        let (addresses, embedded) = match source {
-            Source::Proxies(addresses) => (addresses, None),
-            Source::Primaries(settings) => {
-                let embedded = Embedded::start(*settings).await.map_err(|reason| Report::Unavailable { reason })?;
-                (vec![embedded.address()], Some(embedded))
-            }
-        };
-        let mut client = LockClient::new(&addresses, self.clock).map_err(|reason| Report::Invalid { reason })?;
+        let (mut client, embedded) = open(&self.run.source).await?;
+        let names_holder = self.run.verbose || streams[2].is_terminal();
+        let request = Request { key: &self.run.key, ttl: self.run.ttl, options: &self.run.request, names_holder };
+        let on_wait = |text| _ = self.reports.send(Report::Notice { text });
         let lock = tokio::select! {
             biased;
             // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
             _ = self.orders.recv() => return Ok(()),
-            taken = take(&mut client, &self.run) => taken?,
+            taken = take(&mut client, &request, on_wait) => taken?,
         };
         // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
         let hold_until = self.clock.now().after(self.run.hold.unwrap_or_default());
@@ -189,93 +177,6 @@ impl Keeper {
     }
 }
 
-/// An acquired lock, guaranteed to be valid until `until`.
-#[derive(Debug, Clone)]
-struct Held {
-    token: String,
-    fence: Option<u64>,
-    until: Moment,
-}
-
-/// Acquires the lock, waiting and retrying for up to `--wait`. The error is the message that tells the parent
-/// `redlock-proxy run` process why it failed.
-async fn take(client: &mut LockClient, run: &RunArgs) -> Result<Held, Report> {
-    let wait = run.wait.unwrap_or_default();
-    let deadline = client.now().after(wait);
-    let owner = owner(run.owner.as_deref());
-    // The proxy's limit on `WAIT`, once an error reply has revealed it.
-    let mut max = Duration::MAX;
-    let mut backoff = Backoff::new(RUN_RETRY_FIRST);
-    let mut tries = 0;
-    loop {
-        let sent_at = client.now();
-        let left = deadline.since(sent_at);
-        let attempt_wait = left.min(max);
-        let answer = client
-            .ask(&rlock(&run.key, run.ttl, &owner, &run.lock_options(), attempt_wait), attempt_wait + run.ttl)
-            .await;
-        let reason = match answer {
-            ProxyAnswer::Value(value) => match granted(&value) {
-                Some(lock) => match confirm(client, run, lock, sent_at).await {
-                    Some(held) => return Ok(held),
-                    None => "the lock was lost immediately".to_owned(),
-                },
-                None if value == Value::Nil && client.now() >= deadline => return Err(Report::Refused),
-                None if value == Value::Nil => continue,
-                None => return Err(Report::Unavailable { reason: "unexpected reply to RLOCK".to_owned() }),
-            },
-            ProxyAnswer::Error(words) => match classify_error(&words) {
-                ErrorClass::WaitAtMost(max_ms) if Duration::from_millis(max_ms) < max => {
-                    max = Duration::from_millis(max_ms);
-                    continue;
-                }
-                ErrorClass::Invalid(reason) => return Err(Report::Invalid { reason }),
-                ErrorClass::Fatal(reason) => return Err(Report::Unavailable { reason }),
-                ErrorClass::Retry | ErrorClass::WaitAtMost(_) => words,
-            },
-            ProxyAnswer::NoReply(reason) => reason,
-        };
-        tries += 1;
-        let has_untried_proxy = tries < client.count();
-        if client.now() >= deadline && !has_untried_proxy {
-            return Err(Report::Unavailable { reason });
-        }
-        if !has_untried_proxy {
-            sleep(backoff.next_with_full_jitter(SystemEntropy.jitter()).min(deadline.since(client.now()))).await;
-        }
-    }
-}
-
-/// Determines until when a granted lock is guaranteed to be valid. `sent_at` is when the `RLOCK` was sent.
-///
-/// The validity counts from when the proxy wrote its reply, which is only known to be after `sent_at`. If that bound
-/// leaves half of the validity or less, as after a long wait, the lock is extended once to get a tight bound. If the
-/// extension fails, releases the lock and returns `None`.
-async fn confirm(client: &mut LockClient, run: &RunArgs, lock: Granted, sent_at: Moment) -> Option<Held> {
-    let Granted { token, validity, fence } = lock;
-    let until = sent_at.after(validity);
-    if until.since(client.now()) > validity / 2 {
-        return Some(Held { token, fence, until });
-    }
-    let sent_at = client.now();
-    if let ProxyAnswer::Value(Value::Int(validity)) = client.ask(&rextend(&run.key, &token, run.ttl), run.ttl / 2).await
-    {
-        let validity = Duration::from_millis(u64::try_from(validity).unwrap_or(0));
-        return Some(Held { token, fence, until: sent_at.after(validity) });
-    }
-    // The lock will not be used, so release whatever remains of it.
-    client.ask(&runlock(&run.key, &token), run.ttl / 2).await;
-    None
-}
-
-/// Returns the `OWNER` for the lock request: `name` or the host name, with a random suffix. Without the suffix, two
-/// `redlock-proxy run` processes with the same name would take the lock over from each other.
-fn owner(name: Option<&str>) -> String {
-    let host = rustix::system::uname();
-    let name = name.map_or_else(|| host.nodename().to_string_lossy(), Into::into);
-    format!("{name}/{:016x}", SystemEntropy.jitter())
-}
-
 /// Spawns a thread that reads the parent `run` process's instructions from standard input, and returns the channel on
 /// which they arrive. The channel closes at EOF.
 fn read_orders() -> mpsc::Receiver<Order> {
@@ -337,8 +238,8 @@ pub(super) enum Report {
     RenewalFailed { reason: String },
     /// The lock that `redlock-proxy run` held is lost: it has expired, was released, or has another holder.
     Lost,
-    /// Another client holds the lock, and the time to wait for it is up.
-    Refused,
+    /// Another client holds the lock, and the time to wait for it is up. The text names the holder, if known.
+    Refused { text: String },
     /// No proxy could serve the request for the lock, or the command could not be started.
     Unavailable { reason: String },
     /// The request is invalid: a proxy address is malformed, or the proxy rejects the key or the durations.
@@ -354,6 +255,16 @@ pub(super) enum Report {
     /// The parent `redlock-proxy run` process may exit, because the lock has been released, has been extended to the
     /// end of `--hold`, or is left to expire.
     Released,
+}
+
+impl From<Failure> for Report {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(text) => Self::Refused { text },
+            Failure::Invalid(reason) => Self::Invalid { reason },
+            Failure::Lost(reason) | Failure::Unavailable(reason) => Self::Unavailable { reason },
+        }
+    }
 }
 
 impl Order {
@@ -389,7 +300,7 @@ impl Report {
             Self::Renewed { until } => format!("renewed {}\n", until.as_micros()),
             Self::RenewalFailed { reason } => text("troubled", reason),
             Self::Lost => "lost\n".to_owned(),
-            Self::Refused => "refused\n".to_owned(),
+            Self::Refused { text: refusal } => text("refused", refusal),
             Self::Unavailable { reason } => text("unavailable", reason),
             Self::Invalid { reason } => text("wrong", reason),
             Self::Notice { text: notice } => text("notice", notice),
@@ -410,7 +321,7 @@ impl Report {
             ["renewed", until] => Self::Renewed { until: moment(until)? },
             ["troubled", reason] => Self::RenewalFailed { reason: text(reason) },
             ["lost"] => Self::Lost,
-            ["refused"] => Self::Refused,
+            ["refused", refusal] => Self::Refused { text: text(refusal) },
             ["unavailable", reason] => Self::Unavailable { reason: text(reason) },
             ["wrong", reason] => Self::Invalid { reason: text(reason) },
             ["notice", notice] => Self::Notice { text: text(notice) },

@@ -24,7 +24,6 @@ Examples:
 /// The arguments of `redlock-proxy run`.
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct RunArgs {
     /// The lock's name
     #[arg(value_name = "KEY")]
@@ -36,9 +35,9 @@ pub struct RunArgs {
     /// How long the lock lasts if `run` dies; it is renewed while the command runs
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     pub ttl: Duration,
-    /// Wait up to this long if another client holds the lock [default: do not wait]
-    #[arg(long, short, value_name = "TIME", value_parser = duration)]
-    pub wait: Option<Duration>,
+    /// The kind of lock, and what to do if it is held.
+    #[command(flatten)]
+    pub request: RequestArgs,
     /// Keep the lock for at least this long, even if the command exits sooner; `run` exits when the lock ends
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub hold: Option<Duration>,
@@ -59,14 +58,31 @@ pub struct RunArgs {
     /// A file that exists while `run` waits for the lock, so that a readiness probe can accept a standby
     #[arg(long, value_name = "FILE")]
     pub waiting_file: Option<PathBuf>,
+    /// Print the lock's status, and the holder of a lock that is taken, to stderr even if it is not a terminal
+    #[arg(long, short)]
+    pub verbose: bool,
+    /// Where to take the lock.
+    #[command(flatten)]
+    pub source: SourceArgs,
+}
+
+/// The options with which `run` and `lock` request a lock.
+#[derive(Debug, Args)]
+pub struct RequestArgs {
+    /// Wait up to this long if another client holds the lock [default: do not wait]
+    #[arg(long, short, value_name = "TIME", value_parser = duration)]
+    pub wait: Option<Duration>,
     /// Requests a fencing token.
-    #[arg(long, help = "Request a fencing token, and pass it in REDLOCK_FENCE")]
+    #[arg(
+        long,
+        help = "Request a fencing token: `run` passes it in REDLOCK_FENCE, and `lock` prints it on a second line"
+    )]
     pub fence: bool,
-    /// Take a shared lock, which other runs with `--shared` may hold at the same time.
-    #[arg(long, conflicts_with_all = ["fence", "permits"], help = "Take a shared lock: runs with --shared may overlap, and a run without it runs alone")]
+    /// Take a shared lock, which other jobs with `--shared` may hold at the same time.
+    #[arg(long, conflicts_with_all = ["fence", "permits"], help = "Take a shared lock: jobs with --shared may overlap, and a job without it runs alone")]
     pub shared: bool,
-    /// Allow this many concurrent runs instead of one. All must pass the same number.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(PERMITS)), conflicts_with = "fence", help = "Allow this many concurrent runs instead of one: 1 to 1024. All must pass the same number")]
+    /// Allow this many concurrent jobs instead of one. All must pass the same number.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(PERMITS)), conflicts_with = "fence", help = "Allow this many concurrent jobs instead of one: 1 to 1024. All must pass the same number")]
     pub permits: Option<u16>,
     /// The owner that RINSPECT shows [default: the host name]. It is only a label: two jobs with the same name still
     /// exclude each other
@@ -75,20 +91,21 @@ pub struct RunArgs {
     /// Exit status when another client holds the lock
     #[arg(long, short = 'E', value_name = "STATUS", default_value_t = 75)]
     pub conflict_exit_code: u8,
-    /// Print the lock's status to stderr even if it is not a terminal
-    #[arg(long, short)]
-    pub verbose: bool,
+}
 
+/// The options that select the proxies or the primaries for `run`, `lock`, `extend` and `unlock`.
+#[derive(Debug, Args)]
+pub struct SourceArgs {
     /// The proxies to connect to.
     #[arg(long, help = VIA_HELP, value_name = "ADDR", value_delimiter = ',', conflicts_with_all = ["primaries", "cluster", "config", "set"])]
     pub via: Vec<String>,
-    /// Take the lock directly from the primaries, without a proxy; repeat for each primary's address
+    /// Connect directly to the primaries, without a proxy; repeat for each primary's address
     #[arg(long = "primary", value_name = "ADDR")]
     pub primaries: Vec<String>,
-    /// Take the lock directly from the Redis Cluster that has a node at this address, without a proxy; may be repeated
+    /// Connect directly to the Redis Cluster that has a node at this address, without a proxy; may be repeated
     #[arg(long, value_name = "ADDR")]
     pub cluster: Vec<String>,
-    /// Take the lock without a proxy, with the primaries and settings of a proxy's configuration file
+    /// Work without a proxy, with the primaries and settings of a proxy's configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// With --primary, --cluster or --config: set any configuration key
@@ -136,13 +153,7 @@ impl RunArgs {
     /// leave no time to renew the lock.
     pub(super) fn times(&self) -> Result<Times, String> {
         let ttl = self.ttl;
-        if ttl < RUN_MIN_TTL {
-            return Err(format!(
-                "--ttl {}: at least {}, or a busy machine loses the lock",
-                shown(ttl),
-                shown(RUN_MIN_TTL)
-            ));
-        }
+        check_ttl(ttl)?;
         let grace = self.grace.unwrap_or(RUN_GRACE_DEFAULT.min(ttl / 3));
         if grace > ttl / 2 {
             return Err(format!(
@@ -154,7 +165,17 @@ impl RunArgs {
         }
         Ok(Times { ttl, grace, limit: self.timeout })
     }
+}
 
+/// Fails with a message if `--ttl` is too short to be useful.
+pub(super) fn check_ttl(ttl: Duration) -> Result<(), String> {
+    if ttl < RUN_MIN_TTL {
+        return Err(format!("--ttl {}: at least {}, or a busy machine loses the lock", shown(ttl), shown(RUN_MIN_TTL)));
+    }
+    Ok(())
+}
+
+impl RequestArgs {
     /// Returns the extra RLOCK arguments for `--permits`, `--fence` or `--shared`.
     pub(super) fn lock_options(&self) -> Vec<String> {
         match self.permits {
@@ -164,9 +185,11 @@ impl RunArgs {
             None => Vec::new(),
         }
     }
+}
 
+impl SourceArgs {
     /// Returns where to acquire the lock. `url` is the value of `REDLOCK_PROXY_URL`.
-    pub(super) fn source(&self, url: Option<String>) -> Source {
+    pub(super) fn resolve(&self, url: Option<String>) -> Source {
         if !self.primaries.is_empty() || !self.cluster.is_empty() || self.config.is_some() {
             let (config, primaries, set) = (self.config.clone(), self.primaries.clone(), self.set.clone());
             let settings =

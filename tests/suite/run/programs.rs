@@ -39,8 +39,9 @@ async fn taken_lock_exits_silently_with_75() {
         |status, errors: &str| Ended { status: Some(status), output: String::new(), errors: errors.to_owned() };
     assert_eq!(ended(run(&rig.proxy.address(), &[&key, "echo", "x"])).await, refused(75, ""));
     assert_eq!(ended(run(&rig.proxy.address(), &["-E", "0", &key, "echo", "x"])).await, refused(0, ""));
-    let shown = format!("redlock-proxy run: {key}: another client holds the lock\n");
-    assert_eq!(ended(run(&rig.proxy.address(), &["-v", &key, "echo", "x"])).await, refused(75, &shown));
+    let shown = format!("redlock-proxy run: {key}: another client holds the lock: holder ");
+    let verbose = ended(run(&rig.proxy.address(), &["-v", &key, "echo", "x"])).await;
+    assert_eq!((verbose.status, verbose.errors.starts_with(&shown)), (Some(75), true), "{verbose:?}");
     assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "300ms", &key, "echo", "x"])).await, refused(75, ""));
 }
 

@@ -18,7 +18,7 @@ fn messages_round_trip() {
         Report::Renewed { until },
         Report::RenewalFailed { reason: String::new() },
         Report::Lost,
-        Report::Refused,
+        Report::Refused { text: "another client holds the lock".to_owned() },
         Report::Unavailable { reason: "NOQUORUM 1 of 3; \u{fc}".to_owned() },
         Report::Invalid { reason: "ERR no\r\nrelease".to_owned() },
         Report::Notice { text: "two words".to_owned() },

@@ -47,7 +47,8 @@ fn grace_period_must_leave_time_to_renew() {
 fn the_proxy_is_named_by_flag_or_environment() {
     let sent_at = |line: &[&str], url: Option<&str>| match parsed(&[line, &["job", "true"]].concat())
         .expect("the arguments are valid")
-        .source(url.map(str::to_owned))
+        .source
+        .resolve(url.map(str::to_owned))
     {
         Source::Proxies(proxies) => proxies.join(" "),
         Source::Primaries(settings) => format!("{:?}", settings.primaries),

@@ -1,0 +1,193 @@
+//! `lock`, `extend` and `unlock`, and the messages that they share with `run`.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+
+use rustix::process::Signal;
+use support::{Action, Fleet, Kind, Value, eventually, shared, unique_key};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+
+use super::tree::Tools;
+use super::{Ended, ended, output, rig, signal};
+use crate::common::{PROXY, granted, patient, scripted, start};
+
+/// Builds a `redlock-proxy` command with the arguments `words` that uses `proxy`.
+fn command(proxy: &str, words: &[&str]) -> Command {
+    let mut command = Command::new(PROXY);
+    command.args(words).env_clear().env("REDLOCK_PROXY_URL", proxy).kill_on_drop(true);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+async fn ran(proxy: &str, words: &[&str]) -> Ended {
+    ended(command(proxy, words)).await
+}
+
+/// Asserts that a command succeeded without a message, and returns its output without the final newline.
+#[track_caller]
+fn quietly(ended: &Ended) -> String {
+    assert_eq!((ended.status, ended.errors.as_str()), (Some(0), ""), "{ended:?}");
+    ended.output.trim_end().to_owned()
+}
+
+#[track_caller]
+fn fails(ended: &Ended, status: i32, message: &str) {
+    assert!(ended.status == Some(status) && ended.output.is_empty() && ended.errors.contains(message), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_lock_outlives_the_process_that_took_it() {
+    let rig = rig().await;
+    let (address, primaries) = (rig.proxy.address(), rig.fleet.addresses().join(","));
+    let several = format!("127.0.0.1:1,{address}");
+    for source in [&[][..], &["--via", &several], &["--primary", &primaries, "--set", "node_timeout_ms=900"]] {
+        let key = unique_key("steps");
+        let step = async |words: &[&str]| ran(&address, &[words, source].concat()).await;
+        let token = quietly(&step(&["lock", &key, "--ttl", "20s", "--owner", "ci-17"]).await);
+        fails(&step(&["lock", &key]).await, 75, "another client holds the lock: ci-17/");
+        fails(&step(&["lock", &key, "-E", "3"]).await, 3, "expires in");
+        assert_eq!(quietly(&step(&["extend", &key, &token, "--ttl", "1m"]).await), "");
+        let ttl = rig.proxy.command(&["RINSPECT", &key]).await.field("ttl").expect("it is held").integer();
+        assert!(ttl > 20_000, "{ttl}");
+        fails(&step(&["unlock", &key, "another"]).await, 70, "this token does not hold the lock");
+        assert_eq!(quietly(&step(&["unlock", &key, &token]).await), "");
+        fails(&step(&["extend", &key, &token]).await, 70, "this token does not hold the lock");
+        granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
+    }
+}
+
+#[tokio::test]
+async fn lock_takes_every_kind_of_lock_that_run_does() {
+    let address = rig().await.proxy.address();
+    for (options, holders, lines) in [(&["--fence"][..], 1, 2), (&["--shared"], 2, 1), (&["--permits", "2"], 2, 1)] {
+        let key = unique_key("steps");
+        let mut outputs = Vec::new();
+        for _ in 0..holders {
+            outputs.push(quietly(&ran(&address, &[&["lock", &key], options].concat()).await));
+        }
+        let rival = if options == ["--shared"] { &[] } else { options };
+        let holder = if holders > 1 { "(one of 2, expires in" } else { "(expires in" };
+        fails(&ran(&address, &[&["lock", &key], rival].concat()).await, 75, holder);
+        for output in outputs {
+            assert_eq!(output.lines().count(), lines, "{output}");
+            // The whole output serves as the token, also after a trip through a Windows file.
+            let mut unlock = command(&address, &["unlock", &key]);
+            unlock.env("REDLOCK_TOKEN", format!("{output}\n").replace('\n', "\r\n"));
+            quietly(&ended(unlock).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn run_and_lock_name_the_holder_that_they_wait_for() {
+    let rig = rig().await;
+    for words in [&["lock", "--wait", "1m"][..], &["run", "-v", "--wait", "1m"]] {
+        let key = unique_key("steps");
+        let token = granted(&rig.proxy.command(&["RLOCK", &key, "60000", "OWNER", "web-1"]).await).token;
+        let job: &[&str] = if words[0] == "run" { &["/bin/echo", "done"] } else { &[] };
+        let mut waiter = command(&rig.proxy.address(), &[words, &[&key], job].concat()).spawn().expect("it starts");
+        let mut errors = BufReader::new(waiter.stderr.take().expect("it is piped")).lines();
+        let line = errors.next_line().await.expect("text").expect("a line");
+        let start = format!("redlock-proxy {}: {key}: another client holds the lock: web-1 (expires in ", words[0]);
+        assert!(line.starts_with(&start) && line.ends_with("; waiting up to 1m"), "{line}");
+        assert_eq!(rig.proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
+        assert!(!quietly(&output(waiter).await).is_empty());
+    }
+}
+
+#[tokio::test]
+async fn lock_leaves_no_lock_whose_token_nobody_has() {
+    let (rig, key) = (rig().await, unique_key("steps"));
+    let mut full = command(&rig.proxy.address(), &["lock", &key, "--ttl", "1m"]);
+    full.stdout(File::create("/dev/full").expect("it exists"));
+    fails(&ended(full).await, 69, "cannot print the token");
+    granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await);
+
+    let waiter = command(&rig.proxy.address(), &["lock", &key, "--wait", "1m"]).spawn().expect("it starts");
+    let waiters = async || rig.proxy.command(&["RINSPECT", &key]).await.field("waiters").map(Value::integer);
+    eventually(async || waiters().await == Some(1), "it to wait").await;
+    signal(&waiter, Signal::TERM);
+    assert_eq!(output(waiter).await.status, None);
+    eventually(async || waiters().await == Some(0), "it to leave the queue").await;
+}
+
+#[tokio::test]
+async fn mistakes_get_the_exit_statuses_of_run() {
+    let address = rig().await.proxy.address();
+    for (words, status, message) in [
+        (&["lock", ""][..], 64, "the lock's name is empty"),
+        (&["lock", "job", "--ttl", "10ms"], 64, "at least 1s"),
+        (&["lock", "job", "--ttl", "2d"], 64, "invalid expire time"),
+        (&["extend", "job", "token", "--ttl", "2d"], 64, "invalid expire time"),
+        (&["extend", "job"], 64, "the token is missing"),
+        (&["unlock", "job", ""], 64, "the token is missing"),
+        (&["lock", "job", "--primary", "nowhere"], 78, "the address has no port"),
+        (&["lock", "job", "--via", "127.0.0.1:1"], 69, "127.0.0.1:1"),
+        (&["unlock", "job", "token", "--via", "127.0.0.1:1", "--wait", "100ms"], 69, "127.0.0.1:1"),
+    ] {
+        fails(&ran(&address, words).await, status, message);
+    }
+}
+
+/// One call of each subcommand. Each would retry for an hour if it took a refusal for a passing error.
+const PATIENT_CALLS: [&[&str]; 4] = [
+    &["run", "--wait", "1h", "job", "true"],
+    &["lock", "--wait", "1h", "job"],
+    &["extend", "--wait", "1h", "job", "token"],
+    &["unlock", "--wait", "1h", "job", "token"],
+];
+
+#[tokio::test]
+async fn a_missing_password_is_told_from_a_wrong_one() {
+    let guarded = start(patient(shared(Kind::any(), 3).await.addresses()).password("secret")).await;
+    let (guarded, open) = (guarded.address(), rig().await.proxy.address());
+    for words in PATIENT_CALLS {
+        fails(&ran(&guarded, words).await, 69, "no password was given");
+        fails(&ran(&format!("redis://:other@{guarded}"), words).await, 69, "correct the user or the password");
+        fails(&ran(&format!("redis://:secret\n@{guarded}"), words).await, 69, "The password contains a line end");
+        fails(&ran(&format!("redis://:secret@{open}"), words).await, 69, "remove the password");
+    }
+}
+
+#[tokio::test]
+async fn the_user_is_sent_and_a_missing_permission_is_reported() {
+    let proxy = scripted();
+    proxy.on("AUTH", Action::bytes("+OK\r\n"));
+    for name in ["RLOCK", "REXTEND", "RUNLOCK"] {
+        proxy.on(name, Action::error("NOPERM User ci has no permissions to access the 'job' key"));
+    }
+    for words in PATIENT_CALLS {
+        let ended = ran(&format!("redis://ci:secret@{}", proxy.address()), words).await;
+        fails(&ended, 69, "NOPERM User ci has no permissions to access the 'job' key (give this user the permission");
+    }
+    let users: Vec<String> = proxy.commands_named("AUTH").iter().map(|auth| auth.argument(1)).collect();
+    assert_eq!(users, ["ci"; 4]);
+}
+
+#[tokio::test]
+async fn the_recipes_hold_the_lock_until_their_last_step() {
+    let fleet = Fleet::start(Kind::any(), 1).await;
+    let proxy = start(patient(fleet.addresses()).set("max_ttl_ms", 3_600_000)).await;
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/recipes.md")).expect("it exists");
+    let blocks = page.split("tests/suite/run/steps.rs runs it -->\n```sh\n").skip(1);
+    let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
+    assert_eq!(blocks.len(), 2);
+    for (block, key) in blocks.into_iter().zip(["staging", "reboot"]) {
+        let tools = Tools::new();
+        for name in ["./deploy", "./smoke-test", "./drain", "./wait-until-healthy", "systemctl"] {
+            tools.add(name, "#!/bin/sh\n");
+        }
+        std::os::unix::fs::symlink(PROXY, tools.file("redlock-proxy")).expect("a link");
+        // An empty line separates the steps, each of which gets its own shell.
+        let steps: Vec<&str> = block.split("\n\n").collect();
+        for (number, step) in steps.iter().enumerate() {
+            let mut shell = Command::new("sh");
+            shell.args(["-euc", step]).current_dir(tools.file("")).env("PATH", tools.path());
+            shell.env("REDLOCK_PROXY_URL", proxy.address()).env("STATE_DIRECTORY", ".").env("CI_PIPELINE_ID", "17");
+            shell.stdout(Stdio::piped()).stderr(Stdio::piped());
+            quietly(&ended(shell).await);
+            assert_eq!(fleet[0].exists(key).await, number + 1 < steps.len(), "{step}");
+        }
+    }
+}
