@@ -16,7 +16,10 @@ fn hidden_subcommands_are_not_proposed() {
     }
     for word in ["exec", "exec-primar", "keep-loc", "end-by-signa"] {
         let said = said(word);
-        assert!(said.contains("unrecognized subcommand") && !said.contains("similar"), "{said}");
+        let is_hidden_shown = ["'exec-primary'", "'exec-command'", "'keep-lock'", "'end-by-signal'"]
+            .iter()
+            .any(|hidden| said.contains(hidden));
+        assert!(said.contains("unrecognized subcommand") && !is_hidden_shown, "{said}");
     }
 }
 

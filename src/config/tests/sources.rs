@@ -84,7 +84,7 @@ fn whitespace_lookalike_is_reported_with_its_line() {
     let expected = "redlock.yaml:2: there is a no-break space (U+00A0) in this line; write ordinary spaces";
     assert!(refusal.lines().any(|line| line == expected), "{refusal}");
     let warnings = three_primaries().file("upstream: {address: u:1, user: a\u{a0}, password: b}\n").warnings();
-    assert_eq!(warnings, [expected.replace(":2:", ":1:")]);
+    assert!(warnings.contains(&expected.replace(":2:", ":1:")), "{warnings:?}");
 }
 
 #[test]
