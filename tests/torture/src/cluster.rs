@@ -72,7 +72,7 @@ pub(crate) async fn inject_all(rig: &Rig, record: &Record, cluster: &mut Cluster
         }
     };
     let stall = longest_stall_during(all).await;
-    holders.release_and_judge(record, stall, "shards failed and slots moved").await;
+    holders.release_and_require_all(record, stall, "shards failed and slots moved").await;
     data::check(cluster, record).await;
 }
 

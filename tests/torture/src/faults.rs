@@ -1,15 +1,14 @@
 //! Injects the planned faults.
 
 use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::{Direction, Fault, Proxy, Relay, Server, TIMEOUT, Value};
+use support::{Direction, Fault, Proxy, Relay, Server, Value};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::holders::{Holders, MANY_LOCKS, longest_stall_during};
 use crate::inspectors;
@@ -110,7 +109,7 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
     match fault.kind {
         Kind::KilledEmpty => {
             for server in &mut *servers {
-                fs::remove_file(snapshot(server).await).ok();
+                delete_snapshot(server).await;
                 server.kill();
             }
             sleep(lasts).await;
@@ -119,8 +118,8 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
             }
         }
         Kind::KilledSnapshot => {
-            for server in &*servers {
-                save(server).await;
+            for server in &mut *servers {
+                server.save().await;
             }
             // The server will lose the locks that are granted from here on.
             sleep(lasts).await;
@@ -177,20 +176,14 @@ async fn expect_ok(server: &Server, command: &[&str]) {
     assert_eq!(server.command(command).await, Value::ok(), "{command:?}");
 }
 
-/// Writes a snapshot. Retries, because SAVE is refused while the server writes one for a replica.
-async fn save(server: &Server) {
-    let saved = async {
-        while server.command(&["SAVE"]).await != Value::ok() {
-            sleep(Duration::from_millis(20)).await;
+/// Deletes the snapshot that the server would load at startup. Dragonfly's consists of several files.
+async fn delete_snapshot(server: &Server) {
+    let folder = server.command(&["CONFIG", "GET", "dir"]).await.items()[1].text();
+    for file in fs::read_dir(folder).expect("a server has a folder").flatten() {
+        if file.file_name().to_string_lossy().starts_with("dump") {
+            fs::remove_file(file.path()).expect("a snapshot can be deleted");
         }
-    };
-    timeout(TIMEOUT, saved).await.expect("a server writes a snapshot");
-}
-
-/// Returns the path of the snapshot that the server loads at startup.
-async fn snapshot(server: &Server) -> PathBuf {
-    let folder = server.command(&["CONFIG", "GET", "dir"]).await;
-    PathBuf::from(folder.items()[1].text()).join("dump.rdb")
+    }
 }
 
 async fn fault_links(rig: &Rig, fault: &PlannedFault) {

@@ -75,7 +75,7 @@ impl Holders {
     }
 
     /// Releases all locks. Returns how many were still held, and which were lost.
-    pub(crate) async fn release(self, record: &Record) -> (usize, Vec<String>) {
+    async fn release(self, record: &Record) -> (usize, Vec<String>) {
         let (mut held, mut lost) = (0, Vec::new());
         for (mut line, locks) in self.clients {
             let commands: Vec<_> = locks.iter().map(|[key, token]| words(&["RUNLOCK", key, token])).collect();
@@ -88,6 +88,17 @@ impl Holders {
             }
         }
         (held, lost)
+    }
+
+    /// Releases all locks, and reports a violation if any were lost or none was held, however busy the machine was.
+    /// `during` describes the faults.
+    pub(crate) async fn release_and_require_all(self, record: &Record, longest_stall: Duration, during: &str) {
+        let (held, lost) = self.release(record).await;
+        let outcome = format!("while {during}, {held} session locks were kept and {} lost", lost.len());
+        println!("  {outcome}");
+        if held == 0 || !lost.is_empty() {
+            record.report_violation(format!("{outcome}; the machine stalled for at most {longest_stall:?}: {lost:?}"));
+        }
     }
 
     /// Releases all locks, and reports a violation if any were lost although the machine was not too busy. `during`

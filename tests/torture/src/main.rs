@@ -81,6 +81,8 @@ struct Arguments {
 enum Primaries {
     Redis,
     Valkey,
+    /// The binary that REDLOCK_TEST_SERVER names, with the options in REDLOCK_TEST_SERVER_ARGUMENTS
+    Dragonfly,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -118,6 +120,7 @@ fn main() -> ExitCode {
     let (kind, name) = match arguments.server {
         Primaries::Redis => (Kind::Redis, "redis"),
         Primaries::Valkey => (Kind::Valkey, "valkey"),
+        Primaries::Dragonfly => (Kind::Dragonfly, "dragonfly"),
     };
     let proxy = arguments.proxy.unwrap_or_else(rig::built_proxy);
     let fault_mix = match (kind.supports_fake_clock(), arguments.only) {

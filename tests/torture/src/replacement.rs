@@ -21,7 +21,6 @@ const LAG_MS: u64 = 200;
 /// back again. Finally kills the one that is no longer used, and leaves the other in `server`.
 pub(crate) async fn replace(rig: &Rig, fault: &PlannedFault, index: usize, server: &mut Server) {
     let mut successor = Server::start(rig.kind, rig.server_options(index)).await;
-    server.config_set("repl-diskless-sync-delay", "0").await;
     replicate(&successor, server).await;
     successor.promote().await;
 

@@ -187,8 +187,8 @@ impl Rig {
     /// Returns the server's kind and version.
     pub(crate) async fn server_version(&self) -> String {
         let server = &self.upstream;
-        let valkey = server.info("valkey_version").await;
-        let version = if valkey.is_some() { valkey } else { server.info("redis_version").await };
+        // Valkey and Dragonfly also show a `redis_version`, which is the one that they are compatible with.
+        let version = server.info(&format!("{}_version", self.kind).to_lowercase()).await;
         format!("{} {}", self.kind, version.expect("INFO shows the version"))
     }
 

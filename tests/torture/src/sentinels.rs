@@ -115,14 +115,8 @@ pub(crate) async fn fail_over_all(rig: &Rig, record: &Record, sentinels: &Sentin
             }
         }
     };
-    let longest_stall = longest_stall_during(all).await;
-    let (held, lost) = holders.release(record).await;
-    let outcome = format!("while primaries failed over, {held} session locks were kept and {} lost", lost.len());
-    println!("  {outcome}");
-    // A busy machine is no excuse here, since a run that passes must show that no lock is lost.
-    if held == 0 || !lost.is_empty() {
-        record.report_violation(format!("{outcome}; the machine stalled for at most {longest_stall:?}: {lost:?}"));
-    }
+    let stall = longest_stall_during(all).await;
+    holders.release_and_require_all(record, stall, "primaries failed over").await;
 }
 
 async fn fail_over(rig: &Rig, record: &Record, sentinels: &Sentinels, fault: PlannedFault) -> Result<(), String> {

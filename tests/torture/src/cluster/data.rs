@@ -40,6 +40,13 @@ fn tags() -> impl Iterator<Item = String> {
 }
 
 async fn run(cluster: &Cluster, script: &str, tag: &str) -> Value {
-    let master = cluster.master_of(support::slot_of(tag)).await;
-    cluster[master].command(&["EVAL", script, "1", tag, &KEYS_PER_TAG.to_string()]).await
+    loop {
+        let master = cluster.master_of(support::slot_of(tag)).await;
+        let reply = cluster[master].command(&["EVAL", script, "1", tag, &KEYS_PER_TAG.to_string()]).await;
+        // On a busy machine, the nodes may briefly consider each other failed.
+        if !reply.is_error_with("CLUSTERDOWN") {
+            return reply;
+        }
+        cluster.wait_stable().await;
+    }
 }
