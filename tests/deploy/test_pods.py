@@ -47,13 +47,19 @@ class Pods(unittest.TestCase):
             pod.wait_for("livenessProbe")
         return release, cluster, proxies, primaries
 
-    def test_new_set_waits_without_a_restart(self):
+    def test_new_set_waits_until_the_noted_command(self):
         release, cluster, [proxy], primaries = self.install({"config": {"max_ttl_ms": DAY_MS, **PATIENT}})
         eventually(lambda: proxy.exec(*noted(release, "primaries")).stdout.count(" quarantined ") == 3, "a new set")
         for pod in cluster.pods:
             self.assertTrue(pod.passes("livenessProbe"))
             self.assertFalse(pod.passes("readinessProbe"))
             self.assertNotIn("startupProbe", pod.container)
+
+        begun = proxy.exec(*noted(release, "primaries begin --now"), input="yes\n")
+        self.assertEqual(begun.returncode, 0, begun.stderr)
+        for pod in [proxy, *primaries]:
+            pod.wait_for("readinessProbe")
+        self.assertEqual(len(ask(proxy, "RLOCK", "job", "300000")), 2)
 
     def test_rolling_update_waits_for_every_proxy(self):
         config = {"new_set": "at_once", **PATIENT}
