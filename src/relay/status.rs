@@ -1,5 +1,7 @@
 //! The upstream's health, for the status page.
 
+use std::sync::PoisonError;
+
 use super::{ChosenServer, UpstreamState, Upstreams};
 
 /// What the proxy knows about the upstream at one moment.
@@ -8,19 +10,20 @@ pub struct UpstreamStatus {
     pub state: UpstreamState,
     /// The address of the server that is selected as the upstream, or `None` if no server qualifies.
     pub address: Option<String>,
-    /// Why the upstream is down, or `None` if it is not or the reason is unknown.
+    /// Why the upstream is down, or `None` if it is not.
     pub error: Option<String>,
 }
 
 impl Upstreams {
-    /// Returns the upstream's health, or `None` until a server has been selected or ruled out.
+    /// Returns the upstream's health, or `None` until the first health check has completed.
     pub fn status(&self) -> Option<UpstreamStatus> {
         let (state, chosen) = (self.state(), self.chosen.borrow().clone());
         let error = match &chosen.server {
             _ if state != UpstreamState::Down => None,
             ChosenServer::Missing(error) => Some(error.text()),
-            ChosenServer::Undetermined => return None,
-            ChosenServer::Is(_) => self.recent_failure().map(|error| error.text()),
+            ChosenServer::Is(_) | ChosenServer::Undetermined => {
+                Some(self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.text())
+            }
         };
         Some(UpstreamStatus { state, address: chosen.server().map(|server| server.address.to_string()), error })
     }

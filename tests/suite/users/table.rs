@@ -42,6 +42,7 @@ const COMMANDS: &[(&str, Needs)] = &[
     ("RPRIMARIES", Needs::Nothing),
     ("RPRIMARIES APPLY", Needs::ForCommand("admin", "rprimaries|apply")),
     ("RPRIMARIES BEGIN", Needs::ForCommand("admin", "rprimaries|begin")),
+    ("RPRIMARIES BEGIN NOW", Needs::ForCommand("admin", "rprimaries|begin")),
     ("RPRIMARIES BEGIN code", Needs::ForCommand("admin", "rprimaries|begin")),
     ("INFO redlock", Needs::Nothing),
 ];

@@ -264,8 +264,13 @@ impl Server {
             self.config_set("dbfilename", "dump").await;
             self.options.arguments.push("--dbfilename=dump".to_owned());
         }
-        // SAVE fails while a background save for a replica is still running.
-        eventually(async || self.command(&["SAVE"]).await == Value::ok(), "a snapshot to be written").await;
+        // SAVE fails while a background save for a replica is still running. `eventually` would make this future
+        // not `Send`.
+        let began = std::time::Instant::now();
+        while self.command(&["SAVE"]).await != Value::ok() {
+            assert!(began.elapsed() < crate::TIMEOUT, "the server does not write a snapshot");
+            tokio::time::sleep(crate::waiting::POLL_INTERVAL).await;
+        }
     }
 
     /// Closes the connections of the ACL user `user`. Dragonfly cannot select them, so it closes all connections.
