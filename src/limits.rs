@@ -80,6 +80,8 @@ pub const OWNER_TURN_BACKOFF: Duration = Duration::from_millis(2);
 /// Pause after each chunk of a scan through all permits of a semaphore. Another client's lock operation then waits for
 /// one chunk at most, and even continuous scans leave the primaries and the proxy free most of the time.
 pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);
+/// Maximum number of semaphores that are remembered as mostly free, so that a permit is tried without a read.
+pub const PERMIT_HINTS: usize = 4_096;
 /// Maximum number of holders of a shared lock that a primary lists, those with the latest expiry. The others are only
 /// counted.
 pub const READERS_LISTED: usize = 500;
@@ -206,6 +208,9 @@ pub const PENDING_RELEASE_BATCH: usize = 256;
 /// Number of queued or unanswered operations that a link processes, for example after a lost connection, before it
 /// yields to other tasks.
 pub const OPERATIONS_PER_YIELD: usize = 64;
+/// Number of batches that a link writes before it yields to other tasks. With thousands of ready clients a yield takes
+/// a tenth of a second, so one batch per yield would let queued releases time out while the primary is idle.
+pub const BATCHES_PER_YIELD: usize = 32;
 
 /// How long a command is retried instead of failing while the membership is changing. Long enough for a busy machine.
 pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);

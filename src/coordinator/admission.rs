@@ -12,6 +12,10 @@
 //! Fast path: if the queue is empty and a quorum has capacity, a request is admitted without taking the mutex.
 //! Otherwise it waits in the [`Scheduler`]. The first waiter to be notified of free capacity admits as many requests as
 //! fit.
+//!
+//! A request that would not be admitted in time is rejected early. If its client was rejected just before, the reply is
+//! delayed until the timeout instead. Thousands of clients that retry without a pause would otherwise take up the
+//! proxy's CPU, until replies from the primaries are read too late and no lock is granted.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, HashMap};
@@ -182,18 +186,27 @@ impl Coordinator {
     ) -> Result<(), NoQuorum> {
         let mut waiting = self.admission.join(self.admission.request(client, resources, deadline), self);
         let mut timer = pin!(sleep_until(deadline.unwrap_or_else(|| Instant::now() + self.rules.node_timeout)));
+        let is_retry = client.was_rejected(self.clock.now());
         self.admit_waiters();
-        loop {
+        let error = loop {
             tokio::select! {
                 biased;
                 answer = &mut waiting.answer => {
                     waiting.is_admitted = answer == Ok(true);
-                    return if waiting.is_admitted { Ok(()) } else { Err(NoQuorum::busy()) };
+                    if waiting.is_admitted {
+                        return Ok(());
+                    }
+                    if is_retry {
+                        timer.await;
+                    }
+                    break NoQuorum::busy();
                 }
                 () = self.admission.on_capacity.notified() => self.admit_waiters(),
-                () = &mut timer => return Err(self.timeout_error()),
+                () = &mut timer => break self.timeout_error(),
             }
-        }
+        };
+        client.set_rejected(self.clock.now().after(self.rules.node_timeout));
+        Err(error)
     }
 
     /// Admits as many waiters as there is capacity for, and rejects those that would not be admitted before their

@@ -2,11 +2,13 @@
 
 use std::pin::pin;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, MutexGuard, Notify};
+
+use crate::lock::Moment;
 
 /// Lets operations check whether their client has disconnected, or whether its waits have been cancelled.
 #[derive(Debug, Default)]
@@ -18,6 +20,8 @@ pub struct ClientPresence {
     /// The ID under which this client's requests are queued fairly when the primaries are overloaded. It is assigned on
     /// first use.
     number: OnceLock<u64>,
+    /// Until this time, in microseconds, the client counts as recently rejected by admission control.
+    rejected_until: AtomicU64,
 }
 
 impl ClientPresence {
@@ -37,6 +41,16 @@ impl ClientPresence {
     /// Returns the client's ID, assigning one with `next` on first use.
     pub(super) fn number(&self, next: impl FnOnce() -> u64) -> u64 {
         *self.number.get_or_init(next)
+    }
+
+    /// Records that admission control has rejected a request of this client, which is remembered until `until`.
+    pub(super) fn set_rejected(&self, until: Moment) {
+        self.rejected_until.store(until.as_micros(), Ordering::Relaxed);
+    }
+
+    /// Returns whether admission control has recently rejected a request of this client.
+    pub(super) fn was_rejected(&self, now: Moment) -> bool {
+        now.as_micros() < self.rejected_until.load(Ordering::Relaxed)
     }
 
     pub fn has_left(&self) -> bool {

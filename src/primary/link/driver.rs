@@ -15,6 +15,7 @@ use super::wire::Wire;
 use super::{Link, Peer, RECONNECT_BACKOFF};
 use crate::backoff::Backoff;
 use crate::entropy::{Entropy, SystemEntropy};
+use crate::limits::BATCHES_PER_YIELD;
 use crate::primary::NoVoteReason;
 
 /// The I/O side of one link to a primary: connects, moves bytes between the socket and the connection's state machine,
@@ -133,7 +134,7 @@ async fn exchange(link: &Link, connection: &mut Connection, mut wire: Wire) -> N
                 Ok(())
             }
             () = &mut timer => on_timer(connection, &mut wire).await,
-            // Yield to other tasks between two batches.
+            // Yield to other tasks before further batches.
             () = yield_now(), if more => Ok(()),
         };
         if let Err(reason) = handled {
@@ -142,16 +143,21 @@ async fn exchange(link: &Link, connection: &mut Connection, mut wire: Wire) -> N
     }
 }
 
-/// Writes the rest of the current batch, or builds and writes the next one. Returns `true` if another batch can follow
-/// immediately.
+/// Writes the rest of the current batch, and as many further batches as the congestion window allows, up to
+/// `BATCHES_PER_YIELD`. Returns `true` if another batch can follow immediately.
 fn write(connection: &mut Connection, wire: &mut Wire) -> Result<bool, NoVoteReason> {
-    let more = !wire.output.is_empty() || connection.poll_transmit(Instant::now(), &mut wire.output);
-    wire.write()?;
-    if wire.output.is_empty() {
-        return Ok(more);
+    for _ in 0..BATCHES_PER_YIELD {
+        let more = !wire.output.is_empty() || connection.poll_transmit(Instant::now(), &mut wire.output);
+        wire.write()?;
+        if !wire.output.is_empty() {
+            connection.handle_blocked();
+            return Ok(false);
+        }
+        if !more {
+            return Ok(false);
+        }
     }
-    connection.handle_blocked();
-    Ok(false)
+    Ok(true)
 }
 
 /// Reads and processes the available replies. Returns `true` if any data had arrived.

@@ -304,6 +304,34 @@ fn every_kind_of_lock_is_served_under_load() {
     }
 }
 
+#[test]
+fn client_that_retries_without_a_pause_is_rejected_once_per_timeout() {
+    on_a_paused_clock(async {
+        let stage = Stage::set(Load { kind: Kind::Plain, ttl_ms: 30_000, proxies: 1, seconds: 0 }, None).await;
+        let end = stage.set.now() + 1_500_000;
+        let clients = (0..2_000).map(|number| {
+            let (coordinator, set) = (Arc::clone(&stage.proxies[0]), Arc::clone(&stage.set));
+            tokio::spawn(async move {
+                let (client, mut rejected_at) = (Arc::<ClientPresence>::default(), None);
+                while set.now() < end {
+                    let request = AcquireRequest::plain(name("own", number), ttl(30_000));
+                    if let Acquired::Granted(grant) =
+                        Arc::clone(&coordinator).acquire(request, Arc::clone(&client)).await
+                    {
+                        assert!(deliver_and_release(&coordinator, grant).await);
+                        rejected_at = None;
+                    } else if let Some(before) = rejected_at.replace(set.now()) {
+                        assert!(set.now() - before >= 500_000, "rejected again after {} us", set.now() - before);
+                    }
+                }
+            })
+        });
+        all(clients.collect()).await;
+        assert!(stage.counters.busy_refused.value() > 2_000);
+        stage.assert_recovers("clients that retry without a pause").await;
+    });
+}
+
 /// Negative control: if the congestion window sees no queueing delay, excess load goes straight to the primaries, which
 /// then spend their time on requests that have already timed out (congestion collapse).
 #[test]
