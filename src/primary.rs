@@ -19,10 +19,10 @@ mod slot;
 mod status;
 mod vote;
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 pub use redlock_core::members;
@@ -38,6 +38,7 @@ use self::link::driver::Driver;
 use self::link::handshake::ServerRuns;
 pub use self::link::handshake::StaleConnections;
 use self::link::inbox::Inbox;
+use self::link::shard::shard_of;
 pub use self::link::{Link, Peer, ServerKind, script_sources};
 pub use self::listener::{NoticeListeners, NoticeReceiver};
 use self::locator::Locator;
@@ -88,6 +89,8 @@ pub struct Primary {
     address: Arc<str>,
     locator: Arc<Locator>,
     node: NodeId,
+    /// The prefix of every key on this primary.
+    key_prefix: Bytes,
     /// One operation queue for each link (connection) that this primary may have, including links that are not in use.
     inboxes: Vec<Arc<Inbox>>,
     links: Arc<Links>,
@@ -249,6 +252,7 @@ impl Primaries {
                 address: Arc::clone(&addresses[node.index()]),
                 locator: Arc::clone(&settings.locator),
                 node,
+                key_prefix: settings.keys.prefix.clone(),
                 inboxes,
                 links: Arc::clone(&settings.links),
                 members: members.clone(),
@@ -327,11 +331,8 @@ impl Primary {
     fn inbox(&self, resource: &Resource) -> &Inbox {
         match self.inboxes() {
             [only] => only,
-            several => {
-                let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(resource);
-                let index = usize::try_from(hash % several.len() as u64).unwrap_or(0);
-                &several[index]
-            }
+            // If the server has as many threads as there are links, each link serves one thread.
+            several => &several[shard_of(&[&self.key_prefix, resource.as_bytes()], several.len())],
         }
     }
 

@@ -22,6 +22,7 @@ pub(super) mod groups;
 pub(super) mod handshake;
 pub(super) mod inbox;
 pub(super) mod pipeline;
+pub(super) mod shard;
 pub(super) mod window;
 pub(super) mod wire;
 
@@ -155,7 +156,7 @@ impl Peer {
             ServerKind::Redis6 => (AcquireForm::SetNxThenGet, DeleteForm::Script, ScriptForm::Grouped),
             ServerKind::Redis7 => (AcquireForm::SetNxGet, DeleteForm::Script, ScriptForm::Grouped),
             ServerKind::Valkey9 => (AcquireForm::SetNxGet, DeleteForm::Delifeq, ScriptForm::Grouped),
-            ServerKind::Dragonfly => (AcquireForm::SetNxGet, DeleteForm::DelexIfeq, ScriptForm::Alone),
+            ServerKind::Dragonfly => (AcquireForm::SetNxGet, DeleteForm::DelexIfeq, ScriptForm::GroupedByThread(4)),
         };
         Self {
             client_id,

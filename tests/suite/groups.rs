@@ -161,7 +161,7 @@ async fn lock_and_release(proxy: &Proxy, keys: &[String], options: &[&str]) -> u
 
 #[tokio::test]
 async fn grouped_locks_take_few_calls_and_survive_script_flush() {
-    for kind in Kind::all().iter().copied().filter(|kind| *kind != Kind::Dragonfly) {
+    for &kind in Kind::all() {
         for options in OPTIONS {
             let (server, proxy) = one_primary(kind).await;
             assert_eq!(lock_and_release(&proxy, &keys("first"), options).await, 100, "{kind}, {options:?}");

@@ -79,11 +79,15 @@ impl Survey {
             Some(mget) if known(mget)? => ReadForm::Mget,
             _ => ReadForm::Get,
         };
-        let may_group = read_form == ReadForm::Mget && !info.contains_key(&"dragonfly_version");
-        let scripts = if may_group { ScriptForm::Grouped } else { ScriptForm::Alone };
-        let dialect = Dialect { acquire: acquire_form(set)?, delete, read_form, scripts };
         // Only Dragonfly reports this; the other servers use one thread.
         let threads = info.get("thread_count").unwrap_or(1);
+        let scripts = match (read_form, u16::try_from(threads)) {
+            (ReadForm::Get, _) => ScriptForm::Alone,
+            // All keys of a hash slot are on one thread.
+            (_, Ok(threads @ 2..)) if settings.locator.address.slot().is_none() => ScriptForm::GroupedByThread(threads),
+            _ => ScriptForm::Grouped,
+        };
+        let dialect = Dialect { acquire: acquire_form(set)?, delete, read_form, scripts };
         Ok(Self { run: run_of(&info)?, dialect, server: server(&info), eviction: eviction(&info), threads })
     }
 }
@@ -239,8 +243,10 @@ pub(crate) enum ReadForm {
 pub(crate) enum ScriptForm {
     /// Several lock operations that use the same Lua script are combined into one call, which may use `MGET`.
     Grouped,
-    /// Each lock operation gets its own script call. This is for Dragonfly, which shards keys across threads: a
-    /// multi-key script would block all of them at once.
+    /// The server shards its keys across this many threads, and lock operations share a script call only if their keys
+    /// are on the same thread.
+    GroupedByThread(u16),
+    /// Each lock operation gets its own script call, because the proxy's user may not run `MGET`.
     Alone,
 }
 

@@ -4,16 +4,20 @@
 //! their batch is complete, which adds no latency because the batch is written as a whole. Other operations may
 //! overtake them, but never one on the same lock.
 //!
+//! On a server that shards its keys across threads, there is one call for each thread.
+//!
 //! A server can reject the whole call because of one key, for example one that its ACL denies. Nothing has been
 //! executed in that case: each operation is resent separately, and grouping is suspended for a while.
 
-use std::ptr;
+use std::ops::Range;
+use std::{iter, ptr};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::control::{Dialect, ScriptForm};
 use super::pipeline::{Pipeline, Queued};
+use super::shard::shard_of;
 use crate::limits::{GROUP_OPERATIONS, GROUPS_COOLDOWN};
 use crate::lock::Resource;
 use crate::primary::Operation;
@@ -102,7 +106,7 @@ impl Groups {
     }
 
     fn script_of(&self, operation: &Operation, dialect: Dialect, now: Instant) -> Option<&'static GroupScript> {
-        let is_allowed = dialect.scripts == ScriptForm::Grouped && self.cooldown_until.is_none_or(|until| until <= now);
+        let is_allowed = dialect.scripts != ScriptForm::Alone && self.cooldown_until.is_none_or(|until| until <= now);
         is_allowed.then(|| operation.exchange().group_script(dialect)).flatten()
     }
 
@@ -120,14 +124,69 @@ impl Group {
         if self.operations.len() < 2 {
             return self.operations.drain(..).for_each(|queued| write_alone(queued, out, pipeline));
         }
-        let write_parts = |part, out: &mut Encoder<'_>| {
-            self.operations.iter().for_each(|queued| queued.operation.exchange().encode_part(part, out));
+        let calls = self.split(out);
+        let write_parts = |operations: &[Queued], part, out: &mut Encoder<'_>| {
+            for queued in operations {
+                queued.operation.exchange().encode_part(part, out);
+            }
         };
-        write_parts(GroupPart::Before, out);
-        out.group_script(self.script, self.operations.len(), std::mem::replace(&mut self.call, ScriptCall::Digest));
-        write_parts(GroupPart::Key, out);
-        write_parts(GroupPart::Arguments, out);
-        pipeline.push_group(self.operations.drain(..));
+        // The preceding commands of all calls go first, because the server runs consecutive commands in parallel.
+        write_parts(&self.operations, GroupPart::Before, out);
+        for operations in calls.ranges().map(|range| &self.operations[range]) {
+            out.group_script(self.script, operations.len(), std::mem::replace(&mut self.call, ScriptCall::Digest));
+            write_parts(operations, GroupPart::Key, out);
+            write_parts(operations, GroupPart::Arguments, out);
+        }
+        pipeline.push_group(self.operations.drain(..), calls);
+    }
+
+    /// Divides the operations into script calls. If the server has several threads, sorts them by the thread that
+    /// stores their script's key; they are on distinct locks, so their order does not matter.
+    fn split(&mut self, out: &Encoder<'_>) -> Calls {
+        let mut calls = Calls::one(self.operations.len());
+        if let ScriptForm::GroupedByThread(threads) = out.dialect.scripts {
+            let thread = |queued: &Queued| {
+                let key = [out.prefix, self.script.key_prefix(), queued.operation.resource().as_bytes()];
+                shard_of(&key, threads.into())
+            };
+            let mut sorted: Vec<_> = self.operations.drain(..).map(|queued| (thread(&queued), queued)).collect();
+            sorted.sort_by_key(|(thread, _)| *thread);
+            (1..sorted.len()).filter(|at| sorted[at - 1].0 != sorted[*at].0).for_each(|at| calls.split_at(at));
+            self.operations.extend(sorted.into_iter().map(|(_, queued)| queued));
+        }
+        calls
+    }
+}
+
+/// The division of a group of operations into consecutive script calls. Bit `n` is set if a call ends after the first
+/// `n` operations.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Calls(u64);
+
+const _: () = assert!(GROUP_OPERATIONS < u64::BITS as usize);
+
+impl Calls {
+    fn one(operations: usize) -> Self {
+        Self(1 << operations)
+    }
+
+    fn split_at(&mut self, index: usize) {
+        self.0 |= 1 << index;
+    }
+
+    /// Returns the number of operations in all calls.
+    pub(crate) fn operations(self) -> usize {
+        self.0.ilog2() as usize
+    }
+
+    /// Returns the indexes of the operations of each call.
+    pub(crate) fn ranges(self) -> impl Iterator<Item = Range<usize>> {
+        let (mut ends, mut start) = (self.0, 0);
+        iter::from_fn(move || {
+            let end = (ends != 0).then(|| ends.trailing_zeros() as usize)?;
+            ends &= ends - 1;
+            Some(std::mem::replace(&mut start, end)..end)
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::control::Dialect;
-use super::groups;
+use super::groups::{self, Calls};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::Moment;
 use crate::primary::operation::{Cancelled, Completion, Replies};
@@ -44,10 +44,10 @@ impl Queued {
 #[derive(Debug)]
 enum Written {
     Operation(Queued),
-    /// A header for the `operations` requests that follow it in the batch, which were combined into one Lua script
-    /// call. Each of them also sent `before` commands of its own ahead of that call.
+    /// A header for the requests that follow it in the batch, which were combined into the Lua script `calls`. Each
+    /// of them also sent `before` commands of its own ahead of those calls.
     Group {
-        operations: usize,
+        calls: Calls,
         before: usize,
     },
     /// The request is the periodic health probe, which queries the server's role. Holds the time when it was sent.
@@ -178,12 +178,12 @@ impl Pipeline {
         self.open.written.push_back(Written::Operation(queued));
     }
 
-    /// Records that operations of one kind were written with a shared script call. An operation may also have sent
-    /// commands of its own before that call; its final reply is one element of the call's array reply.
-    pub(crate) fn push_group(&mut self, group: Drain<'_, Queued>) {
+    /// Records that operations of one kind were written with shared script `calls`. An operation may also have sent
+    /// commands of its own before those calls; its final reply is one element of its call's array reply.
+    pub(crate) fn push_group(&mut self, group: Drain<'_, Queued>, calls: Calls) {
         let Some(first) = group.as_slice().first() else { return };
         let (operations, before) = (group.len(), first.operation.exchange().reply_count(self.dialect) - 1);
-        self.put(Written::Group { operations, before }, 1);
+        self.put(Written::Group { calls, before }, calls.ranges().count());
         let earliest = group.as_slice().iter().filter_map(|queued| queued.deadline).min();
         self.note_operations(operations, operations * before, earliest);
         self.open.written.extend(group.map(Written::Operation));
@@ -315,7 +315,7 @@ impl Pipeline {
                 answer();
                 Event::Noted
             }
-            Written::Group { operations, before } => self.ungroup(operations, before),
+            Written::Group { calls, before } => self.ungroup(calls, before),
             Written::Operation(queued) => {
                 self.operations -= 1;
                 self.settle_operation(queued, discard_reason, oldest_valid_view, now)
@@ -323,15 +323,20 @@ impl Pipeline {
         })
     }
 
-    /// Rearranges the buffered replies to a script call shared by several `operations`, as if each had been sent
-    /// separately. `before` is the number of commands that each sent ahead of the call. The event says whether the
-    /// server rejected the call.
-    fn ungroup(&mut self, operations: usize, before: usize) -> Event {
-        let mut own: Vec<Answer> = self.answers.drain(..self.answers.len().min(operations * before)).collect();
-        let (shares, event) = match groups::shares(self.answers.pop_front().unwrap_or(Answer::Null), operations) {
-            Ok(shares) => (shares, Event::Noted),
-            Err(errors) => (errors, Event::GroupRefused),
-        };
+    /// Rearranges the buffered replies to script `calls` that several operations share, as if each operation had been
+    /// sent separately. `before` is the number of commands that each sent ahead of the calls. The event says whether
+    /// the server rejected a call.
+    fn ungroup(&mut self, calls: Calls, before: usize) -> Event {
+        let mut own: Vec<Answer> = self.answers.drain(..self.answers.len().min(calls.operations() * before)).collect();
+        let (mut shares, mut event) = (Vec::new(), Event::Noted);
+        for call in calls.ranges() {
+            let answer = self.answers.pop_front().unwrap_or(Answer::Null);
+            let of_call = groups::shares(answer, call.len()).unwrap_or_else(|errors| {
+                event = Event::GroupRefused;
+                errors
+            });
+            if shares.is_empty() { shares = of_call } else { shares.extend(of_call) }
+        }
         for share in shares.into_iter().rev() {
             self.answers.push_front(share);
             iter::from_fn(|| own.pop()).take(before).for_each(|answer| self.answers.push_front(answer));

@@ -349,11 +349,22 @@ pub(crate) struct GroupScript {
     script: Script,
     /// Number of arguments per key.
     arguments: u64,
+    key_prefix: &'static [u8],
 }
 
 impl GroupScript {
     pub(super) fn new(body: &str, arguments: u64) -> Self {
-        Self { script: Script::new(body), arguments }
+        Self { script: Script::new(body), arguments, key_prefix: b"" }
+    }
+
+    /// Declares that the script's keys are fencing counters instead of lock records.
+    pub(super) fn on_fence_keys(self) -> Self {
+        Self { key_prefix: FENCE_PREFIX, ..self }
+    }
+
+    /// Returns what each of the script's keys has between the configured prefix and the lock's name.
+    pub(crate) fn key_prefix(&self) -> &'static [u8] {
+        self.key_prefix
     }
 
     /// Builds a script that runs `prelude` once and then the script `one` for each key. String results are truncated to

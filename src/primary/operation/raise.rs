@@ -42,6 +42,7 @@ pub(super) static RAISE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
          return answers",
         2,
     )
+    .on_fence_keys()
 });
 
 /// A request to raise a fencing counter. Operations store it boxed, because most have none.

@@ -21,6 +21,7 @@ const DIALECT: Dialect = Dialect {
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Grouped,
 };
+const BY_THREAD: Dialect = Dialect { scripts: ScriptForm::GroupedByThread(4), ..DIALECT };
 
 #[derive(Debug, Clone, Copy)]
 enum Ask {
@@ -176,6 +177,45 @@ fn each_operation_gets_its_own_answers() {
 }
 
 #[test]
+fn each_call_has_the_keys_of_one_thread() {
+    let batch: Vec<_> = (0..20).flat_map(|key| [(Ask::TakeFenced, key), (Ask::TakeShared, 20 + key)]).collect();
+    let requests = Connection::new(BY_THREAD).write(&batch, Instant::now());
+    let (sets, calls) = requests.split_at(20);
+    assert!(sets.iter().all(|words| words[0] == "SET"), "{requests:?}");
+    let threads = calls.iter().map(|words| {
+        let keys = &words[3..3 + words[2].parse::<usize>().expect("the number of keys")];
+        let mut threads: Vec<usize> = keys.iter().map(|key| shard_of(&[key.as_bytes()], 4)).collect();
+        threads.dedup();
+        threads
+    });
+    assert_eq!(threads.collect::<Vec<_>>(), [[0], [1], [2], [3], [0], [1], [2], [3]]);
+}
+
+#[test]
+fn rejected_call_of_one_thread_does_not_affect_the_others() {
+    let mut connection = Connection::new(BY_THREAD);
+    let batch: Vec<_> = (0..20).map(|key| (Ask::TakeFenced, key)).collect();
+    let requests = connection.write(&batch, Instant::now());
+    // Each lock's holder and fencing counter is the number in its name. The second call is rejected.
+    let number = |key: &String| key.rsplit('k').next().expect("a number").to_owned();
+    let value = |key| Answer::Bulk(Bytes::from(format!("1{}", number(key))));
+    let (mut answers, mut expected): (Vec<_>, _) = (requests[..20].iter().map(|set| value(&set[1])).collect(), vec![]);
+    for (call, words) in requests[20..].iter().enumerate() {
+        let keys = &words[3..3 + words[2].parse::<usize>().expect("the number of keys")];
+        let refusal = Answer::Error(Bytes::from_static(b"NOPERM not that key"));
+        answers.push(if call == 1 { refusal } else { Answer::Array(keys.iter().map(value).collect()) });
+        for number in keys.iter().map(|key| format!("1{}", number(key))) {
+            let raised = format!("Raised({:?}, Kept)", FenceNumber::new(number.parse().expect("digits")));
+            expected
+                .extend([if call == 1 { "Silent".to_owned() } else { raised }, format!("Held(Value(b\"{number}\"))")]);
+        }
+    }
+    let (events, votes) = connection.answer(answers);
+    assert!(matches!(events[0], Event::GroupRefused), "{events:?}");
+    assert_eq!(votes, expected);
+}
+
+#[test]
 fn grouped_operation_times_out_at_its_own_deadline() {
     let (mut connection, now) = (Connection::new(DIALECT), Instant::now());
     let mut out = Encoder { dialect: DIALECT, call: ScriptCall::Digest, prefix: b"", output: &mut BytesMut::new() };
@@ -224,8 +264,9 @@ proptest! {
     fn operations_are_written_once_and_in_order_per_key(
         batch in prop_oneof![Just(4_u16), Just(60), Just(5_000)]
             .prop_flat_map(|keys| prop::collection::vec((any_ask(), 0..keys), 0..400)),
+        dialect in prop::sample::select(&[DIALECT, BY_THREAD][..]),
     ) {
-        let mut connection = Connection::new(DIALECT);
+        let mut connection = Connection::new(dialect);
         let mut last = HashMap::new();
         let mut written = Vec::new();
         for (number, words) in connection.write(&batch, Instant::now()).iter().enumerate() {
