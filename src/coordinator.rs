@@ -47,6 +47,7 @@ use self::leases::Leases;
 pub use self::leases::{LockSession, LockSlot, Loss};
 pub use self::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::no_quorum::NoQuorum;
+use self::permits::PermitHints;
 pub use self::queue_order::{HeldBy, QueueLimits, SeenHolder};
 pub use self::release::{Released, ReleasedSeveral};
 pub use self::round::ValidityWindow;
@@ -81,6 +82,7 @@ pub struct Coordinator {
     permit_scans: tokio::sync::Mutex<Instant>,
     /// The statistics by lock name pattern. Unset if no patterns are configured.
     stats: OnceLock<Box<LockStats>>,
+    permit_hints: PermitHints,
 }
 
 impl Coordinator {
@@ -118,6 +120,7 @@ impl Coordinator {
             session_limits,
             permit_scans,
             stats: OnceLock::new(),
+            permit_hints: PermitHints::new(),
         })
     }
 

@@ -1,7 +1,8 @@
 //! RLOCK … PERMITS: a counting semaphore.
 //!
 //! An attempt first reads which permits are free, and then acquires one like any other lock. Clients choose at random
-//! so that concurrent attempts rarely collide. After a collision, the client tries another permit.
+//! so that concurrent attempts rarely collide. After a collision, the client tries another permit. If the last read
+//! showed the semaphore mostly free, the attempt skips the read and tries a random permit first (`hints`).
 //!
 //! An owner that retries gets the permit that it already holds. Two concurrent attempts of one owner through different
 //! proxies could each find a different free permit, so an owner's attempts are serialized: each holds an internal lock,
@@ -9,6 +10,8 @@
 //!
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
+
+mod hints;
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -18,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
+pub(super) use self::hints::PermitHints;
 use super::acquire::{Attempt, Decided};
 use super::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::backoff::Backoff;
@@ -92,6 +96,21 @@ impl Coordinator {
         mut is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
+        let hint = self.permit_hints.of(request.resource());
+        // An owner must read, because it may already hold a permit.
+        if request.owner.is_none() && hint.is_mostly_free() {
+            let guess = permit_request(request, permits.any(self.entropy.jitter()));
+            let attempt = self.start_attempt(&guess, AttemptOptions { is_first, wants_ttl: false });
+            let decided = self.decide(attempt, client).await;
+            if matches!(decided, Decided::Granted(_)) {
+                return decided;
+            }
+            hint.set(false);
+            if matches!(decided, Decided::Unsettled(..)) || client.has_left() {
+                return decided;
+            }
+            is_first = false;
+        }
         let timeout = request.ttl.node_timeout(self.rules.node_timeout);
         let (mut seen, mut is_split) = (PermitsSeen::default(), false);
         let mut parts = permits.parts(self.entropy.jitter()).peekable();
@@ -104,6 +123,7 @@ impl Coordinator {
                 // Read all ranges first: the owner may already hold a permit in a later one.
                 continue;
             }
+            hint.set(seen.stays_mostly_free());
             match self.acquire_any_permit(request, &std::mem::take(&mut seen), is_first, client).await {
                 Decided::Held => {}
                 Decided::Split => is_split = true,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use support::{Direction, Fault, Kind, Relay, Value, eventually, shared, unique_key};
 use tokio::task::JoinSet;
 
-use crate::common::{LONGEST_TTL, Rig, SESSION_TTL, every_rig, granted, patient, relays, resp3, start};
+use crate::common::{LONGEST_TTL, Rig, SESSION_TTL, every_rig, granted, occupy, patient, relays, resp3, start};
 
 /// Returns the Redis key that stores permit `number` of the semaphore `key`.
 fn record(key: &str, number: usize) -> String {
@@ -48,6 +48,32 @@ async fn permits_are_granted_until_none_is_free() {
             assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
         }
     }
+}
+
+#[tokio::test]
+async fn free_semaphore_is_not_read_and_full_one_is_not_written() {
+    let rig = Rig::direct(Kind::any(), 1, &[]).await;
+    let mut client = rig.proxy.connect().await;
+    let rlock = ["RLOCK", "exports", LONGEST_TTL, "PERMITS", "5"];
+    let calls = async || rig.fleet[0].calls_of(["mget", "set"]).await;
+    let [reads, writes] = calls().await;
+    for _ in 0..10 {
+        let lock = granted(&client.call(&rlock).await);
+        assert_eq!(client.call(&["RUNLOCK", "exports", &lock.token]).await, Value::Integer(1));
+    }
+    assert_eq!(calls().await, [reads + 1, writes + 10]);
+
+    // Other clients take all permits but one. The proxy's first guess may be wrong, but it finds the free one.
+    for number in 0..4 {
+        occupy(&rig.fleet[0], &record("exports", number), "another").await;
+    }
+    assert_eq!(number(&granted(&client.call(&rlock).await).token), 4);
+    assert!(client.call(&rlock).await.is_null());
+    let [reads, writes] = calls().await;
+    for _ in 0..10 {
+        assert!(client.call(&rlock).await.is_null());
+    }
+    assert_eq!(calls().await, [reads + 10, writes]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,6 +71,11 @@ impl Permits {
     /// The maximum number of permits.
     pub const MAX: Self = Self(NonZeroU16::new(PERMITS).expect("not zero"));
 
+    /// Returns the number of the permit that `random` selects.
+    pub fn any(self, random: u64) -> u16 {
+        u16::try_from(random % u64::from(self.0.get())).unwrap_or(0)
+    }
+
     /// Splits a semaphore's permit numbers into ranges that can each be read with one request. `random` selects the
     /// range that comes first.
     pub fn parts(self, random: u64) -> impl Iterator<Item = Range<u16>> {
@@ -125,6 +130,13 @@ impl PermitsSeen {
             holders.any(|holder| Some(holder) != first)
         };
         if untried().any(is_split) { PermitChoice::Split } else { PermitChoice::Held }
+    }
+
+    /// Returns whether at least half of the permits that were read will still be free after one more is acquired. A
+    /// permit counts as free if no reply names a holder.
+    pub fn stays_mostly_free(&self) -> bool {
+        let free = self.numbers().filter(|number| self.holders(*number).all(|holder| holder.is_none())).count();
+        free.saturating_sub(1) * 2 >= self.numbers().count()
     }
 
     /// Returns the number and the record of each permit that has a single holder on a quorum.

@@ -147,3 +147,13 @@ fn tokens_without_a_valid_permit_suffix_are_unchanged() {
         assert_eq!(record_of(name("job"), token(other)), (name("job"), token(other)), "{other}");
     }
 }
+
+#[test]
+fn semaphore_is_mostly_free_if_half_of_it_remains_after_a_grant() {
+    for answers in [&[".."][..], &["a....", "a...."], &["a...", "...."]] {
+        assert!(seen(answers).stays_mostly_free(), "{answers:?}");
+    }
+    for answers in [&["."][..], &["a."], &["ab..."], &["a...", ".b.."], &["abc"]] {
+        assert!(!seen(answers).stays_mostly_free(), "{answers:?}");
+    }
+}
