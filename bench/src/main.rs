@@ -85,6 +85,8 @@ enum Case {
     Trouble,
     /// More requests than the primaries can serve
     Overload,
+    /// Thousands of clients that lock and release without a pause
+    Saturation,
     /// Redlock libraries, for distinct keys and for one
     Peers,
     /// etcd: distinct keys, one key, and a server that is killed
@@ -161,6 +163,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Dead => vec![dead::measure(parts, plan)],
         Case::Trouble => vec![trouble::measure(parts, plan)],
         Case::Overload => vec![overload::measure(parts, plan)],
+        Case::Saturation => vec![overload::saturate(&stand(), plan)],
         Case::Peers => peers::measure(&stand(), plan),
         Case::Etcd => etcd::measure(parts, plan),
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],

@@ -42,7 +42,8 @@ struct Client {
     fence: i64,
 }
 
-const LOCK: u32 = 0;
+/// The step of a client's operation that requests the lock.
+pub(crate) const LOCK: u32 = 0;
 const RELEASE: u32 = 1;
 
 /// The value of the `SET … NX` locks.

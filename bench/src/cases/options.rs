@@ -22,5 +22,14 @@ pub fn measure(stand: &Stand, plan: &Plan) -> Section {
     }
     let load = plan.load(Pace::Closed);
     let series = plan.take_turns(entrants, |&(connections, verb)| stand.pairs(connections, verb, &load));
-    Section::of(format!("Options of RLOCK, distinct keys, {} primaries", stand.fleet.len()), "plain", series)
+    Section::of(format!("Options of RLOCK, distinct keys, {}", primaries(stand)), "plain", series)
+}
+
+/// Describes the primaries for a section's title. Dragonfly gets its own sections, one for each number of threads.
+pub(super) fn primaries(stand: &Stand) -> String {
+    let count = stand.fleet.len();
+    match stand.wait(stand.fleet[0].info("thread_count")) {
+        Some(threads) => format!("{count} {threads}-thread {} primaries", stand.fleet[0].kind()),
+        None => format!("{count} primaries"),
+    }
 }
