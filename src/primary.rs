@@ -10,6 +10,7 @@ mod key_scan;
 mod link;
 mod listener;
 mod locator;
+mod logged;
 pub mod operation;
 mod own_keys;
 mod reason;
@@ -228,6 +229,7 @@ impl Primaries {
                 server_runs: Arc::clone(&server_runs),
                 links: Arc::new(Links::new(config.links_per_primary)),
                 members: members.clone(),
+                logged: Arc::default(),
             })
             .collect();
         let capacity = config.limits.operations_per_primary.div_ceil(config.links_per_primary.max(1));

@@ -51,7 +51,11 @@ impl Client {
             let info = conversation.ask(&[b"CLUSTER", b"INFO"]).await?;
             match conversation.ask(&[b"CLUSTER", b"SLOTS"]).await? {
                 Answer::Array(ranges) => Ok(Topology::parse(&info, &ranges, node)),
-                Answer::Error(error) if error.ends_with(b"cluster support disabled") => {
+                // The second text is Dragonfly's.
+                Answer::Error(error)
+                    if error.ends_with(b"cluster support disabled")
+                        || error.starts_with(b"ERR Cluster is disabled") =>
+                {
                     Err(io::Error::other("not in cluster mode: name such a server with --primary"))
                 }
                 Answer::Error(error) => Err(error_reply(&error)),

@@ -35,6 +35,7 @@ use self::control::{AcquireForm, DeleteForm, Dialect, ReadForm, ScriptForm};
 use self::handshake::{RoleQuery, ServerRuns};
 use self::inbox::Inbox;
 use super::locator::Locator;
+use super::logged::Logged;
 use super::members::Membership;
 use super::operation::{Script, scripts};
 use super::own_keys::OwnKeys;
@@ -112,10 +113,13 @@ impl Link {
         if status.state() == state {
             tracing::debug!(primary = %self.settings.locator, %reason, "still does not vote");
         } else {
-            let is_untried =
-                status.state() == PrimaryState::Connecting && self.settings.locator.address.tls().is_none();
-            let hint = plain_hint(&reason.to_string()).filter(|_| is_untried);
-            tracing::warn!(primary = %self.settings.locator, %reason, hint, "this primary does not vote");
+            let Settings { locator, logged, .. } = &self.settings;
+            if logged.is_new_state(state.to_string()) {
+                logged.forget_findings();
+                let is_untried = status.state() == PrimaryState::Connecting && locator.address.tls().is_none();
+                let hint = plain_hint(&reason.to_string()).filter(|_| is_untried);
+                tracing::warn!(primary = %locator, %reason, hint, "this primary does not vote");
+            }
             status.set_state(state, self.inbox.clock.now());
         }
     }
@@ -199,6 +203,7 @@ pub(crate) struct Settings {
     /// The membership state, which decides whether a primary may vote. `None` if primaries are trusted never to lose
     /// data.
     pub(crate) members: Option<Arc<SharedMembers>>,
+    pub(crate) logged: Arc<Logged>,
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ use support::{
 };
 
 use crate::common::{
-    LONGEST_TTL, PROXY, Rig, granted, on_acquire, patient, primary_field, reasons, relays, scripted, settled, start,
-    take_with_retries, voters,
+    LONGEST_TTL, PROXY, Rig, ended, granted, on_acquire, patient, primary_field, reasons, relays, scripted, settled,
+    start, take_with_retries, voters,
 };
 
 #[tokio::test]
@@ -113,6 +113,35 @@ async fn lost_link_reconnects_and_is_counted() {
             assert_eq!(rig.proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
         }
     }
+}
+
+#[tokio::test]
+async fn events_of_a_primary_are_logged_once_for_all_links() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses()).set("links_per_primary", 4)).await;
+    let address = fleet[0].address();
+    eventually(async || links_of(&fleet[0]).await == 4, "all links to connect").await;
+    let before = proxy.log().len();
+    fleet[0].restart().await;
+    eventually(async || links_of(&fleet[0]).await == 4, "all links to connect again").await;
+    proxy.wait_for_log("restarted").await;
+    proxy.terminate();
+    ended(&proxy).await;
+    let log = proxy.log().split_off(before);
+    for event in ["does not vote", ": connected", "is quarantined"] {
+        let count = log.lines().filter(|line| line.contains(event) && line.contains(&address)).count();
+        // On a busy machine, a link's handshake may time out, which is another event.
+        assert!((1..4).contains(&count), "{event}: {log}");
+    }
+}
+
+#[tokio::test]
+async fn the_advice_against_eviction_names_dragonflys_flag() {
+    let node = scripted();
+    node.set_info("maxmemory", "1000000");
+    node.set_info("cache_mode", "cache");
+    let proxy = start(patient([node.address()])).await;
+    assert!(proxy.wait_for_log("may evict keys").await.contains("start it without --cache_mode"));
 }
 
 #[tokio::test]

@@ -478,18 +478,22 @@ impl Connection {
             (votes, shown) if votes == shown => {}
             (Ok(()), _) => {
                 self.marker_error = None;
-                if status.state() == PrimaryState::Quarantined {
+                if settings.logged.is_new_state("votes") && status.state() == PrimaryState::Quarantined {
                     tracing::info!(primary = %address, "votes");
                 }
             }
             (Err(NoVoteReason::Quarantined(reason, left)), _) => {
-                let for_ms = left.as_millis();
-                tracing::warn!(primary = %address, %reason, for_ms, "this primary is quarantined: it may have forgotten locks");
+                if settings.logged.is_new_state(reason.to_string()) {
+                    let for_ms = left.as_millis();
+                    tracing::warn!(primary = %address, %reason, for_ms, "this primary is quarantined: it may have forgotten locks");
+                }
                 status.set_error(format!("quarantined: {reason}"));
             }
             (Err(NoVoteReason::MembersUnknown), _) => {}
             (Err(reason), _) => {
-                tracing::warn!(primary = %address, %reason, "this primary does not vote");
+                if settings.logged.is_new_state(reason.to_string()) {
+                    tracing::warn!(primary = %address, %reason, "this primary does not vote");
+                }
                 status.set_error(reason.to_string());
             }
         }

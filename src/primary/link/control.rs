@@ -63,7 +63,9 @@ impl Survey {
         })?;
         let rights = others.get(..handshake::PERMISSION_CHECKS).unwrap_or_default();
         for (consequence, reason) in handshake::check(rights)? {
-            tracing::warn!(primary = %settings.locator, %reason, "{consequence}");
+            if settings.logged.is_new_finding(format!("{consequence}: {reason}")) {
+                tracing::warn!(primary = %settings.locator, %reason, "{consequence}");
+            }
         }
         let is_cross_slot = matches!(rights.last(), Some(Err(error)) if error.code() == Some("CROSSSLOT"));
         if is_cross_slot {
@@ -170,11 +172,14 @@ fn server(info: &InfoDict) -> String {
     sanitized_text(format!("{name} {version}").as_bytes()).to_string()
 }
 
+/// The eviction policy that stands for Dragonfly's `--cache_mode`.
+pub(crate) const CACHE_MODE: &str = "cache";
+
 /// Returns the policy by which the server may evict unexpired keys, or `None` if it never does.
 fn eviction(info: &InfoDict) -> Option<String> {
     let limited = info.get::<u64>("maxmemory").is_some_and(|limit| limit > 0);
     let policy = info.get::<String>("maxmemory_policy").filter(|policy| policy != "noeviction");
-    let cache = info.get::<String>("cache_mode").filter(|mode| mode == "cache");
+    let cache = info.get::<String>("cache_mode").filter(|mode| mode == CACHE_MODE);
     cache.or(policy).filter(|_| limited)
 }
 

@@ -65,7 +65,11 @@ impl Driver {
                 if std::mem::replace(&mut self.has_connected, true) {
                     inbox.status.reconnects.increment();
                 }
-                tracing::info!(primary = %settings.locator, server = admitted.server, "connected");
+                if settings.logged.is_new_finding("connected") {
+                    // Whatever state follows is news, even the one that was logged before this connection.
+                    settings.logged.is_new_state("connected");
+                    tracing::info!(primary = %settings.locator, server = admitted.server, "connected");
+                }
                 *backoff = RECONNECT_BACKOFF;
                 self.serve(admitted).await
             }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use redis::{InfoDict, Pipeline, RedisResult, Value};
 
 use super::Settings;
-use super::control::{Dialect, Survey, reason_for};
+use super::control::{CACHE_MODE, Dialect, Survey, reason_for};
 use super::pipeline::TailAnswers;
 use super::wire::Wire;
 use crate::clock::Clock;
@@ -94,13 +94,11 @@ pub(crate) async fn admit(
             return Err(NoVoteReason::DuplicateOf(settings.addresses[other.index()].clone()));
         }
     }
-    if let Some(policy) = &survey.eviction {
+    if let Some(policy) = survey.eviction.as_deref().filter(|policy| settings.logged.is_new_finding(*policy)) {
         let effect = if settings.locator.address.slot().is_some() { "stops voting" } else { "drops live locks" };
-        tracing::warn!(
-            primary = %settings.locator,
-            policy,
-            "this primary may evict keys, and {effect} when it does: set its policy to noeviction"
-        );
+        let remedy =
+            if policy == CACHE_MODE { "start it without --cache_mode" } else { "set its policy to noeviction" };
+        tracing::warn!(primary = %settings.locator, policy, "this primary may evict keys, and {effect} when it does: {remedy}");
     }
     settings.links.settle(survey.threads);
     kill_stale_connections(&mut wire, stale, &survey.run).await?;

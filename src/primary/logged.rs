@@ -1,0 +1,43 @@
+//! Remembers what was logged about a primary. Each of its links observes the same events, and only the first logs them.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// What the links to one primary have logged about it.
+#[derive(Debug, Default)]
+pub(crate) struct Logged(Mutex<Entries>);
+
+#[derive(Debug, Default)]
+struct Entries {
+    /// The primary's latest state, in the words of the link that reported it.
+    state: String,
+    /// The findings of handshakes since a connection was last lost.
+    findings: Vec<String>,
+}
+
+impl Logged {
+    /// Records that a link has entered `state`. Returns `false` if another link has just reported the same state.
+    pub(crate) fn is_new_state(&self, state: impl Into<String>) -> bool {
+        let (state, mut entries) = (state.into(), self.entries());
+        let is_new = entries.state != state;
+        entries.state = state;
+        is_new
+    }
+
+    /// Records what a handshake has found, such as a missing permission. Returns `false` if another handshake has found
+    /// the same since a connection was last lost.
+    pub(crate) fn is_new_finding(&self, finding: impl Into<String>) -> bool {
+        let (finding, mut entries) = (finding.into(), self.entries());
+        let is_new = !entries.findings.contains(&finding);
+        entries.findings.extend(is_new.then_some(finding));
+        is_new
+    }
+
+    /// Forgets the findings when a connection is lost, because the next one may reach another server.
+    pub(crate) fn forget_findings(&self) {
+        self.entries().findings.clear();
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
