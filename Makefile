@@ -97,17 +97,21 @@ bench: ## benchmark locks and the relay against baselines, Redlock libraries and
 	  $(if $(QUICK),--rounds 1 --seconds 0.3 --print-only)
 
 .PHONY: dist
-dist: ## packages in target/dist: a .deb, and an archive for any Linux (5 min)
-	@scripts/tools cargo-deb
-	$(CARGO) build --locked --release --bin redlock-proxy
-	scripts/dist "$${CARGO_TARGET_DIR:-target}/release/redlock-proxy"
+dist: static_target = $(shell uname -m)-unknown-linux-musl
+dist: ## a static binary, packaged in target/dist as a .deb and as an archive for any Linux (7 min)
+	@scripts/tools musl cargo-deb
+	TARGET_CC=musl-gcc $(CARGO) build --locked --release --target $(static_target) --bin redlock-proxy
+	scripts/dist "$${CARGO_TARGET_DIR:-target}/$(static_target)/release/redlock-proxy"
 
 .PHONY: package
-package: ## install a .deb of the debug build in a clean Debian, and take a lock there (needs root)
-	@scripts/tools redis ip cargo-deb clean-root
+package: ## test the .deb in a clean Debian, and the archive in an empty root: of the debug build, or with DIST=1 those of `dist` (needs root)
+	@scripts/tools redis ip dnsmasq cargo-deb clean-root
+ifndef DIST
 	$(CARGO) build --locked --bin redlock-proxy
 	scripts/dist "$${CARGO_TARGET_DIR:-target}/debug/redlock-proxy"
+endif
 	scripts/try-package
+	scripts/try-archive $(if $(DIST),,--with-libraries)
 
 .PHONY: chart
 chart: ## render and validate the Helm chart, and run its pods and the sidecar's as local processes (needs root)
@@ -127,11 +131,12 @@ deny: ## check licences, banned and duplicate crates, and sources; works offline
 	$(cached_tools)/cargo-deny --offline --locked check licenses bans sources
 
 .PHONY: lint
-lint: ## lint the Dockerfile, the Helm chart and the YAML files, and validate the Kubernetes manifests
-	@scripts/tools linters helm
+lint: ## lint the Dockerfile, the release workflow, the Helm chart and the YAML files, and validate the Kubernetes manifests
+	@scripts/tools linters helm actionlint
+	PATH="$(cached_tools):$$PATH" actionlint .github/workflows/*.yaml
 	PATH="$(cached_tools):$$PATH" helm lint --strict --quiet deploy/helm/redlock-proxy --set dragonfly.enabled=true
 	$(REDLOCK_CACHE)/linters/bin/hadolint Dockerfile
-	$(REDLOCK_CACHE)/linters/bin/yamllint --strict --config-file .ci/yamllint.yaml docker-compose.yml .ci $(wildcard config) deploy examples/sidecar
+	$(REDLOCK_CACHE)/linters/bin/yamllint --strict --config-file .ci/yamllint.yaml docker-compose.yml .ci .github $(wildcard config) deploy examples/sidecar
 	$(REDLOCK_CACHE)/linters/bin/kubernetes-validate --strict --quiet deploy/kubernetes/*.yaml
 
 .PHONY: ci

@@ -14,6 +14,11 @@ use redlock_proxy::telemetry;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
+/// The allocator of the static binary. The one in musl makes all threads share a lock.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match cli::parse(env::args_os()) {
         Ok(Arguments { command: Some(command), .. }) => cli::run(command),

@@ -1,4 +1,4 @@
-# An application with one active pod and one standby. Its image needs the binary, for `redlock-proxy run`:
+# An application with one active pod and one standby. Its image needs the static binary, for `redlock-proxy run`:
 #   COPY --from=redlock-proxy:0.3.0 /usr/local/bin/redlock-proxy /usr/local/bin/
 apiVersion: apps/v1
 kind: Deployment
