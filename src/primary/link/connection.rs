@@ -30,7 +30,7 @@ use crate::primary::operation::{Cancelled, Encoder, ScriptCall};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
 use crate::primary::slot::{Evictions, process_of};
 use crate::primary::status::PrimaryState;
-use crate::primary::{NoVoteReason, Operation, shared_members};
+use crate::primary::{NoVoteReason, Operation, QuarantineReason, shared_members};
 use crate::protocol::{Answer, encode_request};
 use crate::telemetry::text;
 
@@ -481,6 +481,10 @@ impl Connection {
                 if settings.logged.is_new_state("votes") && status.state() == PrimaryState::Quarantined {
                     tracing::info!(primary = %address, "votes");
                 }
+            }
+            // A new set has forgotten nothing, and its wait is logged once for all primaries.
+            (Err(NoVoteReason::Quarantined(reason @ QuarantineReason::NewSet, _)), _) => {
+                status.set_error(format!("quarantined: {reason}"));
             }
             (Err(NoVoteReason::Quarantined(reason, left)), _) => {
                 if settings.logged.is_new_state(reason.to_string()) {
