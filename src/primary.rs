@@ -129,7 +129,8 @@ pub struct PrimarySnapshot {
     /// The maximum lock ttl recorded in the marker key (which detects data loss) on this primary; `None` if it has no
     /// marker.
     pub max_ttl: Option<Ttl>,
-    /// The median of the latest round-trip times to the primary, on its slowest link.
+    /// The median of the latest round-trip times to the primary. If it has several connections, this is the largest of
+    /// their medians.
     pub round_trip: Duration,
     /// Number of operations submitted to this primary since the proxy started.
     pub operations: u64,
@@ -148,7 +149,8 @@ pub struct PrimarySnapshot {
 }
 
 impl PrimarySnapshot {
-    /// The snapshot of a member that is missing from this proxy's configuration, so that only its name is known.
+    /// Returns the snapshot of a primary that belongs to the set but is missing from this proxy's configuration, so
+    /// that only its name is known.
     fn not_configured(name: String, now: Option<Moment>) -> Self {
         Self {
             address: name,
@@ -526,7 +528,7 @@ impl WallClock {
     }
 }
 
-/// The number of links to one primary: the configured number, or one that suits the server.
+/// The number of links (pipelined connections) to one primary: the configured number, or one that suits the server.
 ///
 /// Most servers run all commands sequentially. Dragonfly runs different connections in parallel but one connection's
 /// scripts one at a time, so a single link is a bottleneck for locks with a fencing token.
@@ -539,18 +541,19 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Fixes the number of links to a primary at `configured`. If that is 0, the number is chosen later, from the
+    /// Fixes the number of connections to a primary at `configured`. If that is 0, the number is chosen later, from the
     /// server's thread count.
     fn new(configured: usize) -> Self {
         Self { in_use: if configured == 0 { SetOnce::new() } else { SetOnce::new_with(Some(configured)) } }
     }
 
-    /// Fixes the number of links from the server's thread count, unless it is already fixed.
+    /// Fixes the number of connections to the primary from its server's thread count, unless the number is already
+    /// fixed.
     fn settle(&self, threads: usize) {
         let _ = self.in_use.set(if threads > 1 { MULTITHREADED_SERVER_LINKS } else { 1 });
     }
 
-    /// Number of links in use; 1 until the number is fixed.
+    /// Number of connections to the primary that are in use; 1 until that number has been decided.
     fn in_use(&self) -> usize {
         self.in_use.get().copied().unwrap_or(1)
     }

@@ -40,8 +40,8 @@ pub enum Applied {
     /// No membership change remains to be made: the configured primaries are exactly the set's members, and all of them
     /// vote.
     Done,
-    /// The membership change from `before` to `after` was agreed, and is being written to the members. A new member
-    /// receives the membership record after `wait`, and votes at most `quarantine` later.
+    /// The change of the set's members from `before` to `after` was agreed, and is being written to them. A new member
+    /// is sent the new list of members after `wait`, and starts to vote at most `quarantine` after that.
     Changed { before: Members, after: Members, wait: Duration, quarantine: Duration },
     /// `RPRIMARIES BEGIN` awaits confirmation. Holds the plan for restarting the set, and how long no lock would be
     /// granted afterwards.

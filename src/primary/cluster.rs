@@ -19,17 +19,20 @@ use crate::limits::{CLUSTER_REFRESH_GAP, CLUSTER_REFRESH_INTERVAL};
 use crate::net::cluster::Topology;
 use crate::net::discovery::Client;
 
-/// The task that keeps the locators of a cluster's members up to date.
+/// The task that tracks the topology of a Redis Cluster in which each primary is one hash slot, and points each primary
+/// at the master that currently owns its slot.
 pub(super) struct Follower {
     cluster: Arc<Cluster>,
     client: Client,
-    /// Each member's hash slot and locator.
+    /// For each primary, its hash slot and the `Locator` that tells its connections which server to use.
     members: Vec<(u16, Arc<Locator>)>,
     /// The most recent topology that a node has reported; empty before the first.
     topology: Topology,
-    /// Whether the seeds must be asked, because the last refresh reached no node that serves requests.
+    /// Whether the next refresh of the cluster topology must query the configured seed addresses, because the last one
+    /// reached no node that serves requests.
     needs_seeds: bool,
-    /// Number of refreshes so far. It selects the extra node that the next one asks.
+    /// Number of times that the cluster topology has been refreshed. Each refresh queries one extra node, and this
+    /// count selects it in rotation.
     refreshes: usize,
     /// The warnings that currently apply, kept so that each is logged once.
     warnings: Vec<String>,
@@ -42,7 +45,8 @@ struct Report {
 }
 
 impl Follower {
-    /// Returns `None` if none of the `locators` belongs to a hash slot.
+    /// Creates the task that tracks which cluster master owns each primary's hash slot. Returns `None` if none of the
+    /// `locators` is for a primary that is configured as a hash slot of a Redis Cluster.
     pub(super) fn new<'a>(locators: impl Iterator<Item = &'a Arc<Locator>>) -> Option<Self> {
         let members: Vec<_> =
             locators.filter_map(|locator| Some((locator.address.slot()?, Arc::clone(locator)))).collect();
@@ -91,8 +95,9 @@ impl Follower {
         self.topology = newest.topology.clone();
     }
 
-    /// Returns the members' masters, and one more node in rotation, which can report a failover if they are all gone.
-    /// The seeds are only a last resort, since a seed's address may have been given to another server since the start.
+    /// Returns the cluster nodes to query for the topology: the masters of the primaries' hash slots, and one more node
+    /// in rotation, which can report a failover if those masters are all gone. The configured seed addresses are only a
+    /// last resort, since one may have been given to another server since the proxy started.
     fn nodes_to_ask(&self) -> Vec<Endpoint> {
         let masters = self.members.iter().filter_map(|(_, locator)| locator.current().endpoint().ok().cloned());
         let known = || self.topology.shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.master]));
@@ -108,8 +113,9 @@ impl Follower {
         nodes
     }
 
-    /// Points `locator` at the master of `slot`. The `reports` have the same epoch, but may still differ while a change
-    /// spreads. The slot's previous master is believed then, so that a lagging node cannot move the member back.
+    /// Points `locator` at the master of `slot`, according to the topologies that the cluster's nodes reported. The
+    /// `reports` have the same epoch, but may still differ while a change spreads. The report of the slot's previous
+    /// master then wins, so that a lagging node cannot move the primary back to an earlier master.
     fn locate(&self, slot: u16, locator: &Locator, reports: &[Report]) {
         let current = locator.current();
         let own = reports.iter().find(|report| Some(&report.from.address) == current.address());
@@ -138,16 +144,16 @@ impl Follower {
     }
 }
 
-/// Keeps the reports that are most likely current. A node that is cut off from the others reports an old epoch, and
-/// soon that the cluster is down.
+/// Keeps the cluster topology reports that are most likely current. A node that is cut off from the others is
+/// recognized because it reports an old epoch, and soon also reports that the cluster is down.
 fn retain_newest(reports: &mut Vec<Report>) {
     let rank = |report: &Report| (report.topology.is_up, report.topology.epoch);
     let newest = reports.iter().map(rank).max();
     reports.retain(|report| Some(rank(report)) == newest);
 }
 
-/// Makes `reason` the error of a member that has never been located. A known master stays, because locks must not
-/// depend on the topology being readable.
+/// Records `reason` as the lookup error of a primary whose cluster master has never been found. If a master is already
+/// known it stays in use, because locks must not depend on the topology being readable.
 fn fail_if_unknown(locator: &Locator, reason: &str) {
     if locator.current().address().is_none() {
         locator.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()))));

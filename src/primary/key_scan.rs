@@ -21,15 +21,16 @@ pub struct ScannedKeys {
     location: Arc<Location>,
     pattern: Vec<u8>,
     prefix_bytes: usize,
-    /// The names in the primary's hash slot, if they were listed at once and have not been returned yet.
+    /// The key names still to be returned, if the primary is a hash slot of a Redis Cluster and one `CLUSTER
+    /// GETKEYSINSLOT` listed them all. `None` if `SCAN` is used, or once they have been returned.
     listed: Option<Vec<Bytes>>,
     /// The cursor for the next `SCAN`, or `None` once the scan is complete.
     cursor: Option<Vec<u8>>,
 }
 
 impl Primaries {
-    /// Starts a scan on the primary at this `index` in the configuration. It returns every name that matches the
-    /// glob-style `pattern`, and on a cluster also others.
+    /// Starts a scan of the keys on the primary at this `index` in the configuration. The scan yields every name that
+    /// matches the glob-style `pattern`. On a Redis Cluster it may also yield names that do not match.
     pub async fn scan(&self, index: usize, pattern: &[u8]) -> Result<ScannedKeys, NoVoteReason> {
         let Settings { locator, keys, tcp, connect_timeout, silence_timeout, .. } =
             self.servers.get(index).ok_or(NoVoteReason::NotConnected)?;

@@ -56,8 +56,9 @@ use crate::tls::plain_hint;
 pub struct Link {
     settings: Settings,
     inbox: Arc<Inbox>,
-    /// The source of the random epochs (unique ids) in the marker keys that this link writes. A new epoch tells proxies
-    /// that the primary has lost data or has a new membership record.
+    /// The random number generator for the epoch, a unique id that this connection puts into each marker it writes. The
+    /// marker is the key that detects data loss on a primary; a new epoch in it tells proxies that the primary has lost
+    /// data or has a new membership record.
     entropy: Arc<dyn Entropy>,
     /// Set to `true` once this link's first connection attempt has an outcome. The first lock commands after startup
     /// wait for that.
@@ -85,7 +86,8 @@ impl Link {
         self.inbox.is_drained()
     }
 
-    /// Runs `change` on the membership state that the proxy's links share. Returns `None` if membership is not tracked.
+    /// Runs `change` on the state that decides which primaries may vote, which all of the proxy's connections share.
+    /// Returns `None` if that state is not kept, because primaries are trusted never to lose data.
     pub fn with_members<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> Option<R> {
         self.settings.members.as_ref().map(|members| members.change(change))
     }

@@ -43,7 +43,8 @@ pub struct SlotOwner {
     pub node: String,
 }
 
-/// The server that currently acts as a primary. A failover marks this value as outdated and creates a new one.
+/// The server that currently acts as one of the primaries. On a failover this value is marked as outdated, and a new
+/// `Location` replaces it.
 #[derive(Debug)]
 pub(crate) struct Location {
     /// The server's endpoint, or the reason why the lookup failed. `None` until the first lookup has finished.

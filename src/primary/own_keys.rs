@@ -19,7 +19,8 @@ const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 /// The name, without the key prefix, of the crash vector, which records each member's latest incarnation (lifetime of
 /// its data).
 const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
-/// The name, without the key prefix, of a key that never exists. Commands are tested on it.
+/// The name, without the key prefix, of a key that never exists. The proxy runs trial commands on it, to find out what
+/// a server supports and permits.
 const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
 
 /// Compare-and-set of three keys on a primary: the marker (which detects data loss), the membership record, and the
@@ -46,7 +47,8 @@ const KEYS_FROM_ARGUMENTS: &[u8] = b"local all, count, KEYS, ARGV = ARGV, tonumb
 /// The full names of the proxy's own keys on one primary, and the pre-encoded commands that read them.
 #[derive(Debug)]
 pub(crate) struct OwnKeys {
-    /// The prefix of every key on this primary: its hash tag if it is a slot of a cluster, and then `key_prefix`.
+    /// The prefix of every key on this primary: the configured `key_prefix`, preceded by a hash tag if the primary is
+    /// one hash slot of a Redis Cluster.
     pub(crate) prefix: Bytes,
     pub(crate) marker: Bytes,
     pub(crate) members: Bytes,
@@ -57,14 +59,15 @@ pub(crate) struct OwnKeys {
     /// vector (which identifies the latest lifetime of each member's data), and a read of the marker (a key that is
     /// lost with the data).
     pub(crate) tail: Bytes,
-    /// The commands that end a batch which must also detect that a cluster's shard has evicted keys. They have as many
-    /// replies as [`tail`](Self::tail), and equal it unless the primary is a hash slot of a Redis Cluster.
+    /// A variant of [`tail`](Self::tail), the encoded commands that end a batch to detect data loss, which also detects
+    /// evicted keys and has the same number of replies. The two differ only on a Redis Cluster, where each primary is
+    /// one hash slot.
     pub(crate) tail_with_evictions: Bytes,
     /// The encoded commands `TIME` and `GET members`, which are appended to a batch when the membership record must be
     /// read too.
     pub(crate) members_tail: Bytes,
-    /// Whether the server refuses to take these keys in one command, because it is a cluster of one shard and they are
-    /// in different hash slots.
+    /// Whether the server refuses a command that names several of the proxy's own keys. A Redis Cluster of one shard
+    /// does so, because those keys are in different hash slots.
     is_cross_slot: AtomicBool,
 }
 

@@ -62,8 +62,8 @@ pub(crate) const CLAIM_KEY: &[u8] = b"redlock-proxy:refill";
 /// A read from a source fails unless that source may vote. A write fails, and has no effect, unless the primary's
 /// marker key still has the given value.
 pub trait RefillSet {
-    /// If the primary `node` has lost data and should be refilled now, returns its marker and the other primaries from
-    /// which locks can be copied.
+    /// If the primary `node` has lost data and locks should now be copied back to it, returns the value of its marker
+    /// key (which detects data loss) and the other primaries to copy from. Otherwise returns `None`.
     fn order(&self, node: NodeId) -> Option<RefillOrder>;
 
     /// Waits until the result of [`order`](Self::order), which says whether a primary needs locks copied back to it
@@ -97,8 +97,9 @@ pub trait RefillSet {
         async { Ok(Vec::new()) }
     }
 
-    /// Writes copied locks (the edits) to the primary `node`, if its marker key still equals `marker`, which shows that
-    /// it has not lost data again. With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
+    /// Writes the edits, which are copies of the other primaries' locks, to the primary `node`. Does so only if its
+    /// loss-detection key still has the value `marker`, which shows that it has not lost data again. With
+    /// [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
     fn write(
         &self,
         node: NodeId,
@@ -133,8 +134,8 @@ pub trait RefillSet {
 /// The result of one step of a refill (copying locks to a primary that has lost data).
 pub type Refilled<T> = Result<T, RefillError>;
 
-/// Whether any proxy connected to the primaries may be of an older version, in which case a refill must wait longer
-/// before it copies locks.
+/// Whether any proxy connected to the primaries may be of an older version, in which case this proxy must wait longer
+/// before it copies locks back to a primary that lost data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Peers {
     /// Every connected proxy is newer than version 0.3, and so discards votes that a primary cast before it lost its
@@ -190,9 +191,11 @@ pub enum RefillStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RefillProgress {
     pub copied: u64,
-    /// Number of locks to copy that the refill has found so far; never less than the number copied.
+    /// Number of locks found so far that must be copied to the primary that lost data; never less than the number
+    /// copied.
     pub locks: u64,
-    /// Number of keys that cannot be copied yet, because the source primaries keep reporting different values for them.
+    /// Number of keys that cannot be copied yet, because the primaries that they are copied from keep reporting
+    /// different values for them.
     pub disputed: u64,
     /// Estimated time until the primary votes.
     pub left: Duration,
@@ -206,14 +209,14 @@ pub enum RefillError {
     /// Another proxy is configured with `refill: off`, and has disabled refills (copying locks to a primary that lost
     /// data) for the whole set by writing the key with this name.
     Vetoed(String),
-    /// The primary at this address has a key with this name that cannot be shown to be a lock. Only the log shows the
-    /// name, which may be a secret such as a session id.
+    /// Locks are not copied to the primary that lost data, because the primary at this address has a key with this name
+    /// that cannot be shown to be a lock. Only the log shows the name, which may be a secret such as a session id.
     UnprovenKey(String, Bytes),
     /// Locks are not copied to the primary because the configured `clock_drift_factor` is above 0.05. With that much
     /// drift, a lock attempt on another proxy could outlast the wait that precedes copying.
     Drift,
-    /// A primary is also the upstream (the server for ordinary commands), so a refill would copy and delete application
-    /// keys.
+    /// Locks are not copied to the primary that lost data, because one of the primaries is also the upstream (the
+    /// server for ordinary commands). Copying would then also copy and delete application keys.
     Upstream,
     /// A proxy of version 0.2 or older is connected. Its lock attempts have no time limit, so a refill (copying locks
     /// to a primary that lost data) cannot wait for them to end.
@@ -248,7 +251,8 @@ pub struct Refiller<S> {
     pub clock: Clock,
     pub drift: Drift,
     pub scope: RefillScope,
-    /// How long a refill waits for lock attempts in flight to end before it copies locks (`refill_wait_ms`).
+    /// How long to wait for lock attempts in flight to end before copying locks to a primary that lost data
+    /// (`refill_wait_ms`).
     pub wait: Duration,
 }
 
@@ -258,28 +262,28 @@ struct Attempt<'a, S> {
     node: NodeId,
     order: RefillOrder,
     progress: RefillProgress,
-    /// When this refill may start to copy locks to the primary: the end of its wait for lock attempts that were in
-    /// flight at the data loss.
+    /// When copying locks to the primary that lost data may start. Until then, the proxy waits for the lock attempts
+    /// that were in flight at the data loss to end.
     begins: Moment,
     next_claim: Mutex<Moment>,
-    /// Batches of copied locks, each with the time at which to recheck it against the source primaries and delete the
-    /// locks that were released meanwhile.
+    /// Batches of copied locks, each with the time at which to recheck it against the primaries that it was copied
+    /// from, and to delete the locks that were released meanwhile.
     unswept: VecDeque<(Moment, Vec<(Bytes, Edit)>)>,
-    /// Keys whose token on the primary that locks are copied to may be outdated, because a source primary has a
-    /// different token of the same owner.
+    /// Keys whose token may be outdated on the primary that locks are copied to, because a primary that they are copied
+    /// from has a different token of the same owner.
     outdated: Vec<Bytes>,
-    /// Whether the remaining disagreements between the source primaries have lasted too long to be caused by requests
-    /// in flight. A disputed adopted lock (an application's own `SET NX` lock) then gets a
-    /// [blocker](AdoptedRecord::blocker), a record that makes the primary abstain on that key, so that it does not
-    /// delay the primary's votes on all other keys.
+    /// Whether the primaries that locks are copied from have disagreed on some keys for too long for requests in flight
+    /// to be the cause. If so, a [blocker](AdoptedRecord::blocker) is written instead of a copy for each such key that
+    /// is an application's own `SET NX` lock. That record makes the receiving primary abstain on the key, so that its
+    /// votes on all other keys are not delayed.
     writes_blockers: bool,
 }
 
-/// The result of comparing some keys across the source primaries of a refill: what to copy, what is disputed, and what
-/// is still unread.
+/// The result of comparing some keys across the primaries whose locks are being copied to one that lost data: what to
+/// copy, what they disagree on, and what is still unread.
 #[derive(Default)]
 struct Compared {
-    /// The writes that copy the keys on which all source primaries agree.
+    /// The writes that copy the keys on which all the primaries being copied from agree.
     edits: Vec<(Bytes, Edit)>,
     disputes: Disputes,
     /// The keys that must be read again, because the primary stopped at its per-request work limit before it reached
@@ -289,17 +293,19 @@ struct Compared {
 
 type Disputes = BTreeMap<Bytes, Dispute>;
 
-/// A lock on the primary being refilled (given copies of the locks it lost) that none of the source primaries checked
-/// so far has, and so a candidate for deletion. For a shared lock, it lists only the holders not yet found on a source.
+/// A candidate for deletion on a primary that lost data and is receiving copies of the other primaries' locks: a lock
+/// that it has, but that none of the others checked so far has. For a shared lock, it lists only the holders not yet
+/// found on another primary.
 struct Leftover {
     name: Bytes,
     own: Stored,
-    /// Whether a source primary has a different token of the same owner under this key. If so, the lock is rechecked
-    /// instead of deleted.
+    /// Whether one of the primaries that locks are copied from has a different token of the same owner under this key.
+    /// If so, the lock is rechecked instead of deleted.
     is_outdated: bool,
 }
 
-/// Deduplicates the key names that a refill scans: most keys are on every source primary, but need copying only once.
+/// Deduplicates the key names that are scanned to restore the locks of a primary that lost data: most keys are on every
+/// primary that is copied from (a source), but need copying only once.
 ///
 /// Names are stored as 128-bit keyed hashes, so collisions are negligible. Once the table is full, further names are
 /// copied once per source. Its capacity is fixed up front, because rehashing would stall all lock operations.
@@ -376,8 +382,8 @@ impl<S: RefillSet> Refiller<S> {
     }
 
     /// Makes one attempt to copy locks to `node` and let it vote again after its data loss. `failures` counts earlier
-    /// attempts, and rotates the choice of source primaries. `unproven` is a key that stopped the previous attempt
-    /// because it did not look like a lock; checking it first saves scanning the servers again.
+    /// attempts, and rotates the choice of primaries to copy from. `unproven` is a key that stopped the previous
+    /// attempt because it did not look like a lock; checking it first saves scanning the servers again.
     async fn refill(
         &self,
         node: NodeId,
@@ -433,8 +439,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.order.sources.iter().map(|(source, _)| *source).collect()
     }
 
-    /// Fails if a proxy's configuration or version forbids the refill. Delays copying if a proxy of version 0.3 or
-    /// older may be connected to this primary or the `others`, so that its lock attempts in flight end first.
+    /// Fails if a proxy's configuration or version forbids copying locks to this primary, which has lost data. Delays
+    /// copying if a proxy of version 0.3 or older may be connected to this primary or the `others`, so that its lock
+    /// attempts in flight end first.
     async fn check_users(&mut self, others: &[NodeId]) -> Refilled<()> {
         if self.refiller.set.check_users(self.node, others).await? == Peers::Legacy {
             self.begins = self.begins.max(self.order.since.after(REFILL_LEGACY_WAIT));
@@ -442,9 +449,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Scans the keys before a refill writes anything: counts the locks of one source primary, for progress reports,
-    /// and fails if a key on any source or on the target cannot be shown to be a lock. With `refill: on` keys are not
-    /// checked, and counting stops when copying is due to begin.
+    /// Scans the keys before any lock is copied to the primary that lost data. Counts the locks of one of the primaries
+    /// to copy from, for progress reports, and fails if a key on any of them or on the target cannot be shown to be a
+    /// lock. With `refill: on` keys are not checked, and counting stops when copying is due to begin.
     async fn survey(&mut self) -> Refilled<()> {
         let Refiller { clock, scope, .. } = self.refiller;
         let is_checking = *scope == RefillScope::Proven;
@@ -486,7 +493,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(names)
     }
 
-    /// Fails if one of these keys, on the primary or a source, cannot be shown to be a lock.
+    /// Fails if one of these keys cannot be shown to be a lock, either on the primary that lost data or on a primary
+    /// that locks are copied from.
     async fn require_locks(&self, names: &[Bytes]) -> Refilled<()> {
         let nodes = self.sources_and_primary();
         let mut names = names.to_vec();
@@ -529,8 +537,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         }
     }
 
-    /// Fails if the primary also belongs to another set whose key prefix starts with ours, as shown by that set's
-    /// marker key. That set may already be counting this server's votes, so its records must not be replaced.
+    /// Fails if the server that locks are to be copied to also belongs to another set of primaries whose key prefix
+    /// starts with ours, as shown by that set's marker key. That set may already be counting this server's votes, so
+    /// its records must not be replaced.
     async fn check_inner_sets(&self) -> Refilled<()> {
         let mut cursor = 0;
         loop {
@@ -546,8 +555,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         }
     }
 
-    /// Deletes the locks that the primary being refilled has but no source primary has: those from an old snapshot, and
-    /// copies from an abandoned refill.
+    /// Deletes, from the primary that lost data, the locks that none of the primaries being copied from has. Such locks
+    /// come from an old snapshot, or from an earlier attempt at copying that was abandoned.
     async fn sweep_own(&mut self) -> Refilled<()> {
         let (mut cursor, mut names) = (Some(0), Vec::new());
         while cursor.is_some() || !names.is_empty() {
@@ -567,9 +576,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Copies all keys from the source primaries, pipelined at one round trip per `SCAN` page: while one page is
-    /// scanned, the previous one is read, the one before that is written, and an older one is rechecked for locks
-    /// released meanwhile.
+    /// Copies all keys from the other primaries to the one that lost data, pipelined at one round trip per `SCAN` page:
+    /// while one page is scanned, the previous one is read, the one before that is written, and an older one is
+    /// rechecked for locks released meanwhile.
     async fn copy_all(&mut self) -> Refilled<()> {
         let mut scans: Vec<_> = self.sources().into_iter().map(|source| (source, Some(0), 0)).collect();
         let mut scanned = ScannedNames::new(self.progress.locks);
@@ -609,9 +618,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.resolve_disputes(disputes).await
     }
 
-    /// Rereads the keys on which the source primaries disagree, with exponential backoff, and copies each once they
-    /// agree. If two values persist, there is no way to tell which is the held lock, but the other one will be deleted
-    /// by its failed attempt or expire.
+    /// Rereads the keys on which the primaries being copied from disagree, with exponential backoff, and copies each
+    /// once they agree. If two values persist, there is no way to tell which is the held lock, but the other one will
+    /// be deleted by its failed attempt or expire.
     async fn resolve_disputes(&mut self, mut disputes: Disputes) -> Refilled<()> {
         let mut backoff = Backoff::between(REFILL_RETRY_FIRST, REFILL_RETRY_MAX);
         while !disputes.is_empty() {
@@ -628,8 +637,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Copies the keys on which the source primaries agree, and returns those on which they disagree. `earlier` holds
-    /// what previous reads of disputed keys found.
+    /// Copies keys to the primary that lost data if the primaries being copied from agree on them, and returns the keys
+    /// on which those disagree. `earlier` holds what previous reads of such disputed keys found.
     async fn copy(&mut self, names: &[Bytes], earlier: &Disputes) -> Refilled<Disputes> {
         let mut names = names.to_vec();
         let mut disputes = Disputes::new();
@@ -643,8 +652,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(disputes)
     }
 
-    /// Reads these keys from the source primaries, and decides what to copy. For a key disputed in `earlier` reads,
-    /// only the values that every read has shown are considered.
+    /// Reads these keys from the other primaries, and decides what to copy to the one that lost data. For a key on
+    /// which they disagreed in `earlier` reads, only the values that every read has shown are considered.
     async fn compare(&self, names: &[Bytes], earlier: &Disputes) -> Refilled<Compared> {
         let rows = self.read_rows(&self.sources(), names).await?;
         let mut compared = Compared::default();
@@ -679,8 +688,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(compared)
     }
 
-    /// Schedules a recheck of locks that were just copied, to delete those released meanwhile. The delay lets a release
-    /// that ran on the target before the copy reach the source primaries before they are read again.
+    /// Schedules a recheck of locks that were just copied to a primary that lost data, to delete those released
+    /// meanwhile. A release may have run on that primary before the copy arrived. The delay lets it also reach the
+    /// primaries that were copied from, before they are read again.
     fn schedule_sweep(&mut self, edits: Vec<(Bytes, Edit)>) {
         if !edits.is_empty() {
             self.unswept.push_back((self.refiller.clock.now().after(REFILL_SWEEP_DELAY), edits));
@@ -726,8 +736,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// [Sweeps](Self::sweep) the keys that these edits wrote, which deletes the copied locks that no source primary has
-    /// any longer. Returns the keys for which a source has a different token of the same owner.
+    /// [Rechecks](Self::sweep) the locks that these edits copied, and deletes those that the primaries they were copied
+    /// from no longer have. Returns the keys for which one of those primaries has a different token of the same owner.
     async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
         records.dedup_by_key(|(name, _)| name);
@@ -738,11 +748,11 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(try_join_all(sweeps).await?.concat())
     }
 
-    /// [Deletes](Self::sweep) from the primary being refilled those of these locks that no source primary (one being
-    /// copied from) has. Returns the keys for which a source has a different token of the same owner.
+    /// [Deletes](Self::sweep), from the primary that lost data, those of these locks that none of the primaries being
+    /// copied from (the sources) has. Returns the keys for which a source has a different token of the same owner.
     ///
-    /// `own` holds the refilled primary's value for each key. Keys for which the first source has the same value are
-    /// skipped, and that is nearly all of them.
+    /// `own` holds each key's value on the primary that lost data. Keys for which the first source has the same value
+    /// are skipped, and that is nearly all of them.
     async fn sweep_changed(
         &self,
         names: &[Bytes],
@@ -756,9 +766,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.sweep(&changed, copies).await
     }
 
-    /// Deletes from the primary being refilled the locks under `names` that no source primary has. Returns the names
-    /// for which a source has a different token of the same owner. `copies` were written by this refill, so they are
-    /// known to be locks.
+    /// Deletes, from the primary that lost data, the locks under `names` that none of the primaries being copied from
+    /// (the sources) has. Returns the names for which a source has a different token of the same owner. `copies` are
+    /// the keys that this proxy has just copied, which are therefore known to be locks.
     async fn sweep(&self, names: &[Bytes], copies: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let is_unproven = |name: &Bytes, own: &Stored| {
             let is_copy = |(copied, edit): &(Bytes, Edit)| {
@@ -853,9 +863,10 @@ impl<S: RefillSet> Attempt<'_, S> {
         try_join_all(write_requests(edits).map(write)).await.map(drop)
     }
 
-    /// Fails if the refill (copying locks to a primary that lost data) is no longer valid: the marker key (which
-    /// detects data loss) of the target or of a source primary has changed since this attempt began, or more sources
-    /// are now required. A marker's epoch (its random id) never repeats, so it cannot have changed and changed back.
+    /// Fails if this attempt to copy locks to a primary that lost data is no longer valid. That is so if more primaries
+    /// to copy from are now required, or if the marker key (which detects data loss) has changed on the target or on
+    /// one of them since the attempt began. A marker contains a random id that never repeats, so it cannot have changed
+    /// and changed back.
     fn check_order(&self) -> Refilled<()> {
         let now = self.refiller.set.order(self.node).ok_or(RefillError::Changed)?;
         let RefillOrder { marker, sources, .. } = &self.order;
@@ -895,9 +906,9 @@ impl<S: RefillSet> Attempt<'_, S> {
 }
 
 impl Leftover {
-    /// This value is a lock that a refill (copying locks to a primary that lost data) may delete as stale. Removes from
-    /// it the tokens that were `found` under the same key on another primary, since those are still held. Returns
-    /// `None` if no token is left to delete.
+    /// Narrows this candidate for deletion, a possibly stale lock on a primary that lost data. Removes from it the
+    /// tokens that were `found` under the same key on another primary, since those are still held. Returns `None` if no
+    /// token is left to delete.
     fn without(mut self, found: Stored) -> Option<Self> {
         if self.own.text().is_some() && self.own.text() == found.text() {
             return None;
@@ -945,8 +956,8 @@ impl Edit {
     }
 }
 
-/// Returns the edits that copy the key `name`, given what was `found` on each source primary, or `None` if the sources
-/// disagree.
+/// Returns the edits that copy the key `name`, given what was `found` on each of the primaries being copied from (the
+/// sources), or `None` if they disagree.
 ///
 /// A copy gets the longest remaining ttl on any source, plus an allowance for clock drift. So that copies of copies do
 /// not grow without bound, the allowance never raises the ttl above `quarantine`: the time for which a primary that
@@ -994,19 +1005,20 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
     }
 }
 
-/// Merges the source primaries' Paxos states for the next membership change into one edit, or returns `None` if they
-/// have none. States left from an earlier set on the same servers are ignored, so that they cannot displace the current
-/// one.
+/// Merges the other primaries' Paxos states for the next membership change into one write to the primary that lost
+/// data, or returns `None` if they have none. States left from an earlier set on the same servers are ignored, so that
+/// they cannot displace the current one.
 fn merged_promise(found: &[Stored], members: &Members) -> Option<Edit> {
     let promises = found.iter().filter_map(|stored| Promise::parse(stored.text()?)?.within(members));
     Promise::merged(promises).map(|promise| Edit::Promise(promise.encode()))
 }
 
-/// Returns the edits that delete `own`, a lock on the primary being refilled (given copies of the locks it lost), or
-/// those of its shared holders, that a later read has not `found` on any source primary.
+/// Returns the edits that delete a stale lock from a primary that lost data. `own` is the lock on that primary, and
+/// `found` is what a later read showed on the primaries being copied from. The lock, or each of its shared holders, is
+/// deleted if none of them has it.
 ///
-/// An exclusive lock stays if a source has another token of the same owner: that may be from the owner's failed attempt
-/// to replace its token, in which case the previous grant is still valid.
+/// An exclusive lock stays if one of them has another token of the same owner: that may be from the owner's failed
+/// attempt to replace its token, in which case the previous grant is still valid.
 pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
     let is_related = |value: &Bytes, other: &Bytes| owner(other) == owner(value) || may_succeed(value, other);
     match own {

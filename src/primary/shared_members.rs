@@ -153,9 +153,10 @@ impl SharedMembers {
         Quorum::from_bits(self.quorum.load(Ordering::Acquire))
     }
 
-    /// Returns the number of the oldest membership period whose lock commands may still count votes; see
-    /// [`Membership::oldest_valid_view`]. Call it after checking the primary's marker key at the end of a batch,
-    /// because a data loss found there may advance it.
+    /// Returns the lowest view number that a lock command must have to count further votes; see
+    /// [`Membership::oldest_valid_view`]. A view is a numbered period, and a command has the number of the one in which
+    /// it started. Call this after the check for data loss at the end of a batch, because a loss found there may raise
+    /// the number.
     pub(crate) fn oldest_valid_view(&self) -> u32 {
         self.oldest_valid_view.load(Ordering::Acquire)
     }

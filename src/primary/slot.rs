@@ -33,8 +33,8 @@ static READ_WITH_EVICTIONS: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// Returns the hash tag with which every key of the member in `slot` begins: `{redlock:N}`, with the smallest number
-/// that hashes to the slot. This is a stored format.
+/// Returns the hash tag that puts a key into `slot`, and with which every key of the primary stored in that slot
+/// begins: `{redlock:N}`, with the smallest number that hashes to the slot. Stored keys depend on this format.
 pub(crate) fn hash_tag(slot: u16) -> String {
     let mut tags = (0..u32::MAX).map(|number| format!("{{redlock:{number}}}"));
     tags.find(|tag| key_slot(tag.as_bytes()) == slot).expect("every slot has a tag")
@@ -46,7 +46,8 @@ pub(crate) fn read_with_evictions<'a>(incarnations: &'a [u8], absent: &'a [u8]) 
     [b"EVAL", READ_WITH_EVICTIONS.source().as_bytes(), b"2", incarnations, absent]
 }
 
-/// Returns the part of a member's run id that identifies the server process.
+/// Returns the part of a primary's run id that identifies the server process, without the hash slot and eviction count
+/// that are appended on a Redis Cluster.
 pub(crate) fn process_of(run: &str) -> &str {
     run.split_once('/').map_or(run, |(process, _)| process)
 }
@@ -73,13 +74,15 @@ impl<'a> Evictions<'a> {
         })
     }
 
-    /// Returns the run id of the member in `slot` on the server `process`. It names the slot, so that two members on
-    /// one shard are not taken for one server under two addresses.
+    /// Returns the run id of the primary that is stored in the hash slot `slot` of the server `process`. The id
+    /// includes the shard's eviction count. It also names the slot, so that two primaries on one shard are not taken
+    /// for one server under two addresses.
     pub(crate) fn run(self, process: &str, slot: u16) -> String {
         format!("{process}/{slot}/{}", self.count)
     }
 
-    /// Fails if the shard has evicted keys since the member had the run id `run`.
+    /// Fails if the shard has evicted keys since `run` was read. `run` is the primary's run id, which includes the
+    /// shard's eviction count at that time.
     pub(crate) fn check(self, run: &str) -> Result<(), NoVoteReason> {
         if run.rsplit('/').next() == Some(self.count) { Ok(()) } else { Err(NoVoteReason::Evicting(self.policy)) }
     }

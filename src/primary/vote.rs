@@ -24,7 +24,8 @@ pub trait Vote: Sized {
     /// The vote that stands for a request that was never sent to the primary, and so had no effect there.
     const UNSENT: Self;
 
-    /// Returns the vote to cast instead of this one if the primary is quarantined. It does not count towards a quorum.
+    /// Returns the vote to cast instead of this one if the primary is quarantined because it may have lost locks. That
+    /// vote does not count towards a quorum.
     #[must_use]
     fn quarantined(self) -> Self {
         Self::SILENT
@@ -119,8 +120,8 @@ impl Vote for ReleaseVote {
 /// The receiving end of a round (one operation sent to all primaries). Each primary's `Ticket` reports its vote through
 /// this trait.
 pub trait Ballot<V>: Send + Sync {
-    /// Returns whether the round still needs its request to be sent to the primary `node`. Once this has returned
-    /// `true`, the round assumes that the request was sent.
+    /// Returns whether the operation whose votes are being collected should still be sent to the primary `node`. Once
+    /// this has returned `true`, the vote counter assumes that it was sent.
     fn may_send(&self, node: NodeId) -> bool;
     /// Returns whether a request that `node` failed to execute may be resent. This is `false` once the release that
     /// undoes the request may have been sent, since the retry would arrive after it.
@@ -129,14 +130,14 @@ pub trait Ballot<V>: Send + Sync {
     }
     /// Records the vote of `node`. If the primary gave no usable vote, `reason` says why.
     fn cast(&self, node: NodeId, vote: V, reason: Option<NoVoteReason>);
-    /// Returns the membership generation in which the round counts votes, or `None` if it counts none. Votes from
-    /// different generations must not be added up.
+    /// Returns the number of the period (view) in which this operation started, or `None` if it counts no votes. A
+    /// membership change or a failover can invalidate that period, and the operation's further votes then do not count.
     fn generation(&self) -> Option<u32> {
         None
     }
-    /// Returns whether this round grants something, such as a lock, and began more than [`ROUND_MAX_DURATION`] ago. If
-    /// so, further votes must not count: a primary that voted early may since have lost its data and been restored from
-    /// the other primaries without that vote.
+    /// Returns whether this operation grants something, such as a lock, and was started more than
+    /// [`ROUND_MAX_DURATION`] ago. If so, further votes must not count: a primary that voted early may since have lost
+    /// its data and been restored from the other primaries without that vote.
     fn is_overdue(&self) -> bool {
         false
     }
@@ -162,8 +163,8 @@ impl<V: Vote> Ticket<V> {
         Self { ballot, node, is_cast: false }
     }
 
-    /// Returns whether the round still needs the request. Call it just before the request is written to the socket.
-    /// After `false` the request must not be sent, and is [`unsent`](Self::unsent).
+    /// Returns whether the lock command still needs this primary's request. Call it just before the request is written
+    /// to the socket. After `false` the request must not be sent, and is [`unsent`](Self::unsent).
     pub fn may_send(&self) -> bool {
         self.ballot.may_send(self.node)
     }
@@ -173,8 +174,8 @@ impl<V: Vote> Ticket<V> {
         self.ballot.may_repeat(self.node)
     }
 
-    /// Returns the membership generation (version of the member list) under which this ticket's round counts votes, or
-    /// `None` if the round counts no votes.
+    /// Returns the number of the period (view) in which this ticket's operation started, or `None` if the operation
+    /// counts no votes. A membership change or a failover can invalidate that period, and the vote then does not count.
     pub fn generation(&self) -> Option<u32> {
         self.ballot.generation()
     }
@@ -195,12 +196,12 @@ impl<V: Vote> Ticket<V> {
         self.cast(vote, None);
     }
 
-    /// Reports to the round that the request was sent to this primary, but no usable reply arrived.
+    /// Casts this primary's vote as "no reply": the request was sent to it, but no usable reply arrived.
     pub fn silent(mut self, reason: NoVoteReason) {
         self.cast(V::SILENT, Some(reason));
     }
 
-    /// Reports to the round that the request was never sent to this primary.
+    /// Casts this primary's vote as "unsent": the request was never sent to it.
     pub fn unsent(mut self, reason: NoVoteReason) {
         self.cast(V::UNSENT, Some(reason));
     }
@@ -217,8 +218,8 @@ impl<V: Vote> Ticket<V> {
         is_first
     }
 
-    /// Reports to the round that this primary's operation was cancelled, either before it was sent or while it awaited
-    /// a reply. Returns `false` if a vote had already been cast.
+    /// Casts a failure vote for this primary, because its operation was cancelled either before it was sent or while it
+    /// awaited a reply. Returns `false` if a vote had already been cast.
     pub(crate) fn cancel(&mut self, cancelled: Cancelled, reason: NoVoteReason) -> bool {
         let vote = match cancelled {
             Cancelled::Unsent => V::UNSENT,
@@ -247,15 +248,15 @@ pub(crate) type NoVoteReasons = [Option<NoVoteReason>; PRIMARIES];
 
 pub(crate) const NO_REASONS: NoVoteReasons = [const { None }; PRIMARIES];
 
-/// The vote counter of a single-stage round (a [`SingleRound`]): accumulates the primaries' votes and decides when there
-/// are enough.
+/// The vote counter for one request that is sent to all primaries (a [`SingleRound`]): accumulates their votes and
+/// decides when there are enough.
 pub(crate) trait Count: Send + 'static {
     type Vote: Vote;
 
     /// Adds one vote. Returns `true` if the votes so far decide the result.
     fn count(&mut self, node: NodeId, vote: Self::Vote, quorum: Quorum) -> bool;
 
-    /// Whether the round has run for so long that further votes must not count; see [`Ballot::is_overdue`].
+    /// Whether the votes have been collected for so long that further ones must not count; see [`Ballot::is_overdue`].
     fn is_overdue(&self) -> bool {
         false
     }
@@ -283,7 +284,8 @@ impl<C: Count> SingleRound<C> {
         Self::awaiting(quorum.nodes().collect(), count, quorum)
     }
 
-    /// Creates a round that is complete once the primaries in `awaited` have voted.
+    /// Creates a collector of the primaries' votes on one operation, which is complete once the primaries in `awaited`
+    /// have voted.
     pub(crate) fn awaiting(awaited: NodeSet, count: C, quorum: Quorum) -> Arc<Self> {
         Arc::new(Self { quorum, votes: Watched::new(Votes { count, awaited, is_enough: false, reasons: None }) })
     }

@@ -4,8 +4,8 @@
 
 use crate::net::cluster::{Shard, Topology};
 
-/// Returns a warning, with its remedy, for each shard that owns more than one of the members' `slots`, or a single
-/// warning if the cluster has too few shards to avoid that.
+/// Returns a warning, with its remedy, for each cluster shard that owns more than one of `slots`, the hash slots that
+/// serve as independent primaries. If the cluster has too few shards to avoid that, returns a single warning.
 pub(super) fn on_placement(topology: &Topology, slots: &[u16]) -> Vec<String> {
     let members_on = |shard: &Shard| -> Vec<String> {
         let owned = slots.iter().filter(|slot| shard.slots.iter().any(|range| range.contains(slot)));

@@ -70,8 +70,9 @@ pub struct Connection {
     /// Whether the batch being built writes the primary's marker key (which detects data loss) or membership record,
     /// which the same batch must then read back.
     has_marked: bool,
-    /// Whether the server's policy allowed evictions when it was last read. On a cluster, every batch then checks for
-    /// them; otherwise only the periodic probe does.
+    /// Whether the server's `maxmemory` policy allowed it to evict keys when the policy was last read. If so, and the
+    /// primary is on a Redis Cluster, every batch checks whether keys were evicted; otherwise only the periodic health
+    /// probe does.
     may_evict: bool,
 }
 
@@ -444,8 +445,9 @@ impl Connection {
         Ok(discard_reason)
     }
 
-    /// Handles `CLUSTERDOWN`, and returns the reason to report. During a failover every shard may reply that for a
-    /// moment, so the connection stays open, and the first batch after it counts again.
+    /// Handles a `CLUSTERDOWN` error, and returns it as the reason why the primary does not vote. During a failover
+    /// every shard may return that error for a moment, so the connection stays open, and the primary's votes count
+    /// again from the first batch that succeeds.
     fn await_cluster(&mut self) -> NoVoteReason {
         let reason = self.link.settings.locator.report_failure(NoVoteReason::ClusterDown);
         self.link.with_members(|known| known.lost(self.link.settings.node));

@@ -32,8 +32,8 @@ pub(crate) struct Groups {
     by_script: Vec<Group>,
     /// The number of operations held back to share a script call.
     held: usize,
-    /// A Bloom filter of the lock names of the held-back operations. It keeps a later operation on the same lock from
-    /// overtaking them.
+    /// A Bloom filter of the lock names of the operations that are held back to share a script call. It keeps a later
+    /// operation on the same lock from overtaking them.
     locks: LockFilter,
     /// Until this time, each operation gets its own script call, because the server rejected a combined call.
     cooldown_until: Option<Instant>,

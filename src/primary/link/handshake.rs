@@ -144,8 +144,9 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, String, RoleQuery),
     Ok((wire, client_id, run, role_query))
 }
 
-/// Returns the primary's run id, which changes whenever its data may have been lost behind an intact marker key. It is
-/// that of the server process, extended for a hash slot as [`slot`] describes.
+/// Returns the primary's run id, which changes whenever the primary may have lost data in a way that leaves the proxy's
+/// loss-detection key (the marker) intact. It is the id of the server process. If the primary is a hash slot of a Redis
+/// Cluster, the slot and the shard's count of evicted keys are appended; see [`slot`].
 pub(crate) async fn read_run(wire: &mut Wire, settings: &Settings) -> Result<String, NoVoteReason> {
     let process = run_of(&info(wire).await?)?;
     let (Some(slot), keys) = (settings.locator.address.slot(), &settings.keys) else { return Ok(process) };

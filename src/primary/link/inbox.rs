@@ -51,8 +51,8 @@ struct InboxState {
     closed_reason: Option<NoVoteReason>,
     queue: VecDeque<Queued>,
     pending: VecDeque<PendingRelease>,
-    /// Number of releases at the front of the retry queue that predate the current connection. They are sent before any
-    /// new operation.
+    /// Number of lock releases at the front of the retry queue that were left undelivered before the current connection
+    /// was opened. They are sent before any new operation.
     earlier: usize,
 }
 
@@ -121,8 +121,9 @@ impl Inbox {
 
     /// If the failed `operation` is a lock release, adds it to the queue of releases to retry.
     ///
-    /// The follow-up write of a take-over (a retry by the same `OWNER` that replaces the lock's token) is dropped
-    /// instead. Retried out of order, it could run after the lock's release and write back a released token.
+    /// The exception is a release that completes a take-over, by replacing an `OWNER`'s old token with its new one
+    /// instead of deleting the key. That kind is dropped. Retried out of order, it could run after the lock's release
+    /// and write back a released token.
     pub(crate) fn keep_pending(&self, operation: &Operation) {
         if operation.is_follow_up() {
             return self.settled();

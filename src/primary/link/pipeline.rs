@@ -56,8 +56,8 @@ enum Written {
     Marking,
     /// The request is a `TIME` command, which reads the primary's clock. Holds the time when it was sent.
     Clock(Moment),
-    /// The reads of the crash vector (each member's latest incarnation) and of the marker key, which detect data loss:
-    /// two replies.
+    /// The request reads the two keys that detect data loss, and gets two replies. They are the crash vector, which
+    /// lists the newest known server of each primary, and the marker, which is lost with the primary's data.
     Marker,
     /// The request reads the set's membership record from the primary, after a `TIME` command that serves only as an
     /// ordering barrier. It gets two replies.
@@ -288,8 +288,9 @@ impl Pipeline {
     /// Processes the replies to the next request of the oldest batch, which must be fully answered. Returns the
     /// outcome, or `None` at the end of the batch.
     ///
-    /// If `discard_reason` is set, none of the batch's votes count, for that reason. A vote also does not count if its
-    /// lock command started before the membership period numbered `oldest_valid_view`, for example before a failover.
+    /// If `discard_reason` is set, none of the batch's votes count, for that reason. Each lock command also carries the
+    /// number of the period (view) in which it started. Its vote does not count if that number is below
+    /// `oldest_valid_view`, which a failover or a membership change can raise.
     pub(crate) fn settle(
         &mut self,
         discard_reason: Option<&NoVoteReason>,

@@ -95,8 +95,8 @@ pub(crate) struct Window {
     /// Whether the congestion window is in slow start, as in TCP. Slow start ends when the queueing delay first stays
     /// above its target.
     in_slow_start: bool,
-    /// When the link is next drained to measure its delay without queueing, and whether the other proxies drain theirs
-    /// at the same time.
+    /// When the connection is next drained to measure its delay without queueing, and `true` if the other proxies drain
+    /// theirs at the same time. `None` if no measurement is scheduled.
     next_probe: Option<(Instant, bool)>,
     probe: Option<DelayProbe>,
     probes_done: u32,

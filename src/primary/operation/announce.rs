@@ -30,8 +30,8 @@ pub enum NoticeKind {
     Released,
     /// A client of the sending proxy is waiting for the lock in exclusive mode, and is blocked by shared holders.
     KeptOut,
-    /// The client that was waiting for exclusive access behind shared holders (see `KeptOut`) has had its turn or has
-    /// stopped waiting.
+    /// The message says that a client that was waiting for exclusive access behind shared holders (see `KeptOut`) has
+    /// had its turn or has stopped waiting.
     LetIn,
     /// The sending proxy has forcibly released the lock with `RBREAK`.
     Broken,

@@ -47,7 +47,8 @@ pub(crate) trait Exchange {
     /// Interprets the replies and casts the vote.
     fn complete(&mut self, replies: Replies<'_>) -> Completion;
 
-    /// Whether the request should still be sent: its round may have ended while it was queued.
+    /// Whether the request should still be sent to the primary. The lock command that it belongs to may have ended
+    /// while it was queued.
     fn may_send(&self) -> bool {
         true
     }
@@ -106,15 +107,16 @@ pub(crate) struct Replies<'a> {
     pub(crate) answers: &'a mut VecDeque<Answer>,
     pub(crate) count: usize,
     pub(crate) dialect: Dialect,
-    /// Set to the reason if the batch's replies must not count as votes, although the commands were executed.
+    /// The reason why the batch's replies must not count as votes, although the commands were executed; `None` if they
+    /// count.
     pub(crate) discard_reason: Option<&'a NoVoteReason>,
     /// The primary's vote statistics.
     pub(crate) votes: &'a VoteCounts,
     /// The operation's timeout if the replies were read after its deadline; `None` if they were on time.
     pub(crate) late: Option<Duration>,
-    /// The oldest membership view (a numbered period in which votes may be combined) whose rounds may count these
-    /// replies. For an older round, the membership has changed since it started, or it may have counted a server that
-    /// has since been replaced.
+    /// The lowest view number that a lock command must have for these replies to count as votes. A view is a numbered
+    /// period, and a command has the number of the one in which it started. With a lower number, the membership has
+    /// changed since, or the command may have counted the vote of a server that has since been replaced.
     pub(crate) oldest_valid_view: u32,
 }
 
@@ -130,9 +132,9 @@ impl Replies<'_> {
         Answer::Error(Bytes::from_static(b"ERR no reply"))
     }
 
-    /// Casts `vote` on the ticket. A failure vote is cast instead if `vote` is an error or must not count, for example
-    /// because the primary is quarantined or the membership has changed. Returns `false` if the ticket had already been
-    /// cast.
+    /// Reports `vote` through `ticket`, the single-use handle for this primary's vote on an operation. A failure vote
+    /// is reported instead if `vote` is an error or must not count, for example because the primary may have lost locks
+    /// or the membership has changed. Returns `false` if the ticket had already been used.
     pub(super) fn cast<V: Vote>(&self, ticket: &mut Ticket<V>, vote: Result<V, NoVoteReason>) -> bool {
         let (vote, reason) = match (vote, self.discard_reason, self.late) {
             (Err(reason), ..) => (V::SILENT, reason),

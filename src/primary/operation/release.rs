@@ -49,7 +49,8 @@ pub struct Release {
     /// If set, the released token is replaced with this newer token of the same owner, instead of the key being
     /// deleted. Boxed, since most releases have none.
     pub successor: Option<Box<Successor>>,
-    /// The handle for casting this primary's vote on the release; `None` if no round waits for it, as for a retry.
+    /// The handle for casting this primary's vote on the release; `None` if no lock command waits for the result, as
+    /// when the release is a retry.
     pub ticket: Option<Ticket<ReleaseVote>>,
 }
 
@@ -90,8 +91,8 @@ impl Release {
 }
 
 impl Operation {
-    /// Whether this is a release with a [`Successor`], which completes a take-over (replacing a lock's token on a
-    /// request with the same `OWNER`).
+    /// Whether this release, instead of deleting the key, replaces an `OWNER`'s old token with its newer one (a
+    /// [`Successor`]), on a primary that missed that replacement when the owner acquired the lock again.
     pub(crate) fn is_follow_up(&self) -> bool {
         matches!(self, Self::Release(release) if release.successor.is_some())
     }

@@ -63,10 +63,10 @@ fn silent(operation: &mut Operation, reason: NoVoteReason) -> bool {
     operation.exchange_mut().cancel(Cancelled::Silent, reason)
 }
 
-/// A round that records its single vote.
+/// A test double for the receiver of the primaries' votes, which records a single vote and its failure reason.
 struct Recorder<V>(Mutex<Option<(V, Option<NoVoteReason>)>>);
 
-/// A fake round that has already been abandoned, so that its requests must not be sent.
+/// A test double for a lock attempt that has already been abandoned, so that its requests must not be sent.
 struct Closed;
 
 impl Ballot<AcquireVote> for Closed {
@@ -361,7 +361,8 @@ fn reply_after_time_out_changes_no_vote() {
     assert!(matches!(answered(&mut operation, MODERN, [Answer::Null]), Completion::LateGrant));
 }
 
-/// A round that records the remaining TTLs reported for the current holder's record.
+/// A test double for the receiver of the primaries' votes, which records the remaining TTLs that they report for the
+/// current holder's lock.
 #[derive(Default)]
 struct Reported(Mutex<Vec<Option<Duration>>>);
 

@@ -19,8 +19,8 @@ use crate::lock::AdoptedRecord;
 pub(super) struct Dispute(Vec<Stored>);
 
 impl Dispute {
-    /// Takes what a new read of a disputed key `found` on each source primary, and keeps only the lock values that all
-    /// earlier reads of that source also showed.
+    /// Takes what a new read of a disputed key `found` on each of the primaries that locks are copied from, and keeps
+    /// only the lock values that all earlier reads of the same primary also showed.
     pub(super) fn narrow(&self, found: Vec<Stored>) -> Vec<Stored> {
         if self.0.is_empty() {
             return found;
@@ -44,10 +44,10 @@ impl Dispute {
     }
 }
 
-/// If the primaries that locks are copied from (the sources) show an adopted lock (an application's own `SET NX` lock),
-/// returns what was `found` on them with each record of that acquisition replaced by its
-/// [blocker](AdoptedRecord::blocker), and without the sources that have no key. These agree unless a source shows
-/// another holder.
+/// Settles a disagreement about an application's own `SET NX` lock among the primaries that locks are copied from.
+/// Returns what was `found` on them, with each record of that acquisition replaced by its
+/// [blocker](AdoptedRecord::blocker), which makes a primary abstain on the key, and without the primaries that have no
+/// key. The results agree unless one shows another holder. Returns `None` if no such lock was found.
 pub(super) fn as_blockers(found: &[Stored]) -> Option<Vec<Stored>> {
     let record_of = |stored: &Stored| AdoptedRecord::parse(stored.text()?).filter(|record| !record.is_legacy());
     let blocker = found.iter().find_map(record_of)?.blocker();

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use crate::primary::operation::Script;
 
-/// Reads keys of any type for a refill. It stops early once it has read a given number of shared-lock holders, but
-/// always reads the first key.
+/// The Lua script that reads keys of any type, so that they can be copied to a primary that lost data. It stops early
+/// once it has read a given number of shared-lock holders, but always reads the first key.
 ///
 /// KEYS: the keys. ARGV: the one key that is read although it has no expiry, the maximum string length, the maximum set
 /// size, the number of holders after which to stop. Returns two elements per key that was read. The first is its
@@ -45,19 +45,21 @@ pub(super) static READ: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// Applies edits if the marker is unchanged.
+/// The Lua script that writes copied locks to a primary that lost data, and deletes stale ones. It does nothing unless
+/// the marker, the key that detects data loss, is unchanged.
 ///
-/// KEYS: the marker, then one key per group of edits. ARGV: the expected marker, the prefix of the keys that count as
-/// locks whatever they hold, the maximum string length, then for each group its kind, its size, and the ttl and value
-/// of each edit. Only readers form groups of more than one. Returns null if the marker differs, otherwise one character
+/// KEYS: the marker, then one key per group of edits, where an edit is one write or deletion. ARGV: the expected
+/// marker, the prefix of the keys that count as locks whatever they hold, the maximum string length, then for each
+/// group its kind (such as `put`, `join` or `delete`), its size, and the ttl and value of each edit. Only the holders
+/// of a shared lock (readers) form groups of more than one. Returns null if the marker differs, otherwise one character
 /// per group: `w` wrote, `d` deleted the key, `-` did neither. A final `x` means that the key is not a lock, and the
 /// script stopped without changing it.
 ///
 /// A key may have changed since it was read, so the script repeats the checks of [`scope`](super::scope) before it
 /// replaces one; `is_proxy_token` mirrors the function of that name. When a set only gains or loses readers, only its
-/// first member is checked, which keeps the work linear. No expiry is ever shortened, except that the set of a shared
-/// lock expires with its last holder. Readers that the set already has are extended one at a time, because `ZADD … GT`
-/// can lower a score on Dragonfly.
+/// first member is checked for being a reader's token, which keeps the work linear. No expiry is ever shortened, except
+/// that the set of a shared lock expires with its last holder. Readers that the set already has are extended one at a
+/// time, because `ZADD … GT` can lower a score on Dragonfly.
 pub(super) static WRITE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end

@@ -67,8 +67,8 @@ pub(crate) struct RefillWire {
     upstream: Option<Upstream>,
     upstream_check: Mutex<Option<UpstreamCheck>>,
     servers: Arc<[Settings]>,
-    /// For each primary that is a hash slot, the listed names that the current scan has not returned yet. `None` if the
-    /// scan uses `SCAN`.
+    /// For each primary, the key names that the current scan has yet to return, if the primary is one hash slot of a
+    /// Redis Cluster and its keys were listed with a single command. An entry is `None` if the scan uses `SCAN`.
     listed: Vec<Mutex<Option<Vec<Bytes>>>>,
     members: Arc<SharedMembers>,
     /// Notified when the membership state changes.
@@ -86,10 +86,11 @@ pub(crate) struct RefillWire {
     /// Whether this proxy may currently hold the lease on restoring the primary's lost locks, and so must release it
     /// after a failure.
     has_claim: AtomicBool,
-    /// Whether a server has refused `STRLEN` during this refill, so that the command is not tried again.
+    /// Whether a server has refused `STRLEN` while the primary's lost locks are being restored, so that the command is
+    /// not tried again.
     lacks_strlen: AtomicBool,
-    /// Whether keys must be read by a Lua script for the rest of this refill, because an `MGET` was refused or returned
-    /// an oversized reply.
+    /// Whether keys must be read by a Lua script until the primary's lost locks have been restored, because an `MGET`
+    /// was refused or returned an oversized reply.
     needs_scripts: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
     /// The last reason for not restoring the primary's locks that was logged during this quarantine (its time without a
@@ -101,7 +102,8 @@ pub(crate) struct RefillWire {
 /// Limits the requests in flight to one primary.
 #[derive(Debug)]
 struct InFlight {
-    /// Limits the refill's concurrent requests to this primary, with one permit per connection.
+    /// Limits the concurrent requests that are sent to this primary while locks are copied between primaries, with one
+    /// permit per connection.
     requests: Semaphore,
     /// Allows one call of the [`READ`] script at a time: it can take milliseconds, and lock operations must get a turn
     /// between two calls.
@@ -272,8 +274,9 @@ impl RefillWire {
         call
     }
 
-    /// Returns the next cursor and page of a scan of the primary `node` if that is a hash slot, which is listed without
-    /// visiting the shard's other keys. Returns `None` if the scan must use `SCAN`.
+    /// Returns the next cursor and page of key names of the primary `node`, if that primary is one hash slot of a Redis
+    /// Cluster. The slot's keys are listed without visiting the shard's other keys. Returns `None` if the scan must use
+    /// `SCAN` instead.
     async fn scan_slot(&self, node: NodeId, cursor: u64) -> Refilled<Option<(u64, Vec<Bytes>)>> {
         let Some(slot) = self.servers[node.index()].locator.address.slot() else { return Ok(None) };
         if cursor == 0 {
@@ -512,9 +515,9 @@ impl RefillSet for RefillWire {
     /// Checks that locks may be copied from the primaries `sources` to `node`: no proxy has forbidden it, and no
     /// connected proxy is too old.
     ///
-    /// The other members need no check. A lock attempt that counts a vote that `node` has lost also needs the vote of a
-    /// source to reach a quorum. So its proxy is either still connected to that source or has already received that
-    /// vote.
+    /// The other members need no check. A lock attempt that counts a vote that `node` has lost also needs the vote of
+    /// one of the `sources` to reach a quorum. So its proxy is either still connected to that primary or has already
+    /// received that vote.
     async fn check_users(&self, node: NodeId, sources: &[NodeId]) -> Refilled<Peers> {
         let members = [&[node], sources].concat();
         self.check_vetoes(&members).await?;
@@ -674,8 +677,8 @@ impl RefillSet for RefillWire {
 #[derive(Debug)]
 struct Pacer {
     turn: tokio::sync::Mutex<()>,
-    /// When the most recent request of the refill was scheduled to start. The next one is scheduled a fixed interval
-    /// later.
+    /// When the most recent of the paced requests, which copy locks to a primary that lost data, was scheduled to
+    /// start. The next one is scheduled a fixed interval later.
     due: Mutex<Instant>,
 }
 
@@ -684,8 +687,9 @@ impl Pacer {
         Self { turn: ().into(), due: Instant::now().into() }
     }
 
-    /// Waits until the previous refill request has finished or this one's scheduled start has come. In the first case
-    /// it returns a guard, for which the next request waits; in the second it returns `None`, and requests overlap.
+    /// Waits until the previous of the paced requests has finished or this one's scheduled start has come. In the first
+    /// case it returns a guard, for which the next request waits; in the second it returns `None`, and requests
+    /// overlap.
     async fn wait(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         let now = Instant::now();
         let due = {
