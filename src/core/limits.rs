@@ -25,7 +25,7 @@ pub const RENEWAL_RETRY_FRACTION: u32 = 24;
 pub const RENEWAL_RETRY_DOUBLINGS: u8 = 3;
 /// Session locks whose renewals are due within this time of each other are renewed in one batch.
 pub const RENEWAL_SLACK: Duration = Duration::from_millis(5);
-/// Maximum number of times an attempt retries with a higher fencing number, each time by a larger step.
+/// Maximum number of times that a lock attempt retries with a higher fencing number, each time by a larger step.
 pub const FENCE_RETRIES: u32 = 6;
 /// Maximum number of primaries in a set.
 pub const PRIMARIES: usize = 9;
@@ -37,7 +37,7 @@ pub const PERMITS_PER_READ: u16 = 256;
 /// The fixed part of the allowance for clock drift, in milliseconds. It is added to the part that is proportional to a
 /// lock's ttl.
 pub const DRIFT_MARGIN_MS: u64 = 2;
-/// The timeout for a primary is at most the ttl divided by this, regardless of `node_timeout_ms`.
+/// The timeout for a primary's reply is at most the lock's ttl divided by this, regardless of `node_timeout_ms`.
 pub const NODE_TIMEOUT_TTL_FRACTION: u64 = 10;
 /// Maximum duration of a round (one operation sent to all primaries): a vote that is read later does not count. Any
 /// proxy that copies the other primaries' locks to one that lost its data relies on this bound, so it can never be

@@ -77,8 +77,8 @@ pub struct MemberRules {
     pub node_timeout: Duration,
     pub probe_interval: Duration,
     pub silence_timeout: Duration,
-    /// How long a proxy's knowledge of the membership stays fresh. For this long after seeing a quorum vote under a
-    /// membership record, it may write that record on a member that has lost it.
+    /// How long a proxy may rely on its knowledge of the set's members. For this long after seeing a quorum vote under
+    /// a membership record (the stored list of members), it may write that record on a member that has lost it.
     pub members_memory: Duration,
     /// Whether the primaries of a newly created set may vote immediately. Otherwise they are first quarantined, as if
     /// they had lost their data.
@@ -131,8 +131,8 @@ pub enum MarkerTask {
 /// Describes a primary that has lost data, and the members whose lock records can be copied to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefillOrder {
-    /// The marker (the key that detects data loss) of the primary that is to get copies of the others' locks. Its state
-    /// is `forgot`, which means that the primary may have lost locks.
+    /// The value of the marker, the key that detects data loss, on the primary that is to get copies of the others'
+    /// locks. Its state is `forgot`, which means that the primary may have lost locks.
     pub marker: Marker,
     /// When this proxy first read the membership record on the primary that is to get copies of the others' locks,
     /// after the data loss that the copying repairs.
@@ -142,11 +142,12 @@ pub struct RefillOrder {
     /// The length of a quarantine, for which a primary that lost data does not vote unless the other primaries' locks
     /// are copied to it. No lock is granted for longer.
     pub quarantine: Duration,
-    /// The members to copy locks from, each with its marker. They are those that are connected, may vote, and have
-    /// recorded the data loss of the primary to refill (by storing its new incarnation).
+    /// The members to copy locks from, each with its marker (the key that detects data loss). They are those that are
+    /// connected, may vote, and have stored the fact that the receiving primary lost its data.
     pub sources: Vec<(NodeId, Marker)>,
-    /// Number of source members that must be read to be sure of finding every lock. With fewer, no locks are copied to
-    /// the primary that lost data, and its votes are ignored for the full quarantine period.
+    /// Number of other members whose locks must be read to be sure of finding every lock. If fewer are available, no
+    /// locks are copied to the primary that lost data, and its votes are ignored until any lock that it lost must have
+    /// expired.
     pub needed: usize,
 }
 
@@ -175,8 +176,8 @@ pub struct Membership {
     /// The state of each configured primary, in configuration order.
     peers: Vec<KnownPrimary>,
     newest: Option<Generation>,
-    /// A different membership record with the same generation number as the newest one. Other proxies may be counting
-    /// votes under it.
+    /// A different membership record (list of the set's members) with the same version number as the newest one, if one
+    /// has been read. Other proxies may be counting votes under it.
     rival: Option<Members>,
     /// For each member, the latest incarnation (lifetime of its data between two losses) that any member has reported.
     incarnations: Incarnations,
@@ -212,8 +213,9 @@ struct Generation {
     is_newcomer_in: bool,
     /// Send time of the latest probe that found the newly added member still without this membership record.
     newcomer_out_at: Option<Moment>,
-    /// The time since which the previous membership has been unable to form a quorum. Set only once that has lasted for
-    /// `members_memory`.
+    /// The time since which the set's previous members have been unable to form a quorum, after a membership change.
+    /// `None` until that has lasted for `members_memory`, the time for which a proxy may still act on the previous
+    /// membership.
     previous_stopped: Option<Moment>,
     /// Whether all locks granted under earlier memberships have expired or are stored on a quorum of the current
     /// members.
@@ -302,9 +304,9 @@ impl Membership {
         self.end_view_of(node);
     }
 
-    /// Starts a new view (a numbered period to which rounds belong) if this primary, which has stopped voting, voted in
-    /// the current one. If its server later turns out to have been replaced, only rounds from the earlier views must
-    /// then be invalidated.
+    /// Starts a new view if this primary, which has stopped voting, voted in the current one. A view is a numbered
+    /// period, and each lock operation belongs to the one in which it started. If the primary's server later turns out
+    /// to have been replaced, only the operations of earlier views must then be invalidated.
     fn end_view_of(&mut self, node: NodeId) {
         if let Some(vote) = self.peers[node.index()].last_vote.filter(|vote| vote.view == self.views.current) {
             self.views.end(vote.view);
@@ -312,8 +314,8 @@ impl Membership {
         }
     }
 
-    /// Records that the primary has lost data in a way that its marker key does not show, for example by being a
-    /// replica. It does not vote until it has been quarantined.
+    /// Records that the primary has lost data in a way that its marker (the key that normally detects data loss) does
+    /// not show, for example by being a replica. Its votes are ignored until it has gone through a quarantine.
     pub fn record_loss(&mut self, node: NodeId, reason: QuarantineReason) {
         self.peers[node.index()].record_loss(reason);
         self.has_changed = true;
@@ -640,11 +642,12 @@ impl Membership {
             .expect("1 to 9 members, each configured once")
     }
 
-    /// Returns the plan for refilling this primary with the other members' locks after a data loss.
+    /// Returns the plan for copying the other members' locks to this primary after it has lost data.
     ///
-    /// Returns `None` unless the primary holds the newest membership record, is marked `forgot` (it lost data), and
-    /// stores the other members' latest incarnations. Also returns `None` while a jump of any primary's clock relative
-    /// to the proxy's is unexplained, since the faulty clock may be the proxy's own.
+    /// Returns `None` unless the primary holds the newest membership record, is marked as having lost data (`forgot`),
+    /// and stores an up-to-date list of the other members' data losses (their incarnations). Also returns `None` while
+    /// a jump of any primary's clock relative to the proxy's is unexplained, since the faulty clock may be the proxy's
+    /// own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let (peer, newest) = (&self.peers[node.index()], self.newest.as_ref()?);
         let marker = peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot)?.clone();
@@ -769,8 +772,9 @@ impl Membership {
         self.peers[node.index()].marker().map(|marker| marker.max_ttl)
     }
 
-    /// The epoch (a random id that changes with each data loss) in the primary's marker. Returns `None` unless the
-    /// primary is reachable and this set wrote the marker on its current server process.
+    /// Returns the epoch in the primary's marker, the key that detects data loss. An epoch is a random id that changes
+    /// with each loss. Returns `None` unless the primary is reachable and this set wrote the marker on its current
+    /// server process.
     pub fn epoch_of(&self, node: NodeId) -> Option<Epoch> {
         let peer = &self.peers[node.index()];
         peer.own_marker().filter(|_| peer.is_reachable_and_read()).map(|marker| marker.epoch)
@@ -869,8 +873,8 @@ impl Membership {
     }
 
     /// Returns the values to write so that the primary holds the newest membership record, or `None` if no write is
-    /// needed or allowed. `found` are its current values, and `forgot` is the marker (the key that detects data loss),
-    /// with a new epoch, to use if the primary must be barred from voting because it may have lost locks.
+    /// needed or allowed. `found` are its current values. `forgot` is the new value for its marker (the key that
+    /// detects data loss), used if the primary must be barred from voting because it may have lost locks.
     fn record_write(&self, peer: &KnownPrimary, found: &Marks, forgot: &Marker, now: Moment) -> Option<Marks> {
         let record = || Some(self.newest_or_configured().encode_for(&peer.name));
         let marker = match self.duty(peer, now) {
@@ -892,9 +896,12 @@ impl Membership {
         Some(Marks { marker: Some(marker), members: record(), ..found.clone() })
     }
 
-    /// Returns the next marker to write on a primary whose membership record needs no change, and when to write it, or
-    /// `None` if there is nothing to write. After a data loss that is the argument `forgot`, which quarantines it. At
-    /// the end of a quarantine it is a marker in the state `sound` (trusted). It may also just have a raised `max_ttl`.
+    /// Returns the next value to write to the marker (the key that detects data loss) of a primary whose membership
+    /// record needs no change, and when to write it. Returns `None` if there is nothing to write.
+    ///
+    /// After a data loss the value is the argument `forgot`, which bars the primary from voting. At the end of that
+    /// quarantine it is a marker in the state `sound` (trusted). Otherwise it may be the current marker with a raised
+    /// `max_ttl`.
     fn marker_write(&self, peer: &KnownPrimary, forgot: Marker, now: Moment) -> Option<(Marker, Moment)> {
         if self.newest.is_some() {
             (self.rival.is_none() && self.holds_newest(peer)).then_some(())?;
@@ -985,8 +992,9 @@ impl Membership {
     /// Returns whether the newest membership record may be written on a primary that has none.
     ///
     /// This requires evidence that the record was not already obsolete when this proxy first read the primary's current
-    /// marker. One of three things suffices: a quorum was seen voting within the last `members_memory`, enough other
-    /// members have been seen voting since that read, or all members have lost their data.
+    /// marker, the key that is rewritten after a data loss. One of three things suffices: a quorum was seen voting
+    /// within the last `members_memory`, enough other members have been seen voting since that read, or all members
+    /// have lost their data.
     fn is_witnessed(&self, peer: &KnownPrimary, now: Moment) -> bool {
         let (Some(members), Some(observation)) = (self.newest(), &peer.observation) else { return false };
         let (total, others) = (members.names().len(), || self.members().filter(|other| other.name != peer.name));
@@ -1111,9 +1119,9 @@ impl Membership {
         self.peers_of(members).filter(votes).count() >= members.quorum().needed()
     }
 
-    /// Whether the membership record on another server gives it the same member name as `peer`. This happens when one
-    /// has a copy of the other's record, and a proxy that predates membership records has written a new marker (the key
-    /// that detects data loss) next to it.
+    /// Whether the membership record on another server gives that server the same member name as `peer` has. This
+    /// happens when one of them has a copy of the other's record, and an old proxy version that knows no membership
+    /// records has written a new marker (the key that detects data loss) next to the copy.
     fn shows_anothers_name(&self, peer: &KnownPrimary) -> bool {
         let Some(name) = peer.shown_name().filter(|_| peer.is_reachable_and_read()) else { return false };
         self.peers
@@ -1147,7 +1155,8 @@ impl Membership {
             || self.newest().is_none_or(|members| self.continuing_members().count() == members.names().len())
     }
 
-    /// Whether this proxy has found only empty primaries, and may let them vote without an initial quarantine.
+    /// Whether this proxy has found only empty primaries, and may let them vote immediately instead of first waiting
+    /// for any earlier locks to expire.
     fn is_founder(&self) -> bool {
         self.rules.at_once && self.is_proposal() && self.peers.iter().all(|peer| peer.was_blank != Some(false))
     }
@@ -1178,15 +1187,16 @@ impl Generation {
 /// keep on it to detect data loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Memory {
-    /// The primary has no marker of its own: it is new, has lost all data, or loaded its data from disk or another
-    /// server.
+    /// The primary has no marker (the key that detects data loss) that was written for its current data: it is new, has
+    /// lost all data, or loaded its data from disk or another server.
     Blank,
     /// The primary may have lost locks that are still held.
     Forgot,
     Sound,
 }
 
-/// How many members were seen voting under a membership record.
+/// How many members were seen voting under a membership record (the stored list of a set's members): none, a minority
+/// or a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     NoVoter,
@@ -1214,11 +1224,11 @@ pub enum Duty {
     /// Write the membership record on the primary, and leave its marker (the key that detects data loss) unchanged.
     /// Used for the set's first record, which does not change the membership.
     Join,
-    /// Write the membership record, and give the marker (the key that detects data loss) a new epoch (random id) so
-    /// that proxies notice the change. The primary's data is still trusted.
+    /// Write the membership record, and put a new random id into the primary's marker (the key that detects data loss),
+    /// so that proxies notice the change. The primary's data is still trusted.
     Follow,
-    /// Write the membership record and quarantine the primary (ignore its votes, since it may have lost locks): its
-    /// marker (the key that detects data loss) gets a new epoch (random id) and the state `forgot`.
+    /// Write the membership record, and bar the primary from voting for a time, since it may have lost locks. To do
+    /// that, its marker (the key that detects data loss) gets a new random id and the state `forgot`.
     Quarantine,
 }
 

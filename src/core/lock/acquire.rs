@@ -101,8 +101,8 @@ pub enum AcquireVerdict {
 pub enum AcquireStep {
     /// Wait for the next vote.
     Wait,
-    /// Ask each of these primaries to replace the given value, a previous token of the same owner, with this attempt's
-    /// token. Pass the replies to [`AcquireTally::handle_take_over_vote`].
+    /// Ask each of these primaries to replace the value paired with it, a previous token of the same owner, with this
+    /// attempt's token. Pass the replies to [`AcquireTally::handle_take_over_vote`].
     TakeOver(Vec<(NodeId, Bytes)>),
     /// The attempt has a verdict.
     Done(AcquireVerdict),
@@ -130,8 +130,8 @@ pub struct AcquireTally {
     take_over_sent: NodeSet,
     /// The distinct previous tokens of the same owner that this attempt has asked primaries to replace.
     replaced: Vec<Bytes>,
-    /// The primaries that were asked only after the grant, by [`follow_up`](Self::follow_up), to replace the same
-    /// owner's previous token, which they may still hold.
+    /// The primaries that may still hold the same owner's previous token, and were asked to replace it only after the
+    /// lock was granted, by [`follow_up`](Self::follow_up).
     followed: NodeSet,
     verdict: Option<AcquireVerdict>,
 }
@@ -275,11 +275,12 @@ impl AcquireTally {
         })
     }
 
-    /// After a grant that replaced the same owner's previous token, returns the primaries that may still hold that
-    /// token, each with the previous token that it is expected to hold.
+    /// After a grant that replaced the same owner's previous token, returns the primaries that may still hold a
+    /// previous token. Each is paired with every previous token that the attempt replaced on other primaries, as the
+    /// expected value for a compare-and-set.
     ///
-    /// The values are those that the attempt has already replaced elsewhere, not those that these primaries report: a
-    /// late reply may show the owner's next grant, which must not be replaced.
+    /// The tokens that these primaries report themselves are not used: a late reply may show the owner's next grant,
+    /// which must not be replaced.
     pub fn follow_up(&mut self) -> Vec<(NodeId, Bytes)> {
         let mut remaining = Vec::new();
         for node in self.quorum.nodes() {

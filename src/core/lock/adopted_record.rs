@@ -63,10 +63,9 @@ impl AdoptedRecord {
         Self::parse(&Bytes::copy_from_slice(token.as_bytes()))
     }
 
-    /// Returns whether it is unsafe to copy an adopted lock (an application's own `SET NX` lock) to a primary that lost
-    /// its data, so that the refill (the copying of the other primaries' records to it) must wait or write a
-    /// [`blocker`](Self::blocker). `sources` has the key's value on each of the other primaries. It is unsafe if some
-    /// have a record with Paxos ballots and some have no value.
+    /// Returns whether it is unsafe to copy an application's own `SET NX` lock to a primary that lost its data.
+    /// `sources` has the key's value on each of the other primaries. Copying is unsafe if some have a record with Paxos
+    /// ballots and some have no value. The proxy must then wait, or write a [`blocker`](Self::blocker) instead.
     ///
     /// Such a lock may be held, with a quorum that included the lost record. But it may also have been released or
     /// refused, with a delete that missed a primary. A copy would then put it on a quorum again.

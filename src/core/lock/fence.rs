@@ -67,9 +67,11 @@ pub type CounterBefore = Option<FenceNumber>;
 /// Whether a lock's record still held the attempt's token after a primary raised the lock's fencing counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RecordCheck {
-    /// The record held the token, or no check was needed, as for an attempt that cannot be taken over.
+    /// The lock's key still held the attempt's token, or no check was needed, because no later request of the same
+    /// `OWNER` can replace this attempt's token.
     Kept,
-    /// The record was missing or held another value, so the raise does not count as an acceptance.
+    /// The lock's key was missing or held another value, so this primary does not count as having accepted the fencing
+    /// number.
     Lost,
 }
 
@@ -140,8 +142,9 @@ impl Fence {
 
     /// Returns the fencing number to propose after a take-over (replacing the same owner's previous record) on `nodes`.
     ///
-    /// It must be a new number. The one proposed after the refused SET was accepted, if at all, while the previous
-    /// grant's record existed, so that acceptance does not count.
+    /// It must be a new number. The attempt has already proposed one together with its `SET`, which these primaries
+    /// refused. If they accepted that number, they did so while the previous grant's record still existed, so that
+    /// acceptance does not count.
     pub fn for_take_over(&mut self, nodes: NodeSet, clock: FenceNumber) -> FenceNumber {
         let number = self.largest.plus(1).unwrap_or(self.largest).max(clock);
         self.largest = number;

@@ -109,12 +109,13 @@ pub struct Lease {
     renewing: bool,
     /// Number of consecutive renewals that reached no quorum, which determines the backoff.
     failures: u8,
-    /// The primaries on which writing the record cannot undo a release: they certainly never stored this lock's token,
-    /// or have lacked it for longer than a release can take.
+    /// The primaries on which a renewal may write the lock's missing record, because that cannot undo a release: they
+    /// certainly never stored this lock's token, or have lacked it for longer than a release can take.
     unset: NodeSet,
-    /// The other primaries on which renewals find the record missing.
+    /// The primaries on which renewals find the lock's record missing, but where it may not be rewritten yet, because a
+    /// release may have deleted it. `None` if there are none.
     absence: Option<Absence>,
-    /// When the record was last sent to primaries that lacked it.
+    /// When the lock's record was last sent to primaries that lacked it.
     restored_at: Moment,
     /// The primaries on which this grant replaced a previous token of the same `OWNER`. Other grants of that owner may
     /// depend on the record there.
@@ -128,11 +129,12 @@ pub struct Lease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Absence {
     nodes: NodeSet,
-    /// The time by which any release that has deleted their records has ended.
+    /// The time by which any release that could have deleted the lock's record on these primaries has ended. If a
+    /// renewal that starts later still succeeds, the record may be rewritten on them.
     conclusive_at: Moment,
-    /// The view (numbered period of the membership) in which the primaries `nodes` were found to lack the lock's
-    /// record. The view changes if one of them loses its data, after which the record may be copied back to it from the
-    /// other primaries.
+    /// The number of the period (view) in which the primaries `nodes` were found to lack the lock's record. The finding
+    /// holds only while that number is current: it changes if one of them loses its data, after which the record may be
+    /// copied back to it from the other primaries.
     view: u32,
 }
 
@@ -290,7 +292,7 @@ impl Lease {
 
     /// Returns the primaries on which the lock's record must not be deleted at `now`: normally none. If this grant
     /// replaced an earlier record of the same owner, they are all primaries, for as long as another grant of that owner
-    /// may depend on the record or on a copy made by a refill.
+    /// may depend on the record or on a copy of it on a primary that was restored after a data loss.
     pub fn spared(&self, now: Moment) -> NodeSet {
         if self.taken_over_until <= now || self.taken_over.is_empty() { NodeSet::EMPTY } else { NodeSet::ALL }
     }
@@ -305,8 +307,8 @@ impl Lease {
     /// `started` and ran entirely within `view` (a numbered period in which no primary stopped voting). A release that
     /// has deleted one of these records stops counting votes by `conclusive_at`.
     ///
-    /// If a renewal that begins after that time succeeds too, no such release has returned 1: it would have left too
-    /// few records for a quorum. [`put_back`](Self::put_back) may then restore the record on those primaries.
+    /// If a renewal that begins after that time succeeds too, no such release has succeeded, since it would have left
+    /// too few records for a quorum. [`put_back`](Self::put_back) may then restore the record on those primaries.
     pub fn note_lacking(&mut self, lacking: NodeSet, view: u32, started: Moment, conclusive_at: Moment) {
         if started < self.restored_at {
             return;
@@ -324,9 +326,9 @@ impl Lease {
     /// use. Returns `None` if there is nothing to restore.
     ///
     /// `lacking` are the voting primaries that reported the record absent in that renewal, and `forgot` the quarantined
-    /// ones that did. A primary in `lacking` qualifies only if no release can have deleted its record: it has
-    /// certainly never stored this token, or has [lacked it for long enough](Self::note_lacking). So each is tried only
-    /// once, unless it refuses the `SET`.
+    /// ones that did. A primary in `lacking` qualifies only if no release can have deleted its record: it has certainly
+    /// never stored this token, or has [lacked it for long enough](Self::note_lacking). Once the record has been sent
+    /// to a primary, a release could delete it there, so each primary is tried only once, unless it refuses the `SET`.
     pub fn put_back(
         &mut self,
         lacking: NodeSet,

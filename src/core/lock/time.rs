@@ -57,8 +57,8 @@ impl Ttl {
         self.0.get()
     }
 
-    /// Returns the timeout for one primary: `node_timeout`, capped at a tenth of the ttl (but at least 1 ms) and at the
-    /// maximum duration of a round.
+    /// Returns the timeout for one primary's reply on a lock with this ttl: `node_timeout`, capped at a tenth of the
+    /// ttl (but at least 1 ms) and at `ROUND_MAX_DURATION`, after which no vote counts.
     pub fn node_timeout(self, node_timeout: Duration) -> Duration {
         let tenth = Duration::from_millis((self.as_millis() / NODE_TIMEOUT_TTL_FRACTION).max(1));
         node_timeout.min(tenth).min(ROUND_MAX_DURATION)
@@ -90,8 +90,8 @@ impl Drift {
         (ttl.as_millis() * u64::from(self.parts_per_million)).div_ceil(1_000_000) + self.margin_ms
     }
 
-    /// Returns the shortest record lifetime, in milliseconds, that leaves `asked_ms` of validity after a round that
-    /// took `taken_ms`.
+    /// Returns the shortest ttl, in milliseconds, to set on the primaries so that the lock is still valid for
+    /// `asked_ms` if writing it to them takes `taken_ms`.
     pub fn life_for(self, asked_ms: u64, taken_ms: u64) -> u64 {
         let needed = asked_ms.saturating_add(taken_ms).saturating_add(self.margin_ms);
         // The fraction of the lifetime that remains after drift, in parts per million. Drift is at most one half.
@@ -105,8 +105,8 @@ impl Drift {
         life
     }
 
-    /// Returns the validity, in milliseconds, that records with a lifetime of `life_ms` have after a round that took
-    /// `taken_ms`. The inverse of [`life_for`](Self::life_for).
+    /// Returns for how many milliseconds a lock is still valid if it was set on the primaries with a ttl of `life_ms`,
+    /// and writing it took `taken_ms`. The inverse of [`life_for`](Self::life_for).
     pub fn left_of(self, life_ms: u64, taken_ms: u64) -> u64 {
         let share = (u128::from(life_ms) * u128::from(self.parts_per_million)).div_ceil(1_000_000);
         let share = u64::try_from(share).unwrap_or(u64::MAX);

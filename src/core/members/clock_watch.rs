@@ -29,7 +29,7 @@ pub struct ClockReading {
 pub(crate) struct ClockWatch {
     drift: Drift,
     ceiling: Option<Ceiling>,
-    /// Set while the primary's clock is gradually gaining on the proxy's. The value is a threshold for the primary's
+    /// `Some` while the primary's clock is gradually gaining on the proxy's. The value is a threshold for the primary's
     /// lead over the proxy's clock: a later reading below it shows that the gain has stopped, and resets this to
     /// `None`.
     gaining: Option<Ceiling>,

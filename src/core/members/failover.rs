@@ -20,56 +20,58 @@ use super::{Incarnation, MarkerState, Marks, Members, Membership};
 use crate::limits::{ANNOUNCE_DELAY_MAX, FAILBACK_DOUBLINGS, FAILBACK_PAUSE};
 use crate::lock::{Moment, NodeId, NodeSet};
 
-/// Numbers the periods (views) during which no primary has stopped voting. Each round of votes belongs to the view in
+/// Numbers the periods (views) during which no primary has stopped voting. Each lock operation belongs to the view in
 /// which it started.
 ///
-/// If a primary that stopped voting later turns out to have been replaced by another server, only the rounds of earlier
-/// views may have counted its vote. Only those are invalidated, and they have usually finished by then.
+/// If a primary that stopped voting later turns out to have been replaced by another server, only the operations of
+/// earlier views may have counted its vote. Only those are invalidated, and they have usually finished by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Views {
     pub(super) current: u32,
-    /// Rounds that started in a view numbered below this count no further votes. A view is a period that ends when a
-    /// primary stops voting or the membership changes. An ended view stays valid until the membership changes or a
-    /// server that voted in it or later turns out to have been replaced.
+    /// Lock operations that started in a view numbered below this count no further votes. A view is a numbered period
+    /// that ends when a primary stops voting or the membership changes. The end of a view does not raise this number by
+    /// itself. It is raised when the membership changes, or when a server that has voted turns out to have been
+    /// replaced.
     pub(super) oldest_valid: u32,
 }
 
 impl Views {
     pub(super) const FIRST: Self = Self { current: 1, oldest_valid: 1 };
 
-    /// Ends the period numbered `view`, unless it has already ended, so that new rounds of votes belong to the next
-    /// period. Rounds in flight stay valid.
+    /// Ends the period numbered `view`, unless it has already ended, so that new lock operations belong to the next
+    /// period. Operations in flight still count their votes.
     pub(super) fn end(&mut self, view: u32) {
         self.current = self.current.max(view.saturating_add(1));
     }
 
-    /// Ends the period numbered `view`, and stops the rounds that started in it or earlier from counting further votes.
+    /// Ends the period numbered `view`, and stops the lock operations that started in it or earlier from counting
+    /// further votes.
     pub(super) fn void(&mut self, view: u32) {
         self.end(view);
         self.oldest_valid = self.oldest_valid.max(view.saturating_add(1));
     }
 }
 
-/// A primary's latest counted vote: which incarnation (lifetime of its data) cast it, and in which view (numbered
-/// period). If that incarnation turns out to have been replaced, the rounds that started in or before that view count
-/// no further votes.
+/// Identifies a primary's latest counted vote by the lifetime of the primary's data (incarnation) and the numbered
+/// period (view) in which it was cast. If another server turns out to have replaced that incarnation, the lock
+/// operations that started in or before that view count no further votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct LastVote {
     pub(super) incarnation: Incarnation,
     pub(super) view: u32,
 }
 
-/// The progress of telling the other members that a primary has lost its data, by writing its new incarnation on them.
-/// After a failover, this stops the primary's old server from voting.
+/// The progress of telling the other members that a primary has lost its data, by writing on them its new incarnation,
+/// a number that grows with each loss. After a failover, this stops the primary's old server from voting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Announcement {
     incarnation: Incarnation,
     /// The other members that were seen to have stored the new incarnation (data lifetime number) of the primary that
     /// lost its data.
     stored_on: NodeSet,
-    /// The latest time at which the primary's old server may still have formed a quorum with a member that had not yet
-    /// stored the primary's new incarnation (lifetime of its data). The quarantine, in which the primary does not vote,
-    /// runs from then.
+    /// After a failover, the latest time at which the primary's old server may still have formed a quorum with a member
+    /// that had not yet been told of the failover. The quarantine, in which the primary does not vote, runs from then.
+    /// `None` if no such time has been recorded.
     pub(super) exposed_until: Option<Moment>,
 }
 
@@ -77,13 +79,14 @@ pub(super) struct Announcement {
 /// as after a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Superseded {
-    /// The server was just found to be superseded: reconnect, since the address probably leads to its replacement.
+    /// The proxy has just found that another server has replaced this one as the primary: reconnect, since the address
+    /// probably leads to the replacement.
     Reconnecting { failback_at: Moment },
     /// The address still leads to the old server, which another has replaced as the primary: wait until `failback_at`,
     /// then reconnect once more.
     Pausing { failback_at: Moment },
-    /// The address still leads to the old, replaced server after the pause: treat that server as having lost its data,
-    /// so that it returns after a quarantine (a time without a vote) as a new incarnation (lifetime of its data).
+    /// The primary's address still leads to the old, replaced server after a pause: accept that server as the primary
+    /// again, but treat it as having lost its data, so that it votes only after a quarantine.
     FailingBack,
 }
 
@@ -123,7 +126,8 @@ impl KnownPrimary {
         FAILBACK_PAUSE * (1 << self.failbacks.min(FAILBACK_DOUBLINGS))
     }
 
-    /// Whether the primary's marker records a data loss for which no new incarnation has been written yet.
+    /// Whether the primary's marker key records a data loss that has not yet been entered, as a new incarnation, in the
+    /// primary's stored list of the members' data losses.
     fn lacks_incarnation(&self) -> bool {
         self.marker_of_run()
             .is_some_and(|marker| marker.state == MarkerState::Forgot && !self.incarnation.began_with(marker.epoch))
@@ -131,15 +135,17 @@ impl KnownPrimary {
 }
 
 impl Membership {
-    /// Returns the number of the oldest view that is still valid. A view is a period that ends when a primary stops
-    /// voting or the membership changes. Rounds that started in a view with a lower number than the one returned must
-    /// not count any further vote.
+    /// Returns the lowest view number that a lock operation must have to count further votes. A view is a numbered
+    /// period that ends when a primary stops voting or the membership changes, and an operation has the number of the
+    /// view in which it started. The result rises when the membership changes, or when a server that has voted turns
+    /// out to have been replaced.
     pub fn oldest_valid_view(&self) -> u32 {
         self.views.oldest_valid
     }
 
     /// Merges the lists of incarnations (lifetimes of each member's data) read from the members, flags the servers that
-    /// they show to have been replaced, and voids the rounds in flight that may have counted those servers' votes.
+    /// they show to have been replaced, and invalidates the lock operations in flight that may have counted those
+    /// servers' votes.
     pub(super) fn compare_incarnations(&mut self, now: Moment) {
         for index in 0..self.peers.len() {
             if self.holds_newest(&self.peers[index]) {
@@ -192,8 +198,8 @@ impl Membership {
         Some(next)
     }
 
-    /// Returns whether the member `node` knows of the latest data loss of `peer`: its stored list of incarnations has
-    /// the current one of `peer`, or a later one.
+    /// Returns whether the member `node` knows of the latest data loss of `peer`. Each loss gives a primary a higher
+    /// incarnation number, and `node` must have stored the current number of `peer`, or a later one.
     pub(super) fn has_stored(&self, node: NodeId, peer: &KnownPrimary) -> bool {
         let member = &self.peers[node.index()];
         self.holds_newest(member) && member.incarnations.of(&peer.name) >= peer.incarnation

@@ -27,23 +27,23 @@ const CHECKPOINT: &str = " +waited ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
     counter: u64,
-    /// The random id in the marker that recorded the data loss with which this incarnation began. It breaks the tie if
-    /// two servers of one member were given the same incarnation counter.
+    /// The random id that was written to the member's marker key to record the data loss with which this lifetime of
+    /// its data began. It breaks the tie if two servers of one member were given the same counter.
     epoch: Epoch,
 }
 
 impl Incarnation {
-    /// The incarnation of a member that has never lost data.
+    /// The first lifetime of a member's data, before any data loss.
     pub const ORIGINAL: Self = Self { counter: 0, epoch: Epoch(0) };
 
-    /// Returns the incarnation that follows this one after a data loss. `epoch` is the random id in the marker that
-    /// recorded the loss.
+    /// Returns the next lifetime of the member's data, which begins after a data loss. `epoch` is the random id that
+    /// was written to the member's marker key to record the loss.
     #[must_use]
     pub const fn next(self, epoch: Epoch) -> Self {
         Self { counter: self.counter.saturating_add(1), epoch }
     }
 
-    /// Whether this incarnation was started by the data loss whose marker has the random id `epoch`.
+    /// Whether this lifetime of a member's data began with the data loss that was recorded under the random id `epoch`.
     pub fn began_with(self, epoch: Epoch) -> bool {
         self.counter > 0 && self.epoch == epoch
     }
@@ -67,7 +67,8 @@ impl Incarnations {
         Some(parsed)
     }
 
-    /// Encodes the entries of `members`. Those of removed members are dropped, which bounds the value's size.
+    /// Encodes the stored list of each member's latest incarnation (lifetime of its data), for the given `members`
+    /// only. Entries of removed members are dropped, which bounds the value's size.
     pub fn encode(&self, members: &Members) -> Bytes {
         let mut text = String::from(VERSION);
         for (name, Incarnation { counter, epoch: Epoch(epoch) }) in &self.0 {

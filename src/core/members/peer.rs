@@ -27,8 +27,9 @@ pub(super) struct KnownPrimary {
     /// What the latest read of the primary's marker key (which detects data loss) returned; `None` before the first
     /// read of this server process. It is kept while the primary is unreachable, as the best knowledge available.
     pub(super) observation: Option<MarkerObservation>,
-    /// The epoch (a random id that changes with each data loss) in the primary's latest marker of this set, and when
-    /// that epoch was first read.
+    /// The epoch in the primary's latest marker of this set, and when that epoch was first read; `None` until such a
+    /// marker has been read. The marker is the key that detects data loss, and its epoch is a random id that changes
+    /// with each loss.
     pub(super) epoch: Option<(Epoch, Moment)>,
     /// When the proxy sent the latest probe that showed this primary to be a voter under the newest membership record;
     /// `None` if no probe has.
@@ -62,11 +63,12 @@ pub(super) struct KnownPrimary {
     /// Whether the proxy has started a write or a read of this primary's marker key (which detects data loss) and is
     /// still waiting for the reply.
     pub(super) is_busy: bool,
-    /// The earliest time for the next write of the primary's marker (the key that detects data loss), membership record
-    /// or list of incarnations (lifetimes of each member's data), which limits the rate of retries.
+    /// The earliest time for the next write of the proxy's bookkeeping keys on this primary, which limits the rate of
+    /// retries. Those keys are the marker that detects data loss, the membership record, and the list of the members'
+    /// data losses.
     pub(super) next_write_at: Option<Moment>,
-    /// The raw value of the key in which the primary lists each member's latest incarnation (lifetime of its data), as
-    /// read with the latest marker (the key that detects data loss).
+    /// The raw value of the key in which the primary lists the latest lifetime (incarnation) of each member's data, as
+    /// read together with its latest marker key. `None` if the key is absent or has not been read.
     pub(super) stored_incarnations: Option<Bytes>,
     /// Each member's latest incarnation (lifetime of its data), parsed from the list that this primary stores. Empty if
     /// the list is absent or invalid.
@@ -76,8 +78,8 @@ pub(super) struct KnownPrimary {
     pub(super) incarnation: Incarnation,
     pub(super) announcement: Option<Announcement>,
     pub(super) last_vote: Option<LastVote>,
-    /// Set while the server at this address is superseded: a later incarnation (lifetime of the data) of the same
-    /// member is known, for example after a failover.
+    /// `Some` while another server is known to have replaced the one at this address as the primary, for example after
+    /// a failover. The value says what the proxy does about it next.
     pub(super) superseded: Option<Superseded>,
     /// Number of times this proxy has failed back to this server process: made it the member again after another server
     /// had replaced it.
@@ -88,7 +90,8 @@ pub(super) struct KnownPrimary {
 /// is stale, and must not be taken as proof that the data is intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum StaleMarker {
-    /// The marker that predates the data loss has not been read yet: it is whichever marker is read next.
+    /// The primary's marker (the key that detects data loss) from before the loss has not been read yet, so whichever
+    /// marker is read next is the stale one.
     NotReadYet,
     /// The primary had no marker key at the time of the data loss, so there is no stale marker to distrust.
     Unmarked,
@@ -125,8 +128,8 @@ pub(super) struct StoredRecord {
     /// The parsed membership record: the members, and the name of the member that stores this copy. `None` if it is
     /// absent or invalid.
     pub(super) parsed: Option<(Members, Name)>,
-    /// When the proxy first read this membership record from the primary, counting only reads since the primary's
-    /// marker (the key that detects data loss) last got a new epoch (random id).
+    /// When the proxy first read this membership record from the primary. The time is reset whenever the primary's
+    /// marker (the key that detects data loss) gets a new random id.
     pub(super) since: Moment,
 }
 
@@ -171,11 +174,11 @@ impl KnownPrimary {
         }
     }
 
-    /// Records a data loss that the primary's marker key does not show.
+    /// Records a data loss that the primary's marker, the key that normally detects one, does not show.
     ///
     /// After a role change or a slot migration, anything read from the primary may be incomplete or another server's
-    /// data, even if the process is the same and the marker is its own. After a clock step or an eviction only locks are
-    /// missing, so any later marker accounts for the loss.
+    /// data, even if the process is the same and the marker is its own. After a clock jump or an eviction only locks
+    /// are missing, so any later marker accounts for the loss.
     pub(super) fn record_loss(&mut self, reason: QuarantineReason) {
         self.waived_at = None;
         if reason.taints_marker() {
@@ -277,7 +280,8 @@ impl KnownPrimary {
         self.next_write_at = None;
     }
 
-    /// Records that a probe found no marker. If the primary had one before, it has lost its data.
+    /// Records that a probe found no marker, the key that proxies keep on each primary. If the primary had one before,
+    /// it has lost its data.
     fn on_missing_marker(&mut self) {
         if self.marker().is_some() {
             (self.reason, self.waived_at) = (QuarantineReason::Flushed, None);
@@ -291,8 +295,9 @@ impl KnownPrimary {
         }
     }
 
-    /// Updates the primary's epoch, quarantine reason and pending data loss from a `marker` of this set that was
-    /// received at `answered`.
+    /// Updates what is known about the primary from its `marker` (the key that detects data loss), which belongs to
+    /// this set and was received at `answered`: the marker's random id, the reason for a quarantine, and whether a
+    /// detected loss is still unrecorded.
     fn read(&mut self, marker: &Marker, answered: Moment) {
         if self.epoch.is_none_or(|(epoch, _)| epoch != marker.epoch) {
             let is_of_same_run = self.marker().is_some_and(|previous| previous.run == marker.run);
@@ -401,8 +406,8 @@ impl KnownPrimary {
         self.own_marker().and(self.carried())
     }
 
-    /// The primary's own name according to its membership record. `None` if its data is a copy, which would show the
-    /// original's name.
+    /// The primary's own member name, according to the membership record that it stores. `None` if its data is a copy
+    /// from disk or another server, since the record would then show the name of the server that it was copied from.
     pub(super) fn shown_name(&self) -> Option<&Name> {
         self.own_marker()?;
         Some(&self.record()?.parsed.as_ref()?.1)

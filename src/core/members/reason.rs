@@ -17,14 +17,17 @@ pub enum QuarantineReason {
     Flushed,
     ClockStepped,
     RoleChanged,
-    /// The primary is a hash slot of a cluster, and was seen migrating to another shard.
+    /// The primary is quarantined (its votes are ignored for a time) because it is stored in one hash slot of a Redis
+    /// Cluster, and that slot was seen migrating to another shard.
     SlotMigrated,
-    /// The primary is a hash slot of a cluster, and its shard has evicted keys under this policy.
+    /// The primary is quarantined (its votes are ignored for a time) because it is stored on a Redis Cluster, and its
+    /// shard has evicted keys under this `maxmemory-policy`.
     Evicted(EvictionPolicy),
     /// The primary is quarantined (its votes are ignored for a time) because its server was replaced by another in a
     /// failover, and has now been made the member again.
     FailedBack,
-    /// The primary is quarantined because no primary shows any earlier state: the set is new, or has lost all its data.
+    /// The primary is quarantined (its votes are ignored for a time) because no primary shows any earlier state: the
+    /// set is new, or has lost all its data.
     NewSet,
     /// The primary is quarantined (its votes are ignored for a time) because the last membership change added it, so it
     /// lacks the locks granted before.
@@ -32,8 +35,8 @@ pub enum QuarantineReason {
 }
 
 impl QuarantineReason {
-    /// Whether the loss may also have changed the primary's marker key, so that only a marker written after this proxy
-    /// saw the loss accounts for it.
+    /// Whether this kind of data loss may also have changed the primary's marker, the key that records such losses. If
+    /// so, the loss counts as recorded only by a marker that was written after this proxy saw it.
     pub(super) const fn taints_marker(self) -> bool {
         matches!(self, Self::RoleChanged | Self::SlotMigrated)
     }
@@ -103,9 +106,11 @@ pub enum NoVoteReason {
     ClusterNode,
     /// The server is a Redis Cluster node that replies `CLUSTERDOWN`.
     ClusterDown,
-    /// The primary's hash slot is being migrated to another shard of its cluster.
+    /// The primary does not vote because the Redis Cluster hash slot that stores its keys is being migrated to another
+    /// shard.
     Migrating,
-    /// The primary is a hash slot of a cluster, and its shard has just evicted keys under this policy.
+    /// The primary does not vote because the Redis Cluster shard that stores its keys has just evicted keys under this
+    /// `maxmemory-policy`.
     Evicting(EvictionPolicy),
     /// The server is the same as the configured primary with this address.
     DuplicateOf(Arc<str>),
@@ -155,7 +160,8 @@ pub enum NoVoteReason {
 }
 
 impl NoVoteReason {
-    /// Returns why the primary must be quarantined, if this failure shows a data loss.
+    /// If this failure shows that the primary has lost data, returns the reason for its quarantine (the time in which
+    /// its votes are ignored). Otherwise returns `None`.
     pub const fn data_loss(&self) -> Option<QuarantineReason> {
         match self {
             Self::Replica => Some(QuarantineReason::RoleChanged),

@@ -94,8 +94,8 @@ impl Members {
     }
 
     /// Whether the number of members that a primary's `marker` key states is consistent with this membership record.
-    /// After generation 1 any number is accepted: the two keys are read one after the other, so either may be the
-    /// newer.
+    /// Once the membership has changed, any number is accepted: the two keys are read one after the other, so either
+    /// may be the newer.
     pub fn fit(&self, marker: &Marker) -> bool {
         self.generation > 1 || marker.total == self.names.len()
     }

@@ -837,9 +837,12 @@ fn addition_is_immediate_and_the_next_change_waits() {
     }
 }
 
-/// A newly added member (`d`) must not count as a source from which locks of the previous membership are copied to a
-/// primary that lost data. Member `a` could lose its data, get the previous membership record back from a proxy that
-/// remembers it, and together with `c` grant a lock that `d`, which got its copies earlier, never sees.
+/// The set `a b c` has just added `d`. Then `a` has lost its data, and `c` is unreachable. `b` and `d` must not be
+/// enough to copy locks from, because `d` may lack locks that were granted under the previous membership.
+///
+/// For example, `a` could lose its data, get the previous membership record back from a proxy that remembers it, and
+/// grant a lock together with `c` after `d` got its copies. Neither `b` nor `d` has that lock, so restoring `a` from
+/// them alone would lose it while it is held.
 #[test]
 fn a_newcomer_is_no_source_for_old_generation_locks() {
     const ADDED: &str = "1 2 a b c +d";

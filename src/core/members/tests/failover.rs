@@ -121,9 +121,9 @@ fn the_pause_doubles_when_a_server_is_deposed_again() {
     assert_eq!(world.seconds_until_failback(), 2 * first);
 }
 
-/// A primary restarts, and the third member learns late of its new incarnation (lifetime of its data). Until then, that
-/// member can grant locks together with the primary's old server, so the quarantine (the time for which the restarted
-/// primary's votes are ignored) must be counted from then.
+/// A primary restarts, and the third member is told of that late. Until then, that member can grant locks together with
+/// the primary's old server. So the quarantine, in which the restarted primary's votes are ignored, must be counted
+/// from when that member is told.
 #[test]
 fn quarantine_runs_from_the_announcement_to_a_late_member() {
     let mut world = World::sound(3);
@@ -157,8 +157,9 @@ struct Proxy {
     /// The server to which each member's address leads for this proxy.
     addresses: Vec<usize>,
     connections: Vec<Connection>,
-    /// For each lock that this simulated proxy has tried to acquire: the number of the membership view in which the
-    /// attempt started, and the votes that it has won. A view is a period within which votes may be added up.
+    /// For each lock that this simulated proxy has tried to acquire: the number of the period (view) in which the
+    /// attempt started, and the votes that it has won. A failover can invalidate a view, and its attempts then win no
+    /// further votes.
     rounds: BTreeMap<usize, (u32, usize)>,
 }
 

@@ -48,7 +48,7 @@ impl Wires {
         (self.random >> 33) % limit
     }
 
-    /// Advances one random link: it sends a batch, its server runs a batch, or it reads a reply.
+    /// Advances one random simulated connection: it sends a batch, its server runs a batch, or it reads a reply.
     fn step(&mut self) {
         self.now += 10 + self.below(100);
         let link = usize::try_from(self.below(self.links.len() as u64)).expect("few links");

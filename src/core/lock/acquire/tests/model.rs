@@ -62,7 +62,8 @@ impl Answer {
         }
     }
 
-    /// Returns the record's value if it belongs to the attempt's own owner, and so can be taken over.
+    /// If this reply shows a previous token of the attempt's own owner, which the attempt may replace, returns that
+    /// token.
     fn own_value(self) -> Option<&'static [u8]> {
         match self {
             Self::OwnX => Some(X),

@@ -83,7 +83,7 @@ pub(super) struct Primary {
     pub(super) sent: Sent,
     /// Whether the primary has lost its data and is quarantined, so that its replies do not count.
     is_quarantined: bool,
-    /// Whether this primary lost its data after the other proxy's release of the lock had begun.
+    /// Whether this primary lost its data after a release of the lock, sent through a second proxy, had begun.
     lost_data_during_release: bool,
     set: Option<Set>,
     /// This primary's reply to the current renewal, or `None` while it is outstanding.
@@ -99,8 +99,8 @@ pub(super) struct World {
     lease: Option<Lease>,
     /// Number of renewals started.
     renewals: u8,
-    /// `None` unless a renewal is in flight. Then it says whether that renewal began before the other proxy's release
-    /// of the lock timed out.
+    /// `Some` while a renewal of the lock is in flight. The value says whether that renewal began before a release of
+    /// the lock, sent through a second proxy, timed out.
     renewing: Option<Age>,
     /// Whether the other proxy's release of the lock has timed out.
     release_is_over: bool,
@@ -114,7 +114,7 @@ pub(super) struct World {
     quarantine: Quarantine,
 }
 
-/// Whether a round began before the other proxy's release of the lock timed out.
+/// Whether an acquisition or renewal of the lock began before a release of it, sent through a second proxy, timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Age {
     BeforeReleaseWasOver,
