@@ -133,8 +133,8 @@ impl Coordinator {
         self.clock
     }
 
-    /// Sends one request to all primaries, and returns the round that collects the replies. `count` creates the tally
-    /// for the votes, and `operation` builds each primary's request.
+    /// Sends one request to all primaries, and returns the object (a round) that collects their replies as votes.
+    /// `count` creates the tally for the votes, and `operation` builds each primary's request.
     fn submit_to_all<C: Count, O: Into<Operation>>(
         &self,
         count: impl FnOnce(Quorum) -> C,
@@ -178,12 +178,13 @@ impl Coordinator {
         self.max_ttl_ms.fetch_max(max_ttl.as_millis(), Ordering::Release);
     }
 
-    /// Returns the current quorum. A round keeps the quorum that it started with.
+    /// Returns the current quorum. An operation that has been sent to the primaries keeps the quorum that it started
+    /// with.
     fn quorum(&self) -> Quorum {
         self.nodes.first().and_then(|node| node.quorum()).unwrap_or(self.rules.quorum)
     }
 
-    /// Returns the primaries that a round with this quorum is sent to: the members of the set that this proxy has
+    /// Returns the primaries to which an operation with this quorum is sent: the members of the set that this proxy has
     /// configured.
     fn nodes(&self, quorum: Quorum) -> impl Iterator<Item = (NodeId, &Arc<dyn LockNode>)> {
         quorum.nodes().filter_map(|id| Some((id, self.nodes.get(id.index())?)))

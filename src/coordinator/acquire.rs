@@ -397,8 +397,8 @@ impl Attempt {
         once(&self.key).chain(&self.more_keys)
     }
 
-    /// Returns what the attempt must do next (finish, take over its owner's records, or retry with a higher fencing
-    /// number), and for which key.
+    /// Returns what the attempt must do next and for which key: finish, replace the token of a lock that its `OWNER`
+    /// already holds (a take-over), or retry with a higher fencing number.
     ///
     /// No take-over starts until every key can reach a quorum. A take-over invalidates the owner's previous token, so
     /// the owner would lose its locks if the attempt then failed on another key.
@@ -477,7 +477,7 @@ impl Grant {
         self.0.keys().map(|key| &key.resource)
     }
 
-    /// Returns the keys that the owner already held and that were taken over.
+    /// Returns the keys that the request's `OWNER` already held, and on which this grant replaced its previous token.
     pub fn taken_over(&self) -> impl Iterator<Item = &Resource> {
         self.0.keys().filter(|key| key.round.took_over()).map(|key| &key.resource)
     }
@@ -510,7 +510,9 @@ impl Grant {
         self.too_late_on(NodeSet::EMPTY)
     }
 
-    /// Like [`too_late`](Self::too_late), if the primaries `renewed_on` have answered a renewal instead of this attempt.
+    /// Like [`too_late`](Self::too_late), gives up a lock whose validity expired before the reply, and returns the
+    /// error for the client. Used if the grant stands for a renewal: the error also counts `renewed_on`, the primaries
+    /// that accepted the renewal, as having answered.
     pub(super) fn too_late_on(self, renewed_on: NodeSet) -> NoQuorum {
         self.0.coordinator.counters.rlock_too_late.increment();
         let (answered, reasons) = self.0.key.round.report();

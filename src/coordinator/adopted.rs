@@ -141,8 +141,8 @@ struct Execution<'a> {
     /// The precomputed reply to give if the lock turns out to be held. `None` unless the command, like `SET NX`,
     /// depends on nothing but the key's existence.
     refusal: Option<Evaluated>,
-    /// Set once a WATCH of a free key has been recorded on a quorum, so that a later acquisition is detected: the
-    /// registration, and the primaries that stored it.
+    /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
+    /// detected. Holds the registration, and the primaries that stored it.
     registered: Option<(Registration, NodeSet)>,
     has_attempted: bool,
     /// Whether the command releases the lock, in which case it is retried even after its client has disconnected.
@@ -193,8 +193,8 @@ impl Execution<'_> {
         self.take(on_free).await
     }
 
-    /// Returns whether the command would change the key if another client held it. For example, `SET … KEEPTTL` would,
-    /// even though the proxy rejects that command on a free key.
+    /// Returns whether the command would change the key if another client held it as a lock. `SET … KEEPTTL` is an
+    /// example: the proxy rejects it on a free key, but it would overwrite a held one.
     fn overwrites(&self) -> bool {
         let on_held = self.evaluate(Some(&HeldKey::by_value(Bytes::new(), 0)));
         on_held.is_ok_and(|evaluated| evaluated.change != KeyChange::Nothing)

@@ -17,8 +17,8 @@ pub struct ClientPresence {
     wait_cancelled: AtomicBool,
     notify: Notify,
     permit_scan: Mutex<()>,
-    /// The ID under which this client's requests are queued fairly when the primaries are overloaded. It is assigned on
-    /// first use.
+    /// The ID under which this client's requests are queued fairly when the primaries are overloaded. The ID is
+    /// assigned on first use.
     number: OnceLock<u64>,
     /// Until this time, in microseconds, the client counts as recently rejected by admission control.
     rejected_until: AtomicU64,

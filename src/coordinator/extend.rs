@@ -195,7 +195,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends all primaries the request to extend the lock, and returns the round that collects their votes.
+    /// Sends all primaries the request to extend the lock, and returns the object that collects their votes.
     pub(super) fn submit_extension(
         &self,
         resource: &Resource,

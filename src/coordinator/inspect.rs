@@ -95,8 +95,8 @@ impl Coordinator {
         self.inspect_record(resource, |seen, _| seen.is_settled()).await
     }
 
-    /// Sends a read of the lock's record to all primaries, and returns the round that collects the replies. The round
-    /// has its result as soon as `is_enough` returns true.
+    /// Sends a read of the lock's record to all primaries, and returns the object that collects the replies. It has its
+    /// result as soon as `is_enough` returns true.
     pub(super) fn read_records(&self, resource: &Resource, is_enough: IsEnough) -> Arc<SingleRound<Records>> {
         let records = |quorum| Records { inspect: InspectTally::new(quorum), is_enough };
         self.submit_to_all(records, self.rules.node_timeout, |ticket| operation::Inspect {

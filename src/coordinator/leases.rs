@@ -41,7 +41,8 @@ use crate::lock::{
 use crate::primary::SingleRound;
 use crate::telemetry::text;
 
-/// A reservation for one session lock, counted against the limits until it is dropped.
+/// A reservation for one session lock (a lock that the proxy renews while its connection is open). Until it is dropped,
+/// it counts towards the maximum numbers of such locks per proxy and per connection.
 #[derive(Debug)]
 pub struct LockSlot {
     taken: Arc<AtomicUsize>,
@@ -128,7 +129,8 @@ pub(super) struct Leases {
     bound: DashSet<ByName>,
     /// Number of registered session locks, kept separately so that lookups can be skipped when there are none.
     count: AtomicUsize,
-    /// Number of session locks that are held or being acquired on this proxy, which counts against the limit.
+    /// Number of session locks that are held or being acquired on this proxy. It is checked against the configured
+    /// maximum number of session locks.
     slots: Arc<AtomicUsize>,
     numbers: AtomicU64,
     /// The session locks whose holders asked to be notified of a loss (NOTIFY). The key is the hash of the lock's name
@@ -295,7 +297,8 @@ pub struct LockSession {
     /// Whether the renewal of one of the connection's locks is paused because the client has been silent for too long.
     /// It resumes when the client sends something.
     paused: AtomicBool,
-    /// Number of session locks that this connection holds or is acquiring, which counts against its limit.
+    /// Number of session locks that this connection holds or is acquiring. It is checked against the configured maximum
+    /// per connection.
     slots: AtomicUsize,
     state: Mutex<LockSessionState>,
     /// Wakes the connection's task when a session lock was lost and the client must be told.
@@ -448,7 +451,8 @@ enum FollowUp {
 
 /// Session locks: locks that the proxy renews for as long as their client's connection is open.
 impl Coordinator {
-    /// Reserves a slot for a session lock of this connection. Returns `None` if a limit has been reached.
+    /// Reserves capacity for one more session lock of this connection. Returns `None` if the proxy or the connection
+    /// already has its maximum number of session locks.
     pub fn reserve(&self, session: &Arc<LockSession>) -> Option<LockSlot> {
         let capacity = &self.session_limits;
         let slot = self.leases.reserve(session, capacity.max(), capacity.max_per_connection());

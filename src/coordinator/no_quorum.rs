@@ -152,7 +152,8 @@ impl Coordinator {
         }
     }
 
-    /// Builds the error for a round from the primaries that replied and the reasons why the others did not.
+    /// Builds the `NOQUORUM` error for a lock operation from the primaries that replied and the reasons why the others
+    /// did not.
     pub(super) fn explain(&self, (answered, no_votes): (NodeSet, NoVoteReasons)) -> NoQuorum {
         self.explain_as(shortfall_of(&no_votes), answered, &no_votes)
     }

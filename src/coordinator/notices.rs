@@ -83,8 +83,9 @@ pub(super) struct BlockedWriterNotice<'a> {
 }
 
 impl<'a> BlockedWriterNotice<'a> {
-    /// Publishes to other proxies that readers are blocking this exclusive waiter, and returns the guard. `previous` is
-    /// the guard from the last call; nothing is sent if it published within half of `QUEUE_ANNOUNCE_INTERVAL`.
+    /// Publishes to other proxies that shared holders are blocking this exclusive waiter, and returns a guard that
+    /// retracts the message when it is dropped. `previous` is the guard from the last call; nothing is sent if it
+    /// published within half of `QUEUE_ANNOUNCE_INTERVAL`.
     pub(super) fn refresh(previous: Option<Self>, coordinator: &'a Coordinator, position: &QueuePosition<'_>) -> Self {
         let now = coordinator.clock.now();
         let mut notice = match previous {
@@ -238,8 +239,9 @@ struct BlockedWriter {
     /// The primaries on whose Pub/Sub channel the other proxy's latest message said that its exclusive waiter is still
     /// blocked by shared holders.
     delivered_by: NodeSet,
-    /// The first local queue position that was assigned after another proxy reported its blocked writer. Local waiters
-    /// at this position or later let that writer go first.
+    /// The first position in this proxy's wait queue that was assigned after another proxy reported a client that waits
+    /// for the lock exclusively and is blocked by shared holders. Local waiters at this position or later let that
+    /// client go first.
     position: u64,
     /// When the other proxy's writer is no longer assumed to be blocked, unless that proxy reports it again.
     until: Moment,

@@ -115,8 +115,8 @@ impl fmt::Debug for HeldBy {
 pub(super) struct QueueState {
     /// Whether one of the locks may have become free since the last attempt began.
     pub(super) woken: bool,
-    /// The most recent attempt on the waiter's locks, combined over their queues. `None` if one of the locks has not
-    /// been attempted yet.
+    /// The most recent attempt to acquire the waiter's locks, combined over the queues of those locks. `None` if one of
+    /// the locks has not been attempted yet.
     pub(super) last: Option<LastAttempt>,
 }
 
@@ -389,8 +389,8 @@ impl<W: Clone> QueueOrder<W> {
         }
     }
 
-    /// Returns the waiter's locks for which other proxies should be told that this proxy is waiting: those not
-    /// announced within the last `pause`. Marks them as announced.
+    /// Returns the waiter's locks for which other proxies should be told that this proxy is waiting: those for which
+    /// they have not been told within the last `pause`. Records that they are being told now.
     pub(super) fn announce(&mut self, id: WaiterId, now: Moment, pause: Duration) -> Vec<Resource> {
         let Some(waiter) = self.waiters.get(&id) else { return Vec::new() };
         let mut unannounced = Vec::new();

@@ -106,8 +106,8 @@ impl Coordinator {
         }
     }
 
-    /// Deletes the lock's records that hold `token`. Waits for the verdict, and returns it with the round, which has
-    /// each primary's vote.
+    /// Deletes the lock's records that hold `token`. Waits for the verdict, and returns it together with each primary's
+    /// vote.
     pub(super) async fn release_round(
         &self,
         resource: &Resource,
@@ -119,7 +119,7 @@ impl Coordinator {
         (verdict, round)
     }
 
-    /// Asks all primaries to delete the lock's record if it holds `token`, and returns the round that collects their
+    /// Asks all primaries to delete the lock's record if it holds `token`, and returns the object that collects their
     /// votes.
     pub(super) fn submit_release(&self, resource: &Resource, token: &Token) -> Arc<SingleRound<ReleaseTally>> {
         self.restoring.forget(resource, token);
@@ -150,9 +150,9 @@ impl Coordinator {
     /// After a take-over (a retry by the same `OWNER` that replaces the lock's token), replaces the previous token on
     /// the primaries that have not confirmed the new one. If a link is down, this is sent when it reconnects.
     ///
-    /// Otherwise no release would delete the old record: while the lock is held it would delay the refill of a primary
-    /// that lost its data, and afterwards it would be copied there. This must run before the client receives the grant,
-    /// so that the client's release is ordered after it.
+    /// Otherwise no release would delete the old record: while the lock is held it would delay the copying of locks to
+    /// a primary that lost its data, and afterwards it would be copied there. This must run before the client receives
+    /// the grant, so that the client's release is ordered after it.
     pub(super) fn follow_up(&self, key: &KeyAttempt, token: &Token) {
         let until = self.clock.now().after(self.longest());
         for (id, found) in key.round.follow_up() {

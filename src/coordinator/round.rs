@@ -34,8 +34,8 @@ impl ValidityWindow {
         Validity::at(now, self.started, self.ttl, self.drift)
     }
 
-    /// Returns whether the round has exceeded its maximum duration. Votes no longer count then, even if validity
-    /// remains.
+    /// Returns whether the lock operation has been running for longer than `ROUND_MAX_DURATION`. The primaries' votes
+    /// no longer count then, even if the lock would still be valid.
     pub(super) fn is_overdue(&self, now: Moment) -> bool {
         now > self.started.after(ROUND_MAX_DURATION)
     }
@@ -133,7 +133,7 @@ impl AcquireRound {
     }
 
     /// Returns the handle through which the primary `node` casts its vote when the attempt reads the key instead of
-    /// setting it, to find a lock that its owner already holds.
+    /// setting it, to find a lock that the request's `OWNER` already holds.
     pub(super) fn inspect_ticket(self: &Arc<Self>, node: NodeId) -> Ticket<InspectVote> {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<InspectVote>>, node)
     }
@@ -154,8 +154,8 @@ impl AcquireRound {
         Ticket::new(Arc::new(RaiseRetry { round: Arc::clone(self), number }), node)
     }
 
-    /// Returns the fencing number to send to `nodes` along with a take-over of the owner's records, or `None` if no
-    /// fencing token was requested.
+    /// Returns the fencing number to send to `nodes` along with the request to replace the same owner's previous token,
+    /// or `None` if no fencing token was requested.
     pub(super) fn number_for_take_over(
         &self,
         nodes: NodeSet,
@@ -262,8 +262,8 @@ impl AcquireRound {
         self.state.with(|state| state.core.holder())
     }
 
-    /// After a grant that replaced the same owner's previous token, returns the primaries that may still hold that
-    /// token, each with the value to replace.
+    /// After a grant that replaced the same owner's previous token, returns the primaries that may still hold a
+    /// previous token, each paired with a previous token to look for there and replace.
     pub(super) fn follow_up(&self) -> Vec<(NodeId, Bytes)> {
         self.state.with(|state| state.core.follow_up())
     }
@@ -406,8 +406,8 @@ impl Ballot<AcquireVote> for AcquireRound {
         AcquireRound::may_send(self, node)
     }
 
-    /// Allows the `SET` to be resent only while the attempt is open and undecided. After the verdict, the holder may
-    /// already have released the lock.
+    /// Allows the `SET` to be resent only while the attempt has no verdict and has not been given up. After the
+    /// verdict, the holder may already have released the lock.
     fn may_repeat(&self, _node: NodeId) -> bool {
         self.state.with(|state| !state.closed && state.verdict.is_none())
     }

@@ -390,8 +390,8 @@ impl QueuePosition<'_> {
         notify_all(next);
     }
 
-    /// Removes a waiter whose `OWNER` turned out to hold the lock already. No attempt is recorded for the queue, and
-    /// the position is not saved for a retry.
+    /// Removes a waiter from its queues because its `OWNER` turned out to hold the lock already. No attempt is recorded
+    /// for the queue, and the position is not saved for a retry.
     pub(super) fn served(mut self) {
         self.is_served = true;
     }

@@ -102,7 +102,7 @@ impl Coordinator {
     }
 
     /// Answers a request without WAIT with the outcome of the last attempt made by the lock's waiters, instead of
-    /// making a new attempt. An owner still takes over a lock that it already holds.
+    /// making a new attempt. A request whose `OWNER` already holds the lock still gets it, with a new token.
     ///
     /// Returns `None` if the caller must make its own attempt: the queue is gone and left no outcome, or the request
     /// can share the lock with its current holders.
@@ -133,7 +133,8 @@ impl Coordinator {
         Some(outcome.into())
     }
 
-    /// Takes over the lock if the waiter's owner already holds it. An owner never waits for its own lock.
+    /// If the waiter's `OWNER` already holds the lock, replaces its token with a new one and returns that attempt. An
+    /// owner never waits for its own lock.
     async fn take_over_if_held(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Option<Attempt> {
         request.successor()?;
         self.admit_until(client, &request.resources, Instant::now() + request.wait).await.ok()?;
@@ -331,7 +332,8 @@ struct HeadWaiter<'a, 'c> {
     /// The backoff for a waiter that was woken and then refused, which suggests that waiters with overlapping keys were
     /// woken at the same time. `None` until that happens.
     collision_backoff: Option<Backoff>,
-    /// Announces to other proxies that readers are blocking this exclusive waiter. `None` until that happens.
+    /// A guard that tells other proxies that shared holders are blocking this exclusive waiter, so that they grant no
+    /// new shared locks. `None` until the waiter has been blocked in that way.
     blocked_notice: Option<BlockedWriterNotice<'a>>,
 }
 

@@ -33,7 +33,8 @@ pub struct AdoptedLock {
     grant: Grant,
     window: ValidityWindow,
     asked_ms: u64,
-    /// The primaries that accepted the renewal, for the error if it is too late. Empty for a newly acquired lock.
+    /// If an existing lock was renewed, the primaries that accepted the renewal. They are listed in the error if the
+    /// lock's validity runs out before the reply is sent. Empty for a newly acquired lock.
     renewed_on: NodeSet,
 }
 

@@ -51,7 +51,8 @@ pub(super) enum Proposed {
 pub(super) struct RevisionTally {
     pub(super) applied: NodeSet,
     pub(super) rejected: NodeSet,
-    /// When the operation that this write belongs to began. Votes stop counting `ROUND_MAX_DURATION` later.
+    /// When the operation that this write belongs to began. The primaries' votes on the write stop counting
+    /// `ROUND_MAX_DURATION` later.
     started: Moment,
     clock: Clock,
 }
@@ -261,8 +262,8 @@ impl Coordinator {
         });
     }
 
-    /// Sends each primary the conditional write that `revision` returns for it, if any. Returns the round that collects
-    /// the votes.
+    /// Sends each primary the conditional write to the lock's record that `revision` returns for it, if any. Returns
+    /// the object that collects the primaries' votes.
     pub(super) fn submit_revision(
         &self,
         resource: &Resource,

@@ -34,7 +34,8 @@ pub(super) struct TakeRequest {
 }
 
 pub(super) enum TakeOutcome {
-    /// The lock was acquired. The value is `None` if another client has already renewed or released it.
+    /// The lock was acquired. Holds the lock to deliver to the client, or `None` if another client has already renewed
+    /// or released it.
     Granted(Option<AdoptedLock>),
     /// The lock was not acquired, because it is held or another client's attempt to acquire it is in flight or queued.
     Held,
@@ -162,9 +163,9 @@ impl Coordinator {
         Ok(Some((attempt, record, counters)))
     }
 
-    /// Sorts the result of an attempt to acquire an adopted lock (an application's own `SET NX` lock). The result is
-    /// `None` if the attempt had no effect. Returns `Ok(Ok(attempt))` if the lock was granted, `Ok(Err(outcome))` if it
-    /// is held or the attempt had no effect, and `Err` if there was no quorum.
+    /// Classifies `decided`, the result of an attempt to acquire an application's own `SET NX` lock, which is `None` if
+    /// the attempt had no effect. Returns `Ok(Ok(attempt))` if the lock was granted, `Ok(Err(outcome))` if it is held
+    /// or the attempt had no effect, and `Err` if there was no quorum.
     fn granted(
         &self,
         request: &AcquireRequest,
@@ -277,9 +278,9 @@ impl Coordinator {
     }
 }
 
-/// Returns whether no client that watches the key needs to be told of this acquisition. `read` fetched the key's WATCH
-/// counters directly after the attempt's `SET`. Returns false unless a quorum of the primaries that granted the attempt
-/// replied to it.
+/// Returns whether no client that watches the key needs to be told of this acquisition. `read` fetched the counters
+/// that record each WATCH of the key, directly after the attempt's `SET`. Returns false unless a quorum of primaries
+/// both granted the attempt and replied to that read.
 async fn is_unwatched(attempt: &Attempt, read: &SingleRound<WatchTally>) -> bool {
     let round = &attempt.key.round;
     let (answered, unnotified) = read.answer(|counters| (counters.answered(), counters.unnotified(read.quorum))).await;
