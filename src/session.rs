@@ -541,8 +541,9 @@ impl Session {
         }
     }
 
-    /// Borrows three parts of the session separately: the component that forwards its requests to the upstream, its
-    /// client stream, and read-only references to its other state. Returns `None` if no upstream is configured.
+    /// Borrows three parts of the client's session separately: the component that forwards its requests to the
+    /// upstream, its client stream, and read-only references to its other state. Returns `None` if no upstream is
+    /// configured.
     fn relay_parts(&mut self) -> Option<(&mut UpstreamRelay, &mut ClientStream, SessionView<'_>)> {
         let Self { relay, client, service, connection, replies, locks, held, in_flight, .. } = self;
         let view = SessionView { service, connection, replies, locks, held, in_flight: *in_flight };
@@ -832,8 +833,8 @@ impl Session {
         }
     }
 
-    /// Frees the buffers that are not needed while the session waits, and schedules its next wake-up for the
-    /// earliest of its idle timeout and its relay's deadline.
+    /// Frees the buffers that are not needed while the session waits, and schedules its next wake-up: at the next check
+    /// of the client's idle timeout or the next deadline of its upstream connection, whichever is earlier.
     fn release_buffers(&mut self) {
         let mut due = self.idle.due;
         self.client.release_buffers();
@@ -858,8 +859,8 @@ impl Session {
         }
     }
 
-    /// Handles expiry of the session's timer: processes a deadline of the upstream connection if one has passed, and
-    /// otherwise checks whether the client has been idle for too long.
+    /// Called when the session's single timer fires. Processes a deadline of the upstream connection if one has passed,
+    /// and otherwise checks whether the client has been idle for too long.
     fn on_timer(&mut self) {
         if !self.relay.as_mut().is_some_and(|relay| relay.expire(Instant::now(), self.service.limits.buffer_bytes)) {
             self.check_idle();

@@ -164,17 +164,18 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 /// The idle timeout of a client connection, and its deadline during a drain (graceful shutdown).
 ///
 /// A client that waits for a lock or holds a session lock is not idle. A client that neither sends nor reads is idle,
-/// even if replies are pending. The timer is not reset on every request: when it fires, the session checks the time of
-/// the last activity and sleeps for the remainder.
+/// even if replies are pending. The connection's idle timer is not reset on every request: when it fires, the session
+/// checks the time of the last activity and sleeps for the remainder.
 ///
-/// During a drain, a client is closed after its next reply, unless it holds a lock or is in a transaction. This timer
-/// closes all other connections: early if the client sends nothing and has no pending reply, and otherwise near the end
-/// of the grace period. So no client is cut off in the middle of a reply when the grace period ends.
+/// During a drain, a client is closed after its next reply, unless it holds a lock or is in a transaction. The idle
+/// timer closes all other connections: early if the client sends nothing and has no pending reply, and otherwise near
+/// the end of the grace period. So no client is cut off in the middle of a reply when the grace period ends.
 pub(super) struct Idle {
     limit: Option<Duration>,
     /// Time of the last activity on the connection. Updated only if an idle timeout applies.
     active_at: Instant,
-    /// During graceful shutdown, the time at which the connection is closed even if it is active.
+    /// During graceful shutdown, the time at which the connection is closed even if it is active. `None` until shutdown
+    /// begins.
     drain_deadline_at: Option<Instant>,
     /// When to check next whether the connection has been idle for too long or has reached its shutdown deadline.
     /// `None` if neither applies.
@@ -212,8 +213,8 @@ impl Session {
         self.idle.reset(now + limit);
     }
 
-    /// Handles timer expiry: closes the connection if it has been idle for the whole limit, and otherwise resets the
-    /// timer.
+    /// Called when the connection's idle timer fires. Closes the connection if it has been idle for its whole idle
+    /// timeout or has reached its deadline for graceful shutdown, and otherwise schedules the next check.
     pub(super) fn check_idle(&mut self) {
         let Some(limit) = self.idle.limit else { return };
         let now = Instant::now();

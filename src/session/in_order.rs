@@ -60,8 +60,8 @@ fn has_others_before(number: u64) -> bool {
     position > counter.served.load(Ordering::Relaxed) + 1
 }
 
-/// Marks the wake-up with this sequence `number` as handled, so that later ones do not yield to it. Called when its
-/// task has been polled or dropped, or the number went unused.
+/// Marks the wake-up with this sequence `number` as handled, so that tasks woken later do not wait for it. Called when
+/// its task has been polled or dropped, or the number went unused.
 fn mark_served(number: u64) {
     split(number).0.served.fetch_add(1, Ordering::Relaxed);
 }

@@ -533,7 +533,8 @@ pub(super) struct KeyQueues<C> {
     /// For each key that a lock command of this connection is using, the IDs of the later commands that wait for that
     /// key.
     busy: HashMap<Resource, VecDeque<u64>>,
-    /// The queued commands by ID, each with the number of keys that it still waits for.
+    /// The lock commands that cannot start yet, by ID, each with the number of its keys that earlier commands are still
+    /// using.
     waiting: HashMap<u64, (C, usize)>,
     /// The ID for the next command that is queued.
     next: u64,

@@ -25,7 +25,7 @@ use crate::relay::Credentials;
 pub(super) enum Disposition {
     /// The reply is forwarded to the client.
     Deliver,
-    /// The reply answers a command that the proxy sent on its own behalf.
+    /// The reply answers a command that the proxy sent on its own behalf, and is not passed to the client.
     Answer,
 }
 
@@ -193,7 +193,8 @@ impl Mode {
         std::mem::take(&mut self.was_reset)
     }
 
-    /// Records that the transaction has ended, on the reply to a `DISCARD` or `EXEC` that the proxy sent.
+    /// Records that the client's transaction has ended. Called on the reply to a `DISCARD` or `EXEC` that the proxy
+    /// itself sent to the upstream.
     pub(super) fn discarded(&mut self) {
         self.phase = Phase::Normal;
     }
@@ -615,8 +616,8 @@ pub(super) enum ExpectedReply {
         subscribe: bool,
         left: Option<u64>,
     },
-    /// A command that gets a reply only if it is refused or queued in a transaction: `CLIENT REPLY OFF`,
-    /// `REPLCONF ACK`.
+    /// The expected reply is to a command that gets one only if it is refused or queued in a transaction: `CLIENT REPLY
+    /// OFF` or `REPLCONF ACK`.
     Switch,
     /// Stands, in the queue of expected replies, for one or more commands that get no reply, as after `CLIENT REPLY
     /// OFF`. Only the reply to a later command shows that they have run.
@@ -924,8 +925,9 @@ impl Confirmation {
 /// The server-side state of a client's upstream connection that would be lost with the connection, such as its user,
 /// database and watched keys. The protocol state is tracked separately, in [`Mode`].
 ///
-/// The relay decides from this record alone whether a connection must be kept alive, can be dropped, or can be replaced
-/// by a shared one. The record outlives a connection, because it holds what must be replayed on the next one.
+/// The proxy decides from this record alone whether an upstream connection must be kept alive, can be dropped, or can
+/// be replaced by a shared one. The record outlives a connection, because it holds what must be replayed on the next
+/// one.
 #[derive(Debug, Default)]
 pub(super) struct ClientState {
     /// How much state the client's requests have left on its upstream connection: none, only handshake settings that
@@ -938,8 +940,8 @@ pub(super) struct ClientState {
     /// Whether a WATCH is active.
     is_watching: bool,
     identity: ClientIdentity,
-    /// The client's credentials and database (`identity`) before the in-flight command that changes them. Restored if
-    /// that command is refused.
+    /// The client's credentials and database as they were before the in-flight command that changes them, to be
+    /// restored if that command is refused. `None` if no such command is in flight.
     identity_before: Option<Box<ClientIdentity>>,
 }
 

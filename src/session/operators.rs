@@ -73,7 +73,8 @@ struct Listing<'a> {
     user: Option<&'a User>,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
-    /// Number of locks that may still be added to the RLOCKS reply. `bytes` is the remaining budget for their size.
+    /// Number of locks that may still be added to the `RLOCKS` reply. The field `bytes` has the corresponding budget
+    /// for their total size.
     remaining_count: usize,
     bytes: usize,
 }

@@ -73,7 +73,7 @@ pub(super) struct ReplyQueue<T> {
     /// Number of bytes of replies that are queued but not in the output buffer yet. A lock reply that is not encoded
     /// yet counts only with its error message.
     queue_bytes: usize,
-    /// Whether each reply that reports a lock's remaining validity gets a write of its own. Set for TLS, where bytes
+    /// Whether each reply that reports a lock's remaining validity gets a write of its own. True for TLS, where bytes
     /// that were not sent cannot be taken back and encoded again with a newer validity.
     is_unbatched: bool,
 }

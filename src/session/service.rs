@@ -232,8 +232,8 @@ impl Service {
 
 /// Tracks which warnings about clients' requests have been logged since the proxy started.
 ///
-/// They concern requests that are served as sent but are probably unintended. Each kind is logged once, because a
-/// program that sends such a request sends it often.
+/// They concern requests that are served as sent but are probably unintended. Each kind is logged once, because an
+/// application that sends such a request sends it often.
 #[derive(Debug, Default)]
 pub(super) struct LogOnce {
     short_ttl: AtomicBool,
@@ -245,8 +245,8 @@ pub(super) struct LogOnce {
     /// When a `NOPERM` error was last logged.
     no_permission: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
-    /// The commands and scripts for which a warning has been logged that the proxy refuses to run them on an adopted
-    /// lock (an application's own `SET NX` lock). The map's key is the advice given in that warning.
+    /// The commands and scripts that the proxy has refused to run on an application's own `SET NX` lock, and for which
+    /// it has logged a warning. They are grouped by the advice that the warning gave.
     refused: Mutex<HashMap<&'static str, HashSet<String>>>,
 }
 

@@ -146,8 +146,8 @@ impl Drop for SessionLocks {
     }
 }
 
-/// Capacity reserved under the limit on session locks (locks renewed for as long as the connection lasts), with one
-/// slot for each lock that a command requests.
+/// Capacity that a command has reserved under the maximum number of session locks (locks renewed for as long as the
+/// connection lasts), with one slot for each lock that it requests.
 pub(super) struct LockSlots {
     slots: Vec<LockSlot>,
     notify: bool,

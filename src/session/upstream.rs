@@ -172,23 +172,25 @@ pub(super) struct UpstreamRelay {
     /// Whether the proxy has sent `HELLO` over this client's connection to find out if the upstream is in cluster mode.
     has_requested_mode: bool,
     replies: ReplyBuffer,
-    /// Set after an event, such as the completion of a lock command, that may allow a held-back request to proceed.
+    /// Whether an event, such as the completion of a lock command, has occurred that may allow a held-back request to
+    /// proceed.
     recheck_gate: bool,
     /// Deadline for the upstream reply that the proxy is waiting for, or `None` if that wait has no timeout.
     deadline: Option<Instant>,
-    /// Set when the deadline for an upstream reply has passed without that reply.
+    /// Whether the deadline for an upstream reply has passed without that reply.
     is_overdue: bool,
-    /// When to send a keep-alive, so that the upstream does not close the connection as idle.
+    /// When to send a keep-alive, so that the upstream does not close the connection as idle. `None` if none is needed.
     keep_alive: Option<Instant>,
     /// The future of a `CLIENT UNBLOCK` that is in flight to end this client's blocking command during shutdown.
     /// Resolves to whether the upstream accepted it.
     unblocking: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     last_barrier: LastBarrier,
     mark: WaitMark,
-    /// Hides the proxy's own commands from the output once the client has sent `MONITOR` over this upstream connection.
+    /// The filter that hides the proxy's own commands from the output of `MONITOR`. `None` unless the client has sent
+    /// `MONITOR` over this upstream connection.
     monitor_filter: Option<Box<MonitorFilter>>,
-    /// Set once the proxy has shut down the write half of the upstream connection: the deadline for the upstream to
-    /// close its side.
+    /// The deadline for the upstream to close its side of the connection. `None` until the proxy has shut down its own
+    /// write half.
     close_deadline: Option<Instant>,
 }
 
@@ -232,9 +234,9 @@ impl UpstreamRelay {
         self.down = None;
     }
 
-    /// Forgets the error from the last attempt to connect to the upstream if that attempt had only a short timeout, or
-    /// was skipped, as is done for lock commands. An ordinary command can wait for a slow upstream, so it should get an
-    /// attempt of its own.
+    /// Forgets the error from the last attempt to connect to the upstream, if that attempt was skipped or had only a
+    /// short timeout. Both happen for lock commands, which must fail fast. An ordinary command can wait for a slow
+    /// upstream, so it should get a connection attempt of its own.
     fn clear_fail_fast_error(&mut self) {
         self.down.take_if(|error| error.is_fail_fast());
     }

@@ -21,9 +21,9 @@ use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_WARNINGS, SETNX_TRACKED};
 use crate::lock::{Drift, Resource, Ttl};
 use crate::protocol::Reply;
 
-/// A lock taken with `SETNX` has no ttl, but the proxy expires it anyway and warns if it was still held. This is how
-/// long before that expiry the lock is read, to see whether it was released or extended. The read is never earlier than
-/// half of the lock's lifetime.
+/// A lock taken with `SETNX` has no ttl, but the proxy gives it one anyway, and warns if it expires while still held.
+/// This is how long before that expiry the proxy reads the lock, to see whether it was released or extended. The read
+/// never comes before half of the lock's lifetime has passed.
 const SETNX_READ_AHEAD: Duration = Duration::from_secs(2);
 
 /// How much later than predicted a `SETNX` lock may expire before the proxy concludes that a client has extended it.
@@ -41,8 +41,8 @@ pub(in crate::session) struct SetnxLocks {
     /// For each tracked `SETNX` lock, when it was granted and the task that watches for its expiry.
     tracked: Mutex<HashMap<Resource, (Instant, AbortHandle)>>,
     has_logged_grant: AtomicBool,
-    /// The `SETNX` locks for which a warning has been logged that they expired without being released. Each is logged
-    /// only once.
+    /// The `SETNX` locks that have expired without being released, and for which that warning has been logged. It is
+    /// logged only once per lock.
     logged_ends: Mutex<HashSet<Resource>>,
 }
 

@@ -36,8 +36,8 @@ pub(super) struct LockTransaction {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum TransactionStage {
-    /// The transaction watches no lock. It is open on the upstream, and the proxy holds back only its commands on
-    /// locks.
+    /// The client has sent `MULTI` without watching a lock. The transaction is open on the upstream, and the proxy
+    /// holds back only its commands on locks.
     #[default]
     Relayed,
     /// The client has sent `WATCH` for a lock that the proxy serves, and has not sent `MULTI` yet.

@@ -95,9 +95,9 @@ pub(super) enum RequestGate {
     AwaitingReply(InternalRequest),
     /// The client's `RESET` is in flight, and its later requests are held back until the upstream answers it.
     Resetting,
-    /// The rest of a refused request is being discarded.
+    /// The client's request was refused before all of it had arrived, and its remaining bytes are being discarded.
     Skipping,
-    /// An oversized request will be refused once all earlier ones have been answered.
+    /// The client's next request is oversized, and will be refused once all earlier ones have been answered.
     Refusing,
     /// A reply that the proxy was waiting for has timed out, so the upstream connection must be closed.
     TimedOut,
@@ -623,9 +623,10 @@ pub(super) enum BackgroundRequest {
     /// A `PUBLISH` or a write to another key, which an application's lock script or transaction issued and the proxy
     /// postponed until the lock had changed.
     Write(PendingWrite),
-    /// A `HELLO`, which shows whether the upstream is in cluster mode.
+    /// A `HELLO` that the proxy sent because its reply shows whether the upstream is in cluster mode.
     Mode,
-    /// A `CLIENT ID`, needed to unblock a blocking command later.
+    /// A `CLIENT ID` that the proxy sent so that it can end the client's blocking command with `CLIENT UNBLOCK` at
+    /// shutdown.
     ClientId,
     /// A dummy write sent before a client's `WAIT` or `WAITAOF`. Those commands cover only their own connection, and a
     /// later write on it makes them cover the client's writes over other connections too.

@@ -302,7 +302,7 @@ impl UpstreamRelay {
 /// are pipelined over shared connections, so that thousands of clients can be closed concurrently.
 #[derive(Debug, Default)]
 pub(in crate::session) struct Unblocker {
-    /// Ensures that a refused `CLIENT UNBLOCK` is logged only once.
+    /// Whether a refused `CLIENT UNBLOCK` has been logged, which is done only once.
     has_warned: AtomicBool,
 }
 

@@ -193,8 +193,8 @@ impl UpstreamRelay {
         self.is_settled() && self.background_requests.is_empty() && !self.is_gate_closed()
     }
 
-    /// Handles the idle timer: releases the client's upstream connection if nothing is outstanding on it and the client
-    /// no longer needs a dedicated one.
+    /// Called when the periodic idle check of the client's upstream connection is due. Releases that connection if
+    /// nothing is outstanding on it and the client no longer needs a dedicated one.
     pub(super) fn check_idle_line(&mut self, buffer_bytes: usize) {
         if self.lines.check_idle(&self.upstreams, self.backlog(buffer_bytes), self.client_state.is_pinned()) {
             self.close_line();

@@ -324,8 +324,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// Switches to raw mode after malformed input: the bytes are forwarded unchanged, and the upstream reports the
-    /// error.
+    /// Stops parsing the client's requests after malformed input. From now on its bytes are forwarded unchanged, and
+    /// the upstream reports the error.
     fn go_raw(&mut self, session: &SessionView<'_>) -> RelayStep {
         if session.in_flight > 0 {
             return RelayStep::Wait;
