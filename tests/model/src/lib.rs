@@ -101,12 +101,13 @@ use self::outcomes::DecisionCache;
 pub struct Protocol {
     world: World,
     cache: DecisionCache,
-    /// Set once a property violation has been found.
+    /// Whether a property violation has been found.
     is_broken: AtomicBool,
 }
 
 impl Protocol {
-    /// Creates the model for `world`; panics if its bounds are not supported.
+    /// Creates the model of the lock protocol with the bounds and rules in `world`. Panics if those bounds are not
+    /// supported.
     pub fn new(world: World) -> Self {
         let Bounds { primaries, attempts, owner, losses, clocks, .. } = world.bounds;
         assert!((1..=PRIMARIES).contains(&primaries), "1 to {PRIMARIES} primaries, not {primaries}");
@@ -154,7 +155,7 @@ pub struct SearchResult {
     pub took: Duration,
     /// The name of each violated property, with a counterexample.
     pub broken: Vec<(&'static str, String)>,
-    /// The reachability properties that no state satisfied.
+    /// The names of the reachability properties (states that the search must find) that no visited state satisfied.
     pub missing: Vec<&'static str>,
 }
 

@@ -44,7 +44,8 @@ pub struct Decision {
 /// A production state machine that counts the votes on an acquisition, extension or release, adapted for the model
 /// checker.
 pub(crate) trait Round: Clone {
-    /// Returns the outcomes, at most two, that the proxy may observe next for the request pending on `link`.
+    /// Returns the outcomes, at most two, that the proxy may observe next for the request that is pending on `link`,
+    /// which holds one lock attempt's requests to one primary.
     fn choices(&self, link: &Link) -> Vec<Reply>;
     fn count(&mut self, world: &World, node: NodeId, link: &Link, replies: Reply);
     fn decide(&mut self, world: &World, elapsed: u8, replies: &[Reply]) -> Option<Verdict>;
@@ -55,11 +56,13 @@ pub(crate) trait Round: Clone {
     }
 }
 
-/// A cache of the decisions that each voting round can reach, since the same round is in progress in many model states.
+/// A cache of the verdicts that each vote among the primaries can reach, since the same vote is in progress in many
+/// model states.
 #[derive(Default)]
 pub(crate) struct DecisionCache(RwLock<HashMap<CacheKey, Arc<[Decision]>>>);
 
-/// The key under which the possible verdicts of a voting round are cached. It holds every input that they depend on.
+/// The key under which the possible verdicts of a vote among the primaries are cached. It holds every input that they
+/// depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct CacheKey {
     kind: Kind,

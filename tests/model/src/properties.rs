@@ -105,7 +105,8 @@ impl Protocol {
     }
 
     /// Returns whether every record of a failed attempt is about to be deleted (the property `NOTHING_LEFT`). An
-    /// attempt that tried to take over its owner's records is exempt, because its records are never withdrawn.
+    /// attempt that tried to replace earlier records of the same `OWNER` is exempt, because its records are never
+    /// deleted when it fails.
     fn leaves_nothing(&self, state: &State) -> bool {
         self.primaries(state).iter().all(|primary| {
             let Some(record) = primary.record else { return true };

@@ -40,8 +40,8 @@ pub enum RefillRules {
     ShortWait,
     /// Deliberate bug: a vote counts no matter how late it arrives.
     LateVotes,
-    /// Deliberate bug: a request that ran while its primary was quarantined counts as a vote, provided that the
-    /// quarantine is over when the check for it runs at the end of the same pipeline.
+    /// Deliberate bug: a request counts as a vote although it ran while its primary was quarantined after a data loss.
+    /// This happens if the quarantine has ended by the time that the check at the end of the same pipeline runs.
     TornBatches,
     /// Deliberate bug: an attempt that replaced its `OWNER`'s earlier records on some primaries, and then failed, still
     /// deletes the records that it created on the other primaries.
@@ -121,7 +121,8 @@ pub struct RefillState {
 struct Server {
     records: Records,
     epoch: u8,
-    /// Ticks since this primary lost its data, while it is quarantined for that loss. `None` if it may vote.
+    /// Ticks since this primary lost its data, for as long as it may not vote because of that loss. `None` if it may
+    /// vote.
     since_loss: Option<u8>,
     /// Whether this primary's clock has already gained a tick since the record was written, which is all that the drift
     /// allowance permits.

@@ -50,8 +50,9 @@ impl Acquiring {
 }
 
 impl Round for Acquiring {
-    /// Returns the outcomes that the proxy may observe next on `link`. The replies to a `SET` and to the fencing
-    /// counter update sent with it arrive together; a later counter update has its own reply.
+    /// Returns the outcomes that the proxy may observe next on `link`, which holds the attempt's requests to one
+    /// primary. The replies to a `SET` and to the fencing counter update sent with it arrive together; a later counter
+    /// update has its own reply.
     fn choices(&self, link: &Link) -> Vec<Reply> {
         match (link.set, link.raise) {
             (Slot::Ran((answer, _)), _) => possible_replies(answer),

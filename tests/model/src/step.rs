@@ -241,7 +241,7 @@ impl Primary {
     }
 }
 
-/// Ends a round: stops waiting for in-flight requests, and discards those that were never sent.
+/// Ends a vote among the primaries: stops waiting for its in-flight requests, and discards those that were never sent.
 fn drop_unsent<'a, A: 'a>(slots: impl Iterator<Item = &'a mut Slot<A>>, replies: &[Reply]) {
     for (slot, replies) in slots.zip(replies) {
         slot.abandon();

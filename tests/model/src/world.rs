@@ -10,7 +10,7 @@ pub const ATTEMPTS: usize = 3;
 
 /// The TTL of every modelled lock, in ticks of simulated time. It also serves as the proxy's maximum TTL.
 pub const TTL: u8 = 3;
-/// Length of the quarantine after a data loss: `max_ttl` plus the drift allowance.
+/// How long a primary may not vote after a data loss, in ticks: `max_ttl` plus the drift allowance.
 const QUARANTINE: u8 = TTL + 1;
 
 const TICK_MS: u64 = 1_000;
@@ -34,8 +34,8 @@ pub struct Bounds {
     pub releases: bool,
     /// If set, each granted lock may be extended once, with this TTL in ticks.
     pub extension: Option<u8>,
-    /// Whether the first two attempts come from one owner through two proxies, and clients may disconnect before their
-    /// reply.
+    /// Whether the first two lock attempts have the same `OWNER` and go through different proxies. If so, clients may
+    /// also disconnect before their reply.
     pub owner: bool,
     /// How many times in one modelled history a primary may lose its data.
     pub losses: u8,
@@ -85,10 +85,11 @@ pub enum Rules {
     RefusersAccept,
     /// Deliberate bug: a failed attempt's records are deleted only from the primaries that replied with a grant.
     SilentKept,
-    /// Deliberate bug: a failed take-over is withdrawn too, which deletes records that the owner still relies on.
+    /// Deliberate bug: an attempt that replaced earlier records of the same `OWNER` and then failed deletes them,
+    /// although the owner still relies on them.
     TakenOverWithdrawn,
-    /// Deliberate bug: a withdrawal may overtake the `SET` that it undoes, as it could on a new connection while the
-    /// previous connection's bytes are still in flight.
+    /// Deliberate bug: the delete that cleans up a failed attempt may overtake the `SET` that it undoes, as it could on
+    /// a new connection while the previous connection's bytes are still in flight.
     NoKill,
 }
 
@@ -146,7 +147,7 @@ impl World {
         }
     }
 
-    /// Returns the length of the quarantine after a data loss, in ticks.
+    /// Returns how long a primary may not vote after a data loss, in ticks.
     pub(crate) fn quarantine(&self) -> u8 {
         match self.rules {
             Rules::NoQuarantine => 0,
@@ -155,13 +156,14 @@ impl World {
         }
     }
 
-    /// Returns the `now` to pass to the lock state machines, `elapsed` ticks after a round started.
+    /// Returns the `now` to pass to the lock state machines, `elapsed` ticks after a request was sent to the primaries.
     pub(crate) fn moment(&self, elapsed: u8) -> Moment {
         let ticks = if self.rules == Rules::NoElapsed { 0 } else { u64::from(elapsed) };
         Moment::from_micros(ticks * TICK_MS * 1_000)
     }
 
-    /// Returns the validity in ticks, including the current one, of a request that was sent `elapsed` ticks ago.
+    /// Returns for how many ticks, including the current one, a lock with this `ttl` is still valid if it was requested
+    /// `elapsed` ticks ago.
     pub(crate) fn certainty(&self, elapsed: u8, ttl: u8) -> u8 {
         let validity = Validity::at(self.moment(elapsed), Moment::from_micros(0), ttl_of(ttl), self.drift());
         let ticks = validity.map_or(0, |validity| validity.as_millis().div_ceil(TICK_MS));

@@ -226,8 +226,8 @@ fn killing_only_the_last_connection_leaves_a_record() {
     must_be_caught(Canary::OnlyTheLastKilled, Claim::Leak, &[], 1_000);
 }
 
-/// The simulation must detect the deliberate bug that lets a release overtake its acquire. It shows only if both are
-/// queued for one primary at the same time, which is rare in random simulations.
+/// The simulation must detect the deliberate bug that lets a release overtake its acquire. The bug has an effect only
+/// if both are queued for one primary at the same time, which is rare in random simulations.
 #[test]
 fn a_release_that_overtakes_its_acquire_leaves_a_record() {
     for reordering in [Reordering::Groups, Reordering::Backlog] {
@@ -257,8 +257,8 @@ fn a_release_at_an_orderly_end_lets_two_hold_one_lock() {
 }
 
 /// A client retries through another proxy while its first request is stuck in a stalled load balancer. If the late
-/// request takes the lock over and is then released, the checker must report two holders. This history is scripted,
-/// because random simulations do not produce it.
+/// request replaces the token of the client's lock, and that lock is then released and granted to another client, the
+/// checker must report two holders. This history is scripted, because random simulations do not produce it.
 #[test]
 fn releasing_a_late_take_over_lets_two_hold_one_lock() {
     assert_eq!(late_take_over(None), None);
@@ -275,8 +275,8 @@ fn missed_wake_up_of_a_waiter_is_found() {
     must_be_caught(Canary::WaitsASecondLonger, Claim::Overdue, &[], 50);
 }
 
-/// The violation that is tolerated when an adopted lock (an application's own `SET NX` lock) is released within
-/// microseconds of its extension. A slow primary may then keep a record until it expires, even without a deliberate
+/// The violation that the simulation tolerates when an application's own `SET NX` lock is released within microseconds
+/// of being extended. A slow primary may then keep a record of the lock until it expires, even without a deliberate
 /// bug, as docs/guarantees.md describes.
 const LEFT_ON_A_MINORITY: &[Claim] = &[Claim::Leak];
 

@@ -147,8 +147,9 @@ pub(super) fn late_take_over(canary: Option<Canary>) -> Option<Claim> {
 
 /// Scenario: a clock step must be detected across a reconnect. Returns the violated property, if any.
 ///
-/// Two primaries grant a lock. The clock of one jumps an hour forward while the second proxy's link to it is down, and
-/// the granting proxy does not see the jump. Another client then requests the lock through the second proxy.
+/// Two primaries grant a lock. The clock of one jumps an hour forward, which expires the lock there, while the second
+/// proxy's connection to it is down, and the granting proxy does not see the jump. Another client then requests the
+/// lock through the second proxy.
 pub(super) fn step_while_the_link_is_lost(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
         let stage = Stage::with_data_loss(canary).await;

@@ -61,7 +61,7 @@ struct Established {
     output: BytesMut,
     input: BytesMut,
     reader: AnswerReader,
-    /// When the connection's timer next fires; `Micros::MAX` if it is not set.
+    /// When the connection's next timeout is to be handled; `Micros::MAX` if none is scheduled.
     timer: Micros,
 }
 

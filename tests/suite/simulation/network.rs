@@ -117,9 +117,9 @@ pub(super) struct Connection {
     /// Used only by deliberate bugs: a stale copy of the proxies' bookkeeping keys (for data loss and membership),
     /// which the server returns on this connection instead of the current values.
     pub(super) cached_marks: Option<Marks>,
-    /// The proxy has dropped the connection and ignores its replies. Requests already sent may still arrive.
+    /// Whether the proxy has dropped the connection and ignores its replies. Requests already sent may still arrive.
     pub(super) is_abandoned: bool,
-    /// The connection broke and its in-flight requests are lost.
+    /// Whether the connection has broken, so that its in-flight requests are lost.
     pub(super) severed: bool,
     /// When a `CLIENT KILL` of this connection takes effect; `None` if it has not been killed.
     pub(super) killed_at: Option<Micros>,
@@ -204,11 +204,11 @@ pub(super) struct State {
     /// Number of commands whose futures have not completed.
     pub(super) in_flight: usize,
     pub(super) health: Vec<Health>,
-    /// For each link, when its current network fault ends.
+    /// For each proxy-to-primary connection, when its current network fault ends.
     pub(super) faulty_until: Vec<Micros>,
     /// For each proxy-to-primary link that was slowed down, `(when the slowdown ends, extra delay per message)`.
     pub(super) slow: Vec<Option<(Micros, Micros)>>,
-    /// The base one-way delay of each link, in microseconds.
+    /// The base one-way delay of each proxy-to-primary connection, in microseconds.
     pub(super) distance: Vec<u64>,
     pub(super) longest_distance: Micros,
     events: BTreeMap<(Micros, u64), Event>,

@@ -25,8 +25,8 @@ pub(super) struct Node {
     production: Arc<dyn LockNode>,
     world: Arc<World>,
     link: usize,
-    /// How many times the proxy had restarted when it created this handle for a primary. After another restart, the
-    /// handle ignores submitted operations.
+    /// How many times the proxy had restarted when it created this handle for a primary. Once the proxy has restarted
+    /// again, the handle ignores submitted operations.
     life: u64,
     /// The tokens whose acquire request this primary has answered. Filled only for the deliberate bug in which a proxy
     /// does not clean up a failed attempt on primaries that did not answer.

@@ -9,8 +9,9 @@ use super::checker::Claim;
 use super::network::{State, World};
 use super::primary::Micros;
 
-/// How long after its deadline a waiter may be answered. An attempt in flight at the deadline is completed first, and
-/// so are attempts on which the replies to other waiters depend.
+/// How long after its `WAIT` deadline a waiting request may still be answered. The delay is allowed because an attempt
+/// to acquire the lock that is in flight at the deadline is completed first, and so are attempts on which the replies
+/// to other waiters depend.
 const LATENESS: Micros = 400_000;
 
 /// The requests that wait for a lock on any proxy, numbered by arrival, for checking that they are served in FIFO

@@ -88,8 +88,9 @@ impl State {
         self.with_members(link, |known, node, _| known.end_batch(node, &seen.run, &observation))?.err()
     }
 
-    /// Deliberate bug: when the link `lost` disconnects, its proxy forgets what it knew about that primary, such as its
-    /// clock. The proxy's state is rebuilt from its other links.
+    /// Implements a deliberate bug: when the proxy-to-primary connection with the index `lost` breaks, the proxy
+    /// forgets what it knew about that primary, such as its clock. The proxy's state is rebuilt from its other
+    /// connections.
     pub(super) fn forget_primary_of(&mut self, lost: usize) {
         let fresh = Membership::new(rules(&self.plan), names(self.plan.total)).expect("a small set");
         self.with_members(lost, |known, _, _| *known = fresh);

@@ -19,8 +19,9 @@ use super::permits::FIRST_CLIENT;
 /// Returns a simulated client's identity as `(owner, value)`, of which at most one is set. A client with an `OWNER`
 /// name can reacquire a lock that it holds; one with a value, as in `SET key value NX`, cannot.
 ///
-/// Half of the clients without an owner get no value either. Nor do clients that take semaphore permits or run the
-/// final checks, because the proxy turns a late reply to `SET NX` into an error that they would have to retry.
+/// Half of the clients without an `OWNER` name get no value either, and so use only RLOCK. Nor do clients that take
+/// semaphore permits or run the final checks, because the proxy turns a late reply to `SET NX` into an error that they
+/// would have to retry.
 pub(super) fn identity(number: usize, ownership: Ownership) -> (Option<Owner>, Option<Owner>) {
     let name = Bytes::from(format!("client-{number}"));
     if ownership == Ownership::Owned {

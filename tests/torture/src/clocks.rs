@@ -11,7 +11,7 @@ use crate::plan::{Kind, PRIMARIES, PlannedFault};
 use crate::record::Record;
 use crate::rig::{MARKER, MARKING};
 
-/// The polling interval.
+/// The interval at which the test checks whether the proxies have read, or reacted to, the primaries' fake clocks.
 const EVERY: Duration = Duration::from_millis(20);
 
 /// The fake wall clocks of the primaries, one each, which the test can make jump.

@@ -22,25 +22,27 @@ mod availability;
 mod data;
 use availability::Observed;
 
-/// The members' slots. They are near the start of each shard's range, because `redis-cli` moves the lowest slots first,
-/// and takes minutes to reach the default ones on Valkey.
+/// The three Redis Cluster hash slots that serve as the primaries. They are near the start of each shard's range,
+/// because `redis-cli` moves the lowest slots first, and on Valkey takes minutes to reach the proxy's default slots.
 pub(crate) const SLOTS: [u16; 3] = [50, 5511, 10972];
 pub(crate) const PROXIES: usize = 2;
-/// The proxy that a partition isolates together with a master.
+/// The index of the proxy that an injected network partition isolates together with one of the cluster's masters.
 pub(crate) const ISOLATED_PROXY: usize = 1;
-/// Proxy settings that the command line can override. `refill=on` adds locks of 20 s, which outlive several faults
-/// only if each refill copies them. The timeouts are the defaults, so that a busy machine does not cause NOQUORUM.
+/// The proxy settings for a run on a Redis Cluster, which the command line can override. `refill=on` makes the test add
+/// locks of 20 s, which survive several faults only if they are copied back to each primary that loses data. The
+/// timeouts are the proxy's defaults, so that a busy machine does not cause NOQUORUM.
 pub(crate) const SETTINGS: [(&str, &str); 4] =
     [("refill", "on"), ("node_timeout_ms", "500"), ("silence_timeout_ms", "1000"), ("connect_timeout_ms", "1000")];
 
-/// How long a member may take to vote again after the cluster has become stable.
+/// How long a primary (one hash slot of the cluster) may take to vote again after the cluster has become stable.
 const VOTES_WITHIN: Duration = Duration::from_secs(60);
-/// The number of slots that move from a shard, which include its member's slot.
+/// The number of hash slots that a resharding moves from one shard. They include the slot that serves as a primary.
 const RESHARD_SLOTS: usize = 100;
-/// On a busy machine, Valkey can take a third of a second for each slot.
+/// The timeout for one resharding with `redis-cli`. On a busy machine, Valkey can take a third of a second for each
+/// slot.
 const RESHARD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Starts the cluster, and stores the application's keys.
+/// Starts the Redis Cluster, and fills it with application keys that the proxies must leave unchanged.
 pub(crate) async fn start(kind: support::Kind) -> Cluster {
     let options = ClusterOptions { node_timeout: Duration::from_secs(2), behind_relays: true, ..Default::default() };
     let cluster = Cluster::start_with(kind, SLOTS.len(), 1, options).await;
@@ -48,7 +50,9 @@ pub(crate) async fn start(kind: support::Kind) -> Cluster {
     cluster
 }
 
-/// Adds the cluster to the options of a proxy. Also returns that proxy's relays, indexed by node.
+/// Adds the cluster's address and hash slots to the `options` of the proxy with the index `proxy`. Also returns the
+/// fault-injecting TCP relays through which that proxy reaches the nodes, indexed by node. Only `ISOLATED_PROXY` has
+/// any.
 pub(crate) fn connect(cluster: &Cluster, proxy: usize, options: ProxyOptions) -> (ProxyOptions, Vec<Relay>) {
     let options = options.set("cluster_slots", format!("{SLOTS:?}"));
     if proxy != ISOLATED_PROXY {
@@ -100,7 +104,8 @@ async fn inject_and_judge(
     result
 }
 
-/// Injects one fault and undoes it. Returns when its members vote again.
+/// Injects one fault into the cluster and undoes it. Returns once the affected primaries, each of which is one hash
+/// slot, vote again.
 async fn inject(rig: &Rig, cluster: &mut Cluster, fault: &PlannedFault) -> Result<(), String> {
     let (member, began) = (fault.primaries[0], Instant::now());
     let slot = SLOTS[member];
@@ -155,7 +160,8 @@ async fn inject(rig: &Rig, cluster: &mut Cluster, fault: &PlannedFault) -> Resul
     wait_for_votes(rig, cluster, member, began).await
 }
 
-/// Adds a shard for each of `members`, and moves slots there, including the member's. Then reverses all of that.
+/// For each of the primaries in `members`, adds a shard to the cluster and moves hash slots there, including the slot
+/// that stores that primary's locks. Then moves the slots back and removes the new shards.
 async fn grow_and_shrink(rig: &Rig, cluster: &mut Cluster, members: &[usize]) -> Result<(), String> {
     let mut moves = Vec::new();
     for &member in members {
@@ -170,7 +176,8 @@ async fn grow_and_shrink(rig: &Rig, cluster: &mut Cluster, members: &[usize]) ->
     Ok(())
 }
 
-/// Moves the lowest slots of a member's shard to `target` with `redis-cli`, and waits until the member votes there.
+/// Moves the lowest hash slots of a shard to the node `target` with `redis-cli`, including the slot that serves as the
+/// primary `member`. Then waits until that primary votes again.
 async fn reshard(rig: &Rig, cluster: &Cluster, member: usize, target: usize) -> Result<(), String> {
     let (source, began) = (cluster.master_of(SLOTS[member]).await, Instant::now());
     let (address, from, to) = (cluster.address(source), cluster.id(source), cluster.id(target));
@@ -186,8 +193,8 @@ async fn reshard(rig: &Rig, cluster: &Cluster, member: usize, target: usize) -> 
     wait_for_votes(rig, cluster, member, began).await
 }
 
-/// Waits until the cluster is stable, all members vote, and every proxy reports that `member` has come up since `began`
-/// on the master of its slot.
+/// Waits until the cluster is stable, all primaries vote, and every proxy reports that the primary `member` has come up
+/// since `began`, on the master that now owns its hash slot.
 async fn wait_for_votes(rig: &Rig, cluster: &Cluster, member: usize, began: Instant) -> Result<(), String> {
     cluster.wait_stable().await;
     let (master, deadline) = (cluster.master_of(SLOTS[member]).await, Instant::now() + VOTES_WITHIN);

@@ -272,15 +272,17 @@ pub(crate) enum FaultMix {
     OnlyClocks,
     /// The run's only fault is that one primary is slow.
     OnlySlow,
-    /// The run injects all faults except clock jumps and a lastingly slow primary. Most clients send random commands to
-    /// applications' own `SET NX` locks, which the proxies serve.
+    /// The run injects all faults except clock jumps and a lastingly slow primary. Most test clients use plain Redis
+    /// commands instead of RLOCK: they send random ones, such as `SET NX`, to keys that the proxies' `adopt` setting
+    /// turns into locks on the primaries.
     OnlyAdopted,
     /// The run injects only failovers in which a promoted replica takes over a primary's address while the old server
     /// keeps running.
     OnlyReplacements,
     /// The run injects only Sentinel failovers of the primaries, this many in total.
     OnlySentinels(u64),
-    /// Only faults of a Redis Cluster whose slots are the members.
+    /// The primaries are hash slots of a Redis Cluster, and the run injects only faults of that cluster, such as
+    /// failovers and resharding.
     OnlyCluster,
 }
 
@@ -417,8 +419,11 @@ fn failovers(random: &mut StdRng, count: u64) -> Vec<PlannedFault> {
     (0..count).map(failover).collect()
 }
 
-/// Plans the faults of a cluster, which have no start times either. Each kind hits every member in turn. Every other
-/// phase has the faults that move slots, and ends with a resharding that moves two members.
+/// Plans the faults of phase `number` for a Redis Cluster whose hash slots serve as the primaries. They have no start
+/// times: each begins when the previous one has ended.
+///
+/// Each kind of fault hits every primary in turn. Every other phase has the faults that move slots, and ends with a
+/// resharding that moves the slots of two primaries.
 fn cluster_faults(random: &mut StdRng, number: u64) -> Vec<PlannedFault> {
     let (kinds, reshards) = if number.is_multiple_of(2) {
         (&[Kind::ShardKilled, Kind::ShardFrozen, Kind::ShardFailover, Kind::ShardIsolated][..], false)
@@ -473,8 +478,8 @@ struct Occupancy {
     busy: [Duration; PRIMARIES],
     impaired: [Duration; PRIMARIES],
     busy_proxies: [Duration; PROXIES],
-    /// The time by which the proxies will have detected the latest clock step. No proxy fault or further step may start
-    /// earlier.
+    /// The time by which the proxies will have detected the latest jump of a primary's clock. No proxy fault or further
+    /// jump may start earlier.
     stepping: Duration,
 }
 

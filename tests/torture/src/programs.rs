@@ -24,9 +24,11 @@ const PROFILES: [Profile; 6] = [
 ];
 const CLIENTS_PER_KEY: usize = 3;
 const MAX_PAUSE: Duration = Duration::from_millis(40);
-/// On a cluster, requests fail for seconds on end, and the checker's cost grows steeply with the number of failures.
+/// The maximum pause between two commands of a random-command client in a run on a Redis Cluster. Requests there fail
+/// for seconds on end, and the linearizability checker's cost grows steeply with the number of failures, so the clients
+/// must send fewer.
 const MAX_PAUSE_ON_CLUSTER: Duration = Duration::from_millis(200);
-/// How long the checker may take for one key.
+/// How long the linearizability checker may take for the history of one key.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest time that the linearizability checker allows for a late message or a backward clock step. A fault can
 /// hold a message for 2.5 s, and another can then pause the primary or proxy for as long. A clock steps back by up to 5

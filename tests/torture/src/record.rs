@@ -37,11 +37,13 @@ pub(crate) struct Round {
     /// The longest time by which the reply to an RLOCK with WAIT came after the end of its WAIT timeout.
     pub(crate) latest: Duration,
     pub(crate) no_quorum: Vec<NoQuorum>,
-    /// The cause of each NOQUORUM reply that a run on a cluster has accepted.
+    /// In a run on a Redis Cluster, the cause of each NOQUORUM reply that the test has explained, and so does not count
+    /// as a violation.
     pub(crate) excused: Vec<&'static str>,
 }
 
-/// A NOQUORUM reply to any command, or TRYAGAIN, its equivalent on adopted keys.
+/// A NOQUORUM reply that a test client received. A TRYAGAIN reply counts too, since that is what a plain `SET NX` lock
+/// gets when there is no quorum.
 #[derive(Debug)]
 pub(crate) struct NoQuorum {
     pub(crate) at: Duration,
@@ -125,7 +127,7 @@ impl Record {
         self.nonfatal.lock().unwrap_or_else(PoisonError::into_inner).push(violation);
     }
 
-    /// Returns the first of the violations that did not end the run.
+    /// Returns the earliest violations that did not end the run, at most `MAX_REPORTED` of them.
     pub(crate) fn nonfatal(&self) -> Vec<String> {
         self.nonfatal.lock().unwrap_or_else(PoisonError::into_inner).iter().take(MAX_REPORTED).cloned().collect()
     }

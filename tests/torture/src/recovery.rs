@@ -23,7 +23,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// Extra time before a leftover lock record counts as a leak, because scanning the primaries and proxies takes time
 /// too.
 const CHECK_ALLOWANCE: Duration = Duration::from_secs(3);
-/// The polling interval.
+/// The interval at which the test checks whether the proxies have recovered from the injected faults.
 const EVERY: Duration = Duration::from_millis(50);
 
 /// How many bytes an idle proxy's memory may exceed its first idle measurement before that counts as a leak. The

@@ -54,7 +54,8 @@ pub(crate) struct Report {
     /// Operation counts of the random-command clients whose histories are checked for linearizability.
     pub(crate) programs: Summary,
     pub(crate) costs: Costs,
-    /// The cause of each NOQUORUM reply that a run on a cluster has accepted.
+    /// In a run on a Redis Cluster, the cause of each NOQUORUM reply that the test has explained, and so does not count
+    /// as a violation.
     pub(crate) excused: Vec<&'static str>,
     /// The longest times, over the whole run, that the proxies took to recover after the injected faults ended.
     pub(crate) recovery: Recovery,

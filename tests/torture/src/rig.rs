@@ -53,9 +53,9 @@ pub(crate) struct Rig {
     /// Limits concurrent failovers that leave the old server running to a minority of the primaries; each takes one
     /// permit.
     pub(crate) replacements: Semaphore,
-    /// The sentinels and replicas, if the primaries are Sentinel services.
+    /// The sentinels and the primaries' replicas; `None` unless the proxies find the primaries through Sentinel.
     pub(crate) sentinels: Option<Sentinels>,
-    /// The cluster, if the primaries are its slots. There are no `servers` then.
+    /// The Redis Cluster whose hash slots serve as the primaries, in a run on a cluster. `servers` is then empty.
     pub(crate) cluster: Option<Mutex<Cluster>>,
     /// The primaries' fake wall clocks, or `None` if this run cannot use fake clocks.
     pub(crate) clocks: Option<Clocks>,
@@ -150,7 +150,7 @@ impl Rig {
     }
 
     /// Whether the proxies run with `refill=on`, and so copy locks back to a primary that has lost data instead of
-    /// waiting for their long ttl to pass.
+    /// waiting for those locks to expire.
     pub(crate) fn refills(&self) -> bool {
         refills(&self.settings)
     }

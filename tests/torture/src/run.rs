@@ -24,7 +24,7 @@ use crate::score::Mode;
 const PHASES_AT_LEAST: usize = 2;
 /// The interval at which the recorded grants are checked for concurrent holders and out-of-order fencing numbers.
 const JUDGED_EVERY: Duration = Duration::from_secs(5);
-/// How long the run continues after a violation.
+/// How long the torture test continues after a violation has been reported.
 const AFTERWARDS: Duration = Duration::from_secs(3);
 
 /// The parameters of a run.

@@ -19,7 +19,7 @@ use crate::rig::Rig;
 const SENTINELS: usize = 3;
 /// The timeout for each step of a failover. A sentinel that was stalled does nothing for 30 s (TILT mode).
 const STEP: Duration = Duration::from_secs(90);
-/// The polling interval.
+/// The interval at which the test polls the sentinels and proxies while it waits for a step of a failover.
 const EVERY: Duration = Duration::from_millis(50);
 
 /// The sentinels, and the replica of each primary.

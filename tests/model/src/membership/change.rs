@@ -81,7 +81,7 @@ pub struct Changing {
     pub extension: bool,
     /// How many times in one modelled history a primary may lose its data.
     pub losses: u8,
-    /// If set, only the first primary may lose its data, and clients request the lock only after it has done so and
+    /// Whether only the first primary may lose its data, and clients request the lock only after it has done so and
     /// votes again. This makes the model's state space much smaller.
     pub loss_first: bool,
     names: Vec<Name>,
@@ -93,7 +93,8 @@ pub struct Primary {
     /// The generation (version number) of the membership record that this primary stores, or 0 if it has none.
     stored: u8,
     /// Bitmask of the versions of the membership record that this primary has stored since its marker (the key that
-    /// proxies check with every vote) last changed. Its vote counts for a proxy that uses any of these versions.
+    /// proxies check with every vote) last changed. The primary's vote counts for a proxy that uses any of these
+    /// versions.
     readable: u8,
     /// Ticks until this primary's quarantine ends and it may vote. `None` if it has no marker key, because it is new or
     /// has lost its data.
@@ -250,8 +251,8 @@ impl Changing {
     }
 
     /// Returns whether the primary's vote counts for the client's attempt. The primary must be out of quarantine (its
-    /// waiting period without a vote), and belong to the version of the membership that the attempt uses. Its marker
-    /// (the key that proxies check with every vote) must not have changed since it stored that version.
+    /// waiting period without a vote), and belong to the version of the membership that the attempt uses. The primary's
+    /// marker (the key that proxies check with every vote) must not have changed since it stored that version.
     fn counts(&self, client: usize, attempt: Attempt, index: usize, primary: Primary) -> bool {
         let is_sound = primary.quarantine == Some(0) && self.is_member(index, attempt.under);
         if self.legacy_proxy && client == 0 {

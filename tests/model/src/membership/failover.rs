@@ -36,8 +36,8 @@ pub enum FailoverRules {
     /// Deliberate bug: a new server counts every server that it copied lock records from towards the required majority,
     /// even one that another server reports as replaced.
     SourcesNotCompared,
-    /// Deliberate bug: a new server does not inherit the incarnation vectors (the latest known server of each primary)
-    /// from the servers that it copied from.
+    /// Deliberate bug: a new server does not inherit, from the servers that it copied lock records from, their lists of
+    /// the latest known server of each primary.
     NotInherited,
     /// Deliberate bug: a primary's new server copies lock records from another primary first, and only later tells that
     /// primary that it replaces the old server.

@@ -15,26 +15,29 @@ use crate::score::count_each;
 
 /// The interval between two reads of `CLUSTER INFO`.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long after its cause a NOQUORUM may arrive: `node_timeout_ms` for admission, and as long for the votes.
+/// How long after its cause a NOQUORUM error may reach the client: `node_timeout_ms` in the proxy's admission queue,
+/// and as long again for the primaries' votes.
 const LAG: Duration = Duration::from_secs(1);
-/// The machine counts as overloaded if a poll is this late, which is the queueing delay at which the proxies begin to
-/// throttle requests. A poll normally takes less than a millisecond.
+/// The test machine counts as overloaded if a periodic read of `CLUSTER INFO` is this late. It is the queueing delay at
+/// which the proxies begin to throttle requests; such a read normally takes less than a millisecond.
 const OVERLOAD_DELAY: Duration = Duration::from_millis(20);
-/// The reasons that a proxy gives for a healthy member that is slow.
+/// The phrases in a NOQUORUM error which say that a primary is slow, as opposed to unavailable.
 const SLOW: [&str; 3] = ["timed out", "overloaded", "too late"];
 
-/// The state of the cluster and the machine during one fault.
+/// What the test observed during one injected fault: when the Redis Cluster was down, and when the test machine was
+/// overloaded.
 #[derive(Debug)]
 pub(super) struct Observed {
     began: Duration,
     /// The times at which a master that the fault does not affect reported `cluster_state:fail`.
     down: Vec<Duration>,
-    /// The times at which a poll was late.
+    /// The times at which a periodic read of `CLUSTER INFO` was late, which shows that the test machine was overloaded.
     overloaded: Vec<Duration>,
 }
 
 impl Observed {
-    /// Runs `fault` while polling the masters at the addresses `unaffected`.
+    /// Runs `fault` while polling `CLUSTER INFO` on the masters at the addresses `unaffected`. Returns the fault's
+    /// result and what the polls observed.
     pub(super) async fn during<T>(record: &Record, unaffected: &[String], fault: impl Future<Output = T>) -> (T, Self) {
         let mut observed = Self { began: record.now(), down: Vec::new(), overloaded: Vec::new() };
         let poll = async {
@@ -68,8 +71,8 @@ impl Observed {
         (result, observed)
     }
 
-    /// Counts the NOQUORUM replies during the fault by cause, and reports those without one as a violation. Returns a
-    /// summary.
+    /// Counts the NOQUORUM replies during the fault by their acceptable cause, such as the whole cluster being down.
+    /// Reports those without such a cause as a violation. Returns a summary.
     pub(super) fn judge(&self, record: &Record, fault: &PlannedFault) -> String {
         let ended = record.now().saturating_sub(LAG);
         let replies = std::mem::take(&mut record.round().no_quorum);
@@ -114,7 +117,8 @@ impl Observed {
     }
 }
 
-/// Returns whether a NOQUORUM error blames at most one member for anything but slowness, and that one is `affected`.
+/// Returns whether the NOQUORUM `error` lists at most one primary as failing for a reason other than slowness, and that
+/// primary is among those `affected` by the injected fault.
 fn are_others_healthy(error: &str, affected: &[usize]) -> bool {
     let mut failures = error.split(" slot:").skip(1).filter(|reason| !SLOW.iter().any(|slow| reason.contains(slow)));
     let is_affected = |reason: &str| affected.iter().any(|member| reason.starts_with(&format!("{} ", SLOTS[*member])));

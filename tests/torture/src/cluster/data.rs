@@ -17,14 +17,15 @@ const COUNT_UNCHANGED: &str = "
     end
     return count";
 
-/// Stores the keys.
+/// Stores a million application keys on the cluster, which the proxies must neither change nor delete.
 pub(super) async fn write(cluster: &Cluster) {
     for tag in tags() {
         assert_eq!(run(cluster, WRITE, &tag).await, Value::Integer(KEYS_PER_TAG));
     }
 }
 
-/// Reports a violation unless every key has its original value, and no expiry.
+/// Reports a violation unless every application key that the test stored on the cluster still has its original value,
+/// and no expiry.
 pub(super) async fn check(cluster: &Cluster, record: &Record) {
     for tag in tags() {
         let unchanged = run(cluster, COUNT_UNCHANGED, &tag).await;
