@@ -63,7 +63,8 @@ pub struct Upstreams {
     pools: Pools,
     logins: Logins,
     moves: Moves,
-    /// Held while checking whether the upstream server has restarted. New connections to it wait for the result.
+    /// A mutex that is held while the proxy checks whether the upstream server has restarted. New connections to that
+    /// server wait for the result.
     restart_check: tokio::sync::Mutex<()>,
     /// The upstream's replicas, over which read-only clients are balanced round-robin. `None` unless this connection
     /// factory serves a listener with `replicas: true`.

@@ -79,9 +79,9 @@ impl Adopt {
         request.iter().skip(if is_script { 3 } else { 1 }).find(|word| self.matches(word)).map_or(&[], |key| key)
     }
 
-    /// Parses a request on keys that match the `adopt` patterns into one `LockCode` per lock: the commands to run on
-    /// it. Only a `DEL` or `UNLINK` of several such keys yields more than one; any other request is parsed by
-    /// [`Self::read`].
+    /// Parses a request on keys that the `adopt` setting makes locks. Returns one `LockCode` for each lock, which holds
+    /// the commands or script to run on it. Only a `DEL` or `UNLINK` of several such keys yields more than one; any
+    /// other request is parsed by [`Self::read`].
     pub fn read_all(
         &self,
         request: &[Bytes],
@@ -207,8 +207,8 @@ impl LockCode {
         self.name == "exec" && self.watch.as_ref().is_some_and(|watch| watch.is_changed.load(Ordering::Relaxed))
     }
 
-    /// If this is a transaction on a lock that was free at `WATCH`, returns the watch's entry on the primaries, by
-    /// which `EXEC` detects whether the lock was acquired since. Otherwise returns `None`.
+    /// If this is a transaction on a lock that was free at `WATCH`, returns the number that the `WATCH` stored on the
+    /// primaries, by which `EXEC` detects whether the lock was acquired since. Otherwise returns `None`.
     pub fn registration(&self) -> Option<Registration> {
         self.watch.as_ref().filter(|_| self.name == "exec")?.registration.get().copied()
     }
@@ -333,7 +333,8 @@ impl PartialEq for LockWatch {
 
 impl Eq for LockWatch {}
 
-/// A request on adopted locks: an application's own `SET NX` locks, which the proxy serves from the primaries.
+/// A request on adopted locks. These are keys that an application locks with ordinary commands such as `SET NX`, and
+/// that the proxy stores on a quorum of primaries instead of relaying the commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Adopted {
     /// The request is a single command or script on one lock, outside a transaction.

@@ -196,11 +196,12 @@ struct Sharing {
     /// Permit under the limit on how many clients may hold a dedicated upstream connection for their handshake
     /// (`HELLO`, `AUTH` and so on). Held until the client has finished its handshake.
     handshake_permit: Option<OwnedSemaphorePermit>,
-    /// The client keeps a dedicated connection until this time.
+    /// The time until which the client keeps its dedicated upstream connection instead of returning to a shared one, if
+    /// there is such a time.
     dedicated_until: Option<Instant>,
-    /// Set once the client has sent `CLIENT SETNAME` or `CLIENT ID`: a sequence number that orders all clients that
-    /// have done so, and the time of its last such command. The latest of those clients keep their dedicated upstream
-    /// connection for a while, since its name or ID may be about to be used.
+    /// `Some` once the client has sent `CLIENT SETNAME` or `CLIENT ID`. Holds a sequence number that orders all clients
+    /// that have done so, and the time of this client's last such command. The latest of those clients keep their
+    /// dedicated upstream connection for a while, since its name or ID may be about to be used.
     named: Option<(u64, Instant)>,
     /// When to check whether an idle client still needs its dedicated connection.
     idle_check_at: Option<Instant>,
@@ -213,7 +214,7 @@ struct Sharing {
 enum LineNeed {
     #[default]
     Shared,
-    /// A short-lived dedicated connection for the client's handshake.
+    /// The client needs a short-lived dedicated upstream connection for its setup commands, such as `HELLO` and `AUTH`.
     Handshake,
     Dedicated,
     /// A dedicated connection for a command such as `SCRIPT KILL`. Its handshake omits `SELECT` and `CLIENT SETNAME`,

@@ -36,7 +36,7 @@ pub(crate) struct Chosen {
     /// server restarts.
     pub(crate) generation: u64,
     pub(crate) server: ChosenServer,
-    /// Set when a Sentinel announces a failover, so that the selected upstream server may be the old primary. New
+    /// Whether a Sentinel has announced a failover, so that the selected upstream server may be the old primary. New
     /// connections then wait for the next health check.
     pub(crate) is_outdated: bool,
     /// The run ID of the upstream's server process, if known, by which restarts are detected. Only tracked if clients

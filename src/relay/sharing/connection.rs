@@ -58,7 +58,7 @@ pub(crate) struct SharedConnection {
     queue: Mutex<SharedQueue>,
     /// Wakes the I/O task.
     wakeup: Notify,
-    /// Set when the shared connection is draining or has ended, and should get no new requests.
+    /// Whether the shared connection is being phased out or has ended, and so should get no new requests.
     is_over: AtomicBool,
     is_full: AtomicBool,
     attachment: Attachment,
@@ -83,7 +83,7 @@ struct SharedQueue {
     requests: BytesMut,
     pending: VecDeque<PendingReplies>,
     inboxes: HashMap<u64, Arc<ClientInbox>>,
-    /// Set when the I/O task has ended, so that no more replies will arrive.
+    /// Whether the shared connection's I/O task has ended, so that no more replies will arrive.
     has_ended: bool,
 }
 

@@ -87,10 +87,10 @@ pub(crate) struct ClientInbox {
     /// Bytes of requests and replies transferred for this client since it last had no reply outstanding. Used to detect
     /// a long pipeline, which would delay other clients on the same connection.
     streamed: AtomicUsize,
-    /// Set when the client will send no more requests. It then reads EOF after its last reply.
+    /// Whether the client will send no more requests. It then reads EOF after its last reply.
     is_leaving: AtomicBool,
-    /// Set when the client is gone, or is being disconnected for leaving too many replies unread. Further replies are
-    /// discarded.
+    /// Whether the client is gone, or is being disconnected for leaving too many replies unread. Further replies are
+    /// then discarded.
     is_abandoned: AtomicBool,
     is_large: AtomicBool,
     session: AtomicWaker,

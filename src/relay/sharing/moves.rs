@@ -30,12 +30,12 @@ pub(crate) struct Moves {
 #[derive(Debug)]
 struct MoveState {
     latest: Option<Arc<Move>>,
-    /// Requests are sometimes held back so that they do not overtake another client's, and the total waiting time is
-    /// rate limited. This is the time up to which waits have been charged to that limit, so that overlapping waits
-    /// count once.
+    /// The time up to which the waits of held-back requests have been charged to their rate limit, so that overlapping
+    /// waits count once. Requests are held back so that they do not overtake another client's, and the total time of
+    /// such waits is rate limited.
     charged_until: Instant,
-    /// Requests are sometimes held back so that they do not overtake another client's, and the total waiting time is
-    /// rate limited. This is the time at which that limit's budget will be fully replenished.
+    /// The time at which the budget for holding back requests will be fully replenished. Requests are held back so that
+    /// they do not overtake another client's, and the total time of such waits is rate limited.
     replenished_at: Instant,
 }
 
@@ -52,7 +52,7 @@ struct Move {
 #[derive(Debug, Default)]
 pub(crate) struct MoveOrdering {
     own: Option<Arc<Move>>,
-    /// Set while another client with an earlier request is switching to a dedicated upstream connection, which this
+    /// `Some` while another client with an earlier request is switching to a dedicated upstream connection, which this
     /// client must wait for. The `Instant` is when this client began to wait, or `None` if it has had nothing to send
     /// yet.
     ahead: Option<(Arc<Move>, Option<Instant>)>,

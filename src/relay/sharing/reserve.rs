@@ -33,9 +33,9 @@ pub(crate) struct Logins {
 #[derive(Debug)]
 pub(crate) struct Login {
     pub(crate) credentials: Credentials,
-    /// Set once `INFO` has been denied to this user, so that it is not tried again.
+    /// Whether the upstream has denied `INFO` to this user, so that it is not tried again.
     pub(crate) lacks_info: AtomicBool,
-    /// Set once the upstream has refused this password on a new connection, as after a password rotation, and a spare
+    /// Whether the upstream has refused this password on a new connection, as after a password rotation, and a spare
     /// connection that was authenticated earlier has been used instead.
     is_refused: AtomicBool,
     reserve: Mutex<Vec<SpareConnection>>,
