@@ -941,7 +941,8 @@ pub(super) struct ClientState {
     is_watching: bool,
     identity: ClientIdentity,
     /// The client's credentials and database as they were before the in-flight command that changes them, to be
-    /// restored if that command is refused. `None` if no such command is in flight.
+    /// restored if that command is refused. `None` if no such command is in flight, or if its refusal could not be
+    /// recognized.
     identity_before: Option<Box<ClientIdentity>>,
 }
 

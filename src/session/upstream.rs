@@ -186,8 +186,8 @@ pub(super) struct UpstreamRelay {
     unblocking: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     last_barrier: LastBarrier,
     mark: WaitMark,
-    /// The filter that hides the proxy's own commands from the output of `MONITOR`. `None` unless the client has sent
-    /// `MONITOR` over this upstream connection.
+    /// The filter that hides the proxy's own commands from the output of `MONITOR`. It is created when the client sends
+    /// `MONITOR`, and only if clients share upstream connections.
     monitor_filter: Option<Box<MonitorFilter>>,
     /// The deadline for the upstream to close its side of the connection. `None` until the proxy has shut down its own
     /// write half.
