@@ -51,7 +51,8 @@ impl ProxyOptions {
         options.set("new_set", "at_once")
     }
 
-    /// Like `new`, for a proxy whose members are slots of the cluster with these seed addresses.
+    /// Like `new`, returns options for starting a proxy. Its primaries are hash slots of the Redis Cluster that has
+    /// nodes at these seed addresses.
     pub fn cluster<A: Into<String>>(seeds: impl IntoIterator<Item = A>) -> Self {
         seeds.into_iter().fold(Self::new::<A>([]), |options, seed| options.argument("--cluster").argument(seed))
     }

@@ -177,8 +177,9 @@ impl Relay {
         link.expect("a connection of this relay").swallowed.store(true, Ordering::Release);
     }
 
-    /// Like `swallow`, for all current and future connections from the address `source`. With `None`, new connections
-    /// are forwarded again. Those that were swallowed stay so, as if they had timed out unnoticed.
+    /// Silently discards all further data and EOF on every current and future connection from the address `source`.
+    /// With `None`, new connections are forwarded again, but those already affected keep discarding, as if they had
+    /// timed out unnoticed.
     pub fn swallow_from(&self, source: Option<IpAddr>) {
         let links = self.shared.links();
         *self.shared.swallowed_source.lock().expect("the mutex is not poisoned") = source;

@@ -147,7 +147,8 @@ impl Server {
         self.locks_among(number, &keys.items().iter().map(Value::text).collect::<Vec<_>>(), "").await
     }
 
-    /// Like `locks`, for those of `keys` that begin with `tag`. The results name the keys without it.
+    /// Returns the lock records among `keys`, considering only the keys that begin with the hash tag `tag`. The results
+    /// name the keys without that tag. `number` is the index of this primary, and is copied into the results.
     async fn locks_among(&self, number: usize, keys: &[String], tag: &str) -> Vec<Found> {
         let mut locks = Vec::new();
         let is_lock = |name: &&str| !name.starts_with(OWN_KEYS) || name.starts_with(PERMITS);

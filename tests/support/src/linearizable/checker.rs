@@ -153,8 +153,9 @@ impl Configuration {
             == (other.value, other.linearized, other.earliest == NEVER)
     }
 
-    /// Whether the candidate state `self` has the same key contents as `other`, and allows every expiry time and
-    /// `WATCH` outcome that `other` allows. Ignores which failed operations each assumes to have taken effect.
+    /// Whether `self`, a candidate state in the search for a linearization, has the same key contents as `other`, and
+    /// allows every expiry time and `WATCH` outcome that `other` allows. Ignores which failed operations each assumes
+    /// to have taken effect.
     fn covers(&self, other: &Self) -> bool {
         self.has_state_of(other)
             && (self.earliest <= other.earliest && other.latest <= self.latest)

@@ -17,7 +17,7 @@ use crate::waiting::TIMEOUT;
 pub(super) struct Shared {
     pub(super) target: Mutex<String>,
     pub(super) seed: u64,
-    /// New connections from this address are swallowed from the start.
+    /// If `Some`, the relay silently discards all data on new connections from this address.
     pub(super) swallowed_source: Mutex<Option<IpAddr>>,
     faults: [watch::Sender<Fault>; 2],
     half_closes: [watch::Sender<u64>; 2],
@@ -88,7 +88,7 @@ pub(super) struct Link {
     pub(super) source: IpAddr,
     opened: Instant,
     pub(super) open: AtomicBool,
-    /// If set, all data read on this connection is discarded, regardless of the relay's faults.
+    /// Whether all data read on this connection is discarded, regardless of the relay's faults.
     pub(super) swallowed: AtomicBool,
     delivered: [AtomicU64; 2],
     read: [AtomicU64; 2],

@@ -28,7 +28,8 @@ pub struct ClusterOptions {
     pub server: ServerOptions,
     /// `cluster-node-timeout`: how long a master must be unreachable before its replica takes over.
     pub node_timeout: Duration,
-    /// Whether each node announces relays instead of its own ports, which [`Cluster::isolate`] requires. Not with TLS.
+    /// Whether each node announces the addresses of fault-injecting TCP relays instead of its own ports, which
+    /// [`Cluster::isolate`] requires. It cannot be combined with TLS.
     pub behind_relays: bool,
 }
 
@@ -38,7 +39,7 @@ impl Default for ClusterOptions {
     }
 }
 
-/// A cluster on loopback ports.
+/// A Redis Cluster for tests, whose nodes listen on loopback ports.
 #[derive(Debug)]
 pub struct Cluster {
     kind: Kind,
@@ -126,7 +127,7 @@ impl Cluster {
         self[self.master_of(slot_of(words[1])).await].command(words).await
     }
 
-    /// Returns the lock records of the members with these slots.
+    /// Returns the lock records that proxies have stored in these hash slots, each of which serves as one primary.
     pub async fn locks(&self, slots: &[u16]) -> Vec<Found> {
         let mut locks = Vec::new();
         for (number, &slot) in slots.iter().enumerate() {
@@ -196,7 +197,7 @@ impl Cluster {
         self.isolated = Some(node);
     }
 
-    /// Ends the partition, and resets the connections that have lost data in it.
+    /// Ends the network partition that `isolate` began, and resets the connections that have lost data in it.
     pub fn heal(&mut self) {
         let Some(isolated) = self.isolated.take() else { return };
         for [clients, bus] in self.nodes.iter().filter_map(|node| node.relays.as_ref()) {
@@ -245,7 +246,8 @@ impl Cluster {
         self.nodes.extend(started.into_iter().map(|(_, node)| node));
     }
 
-    /// Introduces the nodes from index `first` on to all others directly, which is faster than gossip.
+    /// Makes the nodes from index `first` on join the cluster. They are introduced to all other nodes directly, which
+    /// is faster than gossip.
     async fn join(&self, first: usize) {
         for (index, node) in self.nodes.iter().enumerate().skip(first) {
             let (port, bus_port) = (node.announced_port.to_string(), node.announced_bus_port.to_string());
@@ -320,11 +322,12 @@ impl IndexMut<usize> for Cluster {
 /// One line of `CLUSTER NODES`, with node IDs replaced by indices.
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
-    /// The index of the node that the line describes. `None` while that node is joining, and has a random ID.
+    /// The index of the node that this line of `CLUSTER NODES` describes. `None` while that node is joining the
+    /// cluster: until then it is listed under a temporary random ID, which matches no known node.
     node: Option<usize>,
     master: Option<usize>,
     is_failing: bool,
-    /// Inclusive ranges.
+    /// The hash slots that the node owns, as inclusive ranges.
     slots: Vec<(u16, u16)>,
 }
 
@@ -340,7 +343,8 @@ struct Node {
     id: String,
     announced_port: u16,
     announced_bus_port: u16,
-    /// The relays to the client port and to the cluster bus.
+    /// The fault-injecting TCP relays in front of the node's client port and its cluster bus port. `None` if the
+    /// cluster runs without relays.
     relays: Option<[Relay; 2]>,
 }
 
@@ -385,7 +389,8 @@ impl Node {
     }
 }
 
-/// Returns the loopback address from which a node connects, by which the other nodes' relays recognize it.
+/// Returns the loopback address from which a cluster node connects to the others. The fault-injecting TCP relays in
+/// front of them recognize the node by it.
 fn source_address(node: usize) -> IpAddr {
     let [high, low] = u16::try_from(node + 1).expect("few nodes").to_be_bytes();
     Ipv4Addr::new(127, 1, high, low).into()

@@ -5,7 +5,8 @@ use crate::resp::Value;
 use crate::servers::expect_no_error;
 use crate::waiting::eventually;
 
-/// A slot that is marked as migrating on its owner, and as importing on the target.
+/// A Redis Cluster slot migration in progress: the slot is marked as migrating on its owner, and as importing on the
+/// target node.
 #[derive(Debug)]
 #[must_use = "finish or abandon the migration"]
 pub struct Migration<'a> {
@@ -37,7 +38,8 @@ impl Cluster {
 }
 
 impl Migration<'_> {
-    /// Moves the keys that `select` accepts, and returns how many it accepted.
+    /// Moves those of the migrating slot's keys that `select` accepts to the target node, and returns how many it
+    /// accepted.
     pub async fn move_keys(&self, mut select: impl FnMut(&str) -> bool) -> usize {
         let mut keys = self.cluster.keys_in(self.source, self.slot).await;
         keys.retain(|key| select(key));
