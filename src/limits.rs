@@ -70,8 +70,8 @@ pub const KEYS_PER_COMMAND: usize = 64;
 /// A ttl below this, in milliseconds, is probably a mistake, and is logged once.
 pub const UNUSUAL_TTL_MS: u64 = 100;
 
-/// Maximum number of renewals in flight, so that client commands do not queue behind the renewals of all locks. Each
-/// uses a few kilobytes while in flight, mostly in the links' queues.
+/// Maximum number of renewals of session locks in flight, so that client commands do not queue behind the renewals of
+/// all locks. Each uses a few kilobytes while in flight, mostly in the queues of the connections to the primaries.
 pub const RENEWALS_IN_FLIGHT: usize = 256;
 
 /// Maximum initial backoff before an attempt to get a semaphore permit is retried because another attempt with the same
@@ -95,8 +95,8 @@ pub const REFILL_WAIT_MS_DEFAULT: u64 = 500;
 /// be connected. Such a proxy still counts votes cast before the loss, so the wait covers its longest lock attempt,
 /// even with clock drift.
 pub const REFILL_LEGACY_WAIT: Duration = Duration::from_secs(6);
-/// Maximum drift per second between two proxies' clocks at which `REFILL_LEGACY_WAIT` still outlasts an older proxy's
-/// longest lock attempt.
+/// Maximum drift per second between two proxies' clocks at which `REFILL_LEGACY_WAIT`, the wait before locks are copied
+/// to a primary that lost data, still outlasts an older proxy's longest lock attempt.
 pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
 /// Number of keys that a refill (copying locks to a primary that lost data) reads per request. The server is blocked
 /// while it runs the request.
@@ -115,8 +115,8 @@ pub const REFILL_READERS_PER_EDIT: usize = 10;
 pub const REFILL_READERS_PER_READ: usize = 1_000;
 /// Maximum number of connections from one refill (copying locks to a primary that lost data) to one primary.
 pub const REFILL_CONNECTIONS: usize = 4;
-/// Average interval at which a refill's requests are paced. Sixteen requests copy 200 locks, so 100,000 locks are
-/// allowed 3.5 s.
+/// Average interval between the requests that copy locks to a primary that lost data. Sixteen requests copy 200 locks,
+/// so 100,000 locks are allowed 3.5 s.
 pub const REFILL_REQUEST_INTERVAL: Duration = Duration::from_micros(440);
 /// Maximum lag behind its request schedule that a refill (copying locks to a primary that lost data) tries to catch up
 /// on. Whatever stalled it has also stalled lock operations, which have priority.
@@ -146,19 +146,21 @@ pub const REFILL_UPSTREAM_CACHE: Duration = Duration::from_secs(10);
 /// Initial backoff before a refill (copying locks to a primary that lost data) reads again the keys on which its source
 /// primaries disagree.
 pub const REFILL_RETRY_FIRST: Duration = Duration::from_millis(10);
-/// The backoff from which a refill (copying locks to a primary that lost data) stops waiting for its source primaries
-/// to agree on an adopted lock (an application's own `SET NX` lock). Until then it has read the key five times in 150
-/// ms.
+/// While locks are copied to a primary that lost data, the other primaries may disagree on an application's own `SET
+/// NX` lock, and the key is then reread with backoff. Once the backoff reaches this value, the proxy stops waiting for
+/// them to agree. By then it has read the key five times in 150 ms.
 pub const REFILL_BLOCKER_DELAY: Duration = Duration::from_millis(160);
 /// Maximum backoff before a refill (copying locks to a primary that lost data) reads again the keys on which its source
 /// primaries disagree.
 pub const REFILL_RETRY_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of keys on which the sources of a refill (copying locks to a primary that lost data) may disagree.
+/// When locks are copied to a primary that lost data, the maximum number of keys on which the primaries being copied
+/// from may disagree.
 pub const REFILL_DISPUTES: usize = 10_000;
-/// Maximum number of holders that a refill (copying locks to a primary that lost data) remembers from one read of a
-/// source to the next, for a shared lock on which its source primaries disagree.
+/// When locks are copied to a primary that lost data, the other primaries may disagree on a shared lock, which is then
+/// reread. This is the maximum number of its holders that are remembered from one read of a primary to the next.
 pub const REFILL_DISPUTED_READERS: usize = 100;
-/// Maximum number of holders of one shared lock that a refill copies. If a lock has more, the refill waits.
+/// Maximum number of holders of one shared lock that are copied to a primary that lost data. If a lock has more, the
+/// copying waits, and that primary does not vote meanwhile.
 pub const REFILL_READERS: usize = 10_000;
 /// Maximum size of a reply that a refill (copying locks to a primary that lost data) reads, in bytes. The largest is
 /// `CLIENT LIST`, with up to 500 bytes per client.
@@ -172,7 +174,7 @@ pub const REFILL_NAMES_MIN: usize = 100_000;
 /// Maximum number of times that a lock copied to a primary that lost data is rechecked because its `OWNER` has
 /// meanwhile replaced the token on the other primaries.
 pub const REFILL_SWEEPS: usize = 6;
-/// Estimated time to copy one lock, used until the actual rate has been measured.
+/// Estimated time to copy one lock to a primary that lost data, used until the actual rate has been measured.
 pub const REFILL_TIME_PER_LOCK: Duration = Duration::from_micros(20);
 
 /// Longest header line (`*N`, `$N`) and longest inline command, in bytes.
@@ -205,8 +207,8 @@ pub const GROUPS_COOLDOWN: Duration = Duration::from_secs(10);
 /// Maximum number of pending releases (queued deletions of lock records) sent to a primary at a time.
 pub const PENDING_RELEASE_BATCH: usize = 256;
 
-/// Number of queued or unanswered operations that a link processes, for example after a lost connection, before it
-/// yields to other tasks.
+/// Number of queued or unanswered operations that a connection to a primary processes, for example after it was lost,
+/// before it yields to other tasks.
 pub const OPERATIONS_PER_YIELD: usize = 64;
 /// Number of batches that a link writes before it yields to other tasks. With thousands of ready clients a yield takes
 /// a tenth of a second, so one batch per yield would let queued releases time out while the primary is idle.
@@ -249,9 +251,9 @@ pub const REMOTE_WRITERS: usize = 64;
 /// was waiting, they pause so that the other proxy can win it.
 pub const CONSECUTIVE_GRANTS: u32 = 16;
 
-/// Initial backoff before a lost link reconnects. It doubles after each failure, with jitter.
+/// Initial backoff before the proxy reconnects to a primary. It doubles after each failure, with jitter.
 pub const RECONNECT_FIRST: Duration = Duration::from_millis(50);
-/// Maximum backoff between two connection attempts of a link. It is short because locks cannot be copied back to a
+/// Maximum backoff between two attempts to connect to a primary. It is short because locks cannot be copied back to a
 /// restarted primary until a proxy has reconnected.
 pub const RECONNECT_MAX: Duration = Duration::from_millis(250);
 /// How long a closing connection is still read from, so that the peer gets our last bytes rather than a reset.
@@ -426,7 +428,8 @@ pub const SENTINEL_INTERVAL: Duration = Duration::from_secs(1);
 pub const HASH_SLOTS: u16 = 16_384;
 /// Maximum number of seed addresses in `cluster`.
 pub const CLUSTER_SEEDS: usize = 16;
-/// The range of `cluster_members`, the number of hash slots that vote.
+/// The range of `cluster_members`: how many hash slots of a Redis Cluster serve as independent primaries that vote on
+/// locks.
 pub const CLUSTER_MEMBERS: RangeInclusive<u64> = 1..=PRIMARIES as u64;
 /// The default of `cluster_members`.
 pub const CLUSTER_MEMBERS_DEFAULT: u64 = 3;

@@ -201,7 +201,7 @@ struct Supervision<'a> {
     keeper: KeeperProcess,
     signals: CommandSignals,
     history: SignalHistory,
-    /// Whether the user's command has exited while some of its descendants are still running.
+    /// Whether the user's command has exited, although some of its descendants are still running.
     has_command_ended: bool,
     /// Whether `run` has already printed a message to the user, such as why the command is being terminated. If so, it
     /// does not also report that the lock-renewing process is unresponsive.

@@ -22,9 +22,9 @@ pub enum MembersChange {
     /// Takes the next step in changing the voting members to this proxy's configured primaries, excluding those in
     /// `without`.
     Apply { without: Vec<String> },
-    /// Forces a stuck set of primaries to start voting, for example when a member is permanently gone. Without
-    /// `confirmation`, the reply only describes what would be done and gives a code; sending that code as
-    /// `confirmation` carries it out.
+    /// Forces a set of primaries that cannot regain a quorum by itself to start voting, for example when a member is
+    /// permanently gone. Without `confirmation`, the reply only describes what would be done and gives a code; sending
+    /// that code as `confirmation` carries it out.
     Begin { confirmation: Option<String> },
     /// Makes a set grant locks without waiting for lost locks to expire, on the operator's word that no lock is held.
     /// It is planned and confirmed like `Begin`.

@@ -26,7 +26,8 @@ impl Cluster {
     }
 }
 
-/// Returns the slots of a set of `members`: the middle of each of that many equal ranges.
+/// Returns the default Redis Cluster hash slots for this many primaries, each of which is stored in one slot. The slot
+/// space is divided into `members` equal ranges, and the middle slot of each is chosen.
 ///
 /// They must not depend on the topology: two proxies that saw different topologies would choose different slots, and
 /// both grant the same lock.
@@ -36,8 +37,8 @@ fn default_slots(members: u64) -> Vec<u16> {
 }
 
 impl Values {
-    /// Reads the cluster, and returns one primary for each of its members' slots. Returns `None` if no cluster is
-    /// configured, and an empty list if its seeds are invalid.
+    /// Reads the `cluster` settings, and returns one primary for each hash slot that is to store locks. Returns `None`
+    /// if no cluster is configured, and an empty list if its seed addresses are invalid.
     pub(super) fn cluster(&mut self) -> Option<Vec<PrimaryAddress>> {
         let members = self.integer(&keys::CLUSTER_MEMBERS);
         let (slots, address_map) = (self.cluster_slots(members), self.cluster_address_map());
@@ -62,7 +63,8 @@ impl Values {
         Some(slots.into_iter().map(|slot| PrimaryAddress::Slot { cluster: Arc::clone(&cluster), slot }).collect())
     }
 
-    /// Reads the seeds. The credentials and TLS settings of the first apply to all.
+    /// Reads the cluster's seed addresses, from which its other nodes are discovered. The credentials and TLS settings
+    /// of the first apply to all.
     fn seeds(&mut self) -> Vec<Endpoint> {
         let key = &keys::CLUSTER;
         let entries = self.entries(key, CLUSTER_SEEDS, "redis.internal:6379").unwrap_or_default();
@@ -87,8 +89,8 @@ impl Values {
         seeds
     }
 
-    /// Reads `cluster_slots`, which is empty by default. Its length must not contradict a `cluster_members` that was
-    /// changed to `members`.
+    /// Reads `cluster_slots`, the hash slots that serve as primaries, which is empty by default. `members` is the value
+    /// of `cluster_members`. If that is not its default, a list of slots must have this length.
     fn cluster_slots(&mut self, members: u64) -> Vec<u16> {
         let key = &keys::CLUSTER_SLOTS;
         let named = if self.is_set(key) { self.value(key, slots).unwrap_or_default() } else { Vec::new() };

@@ -34,7 +34,8 @@ pub enum PrimaryAddress {
         /// The name by which all proxies of a set identify this primary. If `None`, it is `sentinel:SERVICE`.
         name: Option<String>,
     },
-    /// One hash slot of a Redis Cluster, on whichever master owns it.
+    /// The primary is one hash slot of a Redis Cluster: its keys are stored in that slot, on whichever master currently
+    /// owns it.
     Slot {
         /// How to reach the cluster's nodes.
         cluster: Arc<Cluster>,

@@ -35,15 +35,15 @@ use crate::protocol::Reply;
 #[derive(Clone, Default)]
 pub(super) struct Lua {
     pub(super) text: Bytes,
-    /// Whether the script's `#!lua` first line declares it read-only (`no-writes`) or not. `None` if it has no such
-    /// line.
+    /// The access that the script's `#!lua` first line declares: `ReadOnly` if it has the flag `no-writes`, and
+    /// otherwise `ReadWrite`. `None` if the script has no such line.
     access: Option<Access>,
     body: Vec<Statement>,
     /// All expressions, each with its line number for error messages.
     expressions: Vec<(Expression, usize)>,
     functions: Vec<LocalFunction>,
-    /// The variable names, indexed by slot. Without recursion a variable has one value at a time, so it needs only one
-    /// slot.
+    /// The names of the script's local variables; a variable is identified by its index here. Recursion is not
+    /// supported, so a variable has only one value at a time and needs only one slot.
     variables: Vec<Bytes>,
 }
 

@@ -93,8 +93,8 @@ impl HeldKey {
     }
 }
 
-/// The net effect that an application's Redis command, script or transaction has on a lock key, which the proxy then
-/// applies on the primaries.
+/// The net effect that an application's Redis command, script or transaction has on a lock key. The proxy computes it
+/// in memory, and then applies it on the primaries.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyChange {
     Nothing,

@@ -16,15 +16,16 @@ use crate::command::{CommandError, integer};
 use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
 use crate::protocol::{Head, NextWord, Words};
 
-/// Sampling interval of the check whether a relayed script uses a key that matches `adopt` without declaring it in
-/// `KEYS`. This many initial calls of each script are checked, and then one call out of this many, so that scripts
-/// unrelated to locks rarely pay for the check.
+/// How often the proxy checks whether a script that it relays to the upstream uses a lock key (one that matches
+/// `adopt`) without declaring it in `KEYS`. This many initial calls of each script are checked, and then one call out
+/// of this many, so that scripts unrelated to locks rarely pay for the check.
 const UNDECLARED_SAMPLING: u64 = 64;
 
-/// Sampling of the check for scripts that access an `adopt` lock key without declaring it in `KEYS`. It applies to
-/// relayed calls that the proxy has no other reason to inspect: `EVAL_RO`, `EVALSHA_RO`, and `EVALSHA` with fewer than
-/// two keys and arguments. This many initial calls are checked, and then one in `SEARCH_ONLY_SAMPLING`, which is prime
-/// so that it does not synchronize with a client's loop.
+/// How many initial script calls of certain kinds are checked for using a lock key (one that matches `adopt`) without
+/// declaring it in `KEYS`. The kinds are relayed calls that the proxy has no other reason to inspect: `EVAL_RO`,
+/// `EVALSHA_RO`, and `EVALSHA` with fewer than two keys and arguments. After this many, one call in
+/// `SEARCH_ONLY_SAMPLING` is checked. That number is prime, so that the sampling does not synchronize with a client's
+/// loop.
 const SEARCH_ONLY_FIRST: u64 = 128;
 const SEARCH_ONLY_SAMPLING: u64 = 61;
 
@@ -98,7 +99,7 @@ pub struct ScriptTexts {
     /// The cached scripts that clients have sent with `SCRIPT LOAD` or have run on lock keys.
     loaded: ScriptCache,
     /// Scripts seen in `EVAL` requests that were relayed to the upstream. They are cached separately because some
-    /// programs generate a new script for each call, which must not evict those from `SCRIPT LOAD`.
+    /// applications generate a new script for each call, which must not evict those from `SCRIPT LOAD`.
     relayed: ScriptCache,
     /// Counts the relayed script calls that cannot acquire a lock, such as `EVAL_RO`. Only a sample of them is checked
     /// for lock keys that the script does not declare in `KEYS`: see [`SEARCH_ONLY_FIRST`].

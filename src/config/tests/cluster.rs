@@ -10,7 +10,8 @@ fn slots(given: &Given) -> Vec<u16> {
     given.config().primaries.iter().filter_map(PrimaryAddress::slot).collect()
 }
 
-/// Proxies of all versions must choose the same slots, or they would form separate sets.
+/// Proxies of all versions must choose the same Redis Cluster hash slots as their primaries. Otherwise they would store
+/// locks in different slots, and could grant the same lock twice.
 #[test]
 fn the_default_slots_never_change() {
     assert_eq!(slots(&one_seed()), [2730, 8192, 13653]);
