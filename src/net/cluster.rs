@@ -10,7 +10,7 @@ use crate::config::{Address, Endpoint};
 use crate::limits::CLUSTER_REPLY_BYTES;
 use crate::protocol::Answer;
 
-/// What one node knows about its cluster.
+/// What one node of a Redis Cluster knows about the cluster: whether it is up, and which shards own which hash slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// Whether the node serves requests, instead of replying `CLUSTERDOWN`.
@@ -89,7 +89,8 @@ impl Topology {
         self.shards.iter().enumerate().find(|(_, shard)| shard.slots.iter().any(|range| range.contains(&slot)))
     }
 
-    /// Parses the replies of the node `asked` to `CLUSTER INFO` and `CLUSTER SLOTS`. Skips malformed slot ranges.
+    /// Parses the replies that a cluster node gave to `CLUSTER INFO` and `CLUSTER SLOTS`. `asked` is the node that was
+    /// queried. Skips malformed slot ranges.
     fn parse(info: &Answer, ranges: &[Answer], asked: &Endpoint) -> Self {
         let info = if let Answer::Bulk(text) = info { str::from_utf8(text).unwrap_or_default() } else { "" };
         let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

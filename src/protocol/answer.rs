@@ -34,9 +34,9 @@ pub enum Answer {
     Oversized,
 }
 
-/// Incremental decoder for the replies on a link.
+/// Incremental decoder for the replies on a connection to a primary.
 ///
-/// The buffer passed to [`decode`](Self::decode) belongs to the reader until the link closes: only append to it.
+/// The buffer passed to [`decode`](Self::decode) belongs to the reader until the connection closes: only append to it.
 #[derive(Debug)]
 pub struct AnswerReader {
     scanner: ReplyScanner,
@@ -64,7 +64,8 @@ impl AnswerReader {
 
     /// Removes the next complete reply from the front of `buffer`. Returns `None` if more bytes are needed.
     ///
-    /// An error means that the stream is out of sync or that the peer is not a primary. The caller must close the link.
+    /// An error means that the stream is out of sync or that the peer is not a primary. The caller must close the
+    /// connection.
     #[inline]
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, ReplyError> {
         let Some((answer, end)) = decode_common(buffer) else { return self.decode_any(buffer) };
@@ -116,7 +117,7 @@ fn decode_common(bytes: &[u8]) -> Option<(Answer, usize)> {
 }
 
 /// Returns the end offset of the array at the front of `bytes`, if it is complete and contains only scalars, like the
-/// clock reading that follows every batch.
+/// reply to the `TIME` command that the proxy sends after every batch of lock requests.
 fn flat_array_end(bytes: &[u8]) -> Option<usize> {
     let (count, header) = short_header(b'*', bytes).filter(|(_, header)| bytes.get(*header) == Some(&b'\n'))?;
     let length = |rest| decode_common(rest).map(|(_, length)| length).or_else(|| Some(Scalar::at_front(rest)?.end));

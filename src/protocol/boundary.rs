@@ -69,7 +69,7 @@ pub struct ReplyScanner {
 enum ScannerState {
     /// The scanner expects the type byte of the next RESP value.
     Value,
-    /// The scanner is inside a single-line RESP value, such as a simple string. `after_cr` is set if the previous byte
+    /// The scanner is inside a single-line RESP value, such as a simple string. `after_cr` is true if the previous byte
     /// was `\r`.
     Line { after_cr: bool },
     /// The scanner is inside a RESP header line, which gives a length or an element count. `kind` is the line's type

@@ -16,7 +16,7 @@ use support::{
 use crate::common::{Lock, PATIENT_MS, PROXY, admin_address, get, granted, settled, start, voters};
 
 const DAY: &str = "86400000";
-/// The default slots of three members.
+/// The Redis Cluster hash slots that the proxy uses by default as its three primaries.
 const SLOTS: [u16; 3] = [2730, 8192, 13653];
 
 fn options(seeds: impl IntoIterator<Item = String>) -> ProxyOptions {
@@ -24,7 +24,7 @@ fn options(seeds: impl IntoIterator<Item = String>) -> ProxyOptions {
     ProxyOptions::cluster(seeds).set_all(&times).set("probe_interval_ms", 100).set("max_ttl_ms", DAY)
 }
 
-/// Starts a cluster without replicas, with a node timeout that a busy machine does not exceed.
+/// Starts a Redis Cluster without replicas, with a `cluster-node-timeout` that a busy machine does not exceed.
 async fn masters(kind: Kind, shards: usize) -> Cluster {
     Cluster::start_with(kind, shards, 0, patient_nodes()).await
 }
@@ -33,17 +33,18 @@ fn patient_nodes() -> ClusterOptions {
     ClusterOptions { node_timeout: Duration::from_secs(15), ..ClusterOptions::default() }
 }
 
-/// Returns a field of `RPRIMARIES` for the member at `index`.
+/// Returns the field `name` that `RPRIMARIES` reports for the primary at `index`.
 async fn field(proxy: &Proxy, index: usize, name: &str) -> Value {
     proxy.command(&["RPRIMARIES"]).await.items()[index].field(name).expect("the field exists").clone()
 }
 
-/// Returns the key under which the member in `slot` stores `name`.
+/// Returns the key under which the proxy stores `name` in the hash slot `slot`: the name, prefixed with a hash tag for
+/// that slot.
 fn key_in(slot: u16, name: &str) -> String {
     tag_for("redlock", slot) + name
 }
 
-/// Takes the lock `name` for a day, and waits until every member has answered.
+/// Takes the lock `name` for a day, and waits until every primary has answered.
 async fn hold(proxy: &Proxy, name: &str) -> Lock {
     let lock = granted(&proxy.command(&["RLOCK", name, DAY]).await);
     settled(proxy).await;
@@ -91,7 +92,8 @@ async fn takes_every_kind(kind: Kind) {
     }
 }
 
-/// `PUBLISH` reaches every node of a cluster, but each member's subscription must get only that member's notices.
+/// The proxy announces a lock's release with one `PUBLISH` per primary, and on a Redis Cluster each `PUBLISH` reaches
+/// every node. Another proxy subscribes once per primary, and must still receive each message only once.
 #[tokio::test]
 async fn a_release_is_announced_once_per_member() {
     let cluster = masters(Kind::any(), 3).await;

@@ -42,7 +42,8 @@ async fn locks_only_listener_has_no_upstream() {
     assert_eq!(other.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
-/// Runs in its own network namespace, so that the wildcard addresses are not exposed.
+/// A proxy can listen on the IPv4 and IPv6 wildcard addresses together. The test runs in its own network namespace, so
+/// that those addresses are not exposed.
 #[test]
 fn ipv4_and_ipv6_wildcards_can_be_combined() {
     let script = r#"

@@ -10,14 +10,16 @@ use crate::common::{LONGEST_TTL, PROXY, ended, granted, patient, start};
 /// and the log reports that notifications do not.
 const FOR_NOTICES: [&str; 2] = ["publish", "subscribe"];
 
-/// Without these permissions, RLOCK and RUNLOCK work, and REXTEND fails with an error that names the missing one.
+/// The commands whose ACL permissions are needed only to extend locks. Without them, RLOCK and RUNLOCK work, and
+/// REXTEND fails with an error that names the missing one.
 const FOR_EXTENDING: [&str; 2] = ["pttl", "pexpire"];
 
 /// Without the ACL permission for this command everything works, but the proxy logs that it needs more commands to read
 /// keys.
 const FOR_LOOKUPS: &str = "mget";
 
-/// Without these permissions, exclusive locks work, and shared locks fail with an error that names the missing one.
+/// The commands whose ACL permissions are needed only for shared locks. Without them, exclusive locks work, and shared
+/// locks fail with an error that names the missing one.
 const FOR_SHARING: [&str; 6] = ["zadd", "zcount", "zrange", "zrem", "zremrangebyscore", "zscore"];
 
 /// Returns the ACL rules that the manual gives for the proxy's user on a primary.

@@ -5,7 +5,8 @@
 
 use redlock_proxy::lock::{Drift, Moment, NodeId, Quorum, Ttl};
 
-/// A cursor over fuzz input that encodes the events of a voting round as letters and digits.
+/// A cursor over fuzz input that encodes, as letters and digits, the primaries' votes and other events of one lock
+/// operation.
 pub(crate) struct Script<'a> {
     rest: &'a [u8],
 }

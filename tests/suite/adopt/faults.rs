@@ -167,8 +167,9 @@ async fn a_refill_does_not_bring_a_released_lock_back() {
     assert_eq!(take(&proxy, &key, "me").await, Value::ok());
 }
 
-/// The lock is renewable, so a refill (copying locks to a primary that lost data) that waited for it might leave that
-/// primary without a vote for its whole quarantine of a day.
+/// A primary loses its data while an application's own `SET NX` lock is held, and one of the other primaries lacks that
+/// lock. Copying the locks back must not wait for the others to agree on it. The lock can be renewed indefinitely, so
+/// waiting might leave the primary without a vote for the whole `max_ttl_ms` of a day.
 #[tokio::test]
 async fn a_held_lock_that_a_source_lacks_delays_no_refill() {
     let (fleet, upstream) =

@@ -7,8 +7,8 @@ use support::{Cluster, Kind, Proxy, Value, eventually, tag_for};
 use super::{DAY, SLOTS, field, hold, key_in, masters, options};
 use crate::common::{Lock, PROXY, start, voters};
 
-/// Waits until the first member has had its lost locks restored `refills` times in all, and checks that it has the lock
-/// `job`.
+/// Waits until the proxy has copied locks back to a primary that lost them `refills` times in all, and checks that the
+/// first primary has the lock `job`.
 async fn is_refilled(cluster: &Cluster, proxy: &Proxy, lock: &Lock, refills: u64) {
     eventually(async || proxy.counter("refills").await >= refills, "a refill").await;
     voters(proxy, 3).await;
@@ -127,7 +127,9 @@ async fn evicts(kind: Kind) {
     is_refilled(&cluster, &Proxy::start(PROXY, options(cluster.seeds())).await, &lock, 1).await;
 }
 
-/// The probe would notice the eviction only after a minute.
+/// A cluster shard evicts a held lock's key, and the lock must not be granted again. The proxy's periodic probe would
+/// notice the eviction only after a minute here, so the proxy must check for evictions with every batch of lock
+/// requests.
 #[tokio::test]
 async fn a_shard_that_may_evict_is_checked_in_every_batch() {
     let mut cluster = masters(Kind::any(), 3).await;
@@ -144,7 +146,7 @@ async fn a_shard_that_may_evict_is_checked_in_every_batch() {
     wait_for_reason(&proxy, "volatile-lru").await;
 }
 
-/// Fills the slot of `tag` with `count` keys that expire like locks.
+/// Fills the hash slot of the hash tag `tag` with `count` keys that have an expiry, as locks do.
 async fn populate(cluster: &Cluster, tag: &str, count: usize) {
     let script = "for i = 1, ARGV[1] do redis.call('set', KEYS[1] .. i, i, 'px', ARGV[2]) end";
     let master = cluster.master_of(support::slot_of(tag)).await;

@@ -121,8 +121,8 @@ async fn renewal_puts_the_record_on_a_primary_that_never_had_it() {
     }
 }
 
-/// A record expires on a primary that the proxy cannot reach for a ttl. Unless it is restored, the next failure of
-/// another primary loses the lock.
+/// A session lock's record expires on a primary that the proxy cannot reach for a whole ttl. A later renewal must
+/// restore it there; otherwise the next failure of another primary would lose the lock.
 #[tokio::test]
 async fn a_lock_outlasts_outages_of_one_primary_after_another() {
     let rig = Rig::relayed(Kind::any(), 3, &[("connect_timeout_ms", 1_000)]).await;

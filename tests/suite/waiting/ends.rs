@@ -33,7 +33,8 @@ async fn disconnected_waiter_leaves_the_queue_at_once() {
     }
 }
 
-/// The waiters ahead die: one is killed, one resets and one closes its connection. The next waiter gets the lock.
+/// Three clients at the front of a lock's wait queue go away: one is killed, one resets its connection and one closes
+/// it. The waiter behind them gets the lock.
 #[tokio::test]
 async fn waiter_behind_a_dead_client_is_served() {
     for &kind in Kind::all() {

@@ -141,9 +141,11 @@ async fn wait_0_does_not_wait() {
     }
 }
 
-/// An RLOCK without WAIT is held back until the RMLOCK at the head of its key's queue has made one attempt. Before that
-/// attempt starts, a reconnecting client regains its position ahead of the RMLOCK in the queue of another key, so the
-/// RMLOCK has to keep waiting. The RLOCK must still be answered.
+/// An RLOCK without WAIT must be answered even if the waiter on whose attempt its reply depends loses its turn.
+///
+/// An RMLOCK waits for two keys, and an RLOCK for the first key is held back until the RMLOCK has made one attempt.
+/// Before that attempt starts, a reconnecting client regains its earlier position in the second key's queue, ahead of
+/// the RMLOCK, which therefore has to keep waiting.
 #[tokio::test]
 async fn rlock_is_answered_when_the_head_loses_its_turn() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;

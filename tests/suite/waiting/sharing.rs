@@ -134,7 +134,8 @@ async fn continuous_readers_do_not_starve_a_writer() {
     }
 }
 
-/// Writers follow each other continuously on one proxy while a reader waits on another.
+/// Exclusive holders follow each other continuously through one proxy, while a client of another proxy waits for a
+/// shared lock. That client must still get its turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn continuous_writers_do_not_starve_a_reader() {
     let pair = Pair::start(Kind::any()).await;

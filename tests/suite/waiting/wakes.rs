@@ -111,7 +111,8 @@ async fn majority_free_at(fleet: &Fleet, key: &str) -> Instant {
     ends[ends.len() / 2]
 }
 
-/// A Redlock library takes and releases the lock directly on the primaries, so no proxy is notified.
+/// A Redlock library takes and releases a lock directly on the primaries, so no proxy is notified. A waiting client
+/// must still get the lock, because its proxy retries periodically.
 #[tokio::test]
 async fn release_by_a_library_is_found_by_retrying() {
     for &kind in Kind::all() {
@@ -134,7 +135,8 @@ async fn release_by_a_library_is_found_by_retrying() {
     }
 }
 
-/// The holder's record has no expiry, so the proxy cannot predict when the lock will be free.
+/// The holder's record has no expiry, so the proxy cannot predict when the lock will be free. It must keep retrying for
+/// a waiting client anyway.
 #[tokio::test]
 async fn waiter_retries_behind_a_record_without_expiry() {
     let rig = Rig::shared(Kind::any(), 3).await;

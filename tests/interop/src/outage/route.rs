@@ -66,8 +66,9 @@ impl Route {
         front.previous.push(std::mem::replace(&mut front.proxy, next));
     }
 
-    /// Waits until the replica has caught up, and promotes it. Without a proxy, the old master is killed, and the new
-    /// one later takes its address. Behind the proxy, the old master becomes a replica, as it does with Sentinel.
+    /// Waits until the replica has caught up, and promotes it. If the applications connect to Redis directly, the old
+    /// master is killed, and the new one later takes its address. If they connect through redlock-proxy, the old master
+    /// becomes a replica, as it does with Sentinel.
     pub(crate) async fn fail_over(&mut self) {
         expect_ok(&self.server.command(&["CLIENT", "PAUSE", "60000", "WRITE"]).await);
         let offset = async |server: &Server| server.info("master_repl_offset").await;
@@ -91,8 +92,8 @@ impl Route {
         expect_ok(&client.call(&["CLIENT", "UNPAUSE"]).await);
     }
 
-    /// Completes a failover. If the application connects directly, and not through redlock-proxy, the promoted replica
-    /// moves to the old master's port.
+    /// Completes a failover. If the applications connect to Redis directly, the promoted replica moves to the old
+    /// master's port, so that they reach it at the same address. Does nothing if they connect through redlock-proxy.
     pub(crate) async fn finish_failing_over(&mut self) {
         if self.front.is_none() {
             self.replica.move_to(self.server.port()).await;
@@ -100,7 +101,8 @@ impl Route {
         std::mem::swap(&mut self.server, &mut self.replica);
     }
 
-    /// Returns the logs of the running proxy and of the proxies that it replaced. Empty if there is no proxy.
+    /// Returns the logs of the running redlock-proxy process and of those that it replaced. Empty if the applications
+    /// connect to Redis directly.
     pub(crate) fn log(&self) -> String {
         let Some(front) = &self.front else { return String::new() };
         front.previous.iter().chain([&front.proxy]).map(Proxy::log).collect()

@@ -10,8 +10,8 @@ use crate::common::{PROXY, voters};
 const WAKE: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
                     redis.call('rpush', KEYS[2], KEYS[1]) return redis.call('del', KEYS[1])";
 
-/// Runs `script` on a held lock and the key `other`. Returns three replies: the script's, that of the command `read`,
-/// and that of `EXISTS` on the lock.
+/// Runs `script` with two keys: a lock that is held, and the ordinary key `other`. Returns three replies: the script's,
+/// that of the command `read`, and that of `EXISTS` on the lock.
 async fn outcome(client: &mut ByteClient, script: &str, read: &str) -> Vec<Value> {
     let key = lock();
     client.call(&["DEL", "other"]).await;
