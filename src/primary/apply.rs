@@ -409,8 +409,8 @@ impl Primaries {
     }
 }
 
-/// Collects the Paxos state that each member returned from a compare-and-set. It never ends the round early, so the
-/// round waits for every member that was asked.
+/// Collects the Paxos state that each member returned from a compare-and-set. It never declares a result early, so the
+/// caller waits for every member that was asked.
 struct PaxosStateVotes([PaxosStateVote; PRIMARIES]);
 
 impl Count for PaxosStateVotes {

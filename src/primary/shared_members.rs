@@ -180,7 +180,7 @@ impl SharedMembers {
 
     /// Runs `change` on the membership state machine and returns its result. If the state changed, wakes the links
     /// after updating the lock-free copies of the quorum, the maximum ttl and the oldest valid view (the earliest
-    /// numbered period whose rounds may still count votes).
+    /// numbered period whose lock operations may still count votes).
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> R {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let before = known.quarantines();

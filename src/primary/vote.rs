@@ -34,9 +34,9 @@ pub trait Vote: Sized {
     /// Returns whether the vote still counts if it is read after the operation's timeout, for example because the proxy
     /// was paused.
     ///
-    /// That is safe if the round checks the lock's remaining validity. A late "key absent" reply must not count: the
-    /// primary may have lost its data and left quarantine since, because a quarantine outlasts the longest lock only by
-    /// the operation timeout.
+    /// That is safe if the lock command checks the lock's remaining validity. A late "key absent" reply must not count:
+    /// the primary may have lost its data and left quarantine since, because a quarantine outlasts the longest lock
+    /// only by the operation timeout.
     fn counts_late(&self) -> bool {
         false
     }

@@ -93,9 +93,9 @@ impl Members {
         (is_set && (1..=PRIMARIES).contains(&names.len())).then(|| Self { generation, names: names.into(), newcomer })
     }
 
-    /// Whether the number of members that a primary's `marker` key states is consistent with this membership record.
-    /// Once the membership has changed, any number is accepted: the two keys are read one after the other, so either
-    /// may be the newer.
+    /// Whether the number of members stated in a primary's `marker`, the key that detects data loss, is consistent with
+    /// this membership record. Once the membership has changed, any number is accepted: the two keys are read one after
+    /// the other, so either may be the newer.
     pub fn fit(&self, marker: &Marker) -> bool {
         self.generation > 1 || marker.total == self.names.len()
     }

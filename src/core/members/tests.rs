@@ -10,7 +10,7 @@ mod wait;
 
 const SECOND: u64 = 1_000_000;
 /// How long a primary's votes are ignored after a data loss in these tests: a `max_ttl` of 60 s, plus 1 % and 2 ms for
-/// drift, plus 50 ms for a round.
+/// drift, plus 50 ms for the primaries' replies to one request.
 const QUARANTINE: Duration = Duration::from_millis(60_000 + 602 + 50);
 const ABC: &str = "1 1 a b c";
 const REPLACED: &str = "1 2 a b +d";

@@ -209,8 +209,8 @@ impl Connection {
             .unwrap_or(self.next_probe)
     }
 
-    /// Ends the connection: makes the link reject operations, and casts a failure vote for each one that a round still
-    /// waits for. Returns the remaining operations, for the caller to clean up.
+    /// Ends the connection: makes the link reject operations, and casts a failure vote for each one that a lock command
+    /// still waits for. Returns the remaining operations, for the caller to clean up.
     ///
     /// If requests are unanswered, the server may still run them, so the connection is added to `stale`, the list of
     /// connections to kill after reconnecting.

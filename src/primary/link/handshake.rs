@@ -337,8 +337,8 @@ impl ServerRuns {
     /// Records that the server at `node` has the run id `run`, and returns whether that process is unchanged, new, or
     /// already known as another primary.
     ///
-    /// The first address to report a run id gets the vote, and keeps it while its link is down, so that no round counts
-    /// the server under both addresses.
+    /// The first address to report a run id gets the vote, and keeps it while its connection is down, so that no lock
+    /// operation counts the server under both addresses.
     pub(crate) fn claim(&self, node: NodeId, run: &str) -> Claim {
         let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
         let other = runs.iter().position(|claimed| claimed.as_deref() == Some(run));

@@ -382,8 +382,8 @@ impl Pipeline {
         self.fail_where(|deadline| deadline <= now, |queued| NoVoteReason::TimedOut(queued.timeout))
     }
 
-    /// After the connection is lost, casts a silent ("no reply") vote for each operation that a round still waits for,
-    /// and returns their number.
+    /// After the connection is lost, casts a silent ("no reply") vote for each operation that a lock command still
+    /// waits for, and returns their number.
     pub(crate) fn lose(&mut self, reason: &NoVoteReason) -> u64 {
         self.fail_where(|_| true, |_| reason.clone())
     }

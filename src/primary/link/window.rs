@@ -116,7 +116,8 @@ pub(crate) struct Answered {
     pub(crate) one_way_delay: Option<i64>,
 }
 
-/// Measurements over one round trip of the link (unrelated to a round of votes).
+/// The measurements of a connection to a primary during one network round trip, from which its congestion window is
+/// adjusted.
 #[derive(Debug)]
 struct RoundTrip {
     began: Instant,

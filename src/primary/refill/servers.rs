@@ -302,7 +302,8 @@ impl RefillWire {
     }
 
     /// Returns the indexes of the `names` that `MGET` may read: all but long strings and other types. Returns an empty
-    /// list if `MGET` has failed during this refill, so that keys are read by script instead.
+    /// list if `MGET` has failed since the copying of locks to the primary began, so that keys are read by script
+    /// instead.
     async fn short_strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<usize>> {
         if names.is_empty() || self.needs_scripts.load(Ordering::Relaxed) {
             return Ok(Vec::new());
@@ -323,7 +324,7 @@ impl RefillWire {
     }
 
     /// Sends `count` encoded commands, of which the first is an `MGET`, and returns their replies. If the `MGET` fails,
-    /// the rest of this refill reads keys by script instead.
+    /// keys are read by script instead until the primary's lost locks have been restored.
     async fn pipeline_mget(&self, node: NodeId, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
         let answers = self.pipeline(node, commands, count, 2 * REFILL_SCAN_BATCH * HOLDER_BYTES).await?;
         self.needs_scripts.fetch_or(!matches!(answers[..], [Answer::Array(_), ..]), Ordering::Relaxed);
