@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use support::servers::shared;
 use support::{
-    ByteClient, Direction, Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, TIMEOUT, Value, eventually,
-    unique_key,
+    ByteClient, Direction, Fault, Feature, Fleet, Kind, Proxy, Relay, Server, ServerOptions, TIMEOUT, Value,
+    eventually, unique_key,
 };
 use tokio::time::timeout;
 
@@ -355,7 +355,7 @@ async fn upstream_lost_with_an_unanswered_write_keeps_the_lock() {
 #[tokio::test]
 async fn commands_of_two_clients_run_in_arrival_order() {
     const TRIES: usize = 1_000;
-    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let upstream = Server::start(Kind::any_with(Feature::OrderAcrossConnections), ServerOptions::default()).await;
     let primaries = shared(Kind::any(), 3).await.addresses();
     let proxy = Proxy::start(PROXY, options(primaries, &upstream.address()).set("worker_threads", 1)).await;
     let (mut first, mut second) = (proxy.connect().await, proxy.connect().await);

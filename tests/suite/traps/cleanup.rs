@@ -94,7 +94,9 @@ async fn set_in_flight_on_a_replaced_link_never_lands() {
     // Much longer than it takes to abandon the link, open another, and withdraw over it.
     const LATE: Duration = Duration::from_secs(4);
     for &kind in Kind::all() {
-        let rig = Rig::relayed(kind, 3, &SHORT_TIMEOUTS).await;
+        // With several links, `link` could not tell which of them carries the key.
+        let settings = [&SHORT_TIMEOUTS[..], &[("links_per_primary", 1)]].concat();
+        let rig = Rig::relayed(kind, 3, &settings).await;
         let key = unique_key("trap27");
         let kills = kills(&rig.fleet[0]).await;
         let previous: Vec<u64> = rig.relays[..2].iter().map(link).collect();
