@@ -21,7 +21,8 @@ pub(super) enum Shortfall {
     Time,
     /// A quorum granted the lock, but no quorum accepted its fencing number.
     Number,
-    /// The request's `OWNER` already held the lock, but its records were not replaced with the new token.
+    /// The request failed because its `OWNER` already held the lock, and the proxy could not replace that owner's
+    /// previous token with the new one.
     TakeOver,
 }
 

@@ -263,8 +263,8 @@ async fn admission_timeout_returns_a_busy_error() {
     assert!(is_granted(&long.await.expect("no panic")), "a request with WAIT has its own deadline");
 }
 
-/// The head of a wait queue keeps waiting for capacity after a request for the same lock without WAIT has timed out,
-/// and is then granted the lock.
+/// While the primaries are overloaded, a request with WAIT is held back by admission control until its own deadline. It
+/// gets the lock in the end, although a request for the same lock without WAIT was rejected meanwhile.
 #[tokio::test(start_paused = true)]
 async fn queue_head_waits_for_capacity_until_its_deadline() {
     let fixture = Fixture::new(1);

@@ -44,8 +44,8 @@ impl Queued {
 #[derive(Debug)]
 enum Written {
     Operation(Queued),
-    /// A header for the requests that follow it in the batch, which were combined into the Lua script `calls`. Each
-    /// of them also sent `before` commands of its own ahead of those calls.
+    /// A header for the requests that follow it in the batch, which share one or more Lua script calls, as divided
+    /// by `calls`. Each request also sent `before` commands of its own ahead of those calls.
     Group {
         calls: Calls,
         before: usize,
