@@ -67,7 +67,9 @@ async fn failing_requests_change_the_verdict() {
         }
     };
     let look = async {
-        state_until(&address, |state| has_event(state, "A lock request failed")).await;
+        // The first sample may show the failures before it can attribute them to a primary.
+        let is_attributed = |state: &Json| state["primaries"][1]["missed_ms_ago"].is_number();
+        state_until(&address, |state| has_event(state, "A lock request failed") && is_attributed(state)).await;
         Rendered::at(&address).await
     };
     let page = tokio::select! { page = look => page, () = fail => unreachable!() };
