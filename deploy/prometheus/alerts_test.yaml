@@ -21,9 +21,12 @@ tests:
       - {series: 'redlock_proxy_pattern_expired_total{instance="a",pattern="job:*"}', values: 0+50x60}
       - {series: 'redlock_proxy_pattern_unmatched_releases_total{instance="a",pattern="job:*"}', values: 0x60}
       - {series: 'redlock_proxy_pattern_unmatched_releases_total{instance="b",pattern="job:*"}', values: 0+50x60}
-      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="10.0"}', values: 0+90x60}
-      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="30.0"}', values: 0+100x60}
-      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="+Inf"}', values: 0+100x60}
+      - series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="10.0"}'
+        values: 0+90x60
+      - series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="30.0"}'
+        values: 0+100x60
+      - series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="+Inf"}'
+        values: 0+100x60
       # A short burst of overload in the middle.
       - {series: 'redlock_proxy_busy_refused_total{instance="a"}', values: 0x20 90x40}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.001"}', values: 0+100x60}
@@ -62,9 +65,12 @@ tests:
       - {series: 'redlock_proxy_pattern_granted_total{instance="a",pattern="job:*"}', values: 0+100x60}
       - {series: 'redlock_proxy_pattern_expired_total{instance="a",pattern="job:*"}', values: 0+50x60}
       - {series: 'redlock_proxy_pattern_unmatched_releases_total{instance="a",pattern="job:*"}', values: 0+40x60}
-      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="10.0"}', values: 0+10x60}
-      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="30.0"}', values: 0+100x60}
-      - {series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="+Inf"}', values: 0+100x60}
+      - series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="10.0"}'
+        values: 0+10x60
+      - series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="30.0"}'
+        values: 0+100x60
+      - series: 'redlock_proxy_pattern_wait_duration_seconds_bucket{instance="a",pattern="job:*",le="+Inf"}'
+        values: 0+100x60
       - {series: 'redlock_proxy_busy_refused_total{instance="a"}', values: 0+50x60}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.05"}', values: 0+90x60}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.1"}', values: 0+100x60}

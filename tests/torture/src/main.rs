@@ -81,7 +81,7 @@ struct Arguments {
 enum Primaries {
     Redis,
     Valkey,
-    /// The binary that REDLOCK_TEST_SERVER names, with the options in REDLOCK_TEST_SERVER_ARGUMENTS
+    /// The binary that `REDLOCK_TEST_SERVER` names, with the options in `REDLOCK_TEST_SERVER_ARGUMENTS`
     Dragonfly,
 }
 
