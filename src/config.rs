@@ -648,10 +648,6 @@ fn check_pairs(values: &mut Values, config: &Config) {
     if config.second_password.is_some() && config.password.is_none() {
         values.report(&keys::AUTH_SECOND_PASSWORD, "requires auth.password; set that as well, or instead");
     }
-    if !config.users.is_empty() && config.admin.as_ref().is_some_and(|address| !address.is_local()) {
-        let text = "shows lock names to other machines whatever `users` allows; let only operators reach it";
-        values.warn(&keys::ADMIN_LISTEN, text);
-    }
     if config.listen.iter().any(|listen| listen.replicas) && matches!(config.upstream, None | Some(Upstream::Server(_)))
     {
         values.report(
