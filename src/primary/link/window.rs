@@ -12,10 +12,6 @@
 //! late does not mistake its own delay for queueing at the primary. If the primary's clock is not read, the RTT is used
 //! instead.
 //!
-//! The delay of a round trip is that of its fastest batch, which filters out jitter. But Dragonfly holds replies back
-//! while more commands are queued, so the link sends in bursts, and the first batch of each finds the queue empty. The
-//! window therefore does not grow after a round trip in which any batch was queued for far too long.
-//!
 //! The two clocks drift apart, which would look like a queue that grows or shrinks. RTTs are measured on our clock
 //! alone, and bound how much of a change can be queueing; the rest is drift, and moves the baseline ([`Baseline`]).
 //!
@@ -51,9 +47,6 @@ const LONGEST_QUEUE: Duration = Duration::from_millis(20);
 /// The congestion window shrinks once the queueing delay has stayed above its target for a period of
 /// `SHRINK_DELAY × target`.
 const SHRINK_DELAY: u32 = 3;
-/// The congestion window does not grow after a round trip in which a batch was queued for longer than
-/// `BURST_LIMIT × target`, plus the shortest round-trip time.
-const BURST_LIMIT: u32 = 3;
 /// The primary counts as idle if its queueing delay is below the network round-trip time (without queueing) divided by
 /// this.
 const IDLE_FRACTION: u32 = 50;
@@ -123,8 +116,6 @@ struct RoundTrip {
     began: Instant,
     /// The minimum queueing delay of any batch during this round trip.
     queued: Duration,
-    /// The maximum queueing delay of any batch during this round trip.
-    max_queued: Duration,
     /// The minimum round-trip time without queueing delay, over the batches of this round trip.
     path_rtt: Duration,
     /// The maximum number of operations in flight during this round trip.
@@ -183,7 +174,6 @@ impl RoundTrip {
         Self {
             began,
             queued: Duration::MAX,
-            max_queued: Duration::ZERO,
             path_rtt: Duration::MAX,
             max_in_flight: 0,
             ideal_size: 0,
@@ -272,7 +262,6 @@ impl Window {
             in_thousandths(in_flight).saturating_mul(micros(path_rtt + self.target_delay())) / micros(took);
         let round = &mut self.round;
         (round.queued, round.path_rtt) = (round.queued.min(queued), round.path_rtt.min(path_rtt));
-        round.max_queued = round.max_queued.max(queued);
         (round.max_in_flight, round.ideal_size) =
             (round.max_in_flight.max(in_flight), round.ideal_size.max(ideal_size));
         if written >= round.began {
@@ -295,8 +284,6 @@ impl Window {
     fn adapt(&mut self, round: &RoundTrip, now: Instant) {
         let queue = self.target_delay();
         self.path_rtt = round.path_rtt;
-        let min_rtt = Duration::from_micros(self.base.map_or(0, |base| base.min_rtt.unsigned_abs()));
-        let may_grow = round.is_limited && round.max_queued <= BURST_LIMIT * queue + min_rtt;
         if round.queued > queue {
             let since = *self.slow_since.get_or_insert(round.began);
             // A shorter spike only means that a machine was briefly busy.
@@ -310,7 +297,7 @@ impl Window {
             }
         } else {
             self.slow_since = None;
-            if may_grow {
+            if round.is_limited {
                 let is_idle = round.queued < (queue / 4).max(round.path_rtt / IDLE_FRACTION);
                 let at_least = match (self.in_slow_start, is_idle) {
                     // Slow start: grow to at most twice the load whose effect has been measured.
@@ -321,7 +308,7 @@ impl Window {
                 self.size = round.ideal_size.clamp(at_least, self.size * 2);
             }
         }
-        if may_grow {
+        if round.is_limited {
             // Additive increase. It depends only on this proxy's throughput, and is relatively larger for a proxy with
             // a smaller share.
             let per_second = round.ideal_size.saturating_mul(1_000_000) / micros(self.target_rtt());

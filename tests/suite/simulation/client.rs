@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redlock_proxy::command::Binding;
 use redlock_proxy::coordinator::{AcquireRequest, Acquired, ClientPresence, Extended, LockSession, Released};
-use redlock_proxy::lock::{LockKind, Owner, Token, Ttl, Validity};
+use redlock_proxy::lock::{AdoptedRecord, LockKind, Owner, Token, Ttl, Validity};
 use tokio::task::JoinHandle;
 
 use super::canaries::Canary;
@@ -361,6 +361,7 @@ impl Client {
                 wait(reply_delay).await;
                 extension.validity(world.clock().now())
             }
+            Extended::Lost if self.is_blocked(held) => None,
             Extended::Lost => {
                 world.with(|state| state.checker.extend_lost(state.now, key, token));
                 return Some(false);
@@ -381,10 +382,22 @@ impl Client {
         let outcome = self.around.proxies.get(proxy).release(resource_of(key), token.clone()).await;
         let deleted = match outcome {
             Released::Released => Some(true),
+            Released::NotHeld if self.is_blocked(held) => None,
             Released::NotHeld => Some(false),
             Released::NoQuorum(_) => None,
         };
         world.with(|state| state.checker.release_answered(state.now, key, client, token, (asked, deleted)));
+    }
+
+    /// Returns whether `held` is an adopted lock (an application's own `SET NX` lock) that a refill could copy only as
+    /// a record that blocks other clients. An application's renewal or release then gets `TRYAGAIN`. This client sends
+    /// the lock's record to REXTEND and RUNLOCK instead, for which the blocking record is just a different token.
+    fn is_blocked(&self, held: &Held) -> bool {
+        let Some(own) = AdoptedRecord::of_token(&held.token) else { return false };
+        self.around.world.with(|state| {
+            let tokens = state.primaries.iter().flat_map(|primary| primary.holders(held.key, state.now));
+            tokens.filter_map(AdoptedRecord::of_token).any(|found| found.is_blocker() && found.grant() == own.grant())
+        })
     }
 
     /// Sleeps until about when the key expires on a quorum, which is the worst-case timing for a competing request.

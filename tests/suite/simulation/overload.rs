@@ -174,8 +174,11 @@ impl Stage {
             let (coordinator, set) = (Arc::clone(&self.proxies[client % self.proxies.len()]), Arc::clone(&self.set));
             let granted = Arc::clone(&granted);
             tokio::spawn(async move {
+                let mut number = client;
                 while set.now() < end {
-                    let is_granted = lock_and_release(&coordinator, load, client).await;
+                    // A semaphore that was just used skips the read of its permits, which those of the load cannot.
+                    number += if load.kind == Kind::Permits { 1_000_000 } else { 0 };
+                    let is_granted = lock_and_release(&coordinator, load, number).await;
                     granted.fetch_add(u64::from(is_granted && set.now() >= end - 1_000_000), Ordering::Relaxed);
                 }
             })

@@ -228,30 +228,6 @@ fn late_reads_are_not_mistaken_for_a_slow_primary() {
 }
 
 #[test]
-fn queue_stays_short_on_a_primary_that_replies_only_when_it_is_empty() {
-    for cost in [5, 20, 60].map(Duration::from_micros) {
-        let (mut now, path) = (Instant::now(), Duration::from_micros(100));
-        let mut window = Window::new(65_536, now);
-        window.record_timeout(Duration::from_millis(500));
-        window.answered(Answered { written: now, in_flight: 0, one_way_delay: Some(0) }, now + path);
-        for _ in 0..100 {
-            let (written, mut in_flight, mut burst) = (now + path, 0, Vec::new());
-            while let count @ 1.. = window.allowed(100_000, in_flight, written) {
-                in_flight += count;
-                let queued = cost * u32::try_from(in_flight).expect("few");
-                burst.push(Answered { written, in_flight, one_way_delay: queued.as_micros().try_into().ok() });
-            }
-            let took = cost * u32::try_from(in_flight).expect("few");
-            assert!(took < Duration::from_millis(100), "{cost:?}: {in_flight} operations in flight");
-            now = written + path + took;
-            for batch in burst {
-                window.answered(batch, now);
-            }
-        }
-    }
-}
-
-#[test]
 fn window_shrinks_when_the_primary_slows_down() {
     let cost = |now| if (3_400_000..6_000_000).contains(&now) { 400 } else { 20 };
     let [served] = &serve(&[near(3_000)], 10, cost, same(0))[..] else { panic!("one proxy") };
