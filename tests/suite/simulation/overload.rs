@@ -277,14 +277,19 @@ async fn granted_under_load(stage: &Stage, load: Load, times: u64) -> (u64, Vec<
 }
 
 /// Offers `times` times the peak request rate, and asserts that throughput stays at or above 80% of the peak in every
-/// second. For RMLOCK the limit is 75%: one key that times out wastes the work on all of them.
+/// second. For RMLOCK the limit is 75%: one key that times out wastes the work on all of them. For semaphores with
+/// a ttl of 300 ms on three proxies it is 55%: both of their round trips must fit into a timeout of 30 ms.
 fn is_served(load: Load, times: u64) {
     on_a_paused_clock(async {
         let what = format!("{load:?}, {times} times as much as can be served");
         let stage = Stage::set(load, None).await;
         let (peak, granted) = granted_under_load(&stage, load, times).await;
         let peak = granted.iter().copied().max().unwrap_or_default().max(peak);
-        let percent = if load.kind == Kind::Several { 75 } else { 80 };
+        let percent = match load {
+            Load { kind: Kind::Several, .. } => 75,
+            Load { kind: Kind::Permits, ttl_ms: 300, proxies: 3, .. } => 55,
+            _ => 80,
+        };
         assert!(granted.iter().all(|granted| *granted * 100 >= peak * percent), "{what}: {granted:?}, at best {peak}");
         assert!(stage.counters.busy_refused.value() > 0, "{what}: no request was refused as busy");
         stage.assert_recovers(&what).await;
