@@ -1,5 +1,5 @@
 # An application with one active pod and one standby. Its image needs the static binary, for `redlock-proxy run`:
-#   COPY --from=redlock-proxy:0.3.0 /usr/local/bin/redlock-proxy /usr/local/bin/
+#   COPY --from=redlock-proxy:0.4.0 /usr/local/bin/redlock-proxy /usr/local/bin/
 apiVersion: apps/v1
 kind: Deployment
 metadata:
