@@ -262,7 +262,7 @@ async fn primary_that_does_not_read_delays_no_client() {
     // Enough to overflow the buffers of both sockets.
     const LOCKS: usize = 3_000;
     for &kind in Kind::all() {
-        let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000), ("probe_interval_ms", 100)];
+        let settings = [("node_timeout_ms", 5_000), ("links_per_primary", 1), ("probe_interval_ms", 100)];
         let rig = Rig::relayed(kind, 3, &settings).await;
         let mut client = rig.proxy.connect().await;
         rig.relays[0].set_both(Fault::Stall);

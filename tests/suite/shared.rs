@@ -8,7 +8,8 @@ use support::{ByteClient, Direction, Fault, Fleet, Kind, Proxy, Value, eventuall
 use tokio::task::JoinSet;
 
 use crate::common::{
-    LONGEST_TTL, Lock, Rig, SESSION_TTL, every_rig, former, granted, no_primary_holds, patient, resp3, start, take,
+    LONGEST_TTL, Lock, Rig, SESSION_TTL, every_rig, former, granted, no_primary_holds, outlive, patient, resp3, start,
+    take,
 };
 
 async fn share(client: &mut ByteClient, key: &str, ttl: &str) -> Lock {
@@ -130,8 +131,10 @@ async fn expired_reader_is_not_revived_by_other_readers() {
     let mut client = rig.proxy.connect().await;
     let short = share(&mut client, &key, "500").await;
     let long = share(&mut client, &key, LONGEST_TTL).await;
-    let is_over = async || client.call(&["REXTEND", &key, &short.token, "4"]).await.is_null();
-    eventually(is_over, "the short one to end").await;
+    for server in rig.fleet.iter() {
+        outlive(server, "500").await;
+    }
+    assert!(client.call(&["REXTEND", &key, &short.token, LONGEST_TTL]).await.is_null());
     assert_eq!(client.call(&["RUNLOCK", &key, &short.token]).await, Value::Integer(0));
     release(&mut client, &key, &long).await;
 }

@@ -9,13 +9,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use support::servers::shared;
 use support::{
     ByteClient, Direction, Fault, Feature, Fleet, Kind, Proxy, Relay, Server, ServerOptions, TIMEOUT, Value,
     eventually, unique_key,
 };
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 use super::{Front, LONG, PROXY, SLOW, every_primary_holds, granted, options, pipeline, voting};
 use crate::common::Random;
@@ -99,7 +99,13 @@ struct Stale {
 
 impl Player {
     async fn play(&mut self, at: &Contended, until: u64) -> Result<(), Stale> {
+        let (mut turn, mut turn_began) = (0, Instant::now());
         loop {
+            if turn != at.written.load(Ordering::SeqCst) {
+                (turn, turn_began) = (at.written.load(Ordering::SeqCst), Instant::now());
+            }
+            // Without a timeout, a lock that is never released would hang the test.
+            assert!(turn_began.elapsed() < TIMEOUT, "turn {turn} does not complete");
             self.client.send_raw(pipeline(&[&["RLOCK", &at.job, LONG], &["GET", &at.data]])).await;
             let (verdict, data) = (self.client.read_reply().await, self.client.read_reply().await);
             if verdict.is_null() {
@@ -160,9 +166,7 @@ async fn take_turns(pair: &ProxyPair, turns: u64, writes: Writes) -> Result<(), 
         let (mut slow, mut fast) = (player(&pair.slow, 0).await, player(&pair.fast, 1).await);
         tokio::try_join!(slow.play(&at, turns / KEYS), fast.play(&at, turns / KEYS)).map(|_| ())
     });
-    // Without a timeout, a lock that is never released would hang the test.
-    let ended = timeout(2 * TIMEOUT, join_all(games)).await;
-    ended.expect("every turn completes").into_iter().collect()
+    try_join_all(games).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

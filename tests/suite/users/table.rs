@@ -77,8 +77,8 @@ const ADOPTED: &[&str] = &[
     "TYPE KEY",
     "EVAL \"return redis.call('set', KEYS[1], 'v', 'NX', 'PX', 60000)\" 1 KEY",
     "EVAL_RO \"return redis.call('get', KEYS[1])\" 1 KEY",
-    "SCRIPT LOAD 'return 1'; EVALSHA SHA 1 KEY",
-    "SCRIPT LOAD 'return 1'; EVALSHA_RO SHA 1 KEY",
+    "SCRIPT LOAD return(1); EVALSHA SHA 1 KEY",
+    "SCRIPT LOAD return(1); EVALSHA_RO SHA 1 KEY",
     "WATCH KEY; UNWATCH",
     "WATCH KEY; MULTI; SET KEY v PX 60000; EXEC",
     "MULTI; SET data v; SET KEY v NX PX 60000; EXEC",
@@ -120,7 +120,7 @@ async fn check_row(client: &mut ByteClient, user: &str, id: &str, lines: &str, n
         let lines = lines.replace(" KEY ", &format!(" {key} ")).replace(" KEY;", &format!(" {key};"));
         let lines = lines.strip_suffix(" KEY").map_or(lines.clone(), |start| format!("{start} {key}"));
         let lines = lines.replace(" OWN ", &format!(" {own} "));
-        let lines = lines.replace(" SHA ", " e0e1f9fabfc9d4800c877a703b823ac0578ff8db ");
+        let lines = lines.replace(" SHA ", " 930269f31393d0be681588b6ab08dccee7d6bb67 ");
         let replies = pipeline(client, &lines).await;
         // A busy machine can make the primaries answer too late, which has nothing to do with rights.
         let error = replies.iter().find(|reply| reply.is_error() && !reply.is_error_with("TRYAGAIN"));

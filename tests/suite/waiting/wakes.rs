@@ -158,7 +158,7 @@ async fn waiter_retries_behind_a_record_without_expiry() {
 /// notifications. Returns the relays, the proxy, and the ids of those connections.
 async fn without_notices(fleet: &Fleet, settings: &[(&str, u64)]) -> (Vec<Relay>, Proxy, Vec<u64>) {
     let relays = relays(fleet);
-    let proxy = start(patient(relays.iter().map(Relay::address)).set_all(settings)).await;
+    let proxy = start(patient(relays.iter().map(Relay::address)).set("links_per_primary", 1).set_all(settings)).await;
     for relay in &relays {
         eventually(async || relay.open() == 2, "a link and a subscription, and nothing else").await;
     }

@@ -75,10 +75,11 @@ impl Kind {
                 arguments
             }
             Kind::Dragonfly => {
-                // Disable the version check, which would connect to the internet.
+                // The version check would connect to the internet. CPU affinity would pin all servers to the same core.
                 let fixed = [
                     "--bind=127.0.0.1",
                     "--proactor_threads=1",
+                    "--proactor_affinity_mode=off",
                     "--maxmemory=512mb",
                     "--dbfilename=",
                     "--logtostderr",
