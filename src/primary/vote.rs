@@ -115,6 +115,10 @@ impl Vote for PaxosStateVote {
 impl Vote for ReleaseVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;
+
+    fn counts_late(&self) -> bool {
+        *self == Self::Deleted
+    }
 }
 
 /// The receiving end of a round (one operation sent to all primaries). Each primary's `Ticket` reports its vote through
@@ -156,11 +160,13 @@ pub struct Ticket<V: Vote> {
     ballot: Arc<dyn Ballot<V>>,
     node: NodeId,
     is_cast: bool,
+    /// Whether the operation's deadline has passed and was extended. The reply then counts as late.
+    pub(super) is_overdue: bool,
 }
 
 impl<V: Vote> Ticket<V> {
     pub fn new(ballot: Arc<dyn Ballot<V>>, node: NodeId) -> Self {
-        Self { ballot, node, is_cast: false }
+        Self { ballot, node, is_cast: false, is_overdue: false }
     }
 
     /// Returns whether the lock command still needs this primary's request. Call it just before the request is written

@@ -12,6 +12,10 @@
 //! late does not mistake its own delay for queueing at the primary. If the primary's clock is not read, the RTT is used
 //! instead.
 //!
+//! Delay on the way back therefore looks like a longer path, which calls for a larger window. But that delay can itself
+//! grow with the window: Dragonfly holds replies back while it has more commands to run, and a proxy that is short of
+//! CPU reads later the more work it admits. A ceiling on the RTT breaks this feedback loop.
+//!
 //! The two clocks drift apart, which would look like a queue that grows or shrinks. RTTs are measured on our clock
 //! alone, and bound how much of a change can be queueing; the rest is drift, and moves the baseline ([`Baseline`]).
 //!
@@ -47,6 +51,9 @@ const LONGEST_QUEUE: Duration = Duration::from_millis(20);
 /// The congestion window shrinks once the queueing delay has stayed above its target for a period of
 /// `SHRINK_DELAY × target`.
 const SHRINK_DELAY: u32 = 3;
+/// The congestion window shrinks if a round trip takes this much longer than the shortest one, wherever the time is
+/// spent. It is half of the default `node_timeout_ms`.
+const MAX_REPLY_DELAY: Duration = Duration::from_millis(250);
 /// The primary counts as idle if its queueing delay is below the network round-trip time (without queueing) divided by
 /// this.
 const IDLE_FRACTION: u32 = 50;
@@ -118,6 +125,8 @@ struct RoundTrip {
     queued: Duration,
     /// The minimum round-trip time without queueing delay, over the batches of this round trip.
     path_rtt: Duration,
+    /// The longest round-trip time of any batch during this round trip.
+    max_rtt: Duration,
     /// The maximum number of operations in flight during this round trip.
     max_in_flight: usize,
     /// The largest congestion window that Little's law (`in flight × target RTT / measured RTT`) gave for any batch of
@@ -175,6 +184,7 @@ impl RoundTrip {
             began,
             queued: Duration::MAX,
             path_rtt: Duration::MAX,
+            max_rtt: Duration::ZERO,
             max_in_flight: 0,
             ideal_size: 0,
             is_limited: false,
@@ -262,6 +272,7 @@ impl Window {
             in_thousandths(in_flight).saturating_mul(micros(path_rtt + self.target_delay())) / micros(took);
         let round = &mut self.round;
         (round.queued, round.path_rtt) = (round.queued.min(queued), round.path_rtt.min(path_rtt));
+        round.max_rtt = round.max_rtt.max(took);
         (round.max_in_flight, round.ideal_size) =
             (round.max_in_flight.max(in_flight), round.ideal_size.max(ideal_size));
         if written >= round.began {
@@ -284,6 +295,9 @@ impl Window {
     fn adapt(&mut self, round: &RoundTrip, now: Instant) {
         let queue = self.target_delay();
         self.path_rtt = round.path_rtt;
+        if round.queued <= queue && self.shrink_for_late_replies(round) {
+            return;
+        }
         if round.queued > queue {
             let since = *self.slow_since.get_or_insert(round.began);
             // A shorter spike only means that a machine was briefly busy.
@@ -315,6 +329,19 @@ impl Window {
             self.size += per_second.saturating_mul(ONE).isqrt() * micros(queue) / micros(INCREASE_SCALE);
         }
         self.size = self.size.clamp(self.min_size().min(self.max_size), self.max_size);
+    }
+
+    /// Shrinks the window if replies took so long that operations are about to time out. Returns whether they did.
+    fn shrink_for_late_replies(&mut self, round: &RoundTrip) -> bool {
+        let min_rtt = Duration::from_micros(self.base.map_or(0, |base| base.min_rtt.unsigned_abs()));
+        let ceiling = min_rtt + MAX_REPLY_DELAY;
+        if round.max_rtt <= ceiling {
+            return false;
+        }
+        let target = in_thousandths(round.max_in_flight).saturating_mul(micros(ceiling)) / micros(round.max_rtt);
+        self.size = self.size.min(target.max(self.size / 2).max(in_thousandths(RESTART_QUEUE)));
+        self.in_slow_start &= !round.is_limited;
+        true
     }
 
     fn end_probe(&mut self, now: Instant) {

@@ -227,6 +227,29 @@ fn late_reads_are_not_mistaken_for_a_slow_primary() {
     assert!(served.operations[3..].iter().all(|count| *count > 22_000), "{:?}", served.operations);
 }
 
+/// The primary's clock shows no queue, but each operation in flight delays all replies.
+#[test]
+fn delay_that_grows_with_the_window_stays_bounded() {
+    for cost in [20, 200, 900].map(Duration::from_micros) {
+        let (mut now, path) = (Instant::now(), Duration::from_micros(100));
+        let mut window = Window::new(65_536, now);
+        window.record_timeout(Duration::from_millis(500));
+        window.answered(Answered { written: now, in_flight: 0, one_way_delay: Some(0) }, now + path);
+        for _ in 0..100 {
+            let (written, mut in_flight) = (now + path, 0);
+            while let count @ 1.. = window.allowed(100_000, in_flight, written) {
+                in_flight += count;
+            }
+            let took = cost * u32::try_from(in_flight).expect("few");
+            // Slow start can double the window once more.
+            assert!(took <= MAX_REPLY_DELAY * 21 / 10, "{cost:?}: {in_flight} operations in flight");
+            now = written + path + took;
+            window.answered(Answered { written, in_flight, one_way_delay: Some(0) }, now);
+        }
+        assert!(cost * u32::try_from(window.size()).expect("few") > MAX_REPLY_DELAY / 2, "{cost:?}: {window:?}");
+    }
+}
+
 #[test]
 fn window_shrinks_when_the_primary_slows_down() {
     let cost = |now| if (3_400_000..6_000_000).contains(&now) { 400 } else { 20 };
