@@ -221,15 +221,19 @@ async fn dead_subscription_is_replaced() {
         eventually(replaced, "another subscription").await;
     }
     let mut watch = Watch::on(&proxy).await;
-    let key = unique_key("again");
     let mut holder = pair.proxies[0].connect().await;
-    let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL]).await);
-    let mut waiter = queued(&proxy, &mut watch, 0, &key, &[]).await;
-    let notices = async || pair.proxies[0].counter("notices_received").await >= 3;
-    eventually(notices, "the holder's proxy to get the queue's notice").await;
-    release(&mut holder, &key, &lock).await;
-    assert!(Lock::of(&waiter.read_reply().await).is_some());
-    watch.until_field("notices_received", |now| now > 0).await;
+    // A new connection may not have subscribed yet, so repeat the handover until a notice arrives.
+    let is_notified = async || {
+        let (key, before) = (unique_key("again"), pair.proxies[0].counter("notices_received").await);
+        let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL]).await);
+        let mut waiter = queued(&proxy, &mut watch, 0, &key, &[]).await;
+        let notices = async || pair.proxies[0].counter("notices_received").await > before;
+        eventually(notices, "the holder's proxy to get the queue's notice").await;
+        release(&mut holder, &key, &lock).await;
+        assert!(Lock::of(&waiter.read_reply().await).is_some());
+        watch.counter("notices_received").await > 0
+    };
+    eventually(is_notified, "a notice of a release").await;
 }
 
 /// If a server denies SUBSCRIBE, the proxy logs that once per primary, and wait queues keep working without release

@@ -298,6 +298,12 @@ impl Server {
     /// Sends SIGKILL and waits until the process has exited. Connections are reset and all data is lost.
     pub fn kill(&mut self) {
         self.process.kill();
+        // Dragonfly uses io_uring, whose sockets the kernel closes some milliseconds after the process has ended.
+        let killed = Instant::now();
+        let is_listening = || std::net::TcpListener::bind(("127.0.0.1", self.port)).is_err();
+        while self.kind == Kind::Dragonfly && is_listening() && killed.elapsed() < Duration::from_secs(1) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Kills the server if it is running, and starts it again, empty, on the same port.
