@@ -103,7 +103,8 @@ fn saturation_table(all: &[Series]) -> String {
         let share = format!("{:.2}", median / best);
         vec![series.by.clone(), grouped(series.clients as f64), grouped(median), range, share, failed]
     });
-    markdown(&["lock", "clients", "granted a second", "in the worst and the best second", "rate/best", "failed"], rows)
+    let rates = ["granted a second", "in the worst and the best second", "rate/best"];
+    markdown(&[&["lock", "clients"][..], &rates, &["failed releases"]].concat(), rows)
 }
 
 /// Runs clients through the proxy for `seconds`, and returns one result for each second after the warm-up.
@@ -120,8 +121,8 @@ fn proxy(stand: &Stand, clients: usize, verb: Verb, pace: Pace, seconds: usize) 
     runs
 }
 
-/// Benchmark clients that lock and release through an overloaded proxy. A `NOQUORUM busy` error counts as a failure
-/// only for a release.
+/// Benchmark clients that lock and release through an overloaded proxy. A `NOQUORUM` error counts as a failure only
+/// for a release.
 struct OverloadClients {
     pairs: Pairs,
     began: Option<Instant>,
@@ -140,7 +141,7 @@ impl Work for OverloadClients {
     }
 
     fn answered(&mut self, ask: RequestTag, reply: Reply<'_>, lines: &mut Lines) -> Progress {
-        if ask.step == LOCK && matches!(reply, Reply::Error(text) if text.starts_with(b"NOQUORUM busy")) {
+        if ask.step == LOCK && matches!(reply, Reply::Error(text) if text.starts_with(b"NOQUORUM")) {
             return Progress::Done;
         }
         let progress = self.pairs.answered(ask, reply, lines);
