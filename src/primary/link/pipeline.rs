@@ -410,7 +410,8 @@ impl Pipeline {
     /// Casts a silent ("no reply") vote for each operation whose deadline has passed, and returns their number. The
     /// operations stay in the pipeline, because their replies may still arrive.
     pub(crate) fn sweep(&mut self, now: Instant, load: LinkLoad) -> u64 {
-        let failure = |queued: &mut Queued| queued.times_out(now, load).then(|| NoVoteReason::TimedOut(queued.timeout));
+        let failure =
+            |queued: &mut Queued| queued.times_out(now, load).then_some(NoVoteReason::TimedOut(queued.timeout));
         self.fail_where(|deadline| deadline <= now, failure)
     }
 
