@@ -123,8 +123,10 @@ impl Coordinator {
                 // Read all ranges first: the owner may already hold a permit in a later one.
                 continue;
             }
-            hint.set(seen.stays_mostly_free());
-            match self.acquire_any_permit(request, &std::mem::take(&mut seen), is_first, client).await {
+            let seen = std::mem::take(&mut seen);
+            let decided = self.acquire_any_permit(request, &seen, is_first, client).await;
+            hint.set(matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free());
+            match decided {
                 Decided::Held => {}
                 Decided::Split => is_split = true,
                 decided => return decided,

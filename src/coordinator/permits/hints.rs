@@ -3,8 +3,9 @@
 //! Trying a random permit without a read saves a round trip if it is free, and wastes one otherwise. So it pays only
 //! while at least half of the permits are free. A missing or outdated hint costs only speed.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use xxhash_rust::xxh64::xxh64;
 
 use crate::limits::PERMIT_HINTS;
 use crate::lock::Resource;
@@ -24,7 +25,7 @@ impl PermitHints {
     }
 
     pub(super) fn of(&self, semaphore: &Resource) -> Hint<'_> {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(semaphore);
+        let hash = xxh64(semaphore.as_bytes(), 0);
         Hint { slot: &self.0[usize::try_from(hash % self.0.len() as u64).unwrap_or(0)], hash }
     }
 }

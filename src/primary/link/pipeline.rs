@@ -39,19 +39,24 @@ impl Queued {
         self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    /// Returns whether the operation fails because its deadline has passed. A release that is only waiting for its turn
-    /// gets one extension instead: it must be sent anyway, and an error would leave its client in doubt.
+    /// Returns whether the operation fails because its deadline has passed and cannot be extended.
+    #[inline]
     pub(crate) fn times_out(&mut self, now: Instant, load: LinkLoad) -> bool {
-        if self.is_due(now)
-            && matches!(load, LinkLoad::Busy { silent_for } if silent_for < self.timeout * 3 / 4)
-            && let Operation::Release(Release { ticket: Some(ticket), .. }) = &mut self.operation
-            && !ticket.is_overdue
-        {
-            ticket.is_overdue = true;
-            self.deadline = self.deadline.map(|deadline| deadline + self.timeout * (BUSY_RELEASE_TIMEOUTS - 1));
-            self.timeout *= BUSY_RELEASE_TIMEOUTS;
+        self.is_due(now) && (!self.extend_deadline(load) || self.is_due(now))
+    }
+
+    /// Gives a release that is only waiting for its turn more time, once: it must be sent anyway, and an error would
+    /// leave its client in doubt. Returns whether the deadline was extended.
+    #[cold]
+    fn extend_deadline(&mut self, load: LinkLoad) -> bool {
+        let Operation::Release(Release { ticket: Some(ticket), .. }) = &mut self.operation else { return false };
+        if ticket.is_overdue || !matches!(load, LinkLoad::Busy { silent_for } if silent_for < self.timeout * 3 / 4) {
+            return false;
         }
-        self.is_due(now)
+        ticket.is_overdue = true;
+        self.deadline = self.deadline.map(|deadline| deadline + self.timeout * (BUSY_RELEASE_TIMEOUTS - 1));
+        self.timeout *= BUSY_RELEASE_TIMEOUTS;
+        true
     }
 
     /// Returns whether a reply that is read at `now` has missed the operation's original deadline.
