@@ -161,7 +161,9 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
             for (server, number) in servers.iter().zip(&fault.primaries) {
                 // Always replicate the next primary, so that copied data never returns to its source.
                 let port = rig.port(rig.server_index((number + 1) % PRIMARIES)).to_string();
-                expect_ok(server, &["REPLICAOF", "127.0.0.1", &port]).await;
+                let reply = server.command(&["REPLICAOF", "127.0.0.1", &port]).await;
+                // Dragonfly connects before it replies, and another fault may have taken that primary down.
+                assert!(reply == Value::ok() || server.kind() == support::Kind::Dragonfly, "REPLICAOF: {reply:?}");
             }
             sleep(lasts).await;
             for server in servers {
