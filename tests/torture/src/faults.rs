@@ -1,11 +1,12 @@
 //! Injects the planned faults.
 
+use std::collections::HashMap;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::{Direction, Fault, Proxy, Relay, Server, Value};
+use support::{Direction, Fault, Proxy, Relay, Server, ServerOptions, Value};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -27,16 +28,17 @@ pub(crate) async fn inject(rig: &Arc<Rig>, record: &Arc<Record>, faults: Vec<Pla
         return crate::cluster::inject_all(rig, record, &mut *cluster.lock().await, faults).await;
     }
     let began = Instant::now();
-    let mut running = JoinSet::new();
+    let (mut running, mut kinds) = (JoinSet::new(), HashMap::new());
     for fault in faults {
-        let (rig, record) = (Arc::clone(rig), Arc::clone(record));
-        running.spawn(async move {
+        let (rig, record, kind) = (Arc::clone(rig), Arc::clone(record), fault.kind);
+        let task = running.spawn(async move {
             sleep_until(began + fault.at).await;
             inject_one(&rig, &record, fault).await;
         });
+        kinds.insert(task.id(), kind);
     }
     while let Some(ended) = running.join_next().await {
-        ended.expect("a fault goes as planned");
+        ended.unwrap_or_else(|error| panic!("cannot inject the fault {:?}: {error}", kinds[&error.id()]));
     }
     rig.heal();
 }
@@ -158,12 +160,16 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
             }
         }
         Kind::Replica => {
+            // Dragonfly's `REPLICAOF` waits for the master, and fails or hangs if another fault has stopped it.
+            let spare = match rig.kind {
+                support::Kind::Dragonfly => Some(Server::start(rig.kind, ServerOptions::default()).await),
+                _ => None,
+            };
             for (server, number) in servers.iter().zip(&fault.primaries) {
                 // Always replicate the next primary, so that copied data never returns to its source.
-                let port = rig.port(rig.server_index((number + 1) % PRIMARIES)).to_string();
-                let reply = server.command(&["REPLICAOF", "127.0.0.1", &port]).await;
-                // Dragonfly connects before it replies, and another fault may have taken that primary down.
-                assert!(reply == Value::ok() || server.kind() == support::Kind::Dragonfly, "REPLICAOF: {reply:?}");
+                let next = rig.port(rig.server_index((number + 1) % PRIMARIES));
+                let port = spare.as_ref().map_or(next, Server::port).to_string();
+                expect_ok(server, &["REPLICAOF", "127.0.0.1", &port]).await;
             }
             sleep(lasts).await;
             for server in servers {
