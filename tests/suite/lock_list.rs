@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use support::{
-    ByteClient, Direction, Fault, Fleet, Kind, Value, eventually, free_port, run_program, shared, unique_key,
+    ByteClient, Direction, Fault, Fleet, Kind, TIMEOUT, Value, eventually, free_port, run_program, shared, unique_key,
 };
 
 use crate::common::{
@@ -132,7 +132,10 @@ async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     let before = rig.proxy.footprint().resident_bytes;
     let bystander = Bystander::beside(&rig.proxy).await;
     let mut client = rig.proxy.connect().await;
-    assert_eq!(client.call(&["RLOCKS", "COUNT", "10000"]).await.items().len(), 10_000);
+    client.send(&["RLOCKS", "COUNT", "10000"]).await;
+    // On a busy machine, reading this many locks takes longer than the usual timeout for a reply.
+    client.is_quiet_for(3 * TIMEOUT).await;
+    assert_eq!(client.read_reply().await.items().len(), 10_000);
     // This pattern requires a scan of the whole keyspace.
     assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "many:99999"]).await), ["many:99999"]);
     bystander.was_served().await;

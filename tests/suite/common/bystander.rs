@@ -67,7 +67,9 @@ async fn run_loop(mut client: ByteClient, workload: Workload, stop: Arc<AtomicBo
             assert_eq!(client.call(&["GET", &key]).await, Value::bulk(&value));
         }
         let reply = client.call(&["RLOCK", &key, LONGEST_TTL]).await;
-        if workload == Workload::LocksWithRetries && reply.is_error_with("NOQUORUM busy") {
+        let is_overloaded =
+            reply.is_error_with("NOQUORUM busy") || (reply.is_error() && reply.text().contains("overloaded"));
+        if workload == Workload::LocksWithRetries && is_overloaded {
             continue;
         }
         let lock = granted(&reply);

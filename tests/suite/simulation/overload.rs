@@ -340,14 +340,25 @@ fn client_that_retries_without_a_pause_is_rejected_once_per_timeout() {
     });
 }
 
-/// Negative control: if the congestion window sees no queueing delay, excess load goes straight to the primaries, which
-/// then spend their time on requests that have already timed out (congestion collapse).
+/// Returns the peak throughput and the grants in each second of an overload, if the primaries' clocks show no queue.
+fn granted_with_a_hidden_queue(ttl_ms: u64) -> (u64, Vec<u64>) {
+    on_a_paused_clock(async {
+        let load = Load { kind: Kind::Plain, ttl_ms, proxies: 1, seconds: 3 };
+        let stage = Stage::set(load, Some(Canary::QueueHiddenFromTheWindow)).await;
+        granted_under_load(&stage, load, 5).await
+    })
+}
+
+#[test]
+fn ceiling_on_the_round_trip_keeps_throughput_with_a_hidden_queue() {
+    let (peak, granted) = granted_with_a_hidden_queue(30_000);
+    assert!(granted[2] * 2 >= peak, "{granted:?}, at best {peak}");
+}
+
+/// Negative control: if the congestion window sees no queueing delay, and requests time out before they reach its
+/// ceiling on the round trip, the primaries spend their time on requests that have timed out (congestion collapse).
 #[test]
 fn throughput_collapses_without_the_window() {
-    on_a_paused_clock(async {
-        let load = Load { kind: Kind::Plain, ttl_ms: 30_000, proxies: 1, seconds: 3 };
-        let stage = Stage::set(load, Some(Canary::QueueHiddenFromTheWindow)).await;
-        let (peak, granted) = granted_under_load(&stage, load, 5).await;
-        assert!(granted[2] * 2 < peak, "{granted:?}, at best {peak}");
-    });
+    let (peak, granted) = granted_with_a_hidden_queue(1_000);
+    assert!(granted[2] * 2 < peak, "{granted:?}, at best {peak}");
 }
