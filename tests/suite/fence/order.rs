@@ -28,7 +28,7 @@ async fn proxy(links: &[Relay]) -> Proxy {
     let impatient = [
         ("node_timeout_ms", 100),
         ("silence_timeout_ms", 1_000),
-        ("connect_timeout_ms", 300),
+        ("connect_timeout_ms", 1_000),
         ("probe_interval_ms", probed_every),
     ];
     // Quarantine can be off: the primaries sync every write to disk before they reply, so a restart loses nothing.

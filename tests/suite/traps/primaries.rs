@@ -108,7 +108,7 @@ async fn key_of_another_type_is_refused_and_left_untouched() {
 #[tokio::test]
 async fn replica_does_not_vote_until_it_is_a_primary_again() {
     for &kind in Kind::all() {
-        let mut rig = Rig::restarting(kind, 3, &[("probe_interval_ms", 100)]).await;
+        let mut rig = Rig::restarting(kind, 3, &[("probe_interval_ms", 100), ("links_per_primary", 1)]).await;
         let key = unique_key("trap42");
         for replica in 0..2 {
             let (victims, source) = rig.fleet.split_at_mut(2);
