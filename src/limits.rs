@@ -213,10 +213,6 @@ pub const OPERATIONS_PER_YIELD: usize = 64;
 /// Number of batches that a link writes before it yields to other tasks. With thousands of ready clients a yield takes
 /// a tenth of a second, so one batch per yield would let queued releases time out while the primary is idle.
 pub const BATCHES_PER_YIELD: usize = 32;
-/// Number of queued and unanswered operations from which a link counts as busy.
-pub const BUSY_LINK_OPERATIONS: usize = 16;
-/// How long a release may wait on a busy link whose server keeps answering, in multiples of `node_timeout_ms`.
-pub const BUSY_RELEASE_TIMEOUTS: u32 = 4;
 
 /// How long a command is retried instead of failing while the membership is changing. Long enough for a busy machine.
 pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);

@@ -112,13 +112,11 @@ impl Vote for PaxosStateVote {
     const UNSENT: Self = Self::Unknown;
 }
 
+/// A late confirmation of a deletion does not count either. A renewal restores a record that has been missing for longer
+/// than a release can take, so a slower release could report success for a lock that is held again.
 impl Vote for ReleaseVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;
-
-    fn counts_late(&self) -> bool {
-        *self == Self::Deleted
-    }
 }
 
 /// The receiving end of a round (one operation sent to all primaries). Each primary's `Ticket` reports its vote through
@@ -160,13 +158,11 @@ pub struct Ticket<V: Vote> {
     ballot: Arc<dyn Ballot<V>>,
     node: NodeId,
     is_cast: bool,
-    /// Whether the operation's deadline has passed and was extended. The reply then counts as late.
-    pub(super) is_overdue: bool,
 }
 
 impl<V: Vote> Ticket<V> {
     pub fn new(ballot: Arc<dyn Ballot<V>>, node: NodeId) -> Self {
-        Self { ballot, node, is_cast: false, is_overdue: false }
+        Self { ballot, node, is_cast: false }
     }
 
     /// Returns whether the lock command still needs this primary's request. Call it just before the request is written

@@ -13,7 +13,6 @@
 //! The output buffer belongs to the driver, so requests are encoded directly into the buffer that is written.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
@@ -21,11 +20,11 @@ use tokio::time::Instant;
 use super::groups::{Groups, write_alone};
 use super::handshake::{StaleConnections, is_primary, other_role, unix_micros};
 use super::inbox::Backlog;
-use super::pipeline::{Event, LinkLoad, Pipeline, Queued};
+use super::pipeline::{Event, Pipeline, Queued};
 use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
-use crate::limits::{BATCH_BYTES, BUSY_LINK_OPERATIONS, OPERATIONS_PER_YIELD, RECONNECT_FIRST};
+use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST};
 use crate::primary::members::MarkerTask;
 use crate::primary::operation::{Cancelled, Encoder, ScriptCall};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
@@ -187,20 +186,14 @@ impl Connection {
     /// silence timeout, and the connection must then be closed.
     pub fn handle_timeout(&mut self, now: Instant) -> Result<(), NoVoteReason> {
         let (inbox, silence_timeout) = (&self.link.inbox, self.link.settings.silence_timeout);
-        let load = self.load(now.duration_since(self.last_activity));
-        inbox.status.unknown.add(self.pipeline.sweep(now, load));
+        inbox.status.unknown.add(self.pipeline.sweep(now));
         if !self.pipeline.is_empty() && now.duration_since(self.last_activity) >= silence_timeout {
             return Err(NoVoteReason::TimedOut(silence_timeout));
         }
         // Operations whose deadline passed in the backlog were never sent.
-        self.backlog.take_due(now, load).into_iter().for_each(|queued| inbox.timed_out(queued));
+        self.backlog.take_due(now).into_iter().for_each(|queued| inbox.timed_out(queued));
         self.publish_load();
         Ok(())
-    }
-
-    fn load(&self, silent_for: Duration) -> LinkLoad {
-        let is_busy = self.pipeline.len() + self.backlog.len() >= BUSY_LINK_OPERATIONS;
-        if is_busy { LinkLoad::Busy { silent_for } } else { LinkLoad::Light }
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next. An earlier call is harmless.
@@ -267,13 +260,12 @@ impl Connection {
             self.backlog.sort();
             answered += self.window.target_delay();
         }
-        // Replies may be waiting unread, so only `handle_timeout` can tell that the server is silent.
-        let (limit, load) = (self.pipeline.len() + allowed, self.load(Duration::ZERO));
+        let limit = self.pipeline.len() + allowed;
         let (dialect, prefix) = (self.peer.dialect, &self.link.settings.keys.prefix);
         let mut out = Encoder { dialect, call: ScriptCall::Digest, prefix, output };
         while self.pipeline.len() + self.groups.len() < limit && out.output.len() < BATCH_BYTES {
-            let Some(mut queued) = self.backlog.next() else { break };
-            if queued.times_out(if queued.operation.exchange().has_priority() { now } else { answered }, load) {
+            let Some(queued) = self.backlog.next() else { break };
+            if queued.is_due(if queued.operation.exchange().has_priority() { now } else { answered }) {
                 // A release stays pending and is queued again with the next batch.
                 inbox.timed_out(queued);
             } else if queued.operation.exchange().may_send() {

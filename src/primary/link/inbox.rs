@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::pipeline::{LinkLoad, Queued, earlier};
+use super::pipeline::{Queued, earlier};
 use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::limits::{OPERATIONS_PER_YIELD, PENDING_RELEASE_BATCH};
@@ -427,25 +427,25 @@ impl Backlog {
         self.first.earliest.into_iter().chain(self.others.earliest).min()
     }
 
-    /// Removes and returns the operations that [time out](Queued::times_out).
-    pub(crate) fn take_due(&mut self, now: Instant, load: LinkLoad) -> Vec<Queued> {
-        self.take_if(|deadline| deadline <= now, |queued| queued.times_out(now, load))
+    /// Removes and returns the operations whose deadline has passed.
+    pub(crate) fn take_due(&mut self, now: Instant) -> Vec<Queued> {
+        self.take_if(|deadline| deadline <= now)
     }
 
     /// Removes and returns the operations that have a deadline, which are those whose result a lock command is waiting
     /// for.
     pub(crate) fn take_awaited(&mut self) -> Vec<Queued> {
-        self.take_if(|_| true, |_| true)
+        self.take_if(|_| true)
     }
 
-    fn take_if(&mut self, matches: impl Fn(Instant) -> bool, fails: impl Fn(&mut Queued) -> bool) -> Vec<Queued> {
-        let mut taken = self.others.take_if(&matches, &fails);
+    fn take_if(&mut self, matches: impl Fn(Instant) -> bool) -> Vec<Queued> {
+        let mut taken = self.others.take_if(&matches);
         if let Some(keys) = &mut self.keys {
             for queued in &taken {
                 keys.remove(queued);
             }
         }
-        taken.extend(self.first.take_if(&matches, &fails));
+        taken.extend(self.first.take_if(&matches));
         taken
     }
 }
@@ -546,17 +546,17 @@ impl BacklogQueue {
         self.spare.pop_front()
     }
 
-    /// Removes and returns the operations whose deadline satisfies `matches`, if `fails` confirms them. The queue
-    /// is stored in chunks, and a chunk is skipped if its earliest deadline does not satisfy `matches`.
-    fn take_if(&mut self, matches: impl Fn(Instant) -> bool, fails: impl Fn(&mut Queued) -> bool) -> Vec<Queued> {
+    /// Removes and returns the operations whose deadline satisfies `matches`. The queue is stored in chunks, and a
+    /// chunk is skipped if its earliest deadline does not satisfy `matches`.
+    fn take_if(&mut self, matches: impl Fn(Instant) -> bool) -> Vec<Queued> {
         let mut taken = Vec::new();
         if !self.earliest.is_some_and(&matches) {
             return taken;
         }
         for part in &mut self.parts {
             if part.earliest.is_some_and(&matches) {
-                for mut queued in std::mem::take(&mut part.queue) {
-                    if queued.deadline.is_some_and(&matches) && fails(&mut queued) {
+                for queued in std::mem::take(&mut part.queue) {
+                    if queued.deadline.is_some_and(&matches) {
                         taken.push(queued);
                     } else {
                         part.queue.push_back(queued);

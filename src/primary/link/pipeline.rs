@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::control::Dialect;
 use super::groups::{self, Calls};
-use crate::limits::{BUSY_RELEASE_TIMEOUTS, HOLDER_BYTES};
+use crate::limits::HOLDER_BYTES;
 use crate::lock::Moment;
-use crate::primary::operation::{Cancelled, Completion, Release, Replies};
+use crate::primary::operation::{Cancelled, Completion, Replies};
 use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Operation};
 use crate::protocol::Answer;
@@ -35,45 +35,9 @@ impl Queued {
     }
 
     /// Returns whether the deadline has passed.
-    fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now)
     }
-
-    /// Returns whether the operation fails because its deadline has passed and cannot be extended.
-    #[inline]
-    pub(crate) fn times_out(&mut self, now: Instant, load: LinkLoad) -> bool {
-        self.is_due(now) && (!self.extend_deadline(load) || self.is_due(now))
-    }
-
-    /// Gives a release that is only waiting for its turn more time, once: it must be sent anyway, and an error would
-    /// leave its client in doubt. Returns whether the deadline was extended.
-    #[cold]
-    fn extend_deadline(&mut self, load: LinkLoad) -> bool {
-        let Operation::Release(Release { ticket: Some(ticket), .. }) = &mut self.operation else { return false };
-        if ticket.is_overdue || !matches!(load, LinkLoad::Busy { silent_for } if silent_for < self.timeout * 3 / 4) {
-            return false;
-        }
-        ticket.is_overdue = true;
-        self.deadline = self.deadline.map(|deadline| deadline + self.timeout * (BUSY_RELEASE_TIMEOUTS - 1));
-        self.timeout *= BUSY_RELEASE_TIMEOUTS;
-        true
-    }
-
-    /// Returns whether a reply that is read at `now` has missed the operation's original deadline.
-    fn is_late(&self, now: Instant) -> bool {
-        self.is_due(now)
-            || matches!(&self.operation, Operation::Release(Release { ticket: Some(ticket), .. }) if ticket.is_overdue)
-    }
-}
-
-/// Whether a link has so many operations that queueing can explain a late reply.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum LinkLoad {
-    Light,
-    /// `silent_for` is the time since the server last sent data.
-    Busy {
-        silent_for: Duration,
-    },
 }
 
 /// A request that was written and awaits its replies.
@@ -389,7 +353,7 @@ impl Pipeline {
         now: Instant,
     ) -> Event {
         let count = queued.operation.exchange().reply_count(self.dialect).min(self.answers.len());
-        let late = queued.is_late(now).then_some(queued.timeout);
+        let late = queued.is_due(now).then_some(queued.timeout);
         let rest = self.answers.len() - count;
         let replies = Replies {
             answers: &mut self.answers,
@@ -414,26 +378,19 @@ impl Pipeline {
 
     /// Casts a silent ("no reply") vote for each operation whose deadline has passed, and returns their number. The
     /// operations stay in the pipeline, because their replies may still arrive.
-    pub(crate) fn sweep(&mut self, now: Instant, load: LinkLoad) -> u64 {
-        let failure =
-            |queued: &mut Queued| queued.times_out(now, load).then_some(NoVoteReason::TimedOut(queued.timeout));
-        self.fail_where(|deadline| deadline <= now, failure)
+    pub(crate) fn sweep(&mut self, now: Instant) -> u64 {
+        self.fail_where(|deadline| deadline <= now, |queued| NoVoteReason::TimedOut(queued.timeout))
     }
 
     /// After the connection is lost, casts a silent ("no reply") vote for each operation that a lock command still
     /// waits for, and returns their number.
     pub(crate) fn lose(&mut self, reason: &NoVoteReason) -> u64 {
-        self.fail_where(|_| true, |_| Some(reason.clone()))
+        self.fail_where(|_| true, |_| reason.clone())
     }
 
-    /// Casts a silent ("no reply") vote for each operation whose deadline satisfies `is_due` and for which `failure`
-    /// gives a reason, and returns their number. A stalled server leaves many operations in flight, so only batches that
-    /// may contain such a deadline are scanned.
-    fn fail_where(
-        &mut self,
-        is_due: impl Fn(Instant) -> bool,
-        failure: impl Fn(&mut Queued) -> Option<NoVoteReason>,
-    ) -> u64 {
+    /// Casts a silent ("no reply") vote for each operation whose deadline satisfies `is_due`, and returns their number.
+    /// A stalled server leaves many operations in flight, so only batches that may contain such a deadline are scanned.
+    fn fail_where(&mut self, is_due: impl Fn(Instant) -> bool, reason: impl Fn(&Queued) -> NoVoteReason) -> u64 {
         let mut silent = 0;
         self.earliest = None;
         for batch in self.batches.range_mut(self.expired_batches..).chain(iter::once(&mut self.open)) {
@@ -441,10 +398,9 @@ impl Pipeline {
                 batch.earliest = None;
                 for written in &mut batch.written {
                     let Written::Operation(queued) = written else { continue };
-                    if queued.deadline.is_some_and(&is_due)
-                        && let Some(reason) = failure(queued)
-                    {
+                    if queued.deadline.is_some_and(&is_due) {
                         queued.deadline = None;
+                        let reason = reason(queued);
                         if queued.operation.exchange_mut().cancel(Cancelled::Silent, reason.clone()) {
                             silent += 1;
                             self.votes.add(Some(&reason));

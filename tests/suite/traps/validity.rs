@@ -68,8 +68,9 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
     }
 }
 
-/// A reply that a lock is absent must not count if a suspended proxy reads it after `node_timeout_ms`: the time for
-/// which a primary that lost data may not vote is calculated on that assumption. A confirmed deletion still counts.
+/// Replies from primaries that reach a suspended proxy in time, but are read after `node_timeout_ms`, must not count.
+/// The time for which a primary that lost data may not vote is calculated on the assumption that a release never counts
+/// an older reply. So is the time after which a renewal may restore a missing record.
 #[tokio::test]
 async fn replies_read_after_a_suspend_are_too_late() {
     for (kind, count) in three_and_five() {
@@ -81,7 +82,6 @@ async fn replies_read_after_a_suspend_are_too_late() {
             relay.set(Direction::ToClient, Fault::latency(timeout / 2));
         }
         let mut client = rig.proxy.connect().await;
-        client.send(&["RUNLOCK", &unique_key("absent"), &lock.token]).await;
         client.send(&["RUNLOCK", key, &lock.token]).await;
         no_primary_holds(rig.fleet, key).await;
         rig.proxy.pause();
@@ -90,7 +90,6 @@ async fn replies_read_after_a_suspend_are_too_late() {
         let (head, why) = reasons(&client.read_reply().await);
         assert!(head.starts_with("NOQUORUM 0 of "), "{head}");
         assert!(why.iter().all(|(_, reason)| reason == "timed out after 1500 ms"), "{why:?}");
-        assert_eq!(client.read_reply().await, Value::Integer(1));
     }
 }
 

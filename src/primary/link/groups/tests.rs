@@ -12,7 +12,6 @@ use super::*;
 use crate::lock::{FenceNumber, Moment, NodeId, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, DeleteForm, ReadForm};
 use crate::primary::link::pipeline::Event;
-use crate::primary::link::pipeline::LinkLoad;
 use crate::primary::operation::{Acquire, CounterRaise, Extend, InspectPermits, Release};
 use crate::primary::{Ballot, NoVoteReason, Ticket, Vote};
 
@@ -228,10 +227,7 @@ fn grouped_operation_times_out_at_its_own_deadline() {
     connection.groups.flush(&mut out, &mut connection.pipeline);
     connection.pipeline.end_batch(now);
     let first = now + Duration::from_secs(1);
-    assert_eq!(
-        (connection.pipeline.earliest_deadline(), connection.pipeline.sweep(first, LinkLoad::Light)),
-        (Some(first), 1)
-    );
+    assert_eq!((connection.pipeline.earliest_deadline(), connection.pipeline.sweep(first)), (Some(first), 1));
     assert_eq!(connection.answer(vec![Answer::Array(vec![Answer::Integer(1); 2])]).1, ["Silent", "Granted"]);
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::*;
-use crate::lock::{AcquireVote, ExtendVote, FenceNumber, Moment, NodeId, RaiseVote, Resource, Token, Ttl};
+use crate::lock::{AcquireVote, ExtendVote, FenceNumber, NodeId, RaiseVote, Resource, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, DeleteForm, ReadForm, ScriptForm};
 use crate::primary::operation::{Acquire, CounterRaise, Extend};
 use crate::primary::{Ballot, QuarantineReason, Ticket, Vote};
@@ -156,7 +156,7 @@ async fn partly_answered_operation_times_out_and_keeps_its_place() {
     pipeline.end_batch(Instant::now());
     partly(&mut pipeline, Answer::Null);
     tokio::time::advance(NODE_TIMEOUT).await;
-    assert_eq!(pipeline.sweep(Instant::now(), LinkLoad::Light), 1);
+    assert_eq!(pipeline.sweep(Instant::now()), 1);
     assert_eq!(votes.taken(), ["0 Silent", "0 Silent"]);
     pipeline.push(extension(&votes, 1));
     pipeline.end_batch(Instant::now());
@@ -200,7 +200,7 @@ async fn votes_time_out_when_due_in_any_write_order() {
     pipeline.push(extension(6, 20));
     for (after_ms, expired_batches) in [(9, ""), (10, "03"), (25, "6"), (30, "2"), (45, "5"), (60, "14"), (70, "")] {
         let earliest = pipeline.earliest_deadline();
-        let silent = pipeline.sweep(began + Duration::from_millis(after_ms), LinkLoad::Light);
+        let silent = pipeline.sweep(began + Duration::from_millis(after_ms));
         let nodes: String = votes.taken().iter().filter_map(|vote| vote.chars().next()).collect();
         assert_eq!(nodes, expired_batches, "after {after_ms} ms");
         assert_eq!(silent, expired_batches.len() as u64);
@@ -238,42 +238,4 @@ async fn late_votes_count_unless_they_report_an_absent_key() {
     }
     wholly(&mut pipeline, Answer::Null, None);
     assert_eq!(votes.taken(), ["0 Extended", "1 Unknown", "2 Raised(None, Lost)", "2 Granted"]);
-}
-
-/// Returns a release that a client waits for, which expects one reply and casts its vote for the primary `node`.
-fn release(votes: &Arc<Votes>, node: usize) -> Queued {
-    let ((resource, token, _), ticket) = (job(), Some(votes.ticket(node)));
-    queued(Release { resource, token, until: Moment::from_micros(0), notice: None, successor: None, ticket })
-}
-
-const ANSWERING: LinkLoad = LinkLoad::Busy { silent_for: Duration::ZERO };
-
-#[tokio::test(start_paused = true)]
-async fn only_a_release_on_a_busy_link_that_answers_gets_one_extension() {
-    let (votes, began) = (Arc::new(Votes::default()), Instant::now());
-    let due = began + NODE_TIMEOUT;
-    assert!(extension(&votes, 0).times_out(due, ANSWERING));
-    assert!(release(&votes, 0).times_out(due, LinkLoad::Light));
-    assert!(release(&votes, 0).times_out(due, LinkLoad::Busy { silent_for: NODE_TIMEOUT }));
-    let mut pipeline = Pipeline::new(DIALECT);
-    pipeline.push(release(&votes, 0));
-    let extended = began + NODE_TIMEOUT * BUSY_RELEASE_TIMEOUTS;
-    assert_eq!((pipeline.sweep(due, ANSWERING), pipeline.earliest_deadline()), (0, Some(extended)));
-    assert_eq!(pipeline.sweep(extended, ANSWERING), 1);
-}
-
-/// A quarantine outlasts the longest lock only by the original timeout, so a later "absent" proves nothing.
-#[tokio::test(start_paused = true)]
-async fn extended_release_counts_a_deletion_but_not_an_absent_key() {
-    let votes = Arc::new(Votes::default());
-    let mut pipeline = Pipeline::new(DIALECT);
-    for node in 0..2 {
-        pipeline.push(release(&votes, node));
-        pipeline.end_batch(Instant::now());
-    }
-    tokio::time::advance(NODE_TIMEOUT).await;
-    assert_eq!(pipeline.sweep(Instant::now(), ANSWERING), 0);
-    wholly(&mut pipeline, Answer::Integer(1), None);
-    wholly(&mut pipeline, Answer::Integer(0), None);
-    assert_eq!(votes.taken(), ["0 Deleted", "1 Unknown"]);
 }

@@ -25,12 +25,12 @@ fn due_operations_leave_the_backlog_others_keep_order() {
     assert_eq!(backlog.earliest_deadline(), at(5));
     backlog.fill(|queue| queue.push_back(announced("d", at(3))));
     assert_eq!(backlog.earliest_deadline(), at(3));
-    assert_eq!(names(backlog.take_due(now, LinkLoad::Light)), "");
-    assert_eq!(names(backlog.take_due(now + Duration::from_secs(5), LinkLoad::Light)), "cd");
+    assert_eq!(names(backlog.take_due(now)), "");
+    assert_eq!(names(backlog.take_due(now + Duration::from_secs(5))), "cd");
     assert_eq!((backlog.len(), backlog.earliest_deadline()), (2, at(9)));
     backlog.fill(|queue| queue.push_back(announced("e", None)));
     assert_eq!(names(backlog.next()), "a");
-    assert_eq!(names(backlog.take_due(now + Duration::from_secs(60), LinkLoad::Light)), "");
+    assert_eq!(names(backlog.take_due(now + Duration::from_secs(60))), "");
     assert_eq!((backlog.len(), backlog.earliest_deadline()), (2, None));
     backlog.fill(|queue| queue.extend([announced("f", at(7)), announced("g", None), announced("h", at(8))]));
     assert_eq!(names(backlog.take_awaited()), "fh");
@@ -77,7 +77,7 @@ proptest! {
             match step {
                 0 => backlog.sort(),
                 1..=3 => left.extend(backlog.next()),
-                4 => drop(backlog.take_due(now, LinkLoad::Light)),
+                4 => drop(backlog.take_due(now)),
                 _ => {}
             }
         }
