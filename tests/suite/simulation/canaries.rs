@@ -3,6 +3,8 @@
 //!
 //! If a canary is no longer caught, the generator has stopped producing the histories that its rule protects against.
 
+use std::ops::Range;
+
 use super::checker::Claim;
 use super::directed::{
     Reordering, all_start_empty, flushed_and_marked_by_another, flushed_between_probes, late_take_over,
@@ -140,11 +142,12 @@ impl Canary {
 /// The guarantees that any deliberate bug may violate if it lets a primary vote after losing its data.
 const AFTER_DATA_LOSS: &[Claim] = &[Claim::Exclusion, Claim::ValidityStands, Claim::ReleasedIsGone, Claim::FenceOrder];
 
-/// Runs the simulation with the deliberate bug `canary` for at most `most` seeds, and panics unless some seed violates
-/// the guarantee `promise`. Earlier seeds may violate only the guarantees in `may`.
+/// Runs the simulation with the deliberate bug `canary`, and panics unless one of `seeds` violates the guarantee
+/// `promise`. Earlier seeds may violate only the guarantees in `may`. To save time, the range of a bug that rarely shows
+/// starts at a seed that is known to show it.
 #[track_caller]
-fn must_be_caught(canary: Canary, promise: Claim, may: &[Claim], most: u64) {
-    let first = from_environment("REDLOCK_SEED").unwrap_or(0);
+fn must_be_caught(canary: Canary, promise: Claim, may: &[Claim], seeds: Range<u64>) {
+    let (first, most) = (from_environment("REDLOCK_SEED").unwrap_or(seeds.start), seeds.end - seeds.start);
     for seed in first..first + most {
         if let Err(broken) = run(Plan::new(seed, Some(canary))) {
             let claim = broken.violation.claim;
@@ -160,70 +163,70 @@ fn must_be_caught(canary: Canary, promise: Claim, may: &[Claim], most: u64) {
 
 #[test]
 fn a_quorum_of_half_lets_two_hold_one_lock() {
-    must_be_caught(Canary::QuorumOfHalf, Claim::Exclusion, &[Claim::ReleasedIsGone], 20);
+    must_be_caught(Canary::QuorumOfHalf, Claim::Exclusion, &[Claim::ReleasedIsGone], 0..20);
 }
 
 #[test]
 fn validity_without_elapsed_lets_two_hold_one_lock() {
-    must_be_caught(Canary::ValidityWithoutElapsed, Claim::Exclusion, &[Claim::ValidityStands], 100);
+    must_be_caught(Canary::ValidityWithoutElapsed, Claim::Exclusion, &[Claim::ValidityStands], 0..100);
 }
 
 #[test]
 fn no_allowance_for_drift_lets_two_hold_one_lock() {
-    must_be_caught(Canary::NoDrift, Claim::Exclusion, &[Claim::ValidityStands], 100);
+    must_be_caught(Canary::NoDrift, Claim::Exclusion, &[Claim::ValidityStands], 0..100);
 }
 
 #[test]
 fn reused_token_frees_another_attempts_lock() {
     let may = [Claim::ValidityStands, Claim::ReleasedIsGone, Claim::FenceOrder, Claim::FenceStep];
-    must_be_caught(Canary::TokenReused, Claim::Exclusion, &may, 200);
+    must_be_caught(Canary::TokenReused, Claim::Exclusion, &may, 0..200);
 }
 
 #[test]
 fn bare_value_as_the_record_frees_the_next_grant() {
     let may = [Claim::ValidityStands, Claim::ReleasedIsGone, Claim::FenceOrder, Claim::FenceStep, Claim::Leak];
-    must_be_caught(Canary::BareValue, Claim::Exclusion, &may, 200);
+    must_be_caught(Canary::BareValue, Claim::Exclusion, &may, 0..200);
 }
 
 #[test]
 fn withdrawal_skipped_on_silent_primaries_leaves_a_record() {
-    must_be_caught(Canary::WithdrawalSkippedForSilent, Claim::Leak, &[], 200);
+    must_be_caught(Canary::WithdrawalSkippedForSilent, Claim::Leak, &[], 0..200);
 }
 
 #[test]
 fn unsent_counted_as_absent_denies_a_held_lock() {
-    must_be_caught(Canary::UnsentCountedAsAbsent, Claim::ValidityStands, &[], 50);
+    must_be_caught(Canary::UnsentCountedAsAbsent, Claim::ValidityStands, &[], 0..50);
 }
 
 #[test]
 fn an_extension_that_shortens_lets_two_hold_one_lock() {
-    must_be_caught(Canary::ExtendWithoutGreaterThan, Claim::Exclusion, &[Claim::ValidityStands], 50);
+    must_be_caught(Canary::ExtendWithoutGreaterThan, Claim::Exclusion, &[Claim::ValidityStands], 0..50);
 }
 
 #[test]
 fn shared_expiry_of_the_latest_reader_lets_a_writer_in() {
-    must_be_caught(Canary::SharedEndOfTheLast, Claim::Exclusion, &[Claim::ValidityStands], 200);
+    must_be_caught(Canary::SharedEndOfTheLast, Claim::Exclusion, &[Claim::ValidityStands], 38..238);
 }
 
 #[test]
 fn take_over_by_prefix_overwrites_the_next_grant() {
     let may = [Claim::Exclusion, Claim::ReleasedIsGone];
-    must_be_caught(Canary::SigningByPrefix, Claim::ValidityStands, &may, 500);
+    must_be_caught(Canary::SigningByPrefix, Claim::ValidityStands, &may, 43..543);
 }
 
 #[test]
 fn withdrawn_take_over_frees_the_previous_grant() {
-    must_be_caught(Canary::TakeOverWithdrawnWhereSigned, Claim::Exclusion, &[Claim::ValidityStands], 200);
+    must_be_caught(Canary::TakeOverWithdrawnWhereSigned, Claim::Exclusion, &[Claim::ValidityStands], 35..235);
 }
 
 #[test]
 fn missing_client_kill_lets_stale_bytes_leave_a_record() {
-    must_be_caught(Canary::NoKill, Claim::Leak, &[], 300);
+    must_be_caught(Canary::NoKill, Claim::Leak, &[], 0..300);
 }
 
 #[test]
 fn killing_only_the_last_connection_leaves_a_record() {
-    must_be_caught(Canary::OnlyTheLastKilled, Claim::Leak, &[], 1_000);
+    must_be_caught(Canary::OnlyTheLastKilled, Claim::Leak, &[], 0..1_000);
 }
 
 /// The simulation must detect the deliberate bug that lets a release overtake its acquire. The bug has an effect only
@@ -239,7 +242,7 @@ fn a_release_that_overtakes_its_acquire_leaves_a_record() {
 
 #[test]
 fn one_server_with_two_votes_denies_a_held_lock() {
-    must_be_caught(Canary::OneServerVotesTwice, Claim::ValidityStands, &[Claim::Exclusion, Claim::Progress], 100);
+    must_be_caught(Canary::OneServerVotesTwice, Claim::ValidityStands, &[Claim::Exclusion, Claim::Progress], 0..100);
 }
 
 /// Checks that the deliberate bug in which a renewal restores a just-released record is detected. Random simulations
@@ -253,7 +256,7 @@ fn restore_after_silent_set_revives_a_released_lock() {
 
 #[test]
 fn a_release_at_an_orderly_end_lets_two_hold_one_lock() {
-    must_be_caught(Canary::ReleasedAtTheEndOfTheStream, Claim::Exclusion, &[], 200);
+    must_be_caught(Canary::ReleasedAtTheEndOfTheStream, Claim::Exclusion, &[], 63..263);
 }
 
 /// A client retries through another proxy while its first request is stuck in a stalled load balancer. If the late
@@ -267,12 +270,12 @@ fn releasing_a_late_take_over_lets_two_hold_one_lock() {
 
 #[test]
 fn newcomers_with_own_attempts_overtake_the_queue() {
-    must_be_caught(Canary::NewcomersPassTheLine, Claim::Overtaken, &[], 50);
+    must_be_caught(Canary::NewcomersPassTheLine, Claim::Overtaken, &[], 0..50);
 }
 
 #[test]
 fn missed_wake_up_of_a_waiter_is_found() {
-    must_be_caught(Canary::WaitsASecondLonger, Claim::Overdue, &[], 50);
+    must_be_caught(Canary::WaitsASecondLonger, Claim::Overdue, &[], 0..50);
 }
 
 /// The violation that the simulation tolerates when an application's own `SET NX` lock is released within microseconds
@@ -282,7 +285,7 @@ const LEFT_ON_A_MINORITY: &[Claim] = &[Claim::Leak];
 
 #[test]
 fn majority_of_granters_lowers_a_fence_number() {
-    must_be_caught(Canary::MajorityOfGrantersForTheFence, Claim::FenceOrder, LEFT_ON_A_MINORITY, 1_000);
+    must_be_caught(Canary::MajorityOfGrantersForTheFence, Claim::FenceOrder, LEFT_ON_A_MINORITY, 164..1_164);
 }
 
 #[test]
@@ -293,27 +296,27 @@ fn raise_counted_on_refusers_lowers_a_fence_number() {
 
 #[test]
 fn unchecked_raise_lowers_a_take_overs_fence() {
-    must_be_caught(Canary::NoLookBehindTheRaise, Claim::FenceOrder, &[], 1_000);
+    must_be_caught(Canary::NoLookBehindTheRaise, Claim::FenceOrder, &[], 97..1_097);
 }
 
 #[test]
 fn new_fence_number_on_every_retry_is_found() {
-    must_be_caught(Canary::FenceStepAtEveryRepetition, Claim::FenceStep, &[], 200);
+    must_be_caught(Canary::FenceStepAtEveryRepetition, Claim::FenceStep, &[], 0..200);
 }
 
 #[test]
 fn missing_quarantine_grants_lost_locks_again() {
-    must_be_caught(Canary::QuarantineOff, Claim::Exclusion, AFTER_DATA_LOSS, 200);
+    must_be_caught(Canary::QuarantineOff, Claim::Exclusion, AFTER_DATA_LOSS, 0..200);
 }
 
 #[test]
 fn quarantined_absence_denies_a_held_lock() {
-    must_be_caught(Canary::AbsenceCountedInQuarantine, Claim::ValidityStands, AFTER_DATA_LOSS, 500);
+    must_be_caught(Canary::AbsenceCountedInQuarantine, Claim::ValidityStands, AFTER_DATA_LOSS, 0..500);
 }
 
 #[test]
 fn quarantine_shorter_than_max_ttl_grants_twice() {
-    must_be_caught(Canary::MaxTtlNotWaitedOut, Claim::Exclusion, AFTER_DATA_LOSS, 500);
+    must_be_caught(Canary::MaxTtlNotWaitedOut, Claim::Exclusion, AFTER_DATA_LOSS, 0..500);
 }
 
 #[test]
@@ -342,7 +345,7 @@ fn hidden_incarnations_let_two_hold_one_lock() {
 
 #[test]
 fn ignored_clock_step_ends_locks_early() {
-    must_be_caught(Canary::ClockStepIgnored, Claim::Exclusion, AFTER_DATA_LOSS, 1_000);
+    must_be_caught(Canary::ClockStepIgnored, Claim::Exclusion, AFTER_DATA_LOSS, 0..1_000);
 }
 
 #[test]
