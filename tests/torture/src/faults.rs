@@ -161,24 +161,27 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
                 expect_ok(server, &["SCRIPT", "FLUSH"]).await;
             }
         }
-        Kind::Replica => {
-            // Dragonfly's `REPLICAOF` waits for the master, and fails or hangs if another fault has stopped it.
-            let spare = match rig.kind {
-                support::Kind::Dragonfly => Some(Server::start(rig.kind, ServerOptions::default()).await),
-                _ => None,
-            };
-            for (server, number) in servers.iter().zip(&fault.primaries) {
-                // Always replicate the next primary, so that copied data never returns to its source.
-                let next = rig.port(rig.server_index((number + 1) % PRIMARIES));
-                let port = spare.as_ref().map_or(next, Server::port).to_string();
-                expect_ok(server, &["REPLICAOF", "127.0.0.1", &port]).await;
-            }
-            sleep(lasts).await;
-            for server in servers {
-                server.promote().await;
-            }
-        }
+        Kind::Replica => demote_for_a_while(rig, fault, servers).await,
         other => unreachable!("{other:?} is no fault of servers"),
+    }
+}
+
+/// Makes `servers` replicas for the fault's duration, and then promotes them again.
+async fn demote_for_a_while(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuard<'_, Server>]) {
+    // Dragonfly's `REPLICAOF` waits for the master, and fails or hangs if another fault has stopped it.
+    let spare = match rig.kind {
+        support::Kind::Dragonfly => Some(Server::start(rig.kind, ServerOptions::default()).await),
+        _ => None,
+    };
+    for (server, number) in servers.iter().zip(&fault.primaries) {
+        // Always replicate the next primary, so that copied data never returns to its source.
+        let next = rig.port(rig.server_index((number + 1) % PRIMARIES));
+        let port = spare.as_ref().map_or(next, Server::port).to_string();
+        expect_ok(server, &["REPLICAOF", "127.0.0.1", &port]).await;
+    }
+    sleep(fault.lasts).await;
+    for server in servers {
+        server.promote().await;
     }
 }
 
