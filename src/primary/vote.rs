@@ -112,8 +112,8 @@ impl Vote for PaxosStateVote {
     const UNSENT: Self = Self::Unknown;
 }
 
-/// A late confirmation of a deletion does not count either. A renewal restores a record that has been missing for longer
-/// than a release can take, so a slower release could report success for a lock that is held again.
+/// No late reply to a release counts, even if it confirms a deletion. A session lock's renewal restores a record that
+/// has been missing for longer than a release can take, so a slower release could report success for a held lock.
 impl Vote for ReleaseVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;
