@@ -95,14 +95,18 @@ impl Session {
         let relay = self.relay.take();
         let mut has_run = relay.as_ref().is_none_or(|relay| relay.has_run_all());
         let unsent = std::mem::take(&mut self.client.input);
-        let locks = self.locks.take();
+        let mut locks = self.locks.take();
         locks.lose();
         if has_run {
             locks.finish();
         }
         self.write_last_replies().await;
-        if let Some(relay) = relay {
+        if let Some(mut relay) = relay {
             has_run |= relay.finish(unsent).await;
+            // A QUIT counts once the upstream has answered it, which may be after the client's connection was reset.
+            if relay.has_sent_quit() {
+                locks.close();
+            }
         }
         if has_run {
             locks.finish();

@@ -292,7 +292,7 @@ impl UpstreamRelay {
         self.replies.is_streaming() || self.mode.state() == ConnectionState::Raw
     }
 
-    /// Whether the client's last request to the upstream was a QUIT.
+    /// Whether the client's last request to the upstream was a QUIT, and the upstream has answered it.
     pub(super) fn has_sent_quit(&self) -> bool {
         self.mode.state() == ConnectionState::Closing
     }

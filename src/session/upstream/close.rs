@@ -246,7 +246,7 @@ impl UpstreamRelay {
 
     /// Sends `unsent`, the remaining requests of a disconnected client, to the upstream and waits for them to run, then
     /// closes the upstream connection. Returns whether they are known to have run.
-    pub(in crate::session) async fn finish(mut self: Box<Self>, mut unsent: BytesMut) -> bool {
+    pub(in crate::session) async fn finish(&mut self, mut unsent: BytesMut) -> bool {
         unsent.truncate(self.send_len);
         if !self.is_open() {
             return self.has_run_all();

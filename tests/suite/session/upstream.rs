@@ -174,8 +174,9 @@ async fn unanswerable_quit_releases_after_the_upstream_ran_it() {
         let key = unique_key("unanswered");
         let client = front.client(&key, LONGEST_TTL).await;
         front.relay.set(Direction::ToServer, Fault::latency(Duration::from_millis(20)));
-        let client = (round % 2 == 0).then_some(send_and_end(client, &[&["SET", "data", &key], &["QUIT"]]).await);
-        drop(client);
+        // The local reply to INFO hits the closed socket, and causes a reset while the QUIT is still in flight.
+        let commands: [&[&str]; 3] = [&["INFO", "redlock"], &["SET", "data", &key], &["QUIT"]];
+        drop(send_and_end(client, &commands[round % 2..]).await);
         no_primary_holds(front.fleet, &key).await;
         assert_eq!(front.upstream.get("data").await.as_deref(), Some(&*key));
         front.relay.set(Direction::ToServer, Fault::Forward);
