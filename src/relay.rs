@@ -47,7 +47,7 @@ use crate::config::{Config, Endpoint, Limits, Tcp, Upstream, UpstreamDown, Upstr
 use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::limits::{
-    SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
+    LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
 use crate::tls::plain_hint;
 
@@ -402,9 +402,14 @@ impl Upstreams {
             // In these cases the server is already checked frequently, or watched for restarts.
             _ => return pending().await,
         };
-        if let Ok(server) = self.connect(server).await {
-            // EOF and an error mean the same here.
-            let _ = server.transport.ready(Interest::READABLE).await;
+        let Ok(mut idle) = self.connect(server).await else { return };
+        // Dragonfly accepts a connection only once data arrives (`TCP_DEFER_ACCEPT`). If it died before that, the
+        // kernel would drop the connection without a reset.
+        let mut is_open = self.with_answer_timeout(server, dial::auth_requirement(&mut idle, server)).await.is_ok();
+        while is_open {
+            // The socket can still be marked readable from the last reply. EOF, an error and data all end the wait.
+            is_open = idle.transport.ready(Interest::READABLE).await.is_ok()
+                && idle.read(LEFTOVER_BYTES).is_ok_and(|has_data| !has_data);
         }
     }
 
