@@ -14,6 +14,8 @@ use crate::common::Lock;
 /// Number of clients that generate lock traffic during a membership change. Each lock is contended through all proxies.
 const CLIENTS: usize = 24;
 const LOCKS: usize = 8;
+/// How long a client waits, in milliseconds: as long as the proxy retries a request during a membership change.
+const WAIT: &str = "2000";
 
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
@@ -37,7 +39,7 @@ impl Load {
             load.clients.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let (key, is_held) = &keys[lock];
-                    let Some(reply) = ask(&mut client, &["RLOCK", key, LONGEST, "WAIT", "1000"]).await else { return };
+                    let Some(reply) = ask(&mut client, &["RLOCK", key, LONGEST, "WAIT", WAIT]).await else { return };
                     if let Value::Error(text) = reply {
                         // Errors caused by a stalled machine say nothing about the membership.
                         if !["timed out", "overloaded", "busy"].iter().any(|slow| text.contains(slow)) {
