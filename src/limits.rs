@@ -242,6 +242,11 @@ pub const ADMISSION_RATE_WINDOW: Duration = Duration::from_secs(1);
 /// Cap on the interval between two admissions when the admission rate is estimated, so that a brief stall does not look
 /// like a low rate.
 pub const ADMISSION_MAX_GAP: Duration = Duration::from_millis(100);
+/// Number of repeated `NOQUORUM busy` replies that are sent before yielding to other tasks.
+pub const REJECTIONS_PER_YIELD: usize = 16;
+/// The longest time by which a repeated `NOQUORUM busy` reply is delayed in favor of other work. It also bounds the
+/// number of delayed replies if clients give up and reconnect.
+pub const REJECTION_MAX_DELAY: Duration = Duration::from_secs(5);
 /// Maximum number of locks for which a proxy remembers that another proxy waits.
 pub const REMOTE_WAITER_LOCKS: usize = 65_536;
 /// For one lock, the maximum number of other proxies that this proxy remembers as having a client that waits for

@@ -14,8 +14,9 @@
 //! fit.
 //!
 //! A request that would not be admitted in time is rejected early. If its client was rejected just before, the reply is
-//! delayed until the timeout instead. Thousands of clients that retry without a pause would otherwise take up the
-//! proxy's CPU, until replies from the primaries are read too late and no lock is granted.
+//! delayed until the timeout instead, and further while the proxy is short of CPU. Thousands of clients that retry
+//! without a pause would otherwise take up that CPU, until replies from the primaries are read too late and no lock is
+//! granted.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, HashMap};
@@ -25,13 +26,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::counters::{Counter, Counters};
 use crate::limits::{
     ADMISSION_LIST_TIMEOUT, ADMISSION_MAX_GAP, ADMISSION_QUEUE_MIN, ADMISSION_RATE_WARMUP, ADMISSION_RATE_WINDOW,
+    REJECTION_MAX_DELAY, REJECTIONS_PER_YIELD,
 };
 use crate::lock::{Moment, NodeSet, Resource};
 use crate::primary::{LockNode, NO_REASONS, NoVoteReason};
@@ -48,6 +51,8 @@ pub(super) struct Admission {
     entering: AtomicUsize,
     /// Notified when a primary may have capacity for more requests again.
     on_capacity: Arc<Notify>,
+    /// Limits how many repeated rejections are in the runtime's run queue at once.
+    rejecting: Semaphore,
     clients: AtomicU64,
     key_hasher: RandomState,
     counters: Arc<Counters>,
@@ -61,7 +66,15 @@ impl Admission {
         }
         let [waiting, entering] = [const { AtomicUsize::new(0) }; 2];
         let (order, key_hasher) = (Mutex::new(Scheduler::new()), RandomState::new());
-        Self { order, waiting, entering, on_capacity, clients: AtomicU64::new(0), key_hasher, counters }
+        let rejecting = Semaphore::new(REJECTIONS_PER_YIELD);
+        Self { order, waiting, entering, on_capacity, rejecting, clients: AtomicU64::new(0), key_hasher, counters }
+    }
+
+    /// Gives a repeated rejection a lower priority than other work, which tokio's scheduler cannot express: only a few
+    /// rejections proceed in each pass over the run queue. An idle proxy makes a pass in microseconds.
+    async fn pace_rejection(&self) {
+        let _permit = timeout(REJECTION_MAX_DELAY, self.rejecting.acquire()).await;
+        yield_now().await;
     }
 
     fn request(&self, client: &ClientPresence, resources: &[Resource], deadline: Option<Instant>) -> Request {
@@ -143,7 +156,7 @@ impl Coordinator {
         }
     }
 
-    /// Waits until the primaries have capacity for a read of one lock. Fails after `node_timeout_ms` at the latest.
+    /// Waits until the primaries have capacity for a read of one lock. Fails like [`enter`](Self::enter).
     pub async fn admit_read(&self, client: &ClientPresence, resource: &Resource) -> Result<(), NoQuorum> {
         self.enter(client, std::slice::from_ref(resource)).await.inspect_err(|reason| self.count_busy(reason))
     }
@@ -205,6 +218,11 @@ impl Coordinator {
                 () = &mut timer => break self.timeout_error(),
             }
         };
+        // Leave the queue first, or capacity could be reserved for a request that will not use it.
+        drop(waiting);
+        if is_retry && deadline.is_none() {
+            self.admission.pace_rejection().await;
+        }
         client.set_rejected(self.clock.now().after(self.rules.node_timeout));
         Err(error)
     }

@@ -344,3 +344,38 @@ async fn releases_and_extensions_never_wait() {
     fixture.answer();
     assert!(matches!(release.await.expect("no panic"), Released::Released));
 }
+
+#[tokio::test(start_paused = true)]
+async fn repeated_rejections_let_other_tasks_run() {
+    let fixture = Fixture::new(0);
+    let retry = || {
+        let client = Arc::<ClientPresence>::default();
+        client.set_rejected(fixture.coordinator.clock.now().after(Duration::from_millis(500)));
+        tokio::spawn(Arc::clone(&fixture.coordinator).acquire(Fixture::request("a", Duration::ZERO), client))
+    };
+    let clients: Vec<_> = std::iter::repeat_with(retry).take(1_000).collect();
+    let rejected = || clients.iter().filter(|client| client.is_finished()).count();
+    sleep(500).await;
+    let began = Instant::now();
+    let mut before = rejected();
+    while before < clients.len() {
+        // A spawned task goes to the end of the run queue, as a link's task does when a reply arrives.
+        tokio::spawn(async {}).await.expect("it does nothing");
+        assert!(rejected() - before <= 4 * REJECTIONS_PER_YIELD, "{before}, then {}", rejected());
+        before = rejected();
+    }
+    assert_eq!(began.elapsed(), Duration::ZERO, "with CPU to spare, nothing waits for a timer");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_rejection_is_delayed_for_a_limited_time() {
+    let fixture = Fixture::new(0);
+    let admission = &fixture.coordinator.admission;
+    let _taken = admission.rejecting.try_acquire_many(REJECTIONS_PER_YIELD.try_into().expect("few"));
+    let (client, began) = (Arc::<ClientPresence>::default(), Instant::now());
+    let ask = || Arc::clone(&fixture.coordinator).acquire(Fixture::request("a", Duration::ZERO), Arc::clone(&client));
+    assert!(matches!(ask().await, Acquired::NoQuorum(reason) if reason.is_busy()));
+    assert_eq!(began.elapsed(), Duration::from_millis(500), "the first rejection is not delayed");
+    assert!(matches!(ask().await, Acquired::NoQuorum(reason) if reason.is_busy()));
+    assert_eq!(began.elapsed(), Duration::from_secs(1) + REJECTION_MAX_DELAY);
+}

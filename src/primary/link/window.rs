@@ -25,6 +25,7 @@
 //! probe interval. They correct a proxy that started under load and mistook the other proxies' queue for path delay,
 //! and they detect a path that has become longer.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -51,9 +52,12 @@ const LONGEST_QUEUE: Duration = Duration::from_millis(20);
 /// The congestion window shrinks once the queueing delay has stayed above its target for a period of
 /// `SHRINK_DELAY × target`.
 const SHRINK_DELAY: u32 = 3;
-/// The congestion window shrinks if a round trip takes this much longer than the shortest one, wherever the time is
-/// spent. It is half of the default `node_timeout_ms`.
-const MAX_REPLY_DELAY: Duration = Duration::from_millis(250);
+/// The congestion window shrinks if a round trip, wherever its time is spent, exceeds the shortest one by the
+/// operations' timeout divided by this. The margin is wide because a release may wait several round trips for a slot in
+/// the window before its own begins.
+const REPLY_DELAY_FRACTION: u32 = 12;
+/// The bounds of that delay. The lower one leaves room for the target queueing delay.
+const REPLY_DELAY: RangeInclusive<Duration> = LONGEST_QUEUE.saturating_mul(2)..=Duration::from_millis(250);
 /// The primary counts as idle if its queueing delay is below the network round-trip time (without queueing) divided by
 /// this.
 const IDLE_FRACTION: u32 = 50;
@@ -331,10 +335,10 @@ impl Window {
         self.size = self.size.clamp(self.min_size().min(self.max_size), self.max_size);
     }
 
-    /// Shrinks the window if replies took so long that operations are about to time out. Returns whether they did.
+    /// Shrinks the window if replies took so long that operations risk timing out. Returns whether they did.
     fn shrink_for_late_replies(&mut self, round: &RoundTrip) -> bool {
         let min_rtt = Duration::from_micros(self.base.map_or(0, |base| base.min_rtt.unsigned_abs()));
-        let ceiling = min_rtt + MAX_REPLY_DELAY;
+        let ceiling = min_rtt + self.max_reply_delay(min_rtt);
         if round.max_rtt <= ceiling {
             return false;
         }
@@ -383,11 +387,20 @@ impl Window {
 
     /// Returns the target queueing delay at the primary.
     pub(crate) fn target_delay(&self) -> Duration {
-        let shortest = self.shortest.0.min(self.shortest.1);
-        let queue = (shortest / QUEUE_FRACTION).clamp(SHORTEST_QUEUE, LONGEST_QUEUE);
+        let queue = (self.shortest_timeout() / QUEUE_FRACTION).clamp(SHORTEST_QUEUE, LONGEST_QUEUE);
         // Until a synchronized probe, the base delay may include other proxies' queues, which already keep the primary
         // busy.
         if self.has_probed { queue } else { SHORTEST_QUEUE.max(queue / 2) }
+    }
+
+    /// Returns by how much a round trip may exceed the shortest one before the window shrinks. On a long path it may
+    /// double, because a whole window is written at once after the link has been drained.
+    fn max_reply_delay(&self, min_rtt: Duration) -> Duration {
+        (self.shortest_timeout() / REPLY_DELAY_FRACTION).max(min_rtt).clamp(*REPLY_DELAY.start(), *REPLY_DELAY.end())
+    }
+
+    fn shortest_timeout(&self) -> Duration {
+        self.shortest.0.min(self.shortest.1)
     }
 
     /// Returns the minimum congestion window, in thousandths of an operation. Without a minimum, replies that are late

@@ -340,12 +340,14 @@ fn client_that_retries_without_a_pause_is_rejected_once_per_timeout() {
     });
 }
 
-/// Returns the peak throughput and the grants in each second of an overload, if the primaries' clocks show no queue.
+/// Returns the normal peak throughput, and the grants in each second of an overload in which the primaries' clocks show
+/// no queue.
 fn granted_with_a_hidden_queue(ttl_ms: u64) -> (u64, Vec<u64>) {
+    let load = Load { kind: Kind::Plain, ttl_ms, proxies: 1, seconds: 3 };
+    let peak = on_a_paused_clock(async { Stage::set(load, None).await.peak(load).await });
     on_a_paused_clock(async {
-        let load = Load { kind: Kind::Plain, ttl_ms, proxies: 1, seconds: 3 };
         let stage = Stage::set(load, Some(Canary::QueueHiddenFromTheWindow)).await;
-        granted_under_load(&stage, load, 5).await
+        (peak, stage.load(load, 5 * peak).await)
     })
 }
 
@@ -359,6 +361,6 @@ fn ceiling_on_the_round_trip_keeps_throughput_with_a_hidden_queue() {
 /// ceiling on the round trip, the primaries spend their time on requests that have timed out (congestion collapse).
 #[test]
 fn throughput_collapses_without_the_window() {
-    let (peak, granted) = granted_with_a_hidden_queue(1_000);
+    let (peak, granted) = granted_with_a_hidden_queue(200);
     assert!(granted[2] * 2 < peak, "{granted:?}, at best {peak}");
 }

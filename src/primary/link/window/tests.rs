@@ -230,10 +230,11 @@ fn late_reads_are_not_mistaken_for_a_slow_primary() {
 /// The primary's clock shows no queue, but each operation in flight delays all replies.
 #[test]
 fn delay_that_grows_with_the_window_stays_bounded() {
-    for cost in [20, 200, 900].map(Duration::from_micros) {
+    for (timeout_ms, ceiling_ms, cost) in [(100, 40, 20), (500, 42, 20), (500, 42, 150), (6_000, 250, 900)] {
+        let (ceiling, cost) = (Duration::from_millis(ceiling_ms), Duration::from_micros(cost));
         let (mut now, path) = (Instant::now(), Duration::from_micros(100));
         let mut window = Window::new(65_536, now);
-        window.record_timeout(Duration::from_millis(500));
+        window.record_timeout(Duration::from_millis(timeout_ms));
         window.answered(Answered { written: now, in_flight: 0, one_way_delay: Some(0) }, now + path);
         for _ in 0..100 {
             let (written, mut in_flight) = (now + path, 0);
@@ -242,11 +243,11 @@ fn delay_that_grows_with_the_window_stays_bounded() {
             }
             let took = cost * u32::try_from(in_flight).expect("few");
             // Slow start can double the window once more.
-            assert!(took <= MAX_REPLY_DELAY * 21 / 10, "{cost:?}: {in_flight} operations in flight");
+            assert!(took <= ceiling * 21 / 10, "{cost:?}: {in_flight} operations in flight");
             now = written + path + took;
             window.answered(Answered { written, in_flight, one_way_delay: Some(0) }, now);
         }
-        assert!(cost * u32::try_from(window.size()).expect("few") > MAX_REPLY_DELAY / 2, "{cost:?}: {window:?}");
+        assert!(cost * u32::try_from(window.size()).expect("few") > ceiling / 2, "{cost:?}: {window:?}");
     }
 }
 
