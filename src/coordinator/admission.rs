@@ -499,7 +499,9 @@ impl Rate {
         reason = "an estimate"
     )]
     fn keys_within(&self, time: Duration) -> Option<usize> {
-        let is_known = self.within >= ADMISSION_RATE_WARMUP.as_micros() as f64;
+        // Extrapolate at most fivefold, or a short dip in the rate would reject requests that have time to wait it out.
+        let warm_up = (time / 5).clamp(ADMISSION_RATE_WARMUP, ADMISSION_RATE_WINDOW / 2);
+        let is_known = self.within >= warm_up.as_micros() as f64;
         is_known.then(|| (self.keys / self.within * time.as_micros() as f64) as usize)
     }
 }

@@ -141,6 +141,17 @@ fn short_stall_does_not_trigger_load_shedding() {
     assert_eq!(order.pop_overdue(TIMEOUT), None);
 }
 
+#[test]
+fn slow_start_sheds_no_waiter_with_a_long_timeout() {
+    let mut order = Numbered::new();
+    (0..500).for_each(|client| order.enqueue_only(request_of(client, &[client])));
+    let timeout = Duration::from_secs(5);
+    order.next(at(100));
+    assert_eq!(order.pop_overdue(timeout), None, "100 ms say little about the next 5 s");
+    assert_eq!((2..=10).filter_map(|tenths| order.next(at(100 * tenths))).count(), 9);
+    assert!(order.pop_overdue(timeout).is_some(), "the rate has stayed low for a second");
+}
+
 proptest! {
     /// For any sequence of operations, each waiter is admitted at most once, and no state remains after the last one.
     #[test]
