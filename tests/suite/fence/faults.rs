@@ -86,13 +86,15 @@ fn choose(random: &mut Random, count: usize, limit: usize) -> Vec<usize> {
 pub(super) async fn inject_server_faults(fleet: &mut Fleet, work: &Work, seed: u64) -> Tally {
     let mut random = Random::new(!seed);
     let mut tally = Tally::new();
-    let server_faults: &[(ServerFault, &str)] = if fleet[0].kind().has(Feature::AppendOnlyFile) {
-        &[STOP, FLUSH, KILL, FLUSH, AHEAD, FLUSH]
-    } else {
-        &[STOP, FLUSH, AHEAD, FLUSH]
-    };
+    let kind = fleet[0].kind();
+    let mut server_faults = vec![STOP, FLUSH, KILL, FLUSH, AHEAD, FLUSH];
+    server_faults.retain(|(fault, _)| match fault {
+        ServerFault::Kill => kind.has(Feature::AppendOnlyFile),
+        ServerFault::FlushScripts => kind.has(Feature::ScriptFlushUnderLoad),
+        ServerFault::Stop | ServerFault::Ahead => true,
+    });
     while !work.is_over() || tally.is_empty() {
-        for &(server_fault, name) in server_faults {
+        for &(server_fault, name) in &server_faults {
             random_sleep(&mut random, 300).await;
             let victims = match server_fault {
                 ServerFault::Stop | ServerFault::Kill => 1 + usize::from(random.below(3) == 0),

@@ -72,6 +72,12 @@ pub struct Server {
     process: Process,
 }
 
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
 impl Server {
     /// Starts a server and waits until it answers.
     pub async fn start(kind: Kind, options: ServerOptions) -> Self {
@@ -250,7 +256,11 @@ impl Server {
             expect_no_error(self.command(&["CONFIG", "SET", "masterauth", password]).await, "CONFIG SET masterauth");
         }
         expect_no_error(self.command(&["REPLICAOF", "127.0.0.1", &of.port.to_string()]).await, "REPLICAOF");
-        let in_step = async || self.info("master_link_status").await.as_deref() == Some("up");
+        // Dragonfly reports the link as up while it is still loading the data.
+        let in_step = async || {
+            self.info("master_link_status").await.as_deref() == Some("up")
+                && !self.command(&["EXISTS", "any"]).await.is_error_with("LOADING")
+        };
         eventually(in_step, format_args!("port {} to be a replica in step with port {}", self.port, of.port)).await;
     }
 

@@ -154,8 +154,8 @@ async fn fault_servers(rig: &Rig, fault: &PlannedFault, servers: &mut [MutexGuar
             }
             sleep(lasts).await;
         }
-        // A Dragonfly with several threads may never answer `SCRIPT FLUSH` under load. Its restarts flush scripts too.
-        Kind::ScriptsFlushed if rig.kind == support::Kind::Dragonfly => {}
+        // Restarts flush the scripts of such a server too.
+        Kind::ScriptsFlushed if !rig.kind.has(support::Feature::ScriptFlushUnderLoad) => {}
         Kind::ScriptsFlushed => {
             for server in servers {
                 expect_ok(server, &["SCRIPT", "FLUSH"]).await;

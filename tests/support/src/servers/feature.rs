@@ -41,6 +41,8 @@ pub enum Feature {
     /// The server answers all commands that precede a protocol error or the end of a stream, so that its replies do not
     /// depend on timing.
     RepliesBeforeClose,
+    /// `SCRIPT FLUSH` is answered while other clients load and run scripts, instead of sometimes hanging.
+    ScriptFlushUnderLoad,
     /// A script that has already written may write more although the server is out of memory.
     WritesWhenFull,
 }
