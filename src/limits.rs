@@ -234,7 +234,7 @@ pub const ADMISSION_LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Under overload, admission control queues the commands of at least this many different lock keys, however slowly it
 /// is admitting commands. Queued commands are still rejected when their timeout expires.
 pub const ADMISSION_QUEUE_MIN: usize = 64;
-/// The least time for which requests must have been queued in admission control before the measured admission rate is trusted.
+/// The minimum time for which requests must have been queued before the measured admission rate is trusted.
 pub const ADMISSION_RATE_WARMUP: Duration = Duration::from_millis(100);
 /// Time constant of the moving average that estimates how many commands per second admission control lets through under
 /// overload.
