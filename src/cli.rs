@@ -9,6 +9,7 @@ pub mod dev;
 mod check;
 mod completions;
 mod exec;
+mod failover;
 mod locks;
 mod ping;
 mod primaries;
@@ -16,6 +17,7 @@ mod proxy;
 mod run;
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::io::Write as _;
 use std::process::ExitCode;
 
@@ -127,6 +129,11 @@ pub fn run(command: Command) -> ExitCode {
 fn print(text: &str) {
     let mut stdout = std::io::stdout().lock();
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+}
+
+/// Prints a line to stderr. Write errors are ignored: a full disk must not end a job or change an exit status.
+pub fn log(line: impl Display) {
+    let _ = std::io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
 #[cfg(test)]

@@ -2,6 +2,9 @@
 //!
 //! These modules are internal. They are public only for the tests, and may change in any release.
 
+// The printing macros panic if the write fails.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod limits;
 pub mod counters;
 pub mod telemetry;

@@ -265,8 +265,13 @@ pub const RECONNECT_MAX: Duration = Duration::from_millis(250);
 pub const LINGERING_CLOSE: Duration = Duration::from_secs(1);
 /// Repetitions of a signal within this time count as one signal.
 pub const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(250);
-/// During graceful shutdown, a client's connection is closed once it has been idle for `shutdown_grace_ms` divided by
-/// this.
+/// During graceful shutdown, a connection with nothing to finish is closed after this long. A busy client sends
+/// its next request sooner, and is closed with the reply, so that the close does not race with a request.
+pub const DRAIN_QUIET: Duration = Duration::from_millis(200);
+/// During graceful shutdown, how long after connecting a client may take to send its first command.
+pub const DRAIN_FIRST_COMMAND: Duration = Duration::from_secs(1);
+/// During graceful shutdown, a connection with state to finish is closed once it has been idle for `shutdown_grace_ms`
+/// divided by this.
 pub const DRAIN_IDLE_FRACTION: u32 = 4;
 /// The part of `shutdown_grace_ms` reserved for closing the remaining clients: one lingering close towards the client
 /// and one towards the upstream. It is capped at `shutdown_grace_ms` divided by `DRAIN_IDLE_FRACTION`.
@@ -467,15 +472,9 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The default ttl of the lock that `redlock-proxy run` holds while its command runs.
 pub const RUN_TTL_DEFAULT: Duration = Duration::from_secs(30);
-/// The minimum lock ttl that `redlock-proxy run` accepts. A shorter one is unsafe, because the process that renews the
-/// lock may have to wait for a CPU.
-pub const RUN_MIN_TTL: Duration = Duration::from_secs(1);
 /// When `redlock-proxy run` has to stop the command that it runs under a lock, the default time between SIGTERM and
 /// SIGKILL.
 pub const RUN_GRACE_DEFAULT: Duration = Duration::from_secs(10);
-/// How long before its lock's validity ends `redlock-proxy run` sends SIGKILL to its command. A busy machine needs this
-/// long to terminate a program.
-pub const RUN_MARGIN: Duration = Duration::from_millis(200);
 /// How long `redlock-proxy run` waits for news of a renewal from its keeper (the child process that holds the lock)
 /// before it treats the lock as expired. Less than `RUN_MARGIN`.
 pub const RUN_CATCH_UP: Duration = Duration::from_millis(20);
@@ -484,6 +483,14 @@ pub const RUN_CATCH_UP: Duration = Duration::from_millis(20);
 pub const RUN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of `redlock-proxy run` for connecting to one proxy, after which it tries the next.
 pub const RUN_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// TCP keep-alive interval of the connections of `run` and `lock`.
+pub const RUN_KEEPALIVE: Duration = Duration::from_secs(2);
+/// Number of unanswered keep-alive probes after which `run` and `lock` give a connection up.
+pub const RUN_KEEPALIVE_PROBES: u32 = 3;
+/// Maximum number of connections with which a waiting `run` or `lock` looks for its proxy behind a load balancer.
+pub const RUN_PROBE_ATTEMPTS: u32 = 64;
+/// How many of those it keeps open meanwhile, so that a least-connections balancer changes its choice.
+pub const RUN_PROBE_SPARE_CONNECTIONS: usize = 8;
 /// Upper bound of the first random backoff of `redlock-proxy run` after a failed request to a proxy. It doubles after
 /// each failure.
 pub const RUN_RETRY_FIRST: Duration = Duration::from_millis(50);
@@ -610,8 +617,6 @@ const _: () = {
     assert!(GROUP_OPERATIONS * (HOLDER_BYTES + 64) <= PRIMARY_REPLY_BYTES);
     // A full list of readers, with framing and times, fits in a buffered reply.
     assert!(READERS_LISTED * (TOKEN_BYTES + 64) <= PRIMARY_REPLY_BYTES);
-    // The maximum retry delay equals the renewal interval.
-    assert!(RENEWAL_RETRY_FRACTION == RENEWAL_FRACTION << RENEWAL_RETRY_DOUBLINGS);
     // Even the shortest session lock gets several renewal attempts within its validity.
     assert!(SESSION_TTL_MS / RENEWAL_RETRY_FRACTION as u64 > 1);
     // A node set is a 16-bit mask.

@@ -1,11 +1,14 @@
 //! The binary's entry point: arguments, configuration, logging, runtime, signals and exit code.
 
+// The printing macros panic if the write fails.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 use std::env;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use redlock_proxy::cli::args::{Arguments, SettingsArgs};
-use redlock_proxy::cli::{self, Exit};
+use redlock_proxy::cli::{self, Exit, log};
 use redlock_proxy::config::{Config, Effective};
 use redlock_proxy::net::Inherited;
 use redlock_proxy::runtime;
@@ -33,7 +36,7 @@ fn serve(settings: SettingsArgs) -> Exit {
     let inherited = match Inherited::from_environment() {
         Ok(inherited) => inherited,
         Err(error) => {
-            eprintln!("{error}");
+            log(error);
             return Exit::Unavailable;
         }
     };
@@ -41,16 +44,16 @@ fn serve(settings: SettingsArgs) -> Exit {
     let effective = match Effective::load(&sources) {
         Ok(effective) => effective,
         Err(problems) => {
-            eprintln!("{problems}");
+            log(problems);
             return Exit::Configuration;
         }
     };
     // Keep the guard until the end: dropping it flushes the log.
-    let log = &effective.config.log;
-    let (_log, level) = match telemetry::start(&log.level, log.format) {
-        Ok(log) => log,
+    let logging = &effective.config.log;
+    let (_log, level) = match telemetry::start(&logging.level, logging.format) {
+        Ok(started) => started,
         Err(error) => {
-            eprintln!("cannot log: {error}");
+            log(format_args!("cannot log: {error}"));
             return Exit::Unavailable;
         }
     };

@@ -34,7 +34,6 @@ pub use self::apply::Applied;
 pub use self::key_scan::ScannedKeys;
 use self::link::Settings;
 pub use self::link::connection::{Connection, Leftovers};
-pub(crate) use self::link::control::connect_multiplexed;
 use self::link::driver::Driver;
 use self::link::handshake::ServerRuns;
 pub use self::link::handshake::StaleConnections;

@@ -118,8 +118,8 @@ struct Session {
     /// An estimate of how many locks the client has acquired over this connection and still holds. It excludes those
     /// that the proxy renews automatically (`SESSION`).
     held: HeldLocks,
-    /// Whether the last request was a setup command such as `HELLO` or `AUTH`, so that the client's first real command
-    /// is still to come.
+    /// Whether the client has sent nothing yet, or last a setup command such as `HELLO` or `AUTH`, so that its first
+    /// real command is still to come. With an upstream, the relay tracks this instead.
     is_in_handshake: bool,
     /// A client's `RESET` or change of user that is postponed until its lock commands in flight have completed.
     postponed: Option<LocalRequest>,
@@ -143,7 +143,7 @@ impl Session {
             relay: service.upstreams.clone().map(|upstreams| UpstreamRelay::new(upstreams, &service.limits)),
             locks: SessionLocks::new(Arc::clone(&service.coordinator)),
             held: HeldLocks::default(),
-            is_in_handshake: false,
+            is_in_handshake: service.upstreams.is_none(),
             postponed: None,
             timer: ClientTimer::default(),
             service,
@@ -749,7 +749,6 @@ impl Session {
             && !self.is_in_handshake
             && self.client.is_between_requests()
             && !self.locks.has_locks()
-            && !self.held.any()
             && self.relay.as_ref().is_none_or(|relay| relay.is_between_commands())
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
 
-use crate::config::{Address, Endpoint, Flag, Sources, URL_VARIABLE};
+use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
 
 pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
@@ -23,7 +23,7 @@ const UPSTREAM_HELP: &str =
     "The server to which all other commands are relayed, in the syntax of --primary [default: none, serve only locks]";
 const PATTERN_HELP: &str = "List only locks whose names match this glob pattern (*, ? and [ab])";
 pub(super) const VIA_HELP: &str = "The proxy to use: host:port, redis://[user:password@]host[:port] or unix:/path. If several are \
-    given, one that responds is used [default: $REDLOCK_PROXY_URL, or 127.0.0.1:6379]";
+    given, one that works is used [default: $REDLOCK_PROXY_URL, or 127.0.0.1:6379]";
 
 /// A Redis-protocol proxy that adds Redlock semantics: RLOCK, RUNLOCK and REXTEND over a quorum of independent primaries.
 #[derive(Debug, Parser)]
@@ -164,11 +164,6 @@ impl ProxiesArgs {
     pub(super) fn named(&self) -> Vec<String> {
         let named = [&self.addresses[..], &self.via].concat();
         named_proxies(&named, std::env::var(URL_VARIABLE).ok())
-    }
-
-    /// Parses the proxy addresses. The error names the invalid one.
-    pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
-        self.named().iter().map(|text| text.parse().map_err(|error| format!("{error}"))).collect()
     }
 }
 

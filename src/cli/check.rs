@@ -3,7 +3,7 @@
 use std::env;
 
 use super::args::SettingsArgs;
-use super::{Exit, print};
+use super::{Exit, log, print};
 use crate::config::Effective;
 
 /// Runs `redlock-proxy check`: prints the effective configuration as YAML to stdout, and any warnings and errors to
@@ -12,13 +12,13 @@ pub(super) fn run(settings: SettingsArgs) -> Exit {
     match Effective::load(&settings.sources(env::vars_os())) {
         Ok(effective) => {
             for warning in &effective.warnings {
-                eprintln!("warning: {warning}");
+                log(format_args!("warning: {warning}"));
             }
             print(&effective.to_yaml());
             Exit::Done
         }
         Err(problems) => {
-            eprintln!("{problems}");
+            log(problems);
             Exit::Configuration
         }
     }

@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
 
 use super::args::Arguments;
-use super::{Exit, print};
+use super::{Exit, log, print};
 
 /// Prints the completion script for `shell`.
 pub(super) fn complete(shell: Shell) -> Exit {
@@ -26,7 +26,7 @@ pub(super) fn manual(folder: &Path) -> Exit {
 }
 
 fn write_error(folder: &Path, error: &io::Error) -> Exit {
-    eprintln!("cannot write to {}: {error}", folder.display());
+    log(format_args!("cannot write to {}: {error}", folder.display()));
     Exit::Unavailable
 }
 

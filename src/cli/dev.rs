@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::args::{DevArgs, ExecArgs, SettingsArgs};
-use super::{Exit, exec, print};
+use super::{Exit, exec, log, print};
 use crate::config::{Address, Config, Problems};
 use crate::net::Inherited;
 use crate::server::{BindError, Server};
@@ -56,7 +56,7 @@ pub(super) fn run(args: DevArgs) -> ExitCode {
     let exit = match ended {
         Ok(()) => Exit::Done,
         Err(error) => {
-            eprintln!("{error}");
+            log(&error);
             if matches!(error, DevError::Config(_)) { Exit::Configuration } else { Exit::Unavailable }
         }
     };
@@ -67,7 +67,7 @@ pub(super) fn run(args: DevArgs) -> ExitCode {
 /// Returns only on failure; `dev` then shows the error from the server's log.
 pub(super) fn exec(server: &ExecArgs) -> ExitCode {
     let error = exec::exec(server);
-    eprintln!("cannot run {}: {error}", server.program().display());
+    log(format_args!("cannot run {}: {error}", server.program().display()));
     Exit::Unavailable.into()
 }
 

@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::args::{BreakArgs, LocksArgs};
-use super::proxy::{Fields, Proxy, duration, name, not_a_proxy, printable, table, with_proxy};
-use super::{Exit, print};
-use crate::config::Endpoint;
+use super::proxy::{Fields, Proxy, duration, name, not_a_proxy, printable, table, with_proxies};
+use super::{Exit, log, print};
 use crate::protocol::Answer;
 
 /// Timeout for listing locks, of which there may be many.
@@ -22,9 +21,9 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 
 /// Prints the held locks, once or, with `--watch`, repeatedly.
 pub(super) fn list(args: &LocksArgs) -> Exit {
-    with_proxy(&args.proxies, async |endpoint| {
-        let mut proxy = Proxy::connect(&endpoint).await?;
+    with_proxies(&args.proxies, async |proxies| {
         loop {
+            let mut proxy = Proxy::connect(proxies.choose().await).await?;
             let count = args.count.to_string();
             let words = [&b"RLOCKS"[..], b"MATCH", name(&args.pattern), b"COUNT", count.as_bytes()];
             let Answer::Array(locks) = proxy.ask(&words, LIST_TIMEOUT).await? else { return Err(not_a_proxy()) };
@@ -86,14 +85,14 @@ fn as_json(locks: &[Fields<'_>]) -> String {
 
 /// Shows the holder of a lock, asks for confirmation, and breaks the lock.
 pub(super) fn break_lock(args: &BreakArgs) -> Exit {
-    with_proxy(&args.proxies, async |endpoint: Endpoint| {
-        let mut proxy = Proxy::connect(&endpoint).await?;
+    with_proxies(&args.proxies, async |proxies| {
+        let mut proxy = Proxy::connect(proxies.choose().await).await?;
         let key = name(&args.key);
         let found = proxy.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
         let found = Fields::of(&found)?;
         let holder = found.text("holder");
         if holder.is_empty() {
-            eprintln!("{}", no_holder_message(key, &found.text("state")));
+            log(no_holder_message(key, &found.text("state")));
             return Ok(Exit::NotYet);
         }
         print(&described(key, found));
@@ -101,14 +100,14 @@ pub(super) fn break_lock(args: &BreakArgs) -> Exit {
             return Ok(Exit::NotYet);
         }
         // Reconnect: the first connection may have hit an idle timeout during the prompt.
-        let mut proxy = Proxy::connect(&endpoint).await?;
+        let mut proxy = Proxy::connect(proxies.choose().await).await?;
         match proxy.ask(&[b"RBREAK", key, holder.as_bytes()], INSPECT_TIMEOUT).await? {
             Answer::Integer(1) => {
                 print("The lock is broken. Its holder may still be running.\n");
                 Ok(Exit::Done)
             }
             Answer::Integer(_) => {
-                eprintln!("not broken: that holder no longer holds the lock");
+                log("not broken: that holder no longer holds the lock");
                 Ok(Exit::NotYet)
             }
             _ => Err(not_a_proxy()),
@@ -150,7 +149,7 @@ fn described(key: &[u8], found: Fields<'_>) -> String {
 /// standard input is not a terminal.
 fn confirm() -> io::Result<bool> {
     if !io::stdin().is_terminal() {
-        eprintln!("not broken: cannot ask for confirmation without a terminal; pass --yes");
+        log("not broken: cannot ask for confirmation without a terminal; pass --yes");
         return Ok(false);
     }
     print("Its holder may still be running, and another client can acquire it immediately. Break it? [y/N] ");

@@ -12,7 +12,8 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use super::args::PingArgs;
-use super::{Exit, print};
+use super::failover::Proxies;
+use super::{Exit, log, print};
 use crate::config::Endpoint;
 use crate::limits::{LINE_BYTES, PING_TIMEOUT, PRIMARY_REPLY_BYTES};
 use crate::net::{Conversation, auth_command, connect};
@@ -21,35 +22,26 @@ use crate::protocol::parse_integer;
 /// Runs `redlock-proxy ping`, a health check: prints `PONG`, or the error that the proxy replied with. Succeeds if any
 /// of the given proxies is healthy.
 pub(super) fn run(args: &PingArgs) -> Exit {
-    let proxies = match args.proxies.endpoints() {
-        Ok(proxies) if proxies.iter().all(|proxy| proxy.database == 0) => proxies,
+    let mut proxies = match Proxies::parse(&args.proxies.named()) {
+        Ok(proxies) if proxies.all().iter().all(|proxy| proxy.database == 0) => proxies,
         Ok(_) => {
-            eprintln!("ping takes no database; write the address without its path");
+            log("ping takes no database; write the address without its path");
             return Exit::Usage;
         }
         Err(error) => {
-            eprintln!("{error}");
+            log(error);
             return Exit::Usage;
         }
     };
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("cannot start the runtime: {error}");
+            log(format_args!("cannot start the runtime: {error}"));
             return Exit::Unavailable;
         }
     };
     let checks = Checks { ready: args.ready, upstream: args.upstream };
-    let result = runtime.block_on(async {
-        let mut errors = Vec::new();
-        for proxy in &proxies {
-            match ping(proxy, checks).await {
-                Ok(text) => return Ok(text),
-                Err(error_text) => errors.push(error_text),
-            }
-        }
-        Err(errors)
-    });
+    let result = runtime.block_on(proxies.try_each(async |proxy| ping(proxy, checks).await));
     // Do not wait for a DNS lookup that may still be running, since it has no timeout.
     runtime.shutdown_background();
     match result {
@@ -59,7 +51,7 @@ pub(super) fn run(args: &PingArgs) -> Exit {
         }
         Err(errors) => {
             for error_text in errors {
-                eprintln!("{error_text}");
+                log(error_text);
             }
             Exit::Unavailable
         }

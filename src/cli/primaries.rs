@@ -13,14 +13,15 @@
 //! primaries, and the next run resumes from there.
 
 use std::fmt;
-use std::io;
+use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
 use super::args::{PrimariesAction, PrimariesArgs};
-use super::proxy::{Proxy, not_a_proxy, table, with_proxy};
-use super::{Exit, print};
+use super::failover::Proxies;
+use super::proxy::{Proxy, not_a_proxy, table, with_proxies};
+use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
 use crate::limits::PING_TIMEOUT;
 use crate::primary::members::BEGIN_NOW;
@@ -44,23 +45,24 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) fn run(args: &PrimariesArgs) -> Exit {
     match &args.action {
         Some(PrimariesAction::Apply { proxies, without }) => {
-            with_proxy(proxies, async |proxy| apply(&proxy, without).await)
+            with_proxies(proxies, async |proxies| apply(proxies.choose().await, without).await)
         }
         Some(PrimariesAction::Begin { proxies, now, yes }) => {
             let words: &[&str] = if *now { &["BEGIN", "NOW"] } else { &["BEGIN"] };
-            with_proxy(proxies, async |proxy| begin(&proxy, words, *yes).await)
+            with_proxies(proxies, async |proxies| begin(proxies.choose().await, words, *yes).await)
         }
-        None => with_proxy(&args.proxies, async |proxy| Ok(watch(args, &proxy).await)),
+        None => with_proxies(&args.proxies, async |proxies| Ok(watch(args, proxies).await)),
     }
 }
 
 /// Queries the state of the primaries and prints it. With `--wait`, first polls until it has been safe to restart a
 /// primary for `HEALTHY_FOR`, or the wait times out.
-async fn watch(args: &PrimariesArgs, proxy: &Endpoint) -> Exit {
+async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
     let began = Instant::now();
     let mut next_line = began;
     let mut healthy_since: Option<Instant> = None;
     loop {
+        let proxy = proxies.choose().await;
         let found = fetch_set(proxy).await.map(|set| (set.next_restart(), set));
         let is_healthy_now = matches!(found, Ok((Ok(()), _)));
         healthy_since = healthy_since.or_else(|| Some(Instant::now())).filter(|_| is_healthy_now);
@@ -71,7 +73,7 @@ async fn watch(args: &PrimariesArgs, proxy: &Endpoint) -> Exit {
         if Instant::now() >= next_line {
             for primary in found.iter().flat_map(|(_, set)| &set.primaries).filter(|primary| !primary.refill.is_empty())
             {
-                eprintln!("{}: {}", primary.address, primary.refill);
+                log(format_args!("{}: {}", primary.address, primary.refill));
                 // Print progress less and less often, because a wait can last a day.
                 next_line = Instant::now() + (began.elapsed() / 10).max(Duration::from_secs(1));
             }
@@ -87,7 +89,7 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_he
     let (next_restart, set) = match found {
         Ok(found) => found,
         Err(error) => {
-            eprintln!("no answer from {address}: {error}");
+            log(format_args!("no answer from {address}: {error}"));
             return Exit::Unavailable;
         }
     };
@@ -100,8 +102,8 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_he
             print("The next one may be restarted.\n");
             return Exit::Done;
         }
-        Ok(()) => eprintln!("do not restart another one: the set has only just become healthy; wait longer"),
-        Err(reason) => eprintln!("do not restart another one: {reason}"),
+        Ok(()) => log("do not restart another one: the set has only just become healthy; wait longer"),
+        Err(reason) => log(format_args!("do not restart another one: {reason}")),
     }
     Exit::NotYet
 }
@@ -252,7 +254,7 @@ async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
         }
         if state == "blocked" {
             if blocked_since.get_or_insert_with(Instant::now).elapsed() >= BLOCKED_FOR {
-                eprintln!("{sentence}");
+                log(sentence);
                 return Ok(Exit::NotYet);
             }
         } else {
@@ -277,7 +279,7 @@ async fn begin(proxy: &Endpoint, words: &[&str], is_confirmed: bool) -> io::Resu
     if state == "planned" {
         print(&format!("{sentence}.\n"));
         if !is_confirmed && !confirm() {
-            eprintln!("nothing was done: answer `yes`, or pass --yes");
+            log("nothing was done: answer `yes`, or pass --yes");
             return Ok(Exit::NotYet);
         }
         // Reconnect: the first connection could have hit an idle timeout during the prompt.
@@ -285,7 +287,7 @@ async fn begin(proxy: &Endpoint, words: &[&str], is_confirmed: bool) -> io::Resu
         [state, sentence, _] = step(&mut Proxy::connect(proxy).await?, &confirmed).await?;
     }
     if state != "begun" && state != "done" {
-        eprintln!("{sentence}");
+        log(sentence);
         return Ok(Exit::NotYet);
     }
     print(&format!("{sentence}\n"));
@@ -293,7 +295,7 @@ async fn begin(proxy: &Endpoint, words: &[&str], is_confirmed: bool) -> io::Resu
 }
 
 fn confirm() -> bool {
-    eprint!("Begin? (yes/no) ");
+    let _ = io::stderr().write_all(b"Begin? (yes/no) ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }

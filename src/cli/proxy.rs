@@ -9,65 +9,45 @@ use bytes::Bytes;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use super::Exit;
 use super::args::ProxiesArgs;
+use super::failover::Proxies;
+use super::{Exit, log};
 use crate::config::Endpoint;
 use crate::limits::{LISTED_LOCKS_BYTES, PING_TIMEOUT};
 use crate::net::{Conversation, connect};
 use crate::protocol::{Answer, ReplyError};
 
 /// Maximum nesting depth of a reply.
-const MAX_DEPTH: usize = 8;
+pub(super) const MAX_DEPTH: usize = 8;
 /// Maximum size of a reply in bytes: enough for a full lock listing and its framing.
-const MAX_REPLY_BYTES: usize = 2 * LISTED_LOCKS_BYTES;
+pub(super) const MAX_REPLY_BYTES: usize = 2 * LISTED_LOCKS_BYTES;
 
 /// One connection to a proxy.
 pub(super) struct Proxy(Conversation);
 
-/// Runs `action` against the first of `proxies` that responds, and prints any error.
-pub(super) fn with_proxy<F: Future<Output = io::Result<Exit>>>(
-    proxies: &ProxiesArgs,
-    action: impl FnOnce(Endpoint) -> F,
-) -> Exit {
-    let proxies = match proxies.endpoints() {
+/// Runs `action` with the proxies that the user has named, and prints any error.
+pub(super) fn with_proxies(args: &ProxiesArgs, action: impl AsyncFnOnce(&mut Proxies) -> io::Result<Exit>) -> Exit {
+    let mut proxies = match Proxies::parse(&args.named()) {
         Ok(proxies) => proxies,
         Err(error) => {
-            eprintln!("{error}");
+            log(error);
             return Exit::Usage;
         }
     };
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("cannot start the runtime: {error}");
+            log(format_args!("cannot start the runtime: {error}"));
             return Exit::Unavailable;
         }
     };
-    let ended = runtime.block_on(async {
-        let proxy = first_responsive(proxies).await.ok_or("no proxy address was given")?;
-        let address = proxy.address.clone();
-        action(proxy).await.map_err(|error| format!("{address}: {error}"))
-    });
+    let ended = runtime.block_on(action(&mut proxies));
     // Do not wait for a DNS lookup that may still be running, since it has no timeout.
     runtime.shutdown_background();
     ended.unwrap_or_else(|error| {
-        eprintln!("{error}");
+        log(format_args!("{}: {error}", proxies.current().address));
         Exit::Unavailable
     })
-}
-
-/// Returns the first proxy that responds. If none does, returns the last one, so that its error gets reported.
-async fn first_responsive(mut proxies: Vec<Endpoint>) -> Option<Endpoint> {
-    while let [proxy, _, ..] = proxies.as_slice() {
-        let answer = async { Proxy::connect(proxy).await?.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await };
-        match timeout(PING_TIMEOUT, answer).await {
-            Ok(Ok(_)) => break,
-            // An error reply counts as a response.
-            Ok(Err(error)) if error.kind() == io::ErrorKind::Other => break,
-            _ => _ = proxies.remove(0),
-        }
-    }
-    proxies.into_iter().next()
 }
 
 impl Proxy {
@@ -79,7 +59,7 @@ impl Proxy {
         }
         // The real request may have a long timeout, so first check liveness with a command that the proxy answers
         // itself.
-        match proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await {
+        match proxy.ask(&Status::REQUEST, PING_TIMEOUT).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
             _ => Ok(proxy),
         }
@@ -101,6 +81,29 @@ async fn within<T>(time_limit: Duration, answer: impl Future<Output = io::Result
             answer.map_err(|error| error.downcast::<ReplyError>().map_or_else(|error| error, |_| not_a_proxy()))
         }
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", time_limit.as_secs()))),
+    }
+}
+
+/// What a proxy says about itself.
+#[derive(Debug)]
+pub(super) struct Status {
+    pub(super) run_id: Option<String>,
+    /// False only if the proxy says that too few primaries vote.
+    pub(super) has_quorum: bool,
+}
+
+impl Status {
+    pub(super) const REQUEST: [&[u8]; 2] = [b"INFO", b"redlock"];
+
+    pub(super) fn of(info: &Answer) -> Self {
+        let info = String::from_utf8_lossy(if let Answer::Bulk(text) = info { text } else { &[] });
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        let number = |name| field(name)?.parse::<usize>().ok();
+        let votes = number("primaries_voting").zip(number("quorum"));
+        Self {
+            run_id: field("run_id").map(str::to_owned),
+            has_quorum: votes.is_none_or(|(voting, quorum)| voting >= quorum),
+        }
     }
 }
 

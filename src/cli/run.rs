@@ -14,8 +14,11 @@
 mod acquire;
 mod client;
 mod command;
+mod embedded;
 mod job;
 mod keeper;
+mod liveness;
+mod nesting;
 mod options;
 mod renewal;
 mod signals;
@@ -37,7 +40,6 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep, timeout};
 
 use self::command::{descendants, processes};
-use self::job::{before, margin};
 pub(super) use self::keeper::keep;
 use self::keeper::{Order, Report, encode_arguments, send_streams};
 pub use self::options::RunArgs;
@@ -45,11 +47,11 @@ use self::signals::{CommandSignals, Received, SignalHistory, is_terminating};
 pub use self::steps::{ExtendArgs, LockArgs, UnlockArgs};
 pub(super) use self::steps::{extend, lock, unlock};
 use super::args::ExecArgs;
-use super::{Exit, exec};
+use super::{Exit, exec, log};
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::limits::{RUN_CATCH_UP, RUN_POLL_INTERVAL, RUN_RELEASE_TIMEOUT};
-use crate::lock::Moment;
+use crate::lock::{JobTimes, Moment};
 
 /// How the `redlock-proxy run` process exits: with a status code or by a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,21 +79,24 @@ impl From<Exit> for RunEnd {
 /// because a parent-death signal is tied to the thread that started the child: see [`super::exec`].
 pub(super) fn run(run: &RunArgs) -> ExitCode {
     let line: Vec<_> = std::env::args_os().collect();
-    if let Err(reason) = run.check_key(&line).and_then(|()| run.times()) {
-        eprintln!("redlock-proxy run: {reason}");
-        return Exit::Usage.into();
-    }
-    if let Err(problems) = client::check_config(&run.source) {
-        eprintln!("{problems}");
+    let times = match run.check_key(&line).and_then(|()| run.times()) {
+        Ok(times) => times,
+        Err(reason) => {
+            log(format_args!("redlock-proxy run: {reason}"));
+            return Exit::Usage.into();
+        }
+    };
+    if let Err(problems) = embedded::check_config(&run.source) {
+        log(problems);
         return Exit::Configuration.into();
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let end = runtime.and_then(|runtime| runtime.block_on(supervise(run)));
+    let end = runtime.and_then(|runtime| runtime.block_on(supervise(run, times)));
     match end {
         Ok(RunEnd::Status(status)) => ExitCode::from(status),
         Ok(RunEnd::Signal(signal)) => end_by(signal),
         Err(error) => {
-            eprintln!("redlock-proxy run: {error}");
+            log(format_args!("redlock-proxy run: {error}"));
             Exit::Unavailable.into()
         }
     }
@@ -113,10 +118,10 @@ fn print_error(run: &RunArgs, text: &str) {
 fn print_message(subcommand: &str, key: &str, text: &str) {
     // Strip control characters, so that a key or a reply cannot break the line.
     let line: String = format!("{key}: {text}").chars().filter(|c| !c.is_control()).collect();
-    eprintln!("redlock-proxy {subcommand}: {line}");
+    log(format_args!("redlock-proxy {subcommand}: {line}"));
 }
 
-async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
+async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
     let mut signals = CommandSignals::listen()?;
     let waiting = match run.waiting_file.as_deref().map(WaitingFile::create).transpose() {
         Ok(waiting) => waiting,
@@ -161,8 +166,17 @@ async fn supervise(run: &RunArgs) -> io::Result<RunEnd> {
     keeper.send(Order::Start { group: has_terminal.then(getpgrp) }).await;
 
     let history = SignalHistory::default();
-    let mut supervision =
-        Supervision { run, has_terminal, until, keeper, signals, history, has_command_ended: false, has_notice: false };
+    let mut supervision = Supervision {
+        run,
+        times,
+        has_terminal,
+        until,
+        keeper,
+        signals,
+        history,
+        has_command_ended: false,
+        has_notice: false,
+    };
     let end = supervision.follow().await;
     let Supervision { mut keeper, mut signals, history, .. } = supervision;
     // After a request to stop, the keeper leaves the lock in place for the rest of the hold.
@@ -195,6 +209,7 @@ impl Drop for WaitingFile<'_> {
 /// process of `run` that renews the lock.
 struct Supervision<'a> {
     run: &'a RunArgs,
+    times: JobTimes,
     has_terminal: bool,
     /// The time until which the lock is known to be held, according to its latest renewal.
     until: Moment,
@@ -220,7 +235,7 @@ impl Supervision<'_> {
         loop {
             let now = Clock::System.now();
             // This deadline is only a fallback: the keeper kills the command earlier.
-            let left = before(self.until, margin(self.run.ttl) / 2).since(now);
+            let left = self.until.before(self.times.margin() / 2).since(now);
             let mut wake = now.after(left.min(RUN_POLL_INTERVAL));
             if left.is_zero() || self.keeper.has_ended {
                 wake = *kill_at.get_or_insert_with(|| now.after(backoff.next_delay()));
@@ -448,6 +463,6 @@ pub(super) fn end_by_signal(signal: i32) -> ExitCode {
 /// only on failure, with the status that a shell would give (126 or 127).
 pub(super) fn exec_command(command: &ExecArgs) -> ExitCode {
     let error = exec::exec(command);
-    eprintln!("redlock-proxy run: {}: {error}", command.program().display());
+    log(format_args!("redlock-proxy run: {}: {error}", command.program().display()));
     ExitCode::from(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 })
 }

@@ -557,7 +557,7 @@ impl Coordinator {
     }
 
     /// Runs `step` for one session lock and catches panics, so that a bug cannot stop the renewal of all other locks.
-    /// After a panic it returns `None`, and the lock's renewal is retried with backoff.
+    /// After a panic it returns `None`, and the lock's renewal is retried.
     fn catch_panic<R>(&self, held: &Arc<BoundLock>, step: impl FnOnce() -> Option<R>) -> Option<R> {
         catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|_| {
             tracing::error!(key = text(held.name.resource()), "internal error while renewing a session lock");

@@ -17,12 +17,16 @@ pub const TOKEN_BYTES: usize = 256;
 pub const ADOPTED_VALUE_BYTES: usize = HOLDER_BYTES - 1 - TOKEN_HEX_DIGITS;
 /// Minimum ttl of a session lock, in milliseconds, so that it can be renewed in time.
 pub const SESSION_TTL_MS: u64 = 100;
-/// Number of times a session lock is renewed per ttl.
+/// Number of times a lock is renewed per ttl.
 pub const RENEWAL_FRACTION: u32 = 3;
-/// If a session lock's renewal reaches no quorum, the first retry comes after at most the ttl divided by this.
+/// A renewal is retried after at most the ttl divided by this.
 pub const RENEWAL_RETRY_FRACTION: u32 = 24;
-/// Number of times the renewal retry delay doubles, after which it equals the renewal interval.
-pub const RENEWAL_RETRY_DOUBLINGS: u8 = 3;
+/// Just before its deadline, a renewal is retried after at most the ttl divided by this.
+pub const RENEWAL_LAST_RETRY_FRACTION: u32 = 240;
+/// The minimum ttl of `run`, whose renewals may have to wait for a CPU.
+pub const RUN_MIN_TTL: Duration = Duration::from_secs(1);
+/// How long before the validity ends `run` sends SIGKILL. A busy machine needs this long to terminate a program.
+pub const RUN_MARGIN: Duration = Duration::from_millis(200);
 /// Session locks whose renewals are due within this time of each other are renewed in one batch.
 pub const RENEWAL_SLACK: Duration = Duration::from_millis(5);
 /// Maximum number of times that a lock attempt retries with a higher fencing number, each time by a larger step.

@@ -19,9 +19,9 @@ use tokio::time::{Instant, timeout};
 
 use super::client::ClientStage;
 use super::lock_commands::LockReply;
-use super::{Service, Session};
+use super::{Service, Session, UpstreamRelay};
 use crate::coordinator::Grant;
-use crate::limits::LINGERING_CLOSE;
+use crate::limits::{DRAIN_FIRST_COMMAND, DRAIN_QUIET, LINGERING_CLOSE};
 use crate::lock::Moment;
 use crate::net::Socket;
 
@@ -132,13 +132,23 @@ impl Session {
         let result = match self.client.socket.shutdown_write() {
             Ok(()) if self.presence.has_left() && self.unconfirmed.0.is_empty() => Ok(()),
             Ok(()) if self.presence.has_left() => wait_for_reset(&self.client.socket).await,
-            Ok(()) => timeout(LINGERING_CLOSE, discard(&mut self.client.socket)).await.unwrap_or(Ok(())),
+            Ok(()) => self.linger().await,
             Err(error) => Err(error),
         };
         if let Err(error) = &result {
             tracing::debug!(%error, "the client disconnected before its last replies were delivered");
             self.unconfirmed.withdraw(&self.service);
         }
+    }
+
+    /// Discards input for a while. A drain does so only for a client that is still sending: a connection pool does not
+    /// close its side until it next needs the connection.
+    async fn linger(&mut self) -> io::Result<()> {
+        let socket = &mut self.client.socket;
+        if self.service.drain.has_begun() && timeout(DRAIN_QUIET, socket.ready(Interest::READABLE)).await.is_err() {
+            return Ok(());
+        }
+        timeout(LINGERING_CLOSE, discard(socket)).await.unwrap_or(Ok(()))
     }
 }
 
@@ -171,11 +181,13 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 /// even if replies are pending. The connection's idle timer is not reset on every request: when it fires, the session
 /// checks the time of the last activity and sleeps for the remainder.
 ///
-/// During a drain, a client is closed after its next reply, unless it holds a lock or is in a transaction. The idle
-/// timer closes all other connections: early if the client sends nothing and has no pending reply, and otherwise near
-/// the end of the grace period. So no client is cut off in the middle of a reply when the grace period ends.
+/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. That includes
+/// the holder of a plain lock, whose token works on any connection: waiting for it would only keep the next process
+/// from starting. A client with a session lock or a transaction is closed when it is idle, or near the end of the grace
+/// period. So no client is cut off in the middle of a reply when the grace period ends.
 pub(super) struct Idle {
     limit: Option<Duration>,
+    connected_at: Instant,
     /// Time of the last activity on the connection. Updated only if an idle timeout applies.
     active_at: Instant,
     /// During graceful shutdown, the time at which the connection is closed even if it is active. `None` until shutdown
@@ -189,11 +201,13 @@ pub(super) struct Idle {
 impl Idle {
     pub(super) fn new(limit: Option<Duration>) -> Self {
         let now = Instant::now();
-        Self { limit, active_at: now, drain_deadline_at: None, due: limit.map(|limit| now + limit) }
+        Self { limit, connected_at: now, active_at: now, drain_deadline_at: None, due: limit.map(|limit| now + limit) }
     }
 
     fn reset(&mut self, due: Instant) {
-        self.due = Some(self.drain_deadline_at.map_or(due, |drain_deadline_at| due.min(drain_deadline_at)));
+        // During a drain, the client may finish its work at any time.
+        self.due =
+            Some(self.drain_deadline_at.map_or(due, |deadline| due.min(deadline).min(Instant::now() + DRAIN_QUIET)));
     }
 }
 
@@ -205,8 +219,7 @@ impl Session {
         }
     }
 
-    /// Sets the connection's idle timeout and final deadline for graceful shutdown. A lock holder gets time to release,
-    /// but a silent client is closed before the grace period ends.
+    /// Sets the connection's idle timeout and final deadline for graceful shutdown.
     pub(super) fn start_drain(&mut self) {
         let quiet = self.service.drain_idle_timeout;
         let limit = self.idle.limit.map_or(quiet, |limit| limit.min(quiet));
@@ -236,14 +249,13 @@ impl Session {
         }
         // A drain waits for replies, but not for unsolicited messages, which could just as well arrive after the close.
         let is_draining = self.idle.drain_deadline_at.is_some();
-        let waits =
-            |relay: &super::UpstreamRelay| relay.expects_replies() || (!is_draining && relay.may_wait_indefinitely());
+        let waits = |relay: &UpstreamRelay| relay.expects_replies() || (!is_draining && relay.may_wait_indefinitely());
         let holds = self.locks.has_locks() && !is_draining;
         if self.in_flight > 0 || holds || self.relay.as_deref().is_some_and(waits) {
             self.touch();
         }
         let due = self.idle.active_at + limit;
-        if due > now {
+        if due > now && !(is_draining && self.is_drained(now)) {
             self.idle.reset(due);
             return;
         }
@@ -254,5 +266,19 @@ impl Session {
             // The client is not reading its replies either.
             self.abort();
         }
+    }
+
+    /// Whether the client has nothing to finish.
+    fn is_drained(&self, now: Instant) -> bool {
+        let relay = self.relay.as_deref();
+        let is_in_handshake = relay.map_or(self.is_in_handshake, UpstreamRelay::is_in_handshake);
+        // Client libraries fail a command if two connections in a row close before it is sent.
+        let is_opening = is_in_handshake && now < self.idle.connected_at + DRAIN_FIRST_COMMAND;
+        !is_opening
+            && self.in_flight == 0
+            && self.replies.is_empty()
+            && self.client.is_between_requests()
+            && !self.locks.has_locks()
+            && relay.is_none_or(|relay| relay.has_nothing_to_finish() && !relay.has_deliverable())
     }
 }

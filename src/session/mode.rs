@@ -1042,6 +1042,11 @@ impl ClientState {
         self.left == LeftState::Connection
     }
 
+    /// Whether the client may be amid commands that belong together, such as those from `WATCH` to `EXEC`.
+    pub(super) fn is_in_sequence(&self, mode: &Mode) -> bool {
+        self.is_watching || !matches!(mode.state(), ConnectionState::Normal | ConnectionState::Subscribed)
+    }
+
     /// Whether the client has no transaction, subscription or watched key.
     pub(super) fn is_idle(&self, mode: &Mode) -> bool {
         mode.state() == ConnectionState::Normal && !mode.is_subscribed() && !self.is_watching

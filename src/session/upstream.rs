@@ -130,7 +130,7 @@ enum UpstreamConnection {
 /// The kind of the client's most recent request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastRequest {
-    /// A setup command such as `HELLO` or `AUTH`. The client's first real command is still to come.
+    /// None, or a setup command such as `HELLO` or `AUTH`. The client's first real command is still to come.
     Handshake,
     Command,
 }
@@ -211,7 +211,7 @@ impl UpstreamRelay {
             mode: Mode::default(),
             client_state: ClientState::default(),
             transaction: None,
-            last_request: LastRequest::Command,
+            last_request: LastRequest::Handshake,
             upstream_auth: UpstreamAuth::default(),
             background_requests: VecDeque::new(),
             client_id: ClientId::Unknown,

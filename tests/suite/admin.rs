@@ -109,9 +109,10 @@ async fn proxy_without_quorum_is_live_but_not_ready() {
     assert!(ready_page.body.contains(&format!("{} is down", rig.fleet[1].address())), "{}", ready_page.body);
     assert_eq!(get(&address, "/live").await.status, 200);
 
-    // A connected client keeps the proxy in its drain phase.
+    // An incomplete request keeps the proxy in its drain phase.
     let mut client = proxy.connect().await;
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
+    client.send_raw("PI").await;
     proxy.terminate();
     let ready_page = get_until(&address, "/ready", |page| page.body.contains("shutting down")).await;
     assert_eq!((ready_page.status, get(&address, "/live").await.status), (503, 200));

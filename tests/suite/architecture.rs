@@ -129,8 +129,7 @@ fn a_module_names_only_modules_before_it() {
 #[test]
 fn dependencies_are_named_only_in_their_places() {
     let allowed_paths = [
-        // `run` is a client of the proxy.
-        ("redis::", &["src/primary/", "src/cli/run/"][..]),
+        ("redis::", &["src/primary/"][..]),
         ("redis_protocol::", &["src/protocol"]),
         ("serde_yaml::", &["src/config/raw.rs"]),
         ("tracing_subscriber::", &["src/telemetry.rs"]),

@@ -5,9 +5,12 @@ mod container;
 mod documented;
 mod example;
 mod faults;
+mod keeping;
+mod nesting;
 mod programs;
 mod rollout;
 mod signals;
+mod standby;
 mod steps;
 mod terminal;
 mod tree;
@@ -17,11 +20,11 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Kind, Proxy, eventually};
+use support::{Kind, Proxy, Value, eventually};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::SignalKind;
 
-use crate::common::{PROXY, Rig, SharedRig, patient, start};
+use crate::common::{PROXY, Rig, SharedRig, patient, start, voters};
 
 /// Returns the primaries and proxy that most tests of `redlock-proxy run` share.
 async fn rig() -> &'static SharedRig {
@@ -45,6 +48,21 @@ fn handle_ignored_signals() {
 /// Starts a second proxy in front of the same primaries, to imitate another host.
 async fn another_proxy(rig: &SharedRig) -> Proxy {
     start(patient(rig.fleet.addresses())).await
+}
+
+/// Cuts the proxy of `rig` off from its primaries. Its clients still reach it.
+async fn cut_off(rig: &SharedRig) {
+    for relay in &rig.relays {
+        relay.refuse();
+        relay.cut();
+    }
+    voters(&rig.proxy, 0).await;
+}
+
+/// Waits until `count` clients wait for `key` at `proxy`.
+async fn queued(proxy: &Proxy, key: &str, count: i64) {
+    let waiters = async || proxy.command(&["RINSPECT", key]).await.field("waiters").map(Value::integer);
+    eventually(async || waiters().await == Some(count), format!("{count} waiters")).await;
 }
 
 /// Builds a `redlock-proxy run` command with the arguments `words` that uses `proxy`. The child is killed on drop.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use support::{
-    Action, Direction, Fault, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Server, ServerOptions, TIMEOUT, Value,
-    eventually, shared, unique_key,
+    Action, ByteClient, Direction, Fault, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Server, ServerOptions,
+    TIMEOUT, Value, eventually, shared, unique_key,
 };
 
 use crate::common::{draining, ended, granted, no_primary_holds, patient, start};
@@ -28,6 +28,15 @@ async fn slow(delay: Duration, settings: &[(&str, u64)], relay: Option<&Relay>, 
         node.on("EVALSHA", Action::CompareAndDelete);
     }
     proxy
+}
+
+/// Sends `command` so that the shutdown begins while it is arriving.
+async fn call_across_sigterm(proxy: &Proxy, client: &mut ByteClient, command: &[&str]) -> Value {
+    client.send_raw(command.join(" ")).await;
+    proxy.terminate();
+    draining(proxy).await;
+    client.send_raw("\r\n").await;
+    client.read_reply().await
 }
 
 fn nodes() -> [ScriptedNode; 3] {
@@ -58,7 +67,7 @@ async fn drain_refuses_new_locks_but_extends_and_releases() {
         let proxy = start(patient(fleet.addresses())).await;
         let key = unique_key("drained");
         let mut client = proxy.connect().await;
-        let lock = granted(&client.call(&["RLOCK", &key, "30000"]).await);
+        let lock = granted(&client.call(&["RLOCK", &key, "30000", "SESSION"]).await);
         proxy.interrupt();
         draining(&proxy).await;
 
@@ -146,17 +155,31 @@ async fn shutdown_takes_at_most_the_grace_period() {
     client.expect_closed().await;
 }
 
+/// Even a quarter of this grace period is longer than the test waits.
 #[tokio::test]
-async fn drain_does_not_wait_for_idle_clients() {
-    let node = ScriptedNode::start();
-    let proxy = start(ProxyOptions::new([node.address()]).set("shutdown_grace_ms", 20_000)).await;
-    let mut silent = proxy.connect().await;
-    silent.call(&["PING"]).await;
-    let began = Instant::now();
-    proxy.terminate();
-    silent.expect_eof().await;
-    ended(&proxy).await;
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+async fn drain_does_not_wait_for_clients_with_nothing_to_finish() {
+    let kind = Kind::any();
+    let (fleet, upstream) = (shared(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
+    let options = patient(fleet.addresses()).set("shutdown_grace_ms", 600_000);
+    for options in [options.clone(), options.set("upstream", upstream.address())] {
+        let proxy = start(options).await;
+        let mut silent = vec![proxy.connect().await];
+        for command in
+            [&["PING"][..], &["HELLO", "3"], &["SUBSCRIBE", "news"], &["RLOCK", &unique_key("idle"), "60000"]]
+        {
+            let mut client = proxy.connect().await;
+            client.call(command).await;
+            silent.push(client);
+        }
+        let (mut holder, key) = (proxy.connect().await, unique_key("renewed"));
+        let token = granted(&holder.call(&["RLOCK", &key, "60000"]).await).token;
+        assert!(call_across_sigterm(&proxy, &mut holder, &["REXTEND", &key, &token, "60000"]).await.integer() > 0);
+        assert!(holder.has_ended());
+        ended(&proxy).await;
+        for client in &mut silent {
+            client.expect_eof().await;
+        }
+    }
 }
 
 /// During shutdown, a client that polls for a lock gets one error and is then disconnected, so that it reconnects to
@@ -183,9 +206,7 @@ async fn polling_client_is_refused_once_and_disconnected() {
         assert!(!proxy.command(&command).await.is_null(), "it is free");
         let mut client = proxy.connect().await;
         assert!(client.call(&command).await.is_null());
-        proxy.terminate();
-        draining(&proxy).await;
-        assert_eq!(client.call(&command).await, Value::error(refusal));
+        assert_eq!(call_across_sigterm(&proxy, &mut client, &command).await, Value::error(refusal));
         assert!(client.has_ended(), "{command:?} with {arguments:?}");
         ended(&proxy).await;
     }

@@ -1,39 +1,29 @@
 //! Acquires a lock for `run` and `lock`: waits, retries, and finds out who holds a lock that is refused.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
-use redis::{FromRedisValue, Value, cmd};
-use tokio::time::sleep;
-
-use super::client::{
-    ErrorClass, Failure, Granted, LockClient, ProxyAnswer, classify_error, granted, rextend, rlock, runlock,
-};
+use super::client::{ErrorClass, Failure, Granted, LockClient, RequestError, granted, now, rlock, runlock};
+use super::liveness::Probes;
 use super::options::RequestArgs;
-use crate::backoff::Backoff;
+use super::renewal::HeldLock;
 use crate::cli::args::shown;
-use crate::cli::proxy::{duration, printable};
+use crate::cli::proxy::{Fields, duration, printable};
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_RETRY_FIRST, RUN_TTL_DEFAULT};
-use crate::lock::Moment;
+use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_TTL_DEFAULT};
+use crate::lock::{JobTimes, Moment};
+use crate::protocol::Answer;
 
 /// The lock that the command line asks for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request<'a> {
     pub(super) key: &'a str,
-    pub(super) ttl: Duration,
+    pub(super) times: JobTimes,
+    /// Whether `--owner` identifies the holder, rather than being a label.
+    pub(super) takes_over: bool,
     pub(super) options: &'a RequestArgs,
     /// Whether to find out who holds the lock if it is refused. That costs a request, so it is done only for a message
     /// that will be shown.
     pub(super) names_holder: bool,
-}
-
-/// An acquired lock, guaranteed to be valid until `until`.
-#[derive(Debug, Clone)]
-pub(super) struct Held {
-    pub(super) token: String,
-    pub(super) fence: Option<u64>,
-    pub(super) until: Moment,
 }
 
 /// Acquires the lock, waiting and retrying for up to `--wait`. Calls `on_wait` once with a message that names
@@ -42,95 +32,94 @@ pub(super) async fn take(
     client: &mut LockClient,
     request: &Request<'_>,
     on_wait: impl Fn(String),
-) -> Result<Held, Failure> {
-    let Request { key, ttl, options, names_holder } = *request;
-    let wait = options.wait.unwrap_or_default();
-    let deadline = client.now().after(wait);
-    let owner = owner(options.owner.as_deref());
-    // The proxy's limit on `WAIT`, once an error reply has revealed it.
-    let mut max = Duration::MAX;
-    let mut backoff = Backoff::new(RUN_RETRY_FIRST);
-    let mut tries = 0;
-    // Only a request without `WAIT` shows that the lock is held before the wait is over.
-    let mut may_wait = !names_holder;
+) -> Result<HeldLock, Failure> {
+    let wait = request.options.wait.unwrap_or_default();
+    let deadline = now().after(wait);
+    let probes = Probes::new(request.times.ttl, &client.proxies);
+    let mut attempts = Attempts { request, deadline, probes, owner: owner(request) };
+    // The proxy's limit on `WAIT`, once an error reply has revealed it. Only a request without `WAIT` shows that the
+    // lock is held before the wait is over.
+    let mut max_wait = if request.names_holder { Duration::ZERO } else { Duration::MAX };
     loop {
-        let sent_at = client.now();
-        let left = deadline.since(sent_at);
-        let attempt_wait = if may_wait { left.min(max) } else { Duration::ZERO };
-        let answer = client
-            .ask(
-                &rlock(key, ttl, &owner, &options.lock_options(), attempt_wait),
-                attempt_wait + ttl.min(RUN_TTL_DEFAULT),
-            )
-            .await;
-        let reason = match answer {
-            ProxyAnswer::Value(value) => match granted(&value) {
-                Some(lock) => match confirm(client, request, lock, sent_at).await {
-                    Some(held) => return Ok(held),
-                    None => "the lock was lost immediately".to_owned(),
-                },
-                None if value != Value::Nil => {
-                    return Err(Failure::Unavailable("unexpected reply to RLOCK".to_owned()));
-                }
-                None if client.now() >= deadline => return Err(Failure::Refused(refusal(client, request).await)),
-                None => {
-                    if !std::mem::replace(&mut may_wait, true) {
-                        on_wait(format!("{}; waiting up to {}", refusal(client, request).await, shown(wait)));
+        let error = match attempts.send(client, max_wait).await {
+            Ok(Some(grant)) => {
+                let release = runlock(request.key, &grant.token);
+                match HeldLock::confirm(client, request.key, request.times, grant).await {
+                    Ok(lock) => return Ok(lock),
+                    Err(reason) => {
+                        let _ = client.ask(&release, probes.timeout).await;
+                        RequestError::Failed(reason)
                     }
-                    continue;
                 }
-            },
-            ProxyAnswer::Error(words) => match classify_error(&words) {
-                ErrorClass::WaitAtMost(max_ms) if Duration::from_millis(max_ms) < max => {
-                    max = Duration::from_millis(max_ms);
-                    continue;
+            }
+            Ok(None) if now() >= deadline => return Err(Failure::Refused(refusal(client, request).await)),
+            Ok(None) => {
+                if max_wait.is_zero() {
+                    max_wait = Duration::MAX;
+                    on_wait(format!("{}; waiting up to {}", refusal(client, request).await, shown(wait)));
                 }
-                ErrorClass::Invalid(reason) => return Err(Failure::Invalid(reason)),
-                ErrorClass::Fatal(reason) => return Err(Failure::Unavailable(reason)),
-                ErrorClass::Retry | ErrorClass::WaitAtMost(_) => words,
-            },
-            ProxyAnswer::NoReply(reason) => reason,
+                continue;
+            }
+            Err(error) => error,
         };
-        tries += 1;
-        let has_untried_proxy = tries < client.count();
-        if client.now() >= deadline && !has_untried_proxy {
-            return Err(Failure::Unavailable(reason));
-        }
-        if !has_untried_proxy {
-            sleep(backoff.next_with_full_jitter(SystemEntropy.jitter()).min(deadline.since(client.now()))).await;
+        match error.class() {
+            ErrorClass::WaitAtMost(max_ms) if Duration::from_millis(max_ms) < max_wait => {
+                max_wait = Duration::from_millis(max_ms);
+            }
+            _ => client.fail_over(&error, deadline.since(now()).min(probes.interval)).await?,
         }
     }
 }
 
-/// Determines until when a granted lock is guaranteed to be valid. `sent_at` is when the `RLOCK` was sent.
-///
-/// The validity counts from when the proxy wrote its reply, which is only known to be after `sent_at`. If that bound
-/// leaves half of the validity or less, as after a long wait, the lock is extended once to get a tight bound. If the
-/// extension fails, releases the lock and returns `None`.
-async fn confirm(client: &mut LockClient, request: &Request<'_>, lock: Granted, sent_at: Moment) -> Option<Held> {
-    let Granted { token, validity, fence } = lock;
-    let until = sent_at.after(validity);
-    if until.since(client.now()) > validity / 2 {
-        return Some(Held { token, fence, until });
-    }
-    let sent_at = client.now();
-    if let ProxyAnswer::Value(Value::Int(validity)) =
-        client.ask(&rextend(request.key, &token, request.ttl), request.ttl / 2).await
-    {
-        let validity = Duration::from_millis(u64::try_from(validity).unwrap_or(0));
-        return Some(Held { token, fence, until: sent_at.after(validity) });
-    }
-    // The lock will not be used, so release whatever remains of it.
-    client.ask(&runlock(request.key, &token), request.ttl / 2).await;
-    None
+/// The state that the attempts for one request share.
+struct Attempts<'a> {
+    request: &'a Request<'a>,
+    deadline: Moment,
+    probes: Probes,
+    /// With the same `OWNER`, a retry keeps its place in the queue, and takes over a grant whose reply was lost.
+    owner: String,
 }
 
-/// Returns the `OWNER` for the lock request: `name` or the host name, with a random suffix. Without the suffix, two
-/// `redlock-proxy run` processes with the same name would take the lock over from each other.
-fn owner(name: Option<&str>) -> String {
-    let host = rustix::system::uname();
-    let name = name.map_or_else(|| host.nodename().to_string_lossy(), Into::into);
-    format!("{name}/{:016x}", SystemEntropy.jitter())
+impl Attempts<'_> {
+    /// Sends one `RLOCK` to the current proxy. Returns `None` if another client holds the lock.
+    async fn send(&mut self, client: &mut LockClient, max_wait: Duration) -> Result<Option<Granted>, RequestError> {
+        let Request { key, times: JobTimes { ttl, .. }, options, .. } = *self.request;
+        // Giving up on a slow proxy helps only if another attempt follows.
+        let may_retry = client.proxies.rotation().untried() > 1 || self.deadline.since(now()) > self.probes.timeout;
+        let checked = if may_retry { Some(self.probes.check(client).await?) } else { None };
+
+        let sent_at = now();
+        let wait = self.deadline.since(sent_at).min(max_wait);
+        let command = rlock(key, ttl, &self.owner, &options.lock_options(), wait);
+        let proxy = client.proxies.current();
+        let reply = tokio::select! {
+            biased;
+            reply = client.connection.ask_once(proxy, &command, wait + ttl.min(RUN_TTL_DEFAULT)) => reply,
+            Some(error) = async { Some(self.probes.watch(proxy, &checked?).await) } => Err(error),
+        };
+        if wait.min(now().since(sent_at)) > self.probes.interval {
+            // The failures before this wait are out of date.
+            client.proxies.stay();
+        }
+        if matches!(reply, Err(RequestError::Silent(_))) && !wait.is_zero() {
+            // Behind a partition the request keeps waiting, and would take the lock over from its own retry.
+            self.owner = owner(self.request);
+        }
+        match reply? {
+            Answer::Null => Ok(None),
+            reply => granted(&reply, sent_at)
+                .map(Some)
+                .ok_or_else(|| RequestError::Failed("unexpected reply to RLOCK".to_owned())),
+        }
+    }
+}
+
+/// Returns an `OWNER` for the request. A mere label gets a random suffix, without which two processes with the same
+/// label would take the lock over from each other.
+fn owner(request: &Request<'_>) -> String {
+    let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = request.options.owner.clone().unwrap_or_else(host);
+    if request.takes_over { name } else { format!("{name}/{:016x}", SystemEntropy.jitter()) }
 }
 
 /// Returns the message for a lock that was refused. It names the holder if `RINSPECT` shows one: the lock may have been
@@ -138,8 +127,8 @@ fn owner(name: Option<&str>) -> String {
 async fn refusal(client: &mut LockClient, request: &Request<'_>) -> String {
     const HELD: &str = "another client holds the lock";
     if request.names_holder
-        && let ProxyAnswer::Value(reply) = client.ask(cmd("RINSPECT").arg(request.key), RUN_CONNECT_TIMEOUT).await
-        && let Some(holder) = describe_holder(reply)
+        && let Ok(reply) = client.ask(&["RINSPECT", request.key], RUN_CONNECT_TIMEOUT).await
+        && let Some(holder) = describe_holder(&reply)
     {
         return format!("{HELD}: {holder}");
     }
@@ -147,16 +136,10 @@ async fn refusal(client: &mut LockClient, request: &Request<'_>) -> String {
 }
 
 /// Describes the holder in a reply to `RINSPECT`, such as `web-1/3f2a… (expires in 29.7 s)`.
-fn describe_holder(reply: Value) -> Option<String> {
-    let fields: HashMap<String, Value> = FromRedisValue::from_redis_value(reply).ok()?;
-    let text = |name: &str| match fields.get(name)? {
-        Value::BulkString(bytes) => Some(printable(bytes)),
-        _ => None,
-    };
-    let number = |name: &str| match fields.get(name)? {
-        Value::Int(number) => u64::try_from(*number).ok(),
-        _ => None,
-    };
+fn describe_holder(reply: &Answer) -> Option<String> {
+    let fields = Fields::of(reply).ok()?;
+    let text = |name| fields.bytes(name).map(|text| printable(text));
+    let number = |name| fields.number(name);
     let name = text("owner").or_else(|| Some(format!("holder {}", text("holder")?)))?;
     let details = [
         number("holders").filter(|holders| *holders > 1).map(|holders| format!("one of {holders}")),

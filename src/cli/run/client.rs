@@ -1,34 +1,61 @@
 //! The client with which `run` sends lock commands. It reconnects as needed, and fails over between several proxies.
 
-use std::env;
-use std::path::PathBuf;
 use std::time::Duration;
+use std::{env, io};
 
-use redis::aio::MultiplexedConnection;
-use redis::{Cmd, RedisError, Value, cmd};
-use tempfile::TempDir;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::embedded::Embedded;
 use super::options::{Source, SourceArgs};
-use crate::cli::args::{SettingsArgs, shown};
+use crate::cli::args::shown;
+use crate::cli::failover::Proxies;
+use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, printable};
 use crate::clock::Clock;
-use crate::config::{Address, Config, Endpoint, Problems, Secret, URL_VARIABLE};
-use crate::limits::RUN_CONNECT_TIMEOUT;
+use crate::config::{Endpoint, Secret, Tcp, URL_VARIABLE};
+use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
 use crate::lock::Moment;
-use crate::net::{Inherited, auth_command};
-use crate::primary::connect_multiplexed;
-use crate::server::Server;
+use crate::net::{self, Conversation};
+use crate::protocol::{Answer, encode_request};
 
-/// The outcome of a request to a proxy.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum ProxyAnswer {
-    Value(Value),
-    /// The proxy sent an error reply with this text.
-    Error(String),
-    /// No reply arrived, for this reason.
-    NoReply(String),
+/// Keep-alive detects a connection that a firewall drops during a long wait.
+const TCP: Tcp = Tcp {
+    keepalive_idle: RUN_KEEPALIVE,
+    keepalive_interval: RUN_KEEPALIVE,
+    keepalive_probes: RUN_KEEPALIVE_PROBES,
+    user_timeout: None,
+};
+
+/// Why one request to one proxy did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    /// The proxy sent this error reply.
+    #[error("{0}")]
+    Reply(String),
+    /// The connection was refused or closed, so the request is over.
+    #[error("{0}")]
+    Failed(String),
+    /// The proxy did not answer in time, and may still act on the request.
+    #[error("{0}")]
+    Silent(String),
+}
+
+impl RequestError {
+    pub(super) fn timeout(proxy: &Endpoint, time_limit: Duration) -> Self {
+        Self::Silent(format!("{}: no answer within {}", proxy.address, shown(time_limit)))
+    }
+
+    fn io(proxy: &Endpoint, error: &io::Error) -> Self {
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        let text = format!("{}: {error}", proxy.address);
+        match error.kind() {
+            TimedOut | HostUnreachable | NetworkUnreachable => Self::Silent(text),
+            _ => Self::Failed(text),
+        }
+    }
+
+    pub(super) fn class(&self) -> ErrorClass {
+        if let Self::Reply(words) = self { classify_error(words) } else { ErrorClass::Retry }
+    }
 }
 
 /// Why a lock could not be acquired, extended or released. Each variant holds the message for the user.
@@ -61,98 +88,118 @@ pub(super) enum ErrorClass {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Granted {
     pub(super) token: String,
+    /// When the request was sent. The validity counts from then.
+    pub(super) sent_at: Moment,
     pub(super) validity: Duration,
     pub(super) fence: Option<u64>,
 }
 
-/// A client that sends commands to one of several proxies, and fails over when that one does not reply.
+/// A client of the current one of several proxies.
 pub(super) struct LockClient {
-    proxies: Vec<Endpoint>,
-    /// The index in `proxies` of the proxy to use next, modulo the length of that list.
-    turn: usize,
-    connection: Option<MultiplexedConnection>,
-    clock: Clock,
+    pub(super) proxies: Proxies,
+    pub(super) connection: Connection,
 }
 
 impl LockClient {
     /// Creates a client for the proxies at `addresses`. Fails if an address is invalid or selects a database.
-    pub(super) fn new(addresses: &[String], clock: Clock) -> Result<Self, String> {
-        let proxies = addresses.iter().map(|text| {
-            let endpoint: Endpoint = text.parse().map_err(|error| format!("{error}"))?;
-            if endpoint.database != 0 {
-                return Err(format!("{}: a proxy address must not include a database", endpoint.address));
+    fn new(addresses: &[String]) -> Result<Self, String> {
+        let proxies = Proxies::parse(addresses)?;
+        if let Some(proxy) = proxies.all().iter().find(|proxy| proxy.database != 0) {
+            return Err(format!("{}: a proxy address must not include a database", proxy.address));
+        }
+        Ok(Self { proxies, connection: Connection::default() })
+    }
+
+    /// Sends `command` until a proxy decides it: to every proxy once, and then with backoff until `deadline`.
+    pub(super) async fn request(
+        &mut self,
+        command: &[String],
+        time_limit: Duration,
+        deadline: Moment,
+    ) -> Result<Answer, Failure> {
+        self.proxies.stay();
+        loop {
+            match self.ask(command, time_limit).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => self.fail_over(&error, deadline.since(now()).min(time_limit / 2)).await?,
             }
-            Ok(endpoint)
-        });
-        Ok(Self { proxies: proxies.collect::<Result<_, String>>()?, turn: 0, connection: None, clock })
+        }
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.proxies.len()
+    /// Sends `command` to the current proxy.
+    pub(super) async fn ask(
+        &mut self,
+        command: &[impl AsRef<[u8]>],
+        time_limit: Duration,
+    ) -> Result<Answer, RequestError> {
+        self.connection.ask(self.proxies.current(), command, time_limit).await
     }
 
-    pub(super) fn now(&self) -> Moment {
-        self.clock.now()
-    }
-
-    /// Sends `command` to the current proxy and waits up to `time_limit`. If no reply arrives, the next call uses the
-    /// next proxy.
-    pub(super) async fn ask(&mut self, command: &Cmd, time_limit: Duration) -> ProxyAnswer {
-        let Some(proxy) = self.proxies.get(self.turn % self.proxies.len().max(1)) else {
-            return ProxyAnswer::NoReply("no proxy address was given".to_owned());
-        };
-        let conversation = async {
-            let mut connection = match self.connection.take() {
-                Some(connection) => connection,
-                None => connect(proxy, RUN_CONNECT_TIMEOUT.min(time_limit)).await?,
-            };
-            let value = command.query_async::<Value>(&mut connection).await;
-            Ok::<_, RedisError>((value, connection))
-        };
-        let reason = match timeout(time_limit, conversation).await {
-            Ok(Ok((Ok(value), connection))) => {
-                self.connection = Some(connection);
-                return ProxyAnswer::Value(value);
-            }
-            Ok(Ok((Err(error), connection))) => match server_error(&error) {
-                Some(words) => {
-                    self.connection = Some(connection);
-                    return ProxyAnswer::Error(words);
-                }
-                None => error.to_string(),
-            },
-            Ok(Err(error)) => match server_error(&error) {
-                // The proxy rejected `AUTH`.
-                Some(words) => {
-                    let warning = proxy.password.as_ref().and_then(Secret::warning);
-                    let warning = warning.map(|warning| format!(" The password {warning}.")).unwrap_or_default();
-                    return ProxyAnswer::Error(words + &warning);
-                }
-                None => error.to_string(),
-            },
-            Err(_) => format!("no answer within {}", shown(time_limit)),
-        };
-        let silence = format!("{}: {reason}", proxy.address);
-        self.fail_over();
-        ProxyAnswer::NoReply(silence)
-    }
-
-    /// Makes the next request go to the next proxy.
-    pub(super) fn fail_over(&mut self) {
-        self.connection = None;
-        self.turn += 1;
+    /// Prepares a retry on the next proxy. Fails if `error` is permanent, or [`Proxies::fail_over`] gives up.
+    pub(super) async fn fail_over(&mut self, error: &RequestError, time_left: Duration) -> Result<(), Failure> {
+        self.connection = Connection::default();
+        match error.class() {
+            ErrorClass::Invalid(reason) => Err(Failure::Invalid(reason)),
+            ErrorClass::Fatal(reason) => Err(Failure::Unavailable(reason)),
+            _ if self.proxies.fail_over(time_left).await => Ok(()),
+            _ => Err(Failure::Unavailable(error.to_string())),
+        }
     }
 }
 
-/// Connects to `proxy`, and authenticates with its user and password. The connection has no response timeout.
-async fn connect(proxy: &Endpoint, time_limit: Duration) -> Result<MultiplexedConnection, RedisError> {
-    // The `redis` crate could send `AUTH` itself, but it discards the proxy's reason for a refusal.
-    let mut connection =
-        connect_multiplexed(&Endpoint { password: None, ..proxy.clone() }, None, time_limit, None).await?;
-    if let Some(words) = auth_command(proxy) {
-        Cmd::new().arg(words).exec_async(&mut connection).await?;
+/// A connection to a proxy, opened on demand. Cancelling a request closes it, which makes the proxy withdraw any grant.
+#[derive(Default)]
+pub(super) struct Connection(Option<Conversation>);
+
+impl Connection {
+    /// Sends `command`. If the connection turns out to be stale, as after a restart of the proxy, sends it again.
+    pub(super) async fn ask(
+        &mut self,
+        proxy: &Endpoint,
+        command: &[impl AsRef<[u8]>],
+        time_limit: Duration,
+    ) -> Result<Answer, RequestError> {
+        let was_open = self.0.is_some();
+        match self.ask_once(proxy, command, time_limit).await {
+            Err(RequestError::Failed(_)) if was_open => self.ask_once(proxy, command, time_limit).await,
+            reply => reply,
+        }
     }
-    Ok(connection)
+
+    pub(super) async fn ask_once(
+        &mut self,
+        proxy: &Endpoint,
+        command: &[impl AsRef<[u8]>],
+        time_limit: Duration,
+    ) -> Result<Answer, RequestError> {
+        let exchange = async {
+            let mut open = match self.0.take() {
+                Some(open) => open,
+                None => connect(proxy).await?,
+            };
+            encode_request(&command.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &mut open.output);
+            match open.next_answer().await.map_err(|error| RequestError::io(proxy, &error))? {
+                // The proxy closes the connection after some errors.
+                Answer::Error(words) => Err(RequestError::Reply(printable(&words))),
+                answer => {
+                    self.0 = Some(open);
+                    Ok(answer)
+                }
+            }
+        };
+        timeout(time_limit, exchange).await.unwrap_or_else(|_| Err(RequestError::timeout(proxy, time_limit)))
+    }
+}
+
+/// Connects to `proxy`, and authenticates with its user and password.
+async fn connect(proxy: &Endpoint) -> Result<Conversation, RequestError> {
+    let failed = |error| RequestError::io(proxy, &error);
+    let socket = net::connect(proxy, Some(&TCP), RUN_CONNECT_TIMEOUT).await.map_err(failed)?;
+    let mut open = Conversation::new(socket, MAX_REPLY_BYTES, MAX_DEPTH);
+    let Some(words) = open.log_in(proxy).await.map_err(failed)? else { return Ok(open) };
+    let warning = proxy.password.as_ref().and_then(Secret::warning);
+    let warning = warning.map(|warning| format!(" The password {warning}.")).unwrap_or_default();
+    Err(RequestError::Reply(printable(&words) + &warning))
 }
 
 /// Creates a client for the proxies that `source` names. If it names primaries instead, also starts the in-process proxy
@@ -165,58 +212,54 @@ pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embe
             (vec![embedded.address()], Some(embedded))
         }
     };
-    Ok((LockClient::new(&addresses, Clock::System).map_err(Failure::Invalid)?, embedded))
+    Ok((LockClient::new(&addresses).map_err(Failure::Invalid)?, embedded))
 }
 
-/// Returns the text of the server's error reply, or `None` if `error` is not one.
-fn server_error(error: &RedisError) -> Option<String> {
-    let code = error.code()?;
-    Some(format!("{code} {}", error.detail().unwrap_or_default()).trim_end().to_owned())
+pub(super) fn now() -> Moment {
+    Clock::System.now()
 }
 
 /// Builds an `RLOCK` command, with `WAIT` unless `wait` is zero.
-pub(super) fn rlock(key: &str, ttl: Duration, owner: &str, options: &[String], wait: Duration) -> Cmd {
-    let mut command = cmd("RLOCK");
-    command.arg(key).arg(millis(ttl)).arg("OWNER").arg(owner);
-    command.arg(options);
+pub(super) fn rlock(key: &str, ttl: Duration, owner: &str, options: &[String], wait: Duration) -> Vec<String> {
+    let mut command = ["RLOCK", key, &millis(ttl), "OWNER", owner].map(str::to_owned).to_vec();
+    command.extend_from_slice(options);
     if !wait.is_zero() {
-        command.arg("WAIT").arg(millis(wait));
+        command.extend(["WAIT".to_owned(), millis(wait)]);
     }
     command
 }
 
-/// Builds an `REXTEND` command.
-pub(super) fn rextend(key: &str, token: &str, ttl: Duration) -> Cmd {
-    let mut command = cmd("REXTEND");
-    command.arg(key).arg(token).arg(millis(ttl));
-    command
+pub(super) fn rextend(key: &str, token: &str, ttl: Duration) -> [String; 4] {
+    ["REXTEND", key, token, &millis(ttl)].map(str::to_owned)
 }
 
-/// Builds an `RUNLOCK` command.
-pub(super) fn runlock(key: &str, token: &str) -> Cmd {
-    let mut command = cmd("RUNLOCK");
-    command.arg(key).arg(token);
-    command
+pub(super) fn runlock(key: &str, token: &str) -> [String; 3] {
+    ["RUNLOCK", key, token].map(str::to_owned)
 }
 
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn millis(time: Duration) -> String {
+    time.as_millis().to_string()
 }
 
-/// Parses the reply to `RLOCK`. Returns `None` if it is not a grant.
-pub(super) fn granted(value: &Value) -> Option<Granted> {
-    let Value::Array(fields) = value else { return None };
-    let (Value::BulkString(token), Value::Int(validity)) = (fields.first()?, fields.get(1)?) else { return None };
+/// Converts the reply to a successful `REXTEND`.
+pub(super) fn validity(millis: i64) -> Duration {
+    Duration::from_millis(u64::try_from(millis).unwrap_or(0))
+}
+
+/// Parses the reply to an `RLOCK` that was sent at `sent_at`. Returns `None` if it is not a grant.
+pub(super) fn granted(reply: &Answer, sent_at: Moment) -> Option<Granted> {
+    let Answer::Array(fields) = reply else { return None };
+    let (Answer::Bulk(token), Answer::Integer(validity)) = (fields.first()?, fields.get(1)?) else { return None };
     let fence = match fields.get(2) {
-        Some(Value::Int(fence)) => u64::try_from(*fence).ok(),
+        Some(Answer::Integer(fence)) => u64::try_from(*fence).ok(),
         _ => None,
     };
     let validity = Duration::from_millis(u64::try_from(*validity).ok()?);
-    Some(Granted { token: String::from_utf8(token.clone()).ok()?, validity, fence })
+    Some(Granted { token: String::from_utf8(token.to_vec()).ok()?, sent_at, validity, fence })
 }
 
 /// Classifies the text of an error reply from the proxy.
-pub(super) fn classify_error(words: &str) -> ErrorClass {
+fn classify_error(words: &str) -> ErrorClass {
     let max_ms = words.split_once("timeout is out of range: at most ").and_then(|(_, rest)| rest.split(' ').next());
     if let Some(max_ms) = max_ms.and_then(|digits| digits.parse().ok()).filter(|max_ms| *max_ms > 0) {
         return ErrorClass::WaitAtMost(max_ms);
@@ -252,59 +295,6 @@ pub(super) fn classify_error(words: &str) -> ErrorClass {
 pub(super) fn max_ttl(error: &str) -> Option<Duration> {
     let (range, _) = error.strip_prefix("ERR invalid expire time")?.split_once(" milliseconds")?;
     range.rsplit(' ').next()?.parse().ok().map(Duration::from_millis)
-}
-
-/// The in-process proxy of `run --primary`: an ordinary proxy on a Unix socket that only the current user can access.
-pub(super) struct Embedded {
-    /// The folder that holds the socket. It is removed on drop.
-    _folder: TempDir,
-    socket: PathBuf,
-    stop: oneshot::Sender<()>,
-    server: JoinHandle<()>,
-}
-
-/// Checks the configuration of the in-process proxy, if `source` needs one.
-pub(super) fn check_config(source: &SourceArgs) -> Result<(), Problems> {
-    match source.resolve(None) {
-        Source::Primaries(settings) => config(*settings).map(drop),
-        Source::Proxies(_) => Ok(()),
-    }
-}
-
-/// Loads the configuration of the in-process proxy that `redlock-proxy run` starts for `--primary` or `--config`, from
-/// `settings` and the environment.
-fn config(settings: SettingsArgs) -> Result<Config, Problems> {
-    Config::load(&settings.sources(env::vars_os())).map(|(config, _)| config)
-}
-
-impl Embedded {
-    pub(super) async fn start(settings: SettingsArgs) -> Result<Self, String> {
-        let mut config = config(settings).map_err(|problems| problems.to_string())?;
-        let folder = tempfile::Builder::new().prefix("redlock-run-").tempdir().map_err(|error| error.to_string())?;
-        let socket = folder.path().join("proxy.sock");
-        config.listen = vec![Address::Unix(socket.clone()).into()];
-        // It serves only lock commands, and needs no password because the socket's folder is private to this user.
-        (config.upstream, config.password, config.second_password) = (None, None, None);
-        config.users.clear();
-        // A proxy on this host may use the same configuration file, and already listen on that address.
-        config.admin = None;
-        let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
-        let (stop, stopped) = oneshot::channel();
-        let server = tokio::spawn(server.run(async { _ = stopped.await }));
-        Ok(Self { _folder: folder, socket, stop, server })
-    }
-
-    pub(super) fn address(&self) -> String {
-        format!("unix:{}", self.socket.display())
-    }
-
-    /// Shuts the in-process proxy down. Returns once every primary has answered any pending lock release, or
-    /// `shutdown_grace_ms` has elapsed.
-    pub(super) async fn stop(self) {
-        // The server may already have stopped.
-        let _ = self.stop.send(());
-        let _ = self.server.await;
-    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group, wait};
 
 use super::RunEnd;
+use super::nesting::JobLock;
 use crate::cli::exec;
 
 /// Whether this system supports subreapers, so that orphaned descendants are reparented to this process.
@@ -71,14 +72,14 @@ impl CommandTree {
     /// may wait for children of this process, because the returned value reaps all of them.
     pub(super) fn start(
         words: &[OsString],
-        variables: &[(&str, String)],
+        variables: &JobLock,
         setup: CommandSetup,
         ignores_daemons: bool,
     ) -> io::Result<Self> {
         adopt_orphans()?;
         let [input, output, errors] = setup.streams.map(Stdio::from);
         let mut command = exec::killed_with_parent(exec::Purpose::Command)?;
-        command.args(words).envs(variables.iter().map(|(name, value)| (name, value)));
+        variables.export(command.args(words));
         command.stdin(input).stdout(output).stderr(errors);
         command.process_group(setup.group.map_or(0, |group| group.as_raw_nonzero().get()));
         let process = id_of(&command.spawn()?)?;

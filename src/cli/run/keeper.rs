@@ -25,21 +25,21 @@ use rustix::net::{
 };
 use rustix::process::{Pid, Signal};
 use tokio::signal::unix::Signal as Listener;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
-use super::RunEnd;
 use super::acquire::{Request, take};
-use super::client::{Failure, open};
+use super::client::{Failure, LockClient, now, open};
 use super::command::CommandSetup;
-use super::job::{Job, LockStatus};
-use super::options::{RunArgs, Times};
-use super::renewal::{LockPurpose, Renewer};
+use super::job::Job;
+use super::nesting::join;
+use super::options::RunArgs;
+use super::renewal::HeldLock;
 use super::signals::ignore_termination;
+use super::{LOST, RunEnd};
 use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
-use crate::clock::Clock;
 use crate::limits::RUN_ORDERS;
-use crate::lock::Moment;
+use crate::lock::{JobTimes, Moment};
 
 /// The entry point of the keeper: the child process of `redlock-proxy run` that holds the lock and runs the user's
 /// command. Reads the standard streams, the command line and then the orders of `run` from the socket that is its
@@ -68,19 +68,18 @@ pub(in crate::cli) fn keep() -> Exit {
 
 struct Keeper {
     run: RunArgs,
-    times: Times,
+    times: JobTimes,
     orders: mpsc::Receiver<Order>,
     reports: mpsc::UnboundedSender<Report>,
     /// Completes when the background thread that sends status messages to the parent `run` process has written all of
     /// them.
     written: oneshot::Receiver<()>,
-    clock: Clock,
 }
 
 impl Keeper {
-    fn new(run: RunArgs, times: Times) -> Self {
+    fn new(run: RunArgs, times: JobTimes) -> Self {
         let (reports, written) = write_reports();
-        Self { run, times, orders: read_orders(), reports, written, clock: Clock::System }
+        Self { run, times, orders: read_orders(), reports, written }
     }
 
     /// The main task of the child process of `redlock-proxy run`: acquires the lock, runs the user's command, releases
@@ -100,41 +99,8 @@ impl Keeper {
     /// Acquires the lock, runs the user's command and gives the lock up. `terminate` receives this process's SIGTERM.
     /// If the lock is not acquired, the error is the report that tells the parent process why.
     async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
-        let (mut client, embedded) = open(&self.run.source).await?;
-        let names_holder = self.run.verbose || streams[2].is_terminal();
-        let request = Request { key: &self.run.key, ttl: self.run.ttl, options: &self.run.request, names_holder };
-        let on_wait = |text| _ = self.reports.send(Report::Notice { text });
-        let lock = tokio::select! {
-            biased;
-            // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
-            _ = self.orders.recv() => return Ok(()),
-            taken = take(&mut client, &request, on_wait) => taken?,
-        };
-        // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
-        let hold_until = self.clock.now().after(self.run.hold.unwrap_or_default());
-        self.report(Report::Held { until: lock.until });
-
-        let mut variables = vec![("REDLOCK_KEY", self.run.key.clone()), ("REDLOCK_TOKEN", lock.token.clone())];
-        variables.extend(lock.fence.map(|fence| ("REDLOCK_FENCE", fence.to_string())));
-        let (kept, lock_now) = watch::channel(LockStatus { until: lock.until, is_lost: false, reason: None });
-        let (purpose, purpose_now) = watch::channel(LockPurpose::Job);
-        let renewer = Renewer {
-            client,
-            key: self.run.key.clone(),
-            token: lock.token,
-            ttl: self.run.ttl,
-            kept,
-            reports: self.reports.clone(),
-        };
-        let renewing = tokio::spawn(renewer.run(purpose_now, terminate));
-        if self.work(streams, variables, lock_now).await {
-            purpose.send_replace(LockPurpose::Hold { until: hold_until });
-        }
-        // `run` may want to keep the lock for longer than the command.
-        while !matches!(self.orders.recv().await, Some(Order::Release) | None) {}
-        // The task that renews the lock also releases it, so that no renewal follows the release.
-        drop(purpose);
-        let _ = renewing.await;
+        let (client, embedded) = open(&self.run.source).await?;
+        self.hold(client, streams, terminate).await?;
         if let Some(embedded) = embedded {
             embedded.stop().await;
         }
@@ -142,32 +108,62 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits for `Order::Start` from the parent process, then runs the user's command until it and all its descendants
-    /// have exited. Returns whether the command was started.
-    async fn work(
+    async fn hold(
         &mut self,
+        mut client: LockClient,
         streams: [OwnedFd; 3],
-        variables: Vec<(&'static str, String)>,
-        lock: watch::Receiver<LockStatus>,
-    ) -> bool {
-        let group: Option<Pid> = loop {
-            match self.orders.recv().await {
-                Some(Order::Start { group }) => break group,
-                Some(Order::Signal { .. } | Order::Release) => {}
-                None => return false,
-            }
+        terminate: Option<Listener>,
+    ) -> Result<(), Failure> {
+        let names_holder = self.run.verbose || streams[2].is_terminal();
+        let request = Request {
+            key: &self.run.key,
+            times: self.times,
+            options: &self.run.request,
+            takes_over: false,
+            names_holder,
         };
-        let (setup, reports) = (CommandSetup { streams, group }, self.reports.clone());
-        match Job::start(&self.run, self.times, variables, setup, lock, &mut self.orders, &reports) {
-            Ok(job) => {
-                let end = job.follow().await;
-                self.report(Report::Ended(end));
-                true
-            }
-            Err(error) => {
-                self.report(Report::Unavailable { reason: error.to_string() });
-                false
-            }
+        let on_wait = |text| _ = self.reports.send(Report::Notice { text });
+        let mut is_nested = false;
+        let acquire = async {
+            let Some(lock) = join(&mut client, &request).await? else {
+                return take(&mut client, &request, on_wait).await;
+            };
+            is_nested = true;
+            Ok(lock)
+        };
+        let mut lock = tokio::select! {
+            biased;
+            // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
+            _ = self.orders.recv() => return Ok(()),
+            lock = acquire => lock?,
+        };
+        // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
+        let hold_end = now().after(self.run.hold.unwrap_or_default());
+        self.report(Report::Held { until: lock.holding.until() });
+        lock.reports = Some(self.reports.clone());
+
+        if let Some(Order::Start { group }) = lock.renew_during(self.orders.recv()).await {
+            let report = self.work(&mut lock, CommandSetup { streams, group }, hold_end).await;
+            self.report(report);
+        }
+        // `run` may want to keep the lock for longer than the command.
+        while !matches!(lock.renew_during(self.orders.recv()).await, Some(Order::Release) | None) {}
+        if !is_nested {
+            lock.release(terminate).await;
+        }
+        Ok(())
+    }
+
+    /// Runs the user's command until it and all its descendants have exited, and returns the outcome.
+    async fn work(&mut self, lock: &mut HeldLock, setup: CommandSetup, hold_end: Moment) -> Report {
+        if !lock.holding.start_job(now()) {
+            let text = format!("the lock cannot be kept, not starting the command: {}", lock.error());
+            self.report(Report::Notice { text });
+            return Report::Ended(LOST);
+        }
+        match Job::start(&self.run, setup, lock, &mut self.orders, &self.reports) {
+            Ok(job) => Report::Ended(job.follow(hold_end).await),
+            Err(error) => Report::Unavailable { reason: error.to_string() },
         }
     }
 

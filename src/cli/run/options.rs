@@ -8,9 +8,15 @@ use clap::Args;
 
 use crate::cli::args::{SettingsArgs, VIA_HELP, duration, key_and_value, named_proxies, shown};
 use crate::limits::{PERMITS, RUN_GRACE_DEFAULT, RUN_MIN_TTL, RUN_TTL_DEFAULT};
+use crate::lock::JobTimes;
+
+const USAGE: &str = "\
+redlock-proxy run [OPTIONS] <KEY> -- <COMMAND>...
+       redlock-proxy run [OPTIONS] -- <-KEY> <COMMAND>...    (if the name begins with a dash)";
 
 const AFTER_HELP: &str = "\
-The command's environment has REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. Signals are forwarded to it.
+The command's environment has REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. Signals are forwarded to it. \
+A nested `run` of the same lock runs under the outer one's lock.
 
 Exit status: the command's own, and 128 + N when signal N ended it; 75 when another client holds the lock, 69 when no proxy \
 answers or no quorum of primaries does, 70 when the lock was lost and the command was terminated, 124 when --timeout expired, 64 when the \
@@ -23,7 +29,7 @@ Examples:
 
 /// The arguments of `redlock-proxy run`.
 #[derive(Debug, Args)]
-#[command(after_help = AFTER_HELP)]
+#[command(override_usage = USAGE, after_help = AFTER_HELP)]
 pub struct RunArgs {
     /// The lock's name
     #[arg(value_name = "KEY")]
@@ -84,8 +90,8 @@ pub struct RequestArgs {
     /// Allow this many concurrent jobs instead of one. All must pass the same number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(PERMITS)), conflicts_with = "fence", help = "Allow this many concurrent jobs instead of one: 1 to 1024. All must pass the same number")]
     pub permits: Option<u16>,
-    /// The owner that RINSPECT shows [default: the host name]. It is only a label: two jobs with the same name still
-    /// exclude each other
+    /// The owner that RINSPECT shows [default: the host name]. By itself it is only a label: two jobs with the same
+    /// name still exclude each other
     #[arg(long, value_name = "NAME")]
     pub owner: Option<String>,
     /// Exit status when another client holds the lock
@@ -123,15 +129,6 @@ pub(super) enum Source {
     Primaries(Box<SettingsArgs>),
 }
 
-/// The `--ttl`, `--grace` and `--timeout` durations of `redlock-proxy run`, validated against each other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Times {
-    pub(super) ttl: Duration,
-    pub(super) grace: Duration,
-    /// The maximum run time of the user's command (`--timeout`), or `None` for no limit.
-    pub(super) limit: Option<Duration>,
-}
-
 impl RunArgs {
     /// Fails with a message if the lock name is empty or missing, as happens when a script passes an unset shell
     /// variable. `line` is the whole command line.
@@ -146,12 +143,15 @@ impl RunArgs {
         } else {
             return Ok(());
         };
-        Err(format!("the lock's name is {problem} (is a variable unset?): write `run [OPTIONS] KEY -- COMMAND`"))
+        Err(format!(
+            "the lock's name is {problem} (is a variable unset?): write `run [OPTIONS] KEY -- COMMAND`, or, for a name \
+             that begins with a dash, `run [OPTIONS] -- -KEY COMMAND`"
+        ))
     }
 
     /// Returns the `--ttl`, `--grace` and `--timeout` durations with defaults applied. Fails with a message if they
     /// leave no time to renew the lock.
-    pub(super) fn times(&self) -> Result<Times, String> {
+    pub(super) fn times(&self) -> Result<JobTimes, String> {
         let ttl = self.ttl;
         check_ttl(ttl)?;
         let grace = self.grace.unwrap_or(RUN_GRACE_DEFAULT.min(ttl / 3));
@@ -163,7 +163,7 @@ impl RunArgs {
                 shown(ttl / 2)
             ));
         }
-        Ok(Times { ttl, grace, limit: self.timeout })
+        Ok(JobTimes { ttl, grace, limit: self.timeout })
     }
 }
 

@@ -1,147 +1,194 @@
-//! Renews the lock of `run`, and in the end releases it or leaves it for the rest of `--hold`.
+//! Drives a [`Holding`] on connections to the proxies, and in the end releases the lock or leaves it for `--hold`.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::signal::unix::Signal as Listener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::client::{LockClient, ProxyAnswer, max_ttl, rextend, runlock};
-use super::job::LockStatus;
+use super::client::{Connection, Failure, Granted, LockClient, RequestError, max_ttl, now, rextend, runlock, validity};
 use super::keeper::Report;
-use crate::backoff::Backoff;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{RENEWAL_FRACTION, RUN_MIN_TTL, RUN_RETRY_FIRST};
-use crate::lock::Moment;
+use crate::limits::{RUN_POLL_INTERVAL, RUN_STEP_TIMEOUT};
+use crate::lock::{Holding, HoldingStep, JobStep, JobTimes, Moment};
+use crate::protocol::Answer;
 
-/// Why `redlock-proxy run` still needs its lock: for the user's command, or for the rest of `--hold`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LockPurpose {
-    /// The lock protects the user's command, which is running or about to start.
-    Job,
-    /// The user's command has exited, but `--hold` requires the lock to be kept until this time.
-    Hold { until: Moment },
-}
-
-/// A lock that is held, and the client that renews it.
-pub(super) struct Renewer {
-    pub(super) client: LockClient,
-    pub(super) key: String,
+/// A lock that is held. It is renewed only while its owner alternates [`poll`](Self::poll) and [`wait`](Self::wait).
+pub(super) struct HeldLock {
     pub(super) token: String,
-    pub(super) ttl: Duration,
-    pub(super) kept: watch::Sender<LockStatus>,
-    pub(super) reports: mpsc::UnboundedSender<Report>,
+    pub(super) fence: Option<u64>,
+    pub(super) holding: Holding,
+    /// Where renewals and their failures are reported.
+    pub(super) reports: Option<mpsc::UnboundedSender<Report>>,
+    key: String,
+    client: LockClient,
+    /// Each has its own connection, and is dropped after one ttl, when its reply would be useless.
+    in_flight: FuturesUnordered<LocalBoxFuture<'static, Renewal>>,
+    wake_at: Moment,
+    /// The latest error since the last success.
+    error: Option<String>,
 }
 
-impl Renewer {
-    /// Renews the lock until the sender of `purpose` is dropped. Then releases the lock or, if the minimum holding time
-    /// (`--hold`) has not elapsed, makes it last until then. `terminate` receives this process's SIGTERM.
-    pub(super) async fn run(mut self, mut purpose: watch::Receiver<LockPurpose>, terminate: Option<Listener>) {
-        let current = purpose.clone();
-        tokio::select! {
-            () = async { while purpose.changed().await.is_ok() {} } => {}
-            () = self.renew(&current) => {}
-        }
-        let last = *purpose.borrow();
-        match last {
-            LockPurpose::Hold { until } if self.client.now() < until && !self.kept.borrow().is_lost => {
-                self.leave_until(until, terminate).await;
-            }
-            LockPurpose::Hold { .. } | LockPurpose::Job => self.release().await,
-        }
-    }
+/// A completed renewal request.
+struct Renewal {
+    proxy: usize,
+    sent_at: Moment,
+    connection: Connection,
+    reply: Result<Answer, RequestError>,
+}
 
-    /// Extends the lock periodically, retrying failures with backoff. Never returns, even after the lock is lost.
-    async fn renew(&mut self, purpose: &watch::Receiver<LockPurpose>) {
-        let mut backoff = Backoff::new(RUN_RETRY_FIRST);
-        let mut pause = self.ttl / RENEWAL_FRACTION;
+impl HeldLock {
+    /// Takes over the connection on which `client` received `grant`, and renews the lock if that is due before a job
+    /// may start. The error says why no renewal succeeded.
+    pub(super) async fn confirm(
+        client: &mut LockClient,
+        key: &str,
+        times: JobTimes,
+        grant: Granted,
+    ) -> Result<Self, String> {
+        let mut lock = Self {
+            token: grant.token,
+            fence: grant.fence,
+            holding: Holding::new(times, client.proxies.rotation(), grant.sent_at, grant.validity, now()),
+            reports: None,
+            key: key.to_owned(),
+            client: LockClient { proxies: client.proxies.clone(), connection: std::mem::take(&mut client.connection) },
+            in_flight: FuturesUnordered::new(),
+            wake_at: now(),
+            error: None,
+        };
         loop {
-            sleep(pause).await;
-            let sent_at = self.client.now();
-            let ttl = match *purpose.borrow() {
-                LockPurpose::Job => self.ttl,
-                // An extension cannot be taken back, so it reaches only slightly beyond the hold.
-                LockPurpose::Hold { until } => self.ttl.min(until.since(sent_at).saturating_add(RUN_MIN_TTL)),
-            };
-            let reason = match self.client.ask(&rextend(&self.key, &self.token, ttl), self.ttl / 6).await {
-                ProxyAnswer::Value(Value::Int(validity)) => {
-                    let validity = Duration::from_millis(u64::try_from(validity).unwrap_or(0));
-                    let until = sent_at.after(validity).max(self.valid_until());
-                    self.kept.send_modify(|kept| kept.until = until);
-                    self.report(Report::Renewed { until });
-                    pause = self.ttl / RENEWAL_FRACTION;
-                    backoff = Backoff::new(RUN_RETRY_FIRST);
-                    continue;
-                }
-                ProxyAnswer::Value(Value::Nil) => {
-                    self.kept.send_modify(|kept| {
-                        (kept.is_lost, kept.reason) = (true, Some("the lock was released, or has expired".to_owned()));
-                    });
-                    self.report(Report::Lost);
-                    return std::future::pending().await;
-                }
-                ProxyAnswer::Value(_) => "unexpected reply to REXTEND".to_owned(),
-                ProxyAnswer::Error(words) | ProxyAnswer::NoReply(words) => words,
-            };
-            // The job reads this only when it has to end, so it need not be woken.
-            self.kept.send_if_modified(|kept| {
-                kept.reason = Some(reason.clone());
-                false
-            });
-            self.report(Report::RenewalFailed { reason });
-            pause = backoff.next_with_full_jitter(SystemEntropy.jitter()).min(self.ttl / 12);
+            match lock.poll() {
+                Some(JobStep::Ready) => return Ok(lock),
+                Some(_) => return Err(format!("the lock was granted, but cannot be kept: {}", lock.error())),
+                None => lock.wait().await,
+            }
         }
     }
 
-    /// Makes the lock last until `until`, the end of `--hold`, although the parent `run` process is about to exit or
-    /// has been killed. A lock that would expire sooner is extended. Otherwise this process waits and releases it at
-    /// `until`, unless `terminate` receives SIGTERM first.
-    async fn leave_until(&mut self, until: Moment, terminate: Option<Listener>) {
-        let rest = until.since(self.client.now());
-        if self.valid_until() < until {
-            let answer = self.request(&rextend(&self.key, &self.token, rest)).await;
-            if let Some(ProxyAnswer::Error(error)) = answer
-                && let Some(max) = max_ttl(&error).filter(|max| *max < rest)
-            {
-                self.request(&rextend(&self.key, &self.token, max)).await;
+    /// Starts the renewals that are due, and returns what to do with the job, if anything.
+    pub(super) fn poll(&mut self) -> Option<JobStep> {
+        loop {
+            match self.holding.poll(now(), SystemEntropy.jitter()) {
+                HoldingStep::Renew { proxy, ttl } => self.renew(proxy, ttl),
+                HoldingStep::Warn => self.report(Report::RenewalFailed { reason: self.error().to_owned() }),
+                HoldingStep::Job(step) => return Some(step),
+                HoldingStep::Sleep(at) => {
+                    self.wake_at = at;
+                    return None;
+                }
             }
-            return;
         }
-        // The lock would outlast the hold and make the next run skip its job, so this process stays to release it. A
-        // service manager that has sent it SIGTERM is waiting for it, though.
-        self.report(Report::Released);
+    }
+
+    /// Waits until [`poll`](Self::poll) must be called again. Cancel safe.
+    pub(super) async fn wait(&mut self) {
+        // Timers stop while the machine is suspended, but the validity keeps running out.
+        let pause = self.wake_at.since(now()).min(RUN_POLL_INTERVAL);
         tokio::select! {
-            () = sleep(rest) => self.release().await,
-            Some(()) = async { terminate?.recv().await } => {}
+            biased;
+            Some(renewal) = self.in_flight.next() => self.handle_reply(renewal),
+            () = sleep(pause) => {}
         }
     }
 
-    async fn release(&mut self) {
-        self.request(&runlock(&self.key, &self.token)).await;
-    }
-
-    /// Sends `command` to the proxies in turn, with backoff, and returns the first reply. Returns `None` if the lock's
-    /// validity ends before any proxy replies.
-    async fn request(&mut self, command: &Cmd) -> Option<ProxyAnswer> {
-        let mut backoff = Backoff::new(RUN_RETRY_FIRST);
-        while self.client.now() < self.valid_until() {
-            match self.client.ask(command, self.ttl / 6).await {
-                ProxyAnswer::NoReply(_) => {
-                    sleep(backoff.next_with_full_jitter(SystemEntropy.jitter()).min(self.ttl / 12)).await;
-                }
-                answer => return Some(answer),
+    /// Renews the lock until `work` completes. No job may be running.
+    pub(super) async fn renew_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            self.poll();
+            tokio::select! {
+                output = &mut work => return output,
+                () = self.wait() => {}
             }
         }
-        None
     }
 
-    fn valid_until(&self) -> Moment {
-        self.kept.borrow().until
+    /// Returns why the lock has not been renewed.
+    pub(super) fn error(&self) -> &str {
+        self.error.as_deref().unwrap_or("no proxy has answered in time")
+    }
+
+    /// Releases the lock, but not before the end of `--hold`. `terminate` receives this process's SIGTERM.
+    pub(super) async fn release(mut self, terminate: Option<Listener>) {
+        self.in_flight.clear();
+        let rest = self.holding.hold_left(now());
+        if !rest.is_zero() {
+            if self.holding.until() < now().after(rest) {
+                return self.leave_for(rest).await;
+            }
+            // The lock would outlast the hold and make the next run skip its job, so this process stays to release it.
+            // A service manager that has sent it SIGTERM is waiting for it, though.
+            self.report(Report::Released);
+            tokio::select! {
+                () = sleep(rest) => {}
+                Some(()) = async { terminate?.recv().await } => return,
+            }
+        }
+        // A lock that cannot be released expires.
+        let _ = self.request(&runlock(&self.key, &self.token)).await;
+    }
+
+    /// Makes the lock last for `time` without renewals, or for as long as the proxy allows.
+    async fn leave_for(&mut self, time: Duration) {
+        if let Err(Failure::Invalid(error)) = self.request(&rextend(&self.key, &self.token, time)).await
+            && let Some(max) = max_ttl(&error).filter(|max| *max < time)
+        {
+            let _ = self.request(&rextend(&self.key, &self.token, max)).await;
+        }
+    }
+
+    /// Sends `command` until a proxy decides it, or the validity ends.
+    async fn request(&mut self, command: &[String]) -> Result<Answer, Failure> {
+        let time_limit = RUN_STEP_TIMEOUT.min(self.holding.times().ttl / 6);
+        self.client.request(command, time_limit, self.holding.until()).await
+    }
+
+    fn renew(&mut self, proxy: usize, ttl: Duration) {
+        let endpoint = self.client.proxies.all()[proxy].clone();
+        let command = rextend(&self.key, &self.token, ttl);
+        let time_limit = self.holding.times().ttl;
+        // Only the first request of a renewal finds an open connection, and it goes to the proxy that answered last.
+        let mut connection = std::mem::take(&mut self.client.connection);
+        let renewal = async move {
+            let sent_at = now();
+            let reply = connection.ask(&endpoint, &command, time_limit).await;
+            Renewal { proxy, sent_at, connection, reply }
+        };
+        self.in_flight.push(renewal.boxed_local());
+    }
+
+    fn handle_reply(&mut self, Renewal { proxy, sent_at, connection, reply }: Renewal) {
+        match reply {
+            Ok(Answer::Integer(millis)) => {
+                self.in_flight.clear();
+                self.error = None;
+                self.client.proxies.settle(proxy);
+                self.client.connection = connection;
+                self.holding.handle_renewed(proxy, sent_at, validity(millis));
+                self.report(Report::Renewed { until: self.holding.until() });
+            }
+            Ok(Answer::Null) => {
+                self.in_flight.clear();
+                self.error = Some("the lock was released, or has expired".to_owned());
+                self.holding.handle_lost(now());
+                self.report(Report::Lost);
+            }
+            other => {
+                self.error = Some(other.err().map_or("unexpected reply to REXTEND".to_owned(), |it| it.to_string()));
+                self.holding.handle_failure(now());
+            }
+        }
     }
 
     fn report(&self, report: Report) {
-        // The channel is closed once `run` is gone.
-        let _ = self.reports.send(report);
+        if let Some(reports) = &self.reports {
+            // The channel is closed once `run` is gone.
+            let _ = reports.send(report);
+        }
     }
 }

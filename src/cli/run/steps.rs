@@ -9,24 +9,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use redis::{Cmd, Value};
-use tokio::time::sleep;
 
 use super::acquire::{Request, take};
-use super::client::{
-    ErrorClass, Failure, LockClient, ProxyAnswer, check_config, classify_error, open, rextend, runlock,
-};
+use super::client::{Failure, LockClient, now, open, rextend, runlock};
+use super::embedded::check_config;
+use super::nesting::TOKEN_VARIABLE;
 use super::options::{RequestArgs, SourceArgs, check_ttl};
 use super::signals::{CommandSignals, Received, is_terminating};
 use super::{LOST, RunEnd, end_by, print_message, stop_this_process};
-use crate::backoff::Backoff;
 use crate::cli::args::duration;
-use crate::cli::{Exit, proxy};
-use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{RUN_RETRY_FIRST, RUN_STEP_TIMEOUT};
-
-/// The variable from which `extend` and `unlock` take the token if it is not an argument. `run` sets it too.
-const TOKEN_VARIABLE: &str = "REDLOCK_TOKEN";
+use crate::cli::{Exit, log, proxy};
+use crate::limits::RUN_STEP_TIMEOUT;
+use crate::lock::JobTimes;
+use crate::protocol::Answer;
 
 const LOCK_HELP: &str = "\
 Nothing renews the lock: it ends after --ttl, unless `extend` or `unlock` is called with the token.
@@ -55,6 +50,10 @@ pub struct LockArgs {
     ttl: Duration,
     #[command(flatten)]
     request: RequestArgs,
+    /// If an earlier `lock --take-over` with the same --owner holds the lock, take it over with a new token instead of
+    /// waiting. This makes a step safe to retry. The owner must be unique to the pipeline or host
+    #[arg(long, requires = "owner", conflicts_with = "shared")]
+    take_over: bool,
     /// Print to stderr how long the lock is valid
     #[arg(long, short)]
     verbose: bool,
@@ -102,20 +101,26 @@ struct HolderArgs {
 /// Runs `redlock-proxy lock`: acquires a lock and prints its token, followed by a line with the fencing token if one was
 /// requested.
 pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
-    let LockArgs { key, ttl, request: options, verbose, source } = args;
+    let LockArgs { key, ttl, request: options, take_over, verbose, source } = args;
     let step = Step { name: "lock", key, source, verbose: *verbose, conflict_status: options.conflict_exit_code };
     step.run(async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
-        let request = Request { key, ttl: *ttl, options, names_holder: true };
+        if *take_over && options.owner.as_deref() == Some("") {
+            return Err(Failure::Invalid(
+                "--owner is empty (is a variable unset?): --take-over needs a unique name".to_owned(),
+            ));
+        }
+        let times = JobTimes { ttl: *ttl, grace: Duration::ZERO, limit: None };
+        let request = Request { key, times, options, takes_over: *take_over, names_holder: true };
         let held = take(client, &request, |text| print_message("lock", key, &text)).await?;
         let fence = held.fence.map(|fence| format!("{fence}\n")).unwrap_or_default();
         let mut stdout = io::stdout();
         if let Err(error) = write!(stdout, "{}\n{fence}", held.token).and_then(|()| stdout.flush()) {
             // Without its token, the lock could only expire.
-            client.ask(&runlock(key, &held.token), RUN_STEP_TIMEOUT).await;
+            let _ = client.request(&runlock(key, &held.token), RUN_STEP_TIMEOUT, now()).await;
             return Err(Failure::Unavailable(format!("cannot print the token: {error}")));
         }
-        let validity = held.until.since(client.now()).as_millis();
+        let validity = held.holding.until().since(now()).as_millis();
         Ok(format!("locked for {}", proxy::duration(u64::try_from(validity).unwrap_or(u64::MAX))))
     })
 }
@@ -125,8 +130,8 @@ pub(in crate::cli) fn extend(ExtendArgs { ttl, holder }: &ExtendArgs) -> ExitCod
     holder.step("extend").run(async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
         match holder.send(client, &rextend(&holder.key, &holder.token()?, *ttl)).await? {
-            Value::Int(validity) => Ok(format!("locked for {}", proxy::duration(validity.unsigned_abs()))),
-            Value::Nil => Err(not_held()),
+            Answer::Integer(validity) => Ok(format!("locked for {}", proxy::duration(validity.unsigned_abs()))),
+            Answer::Null => Err(not_held()),
             _ => Err(Failure::Unavailable("unexpected reply to REXTEND".to_owned())),
         }
     })
@@ -136,8 +141,8 @@ pub(in crate::cli) fn extend(ExtendArgs { ttl, holder }: &ExtendArgs) -> ExitCod
 pub(in crate::cli) fn unlock(UnlockArgs { holder }: &UnlockArgs) -> ExitCode {
     holder.step("unlock").run(async |client| {
         match holder.send(client, &runlock(&holder.key, &holder.token()?)).await? {
-            Value::Int(0) => Err(not_held()),
-            Value::Int(_) => Ok("released".to_owned()),
+            Answer::Integer(0) => Err(not_held()),
+            Answer::Integer(_) => Ok("released".to_owned()),
             _ => Err(Failure::Unavailable("unexpected reply to RUNLOCK".to_owned())),
         }
     })
@@ -167,32 +172,8 @@ impl HolderArgs {
 
     /// Sends `command` until a proxy decides it. Tries every proxy once, and then retries with backoff for up to
     /// `--wait`.
-    async fn send(&self, client: &mut LockClient, command: &Cmd) -> Result<Value, Failure> {
-        let deadline = client.now().after(self.wait.unwrap_or_default());
-        let mut backoff = Backoff::new(RUN_RETRY_FIRST);
-        let mut tries = 0;
-        loop {
-            let reason = match client.ask(command, RUN_STEP_TIMEOUT).await {
-                ProxyAnswer::Value(value) => return Ok(value),
-                ProxyAnswer::NoReply(reason) => reason,
-                ProxyAnswer::Error(words) => match classify_error(&words) {
-                    ErrorClass::Invalid(reason) => return Err(Failure::Invalid(reason)),
-                    ErrorClass::Fatal(reason) => return Err(Failure::Unavailable(reason)),
-                    ErrorClass::Retry | ErrorClass::WaitAtMost(_) => {
-                        client.fail_over();
-                        words
-                    }
-                },
-            };
-            tries += 1;
-            if tries >= client.count() {
-                let left = deadline.since(client.now());
-                if left.is_zero() {
-                    return Err(Failure::Unavailable(reason));
-                }
-                sleep(backoff.next_with_full_jitter(SystemEntropy.jitter()).min(left)).await;
-            }
-        }
+    async fn send(&self, client: &mut LockClient, command: &[String]) -> Result<Answer, Failure> {
+        client.request(command, RUN_STEP_TIMEOUT, now().after(self.wait.unwrap_or_default())).await
     }
 }
 
@@ -210,11 +191,11 @@ impl Step<'_> {
     /// Calls `action` with a client, and reports its outcome. On success, `action` returns the text for `--verbose`.
     fn run(&self, action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>) -> ExitCode {
         if self.key.is_empty() {
-            eprintln!("redlock-proxy {}: the lock's name is empty (is a variable unset?)", self.name);
+            log(format_args!("redlock-proxy {}: the lock's name is empty (is a variable unset?)", self.name));
             return Exit::Usage.into();
         }
         if let Err(problems) = check_config(self.source) {
-            eprintln!("{problems}");
+            log(problems);
             return Exit::Configuration.into();
         }
         let end = tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {

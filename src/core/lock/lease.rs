@@ -1,8 +1,8 @@
 //! The state machine of a lease, a lock that the proxy renews: when to renew it, when it is lost, and where its record
 //! may be restored.
 //!
-//! A renewal is an extension that the proxy starts itself. It is due a third of the ttl after the previous one began.
-//! An inconclusive renewal is retried with exponential backoff while validity remains. A lease is lost when a renewal
+//! A renewal is an extension that the proxy starts itself. [`renewal`] has the rules for when it is due, and for
+//! retrying an inconclusive one while validity remains. A lease is lost when a renewal
 //! finds that N - Q + 1 primaries lack the record, or when the last confirmed validity expires. That state is final,
 //! whatever records the primaries may still hold.
 //!
@@ -32,10 +32,10 @@
 use core::time::Duration;
 
 use super::extend::ExtendVerdict;
+use super::renewal;
 use super::tally::NodeSet;
 use super::time::{Drift, Moment, Ttl};
-use crate::backoff::Backoff;
-use crate::limits::{RENEWAL_FRACTION, RENEWAL_RETRY_DOUBLINGS, RENEWAL_RETRY_FRACTION, RENEWAL_SLACK, SESSION_TTL_MS};
+use crate::limits::{RENEWAL_SLACK, SESSION_TTL_MS};
 
 /// Settings that apply to all leases (locks that the proxy renews for its clients).
 #[derive(Debug, Clone, Copy)]
@@ -107,8 +107,6 @@ pub struct Lease {
     latest: Moment,
     /// Whether a renewal is in flight.
     renewing: bool,
-    /// Number of consecutive renewals that reached no quorum, which determines the backoff.
-    failures: u8,
     /// The primaries on which a renewal may write the lock's missing record, because that cannot undo a release: they
     /// certainly never stored this lock's token, or have lacked it for longer than a release can take.
     unset: NodeSet,
@@ -147,10 +145,9 @@ impl Lease {
             state: LeaseState::Offered,
             ttl: won.ttl,
             until: won.until(rules.drift),
-            due: won.started.after(renewal_interval(won.ttl)),
+            due: won.started.after(renewal::interval(won.ttl.as_duration())),
             latest: Moment::END,
             renewing: false,
-            failures: 0,
             unset: unset.without(taken_over),
             absence: None,
             restored_at: won.started,
@@ -201,7 +198,7 @@ impl Lease {
     pub fn begin_renewal(&mut self, now: Moment) -> Ttl {
         debug_assert!(self.is_alive(), "invariant 14: a lost or released lock is not renewed");
         self.renewing = true;
-        self.due = now.after(renewal_interval(self.ttl));
+        self.due = now.after(renewal::interval(self.ttl.as_duration()));
         self.ttl
     }
 
@@ -216,10 +213,7 @@ impl Lease {
     ) -> bool {
         self.renewing = false;
         match verdict {
-            ExtendVerdict::Extended => {
-                self.failures = 0;
-                self.confirm(extension, now, rules)
-            }
+            ExtendVerdict::Extended => self.confirm(extension, now, rules),
             ExtendVerdict::NoQuorum => {
                 self.unsettled(now, random);
                 false
@@ -231,8 +225,7 @@ impl Lease {
     /// Records a renewal that reached no quorum. Returns when to retry, or `None` if the lease is not being renewed.
     pub fn unsettled(&mut self, now: Moment, random: u64) -> Option<Moment> {
         self.renewing = false;
-        self.due = now.after(retry_delay(self.ttl, self.failures, random));
-        self.failures = self.failures.saturating_add(1);
+        self.due = now.after(renewal::retry_delay(self.ttl.as_duration(), now, self.until, random));
         (self.state == LeaseState::Active).then_some(self.due)
     }
 
@@ -242,7 +235,7 @@ impl Lease {
         let is_lost = self.confirm(extension, now, rules);
         // A ttl below the minimum could not be renewed in time.
         self.ttl = Ttl::from_millis(SESSION_TTL_MS).map_or(extension.ttl, |min| min.max(extension.ttl));
-        self.due = extension.started.after(renewal_interval(self.ttl));
+        self.due = extension.started.after(renewal::interval(self.ttl.as_duration()));
         is_lost
     }
 
@@ -359,20 +352,6 @@ impl Lease {
         }
         false
     }
-}
-
-/// Returns the interval from the start of one renewal to the start of the next.
-fn renewal_interval(ttl: Ttl) -> Duration {
-    Duration::from_millis(ttl.as_millis()) / RENEWAL_FRACTION
-}
-
-/// Returns the delay before an inconclusive renewal is retried: exponential backoff in the number of `failures`, with
-/// jitter between 50 % and 100 % of the backoff.
-fn retry_delay(ttl: Ttl, failures: u8, random: u64) -> Duration {
-    let first = Duration::from_millis(ttl.as_millis()) / RENEWAL_RETRY_FRACTION;
-    let bound = Backoff::new(first).skip(failures.min(RENEWAL_RETRY_DOUBLINGS)).peek();
-    let half_micros = u64::try_from(bound.as_micros() / 2).unwrap_or(u64::MAX).max(1);
-    Duration::from_micros(half_micros + random % half_micros)
 }
 
 #[cfg(test)]

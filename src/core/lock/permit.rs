@@ -240,6 +240,13 @@ impl Resource {
     }
 }
 
+impl Token {
+    /// Returns whether this token, as a client has it, is that of a permit.
+    pub fn is_permit(&self) -> bool {
+        split_token(self.as_bytes()).is_some()
+    }
+}
+
 /// Converts the lock name and token that a client sent to those stored on the primaries. For a semaphore permit, the
 /// permit's number moves from the token's suffix into the name; other locks are unchanged.
 pub fn record_of(resource: Resource, token: Token) -> (Resource, Token) {

@@ -35,6 +35,12 @@ impl Moment {
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
     }
+
+    /// The moment `duration` earlier.
+    #[must_use]
+    pub fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+    }
 }
 
 /// A lock's time to live: from 1 ms up to the largest configurable `max_ttl_ms`, plus the extra lifetime that the
@@ -55,6 +61,10 @@ impl Ttl {
 
     pub const fn as_millis(self) -> u64 {
         self.0.get()
+    }
+
+    pub const fn as_duration(self) -> Duration {
+        Duration::from_millis(self.as_millis())
     }
 
     /// Returns the timeout for one primary's reply on a lock with this ttl: `node_timeout`, capped at a tenth of the

@@ -107,12 +107,21 @@ impl UpstreamRelay {
     /// Returns `false` while the client is still sending those setup commands: client libraries fail a command if two
     /// connections in a row close before it is sent.
     pub(in crate::session) fn is_between_commands(&self) -> bool {
+        self.has_nothing_to_finish() && !self.may_wait_indefinitely() && !self.is_in_handshake()
+    }
+
+    /// Returns whether the client has no request in flight, no transaction and no watched key. A subscription does not
+    /// count, since it never finishes.
+    pub(in crate::session) fn has_nothing_to_finish(&self) -> bool {
         matches!(self.gate, RequestGate::Open)
             && self.delimiter.is_between_requests()
             && self.is_settled()
-            && self.client_state.is_idle(&self.mode)
+            && !self.client_state.is_in_sequence(&self.mode)
             && self.transaction.is_none()
-            && self.last_request == LastRequest::Command
+    }
+
+    pub(in crate::session) fn is_in_handshake(&self) -> bool {
+        self.last_request == LastRequest::Handshake
     }
 
     /// Marks the upstream connection as lost, because it has closed or is unusable. Returns the event that closes the

@@ -137,7 +137,7 @@ async fn many_blocked_clients_are_all_answered_at_shutdown() {
     ended(&proxy).await;
 }
 
-/// At shutdown, a Pub/Sub subscriber is closed after a quiet period, like any other idle client. Its messages are
+/// At shutdown, a Pub/Sub subscriber is closed like any other idle client. Its messages are
 /// unsolicited, so the proxy owes it no reply.
 #[tokio::test]
 async fn drain_closes_subscribers_before_clients_with_replies_due() {
@@ -147,9 +147,8 @@ async fn drain_closes_subscribers_before_clients_with_replies_due() {
         let mut subscriber = proxy.connect().await;
         subscriber.call(&["HELLO", protocol]).await;
         subscriber.call(&["SUBSCRIBE", "news"]).await;
-        proxy.terminate();
-        draining(&proxy).await;
         assert_eq!(upstream.command(&["PUBLISH", "news", "good"]).await, Value::Integer(1));
+        proxy.terminate();
         let parts = ["message", "news", "good"].map(Value::bulk).to_vec();
         let message = if protocol == "3" { Value::Push(parts) } else { Value::Array(parts) };
         assert_eq!(subscriber.read_reply().await, message);

@@ -79,7 +79,8 @@ async fn any_environment_arrives_unchanged() {
 
         let output = command.output().await.expect("it starts");
         let mut seen = split_at_nul(&output.stdout);
-        seen.retain(|entry| !entry.as_bytes().starts_with(b"REDLOCK_TOKEN="));
+        let secrets = ["REDLOCK_TOKEN=", "REDLOCK_OUTER_LOCKS="];
+        seen.retain(|entry| !secrets.iter().any(|name| entry.as_bytes().starts_with(name.as_bytes())));
         let join = |(name, value): (OsString, OsString)| [name, value].join("=".as_ref());
         let mut expected: Vec<OsString> = expected.into_iter().map(join).collect();
         seen.sort();
@@ -129,6 +130,9 @@ async fn missing_or_empty_name_runs_nothing() {
         (&["--wait", "1s", "--", "tool", "echo", "--", "ran"], "name is missing"),
         (&["--", "tool", "--", "echo", "ran"], "name is missing"),
         (&["--", "tool", "-h"], "name is missing"),
+        (&["--", "name", "echo", "ran"], "`run [OPTIONS] KEY -- COMMAND`"),
+        (&["--", "name", "echo", "ran"], "`run [OPTIONS] -- -KEY COMMAND`"),
+        (&["-name", "--", "echo", "ran"], "run [OPTIONS] -- <-KEY> <COMMAND>"),
         (&["--", "tool"], "COMMAND"),
         (&["", "--", "echo", "ran"], "name is empty"),
         (&["", "echo", "ran"], "name is empty"),

@@ -2,11 +2,11 @@
 
 use std::process::Stdio;
 
-use support::unique_key;
+use support::{Kind, unique_key};
 use tokio::process::Command;
 
-use super::{Ended, output, rig};
-use crate::common::{PROXY, granted};
+use super::{Ended, cut_off, output, rig};
+use crate::common::{PROXY, Rig, granted};
 
 async fn ran(words: &[&str], url: &str) -> Ended {
     let mut command = Command::new(PROXY);
@@ -39,4 +39,29 @@ async fn all_subcommands_use_the_first_proxy_that_answers() {
         assert_eq!((none.status, none.errors.contains(nowhere)), (Some(69), true), "{words:?}: {none:?}");
     }
     granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
+}
+
+#[tokio::test]
+async fn all_subcommands_skip_a_proxy_without_a_quorum() {
+    let (rig, key) = (rig().await, unique_key("whom"));
+    let isolated = Rig::shared_relayed(Kind::all()[0], 3, &[]).await;
+    cut_off(&isolated).await;
+    let proxies = format!("{},{}", isolated.proxy.address(), rig.proxy.address());
+    let token = granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await).token;
+    for words in [
+        &["extend", &key, &token][..],
+        &["unlock", &key, &token],
+        &["run", &key, "true"],
+        &["run", "--wait", "10s", &key, "true"],
+        &["lock", &key],
+        &["locks", "--match", &key],
+        &["break", "--yes", &key],
+        &["primaries"],
+        &["ping", "--ready"],
+    ] {
+        let ran = ran(words, &proxies).await;
+        assert_eq!(ran.status, Some(0), "{words:?}: {ran:?}");
+    }
+    let alone = ran(&["run", "--wait", "1s", &key, "true"], &isolated.proxy.address()).await;
+    assert_eq!((alone.status, alone.errors.contains("NOQUORUM")), (Some(69), true), "{alone:?}");
 }

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use rustix::process::Signal;
-use support::{Action, Fleet, Kind, Value, eventually, shared, unique_key};
+use support::{Action, Fleet, Kind, Value, shared, unique_key};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 use super::tree::Tools;
-use super::{Ended, ended, output, rig, signal};
+use super::{Ended, ended, output, queued, rig, signal};
 use crate::common::{PROXY, granted, patient, scripted, start};
 
 /// Builds a `redlock-proxy` command with the arguments `words` that uses `proxy`.
@@ -105,11 +105,10 @@ async fn lock_leaves_no_lock_whose_token_nobody_has() {
     granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await);
 
     let waiter = command(&rig.proxy.address(), &["lock", &key, "--wait", "1m"]).spawn().expect("it starts");
-    let waiters = async || rig.proxy.command(&["RINSPECT", &key]).await.field("waiters").map(Value::integer);
-    eventually(async || waiters().await == Some(1), "it to wait").await;
+    queued(&rig.proxy, &key, 1).await;
     signal(&waiter, Signal::TERM);
     assert_eq!(output(waiter).await.status, None);
-    eventually(async || waiters().await == Some(0), "it to leave the queue").await;
+    queued(&rig.proxy, &key, 0).await;
 }
 
 #[tokio::test]
@@ -120,6 +119,9 @@ async fn mistakes_get_the_exit_statuses_of_run() {
         (&["lock", "job", "--ttl", "10ms"], 64, "at least 1s"),
         (&["lock", "job", "--ttl", "2d"], 64, "invalid expire time"),
         (&["extend", "job", "token", "--ttl", "2d"], 64, "invalid expire time"),
+        (&["lock", "job", "--take-over"], 64, "--owner"),
+        (&["lock", "job", "--take-over", "--owner", ""], 64, "--owner is empty"),
+        (&["lock", "job", "--take-over", "--owner", "ci", "--shared"], 64, "--shared"),
         (&["extend", "job"], 64, "the token is missing"),
         (&["unlock", "job", ""], 64, "the token is missing"),
         (&["lock", "job", "--primary", "nowhere"], 78, "the address has no port"),
@@ -127,6 +129,52 @@ async fn mistakes_get_the_exit_statuses_of_run() {
         (&["unlock", "job", "token", "--via", "127.0.0.1:1", "--wait", "100ms"], 69, "127.0.0.1:1"),
     ] {
         fails(&ran(&address, words).await, status, message);
+    }
+}
+
+#[tokio::test]
+async fn a_retried_step_gets_its_own_lock_back_ahead_of_waiters() {
+    let proxy = &rig().await.proxy;
+    for kind in [&[][..], &["--fence"], &["--permits", "1"]] {
+        let (address, key) = (proxy.address(), unique_key("steps"));
+        let lock = |more: &[&str]| command(&address, &[&["lock", &key, "--ttl", "1m"], kind, more].concat());
+        let first = quietly(&ended(lock(&["--owner", "ci-17", "--take-over"])).await);
+        fails(&ended(lock(&["--owner", "ci-17"])).await, 75, "holds the lock: ci-17 (");
+        let rival = lock(&["--owner", "ci-18", "--take-over", "--wait", "1m"]).spawn().expect("it starts");
+        queued(proxy, &key, 1).await;
+        let second = quietly(&ended(lock(&["--owner", "ci-17", "--take-over", "--wait", "1m"])).await);
+        fails(&ran(&address, &["unlock", &key, &first]).await, 70, "does not hold the lock");
+        quietly(&ran(&address, &["unlock", &key, &second]).await);
+        assert_eq!(output(rival).await.status, Some(0));
+    }
+}
+
+#[tokio::test]
+async fn streams_that_cannot_be_written_change_no_exit_status() {
+    let (proxy, key) = (&rig().await.proxy, unique_key("steps"));
+    let token = granted(&proxy.command(&["RLOCK", &key, "60000"]).await).token;
+    for (words, status) in [
+        (&["run", "-v", &key, "true"][..], 75),
+        (&["run", &unique_key("steps"), "no-such-command"], 127),
+        (&["run", "--", "name", "true"], 64),
+        (&["lock", &key], 75),
+        (&["lock", &unique_key("steps")], 69),
+        (&["extend", "-v", &key, &token], 0),
+        (&["break", &key], 1),
+        (&["unlock", "-v", &key, &token], 0),
+        (&["locks", "127.0.0.1:1"], 69),
+        (&["primaries", "127.0.0.1:1"], 69),
+        (&["ping", "127.0.0.1:1"], 69),
+        (&["ping"], 0),
+        (&["check", "--primary", "nowhere"], 78),
+        (&["--primary", "nowhere"], 78),
+        (&["dev", "--server", "/no/such/server"], 69),
+        (&["completions", "bash"], 0),
+        (&["--help"], 0),
+    ] {
+        let full = || File::create("/dev/full").expect("it exists");
+        let ended = command(&proxy.address(), words).stdout(full()).stderr(full()).status().await;
+        assert_eq!(ended.expect("it starts").code(), Some(status), "{words:?}");
     }
 }
 
@@ -180,13 +228,15 @@ async fn the_recipes_hold_the_lock_until_their_last_step() {
         }
         std::os::unix::fs::symlink(PROXY, tools.file("redlock-proxy")).expect("a link");
         // An empty line separates the steps, each of which gets its own shell.
-        let steps: Vec<&str> = block.split("\n\n").collect();
+        let mut steps: Vec<&str> = block.split("\n\n").collect();
+        // The first step is retried.
+        steps.insert(0, steps[0]);
         for (number, step) in steps.iter().enumerate() {
             let mut shell = Command::new("sh");
             shell.args(["-euc", step]).current_dir(tools.file("")).env("PATH", tools.path());
             shell.env("REDLOCK_PROXY_URL", proxy.address()).env("STATE_DIRECTORY", ".").env("CI_PIPELINE_ID", "17");
             shell.stdout(Stdio::piped()).stderr(Stdio::piped());
-            quietly(&ended(shell).await);
+            quietly(&tokio::time::timeout(support::TIMEOUT, ended(shell)).await.expect("no step waits"));
             assert_eq!(fleet[0].exists(key).await, number + 1 < steps.len(), "{step}");
         }
     }

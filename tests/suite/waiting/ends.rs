@@ -164,7 +164,7 @@ async fn shutdown_ends_every_wait() {
     let mut watch = Watch::on(&proxy).await;
     let key = unique_key("ends");
     let mut holder = proxy.connect().await;
-    let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL]).await);
+    let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL, "SESSION"]).await);
     let mut clients: Vec<ByteClient> = Vec::new();
     for waiters_ahead in 0..3 {
         clients.push(queued(&proxy, &mut watch, waiters_ahead, &key, &[]).await);

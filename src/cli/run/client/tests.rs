@@ -22,11 +22,18 @@ fn errors_are_classified_as_transient_or_permanent() {
 
 #[test]
 fn grant_has_token_validity_and_optional_fence() {
-    let token = || Value::BulkString(b"w:1f".to_vec());
-    let lock = |fence| Granted { token: "w:1f".to_owned(), validity: Duration::from_millis(29_697), fence };
-    assert_eq!(granted(&Value::Array(vec![token(), Value::Int(29_697)])), Some(lock(None)));
-    assert_eq!(granted(&Value::Array(vec![token(), Value::Int(29_697), Value::Int(9)])), Some(lock(Some(9))));
-    for none in [Value::Nil, Value::Array(vec![]), Value::Array(vec![token(), Value::Int(-1)]), Value::Int(1)] {
+    let sent_at = Moment::from_micros(7);
+    let granted = |reply: &Answer| granted(reply, sent_at);
+    let token = || Answer::Bulk("w:1f".into());
+    let lock = |fence| Granted { token: "w:1f".to_owned(), sent_at, validity: Duration::from_millis(29_697), fence };
+    assert_eq!(granted(&Answer::Array(vec![token(), Answer::Integer(29_697)])), Some(lock(None)));
+    assert_eq!(
+        granted(&Answer::Array(vec![token(), Answer::Integer(29_697), Answer::Integer(9)])),
+        Some(lock(Some(9)))
+    );
+    for none in
+        [Answer::Null, Answer::Array(vec![]), Answer::Array(vec![token(), Answer::Integer(-1)]), Answer::Integer(1)]
+    {
         assert_eq!(granted(&none), None);
     }
 }

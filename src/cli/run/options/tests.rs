@@ -35,9 +35,9 @@ fn options_may_precede_or_follow_the_key() {
 fn grace_period_must_leave_time_to_renew() {
     let times = |line: &[&str]| parsed(&[line, &["job", "true"]].concat()).expect("the arguments are valid").times();
     let seconds = Duration::from_secs;
-    assert_eq!(times(&[]), Ok(Times { ttl: seconds(30), grace: seconds(10), limit: None }));
-    assert_eq!(times(&["--ttl", "6s"]), Ok(Times { ttl: seconds(6), grace: seconds(2), limit: None }));
-    assert_eq!(times(&["--grace", "0s"]), Ok(Times { ttl: seconds(30), grace: seconds(0), limit: None }));
+    assert_eq!(times(&[]), Ok(JobTimes { ttl: seconds(30), grace: seconds(10), limit: None }));
+    assert_eq!(times(&["--ttl", "6s"]), Ok(JobTimes { ttl: seconds(6), grace: seconds(2), limit: None }));
+    assert_eq!(times(&["--grace", "0s"]), Ok(JobTimes { ttl: seconds(30), grace: seconds(0), limit: None }));
     let error = times(&["--grace", "20s"]).expect_err("too long");
     assert_eq!(error, "--grace 20s leaves no time to renew a lock of --ttl 30s: at most 15s, or a longer --ttl");
     assert!(times(&["--ttl", "30ms"]).expect_err("too short").contains("at least 1s"));

@@ -55,15 +55,13 @@ fn a_renewal_is_due_a_third_of_the_ttl_after_the_last_one_began() {
 fn unsettled_renewal_is_retried_while_validity_lasts() {
     let mut lease = lease(&FOR_EVER);
     let mut now = 10_000;
-    // The delay is between half and all of a bound of 1.25, 2.5, 5 and then 10 seconds.
-    for (bound_ms, random) in [(1_250, 0), (2_500, 1), (5_000, u64::MAX), (10_000, 7)] {
+    // Failures do not lengthen the delay, and the last retry is close to the end.
+    while now < 29_500 {
         assert_eq!(poll(&mut lease, now), LeaseStep::Renew);
         lease.begin_renewal(ms(now));
-        assert!(!lease.renewed(ExtendVerdict::NoQuorum, confirmed(now, 30_000), ms(now), random, &FOR_EVER));
+        assert!(!lease.renewed(ExtendVerdict::NoQuorum, confirmed(now, 30_000), ms(now), now * 7_919, &FOR_EVER));
         let LeaseStep::Sleep(due) = poll(&mut lease, now) else { panic!("it rests") };
-        let waits = due.since(ms(now));
-        let bound = Duration::from_millis(bound_ms);
-        assert!(waits >= bound / 2 && waits <= bound, "{waits:?} of {bound:?}");
+        assert!(due <= ms(now + 1_250) && due < lease.until(), "{due:?} after {now}");
         now = due.as_micros() / 1_000;
     }
     // The confirmed validity holds until its end, and no longer.
@@ -246,18 +244,6 @@ fn taken_over_record_is_spared_while_a_grant_may_need_it() {
     assert_eq!(lease.spared(ms(60_100)), NodeSet::EMPTY);
     lease.used();
     assert_eq!(lease.spared(ms(101)), NodeSet::EMPTY);
-}
-
-#[test]
-fn retries_spread_over_their_range() {
-    for failures in [0, 1, 3, 200] {
-        let bound = Duration::from_millis(100) * (1 << failures.min(3)) / 24;
-        let waits: HashSet<Duration> = (0..1_000_u64)
-            .map(|n| retry_delay(ttl(100), failures, n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
-            .inspect(|wait| assert!(*wait + Duration::from_micros(1) >= bound / 2 && *wait <= bound))
-            .collect();
-        assert!(waits.len() > 500, "only {} different waits", waits.len());
-    }
 }
 
 /// Every event that can affect a lease, apart from the passing of time.

@@ -1,0 +1,108 @@
+//! How every subcommand chooses among several proxies: it stays with one that works, and otherwise tries the next.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::proxy::{Proxy, Status};
+use crate::backoff::Backoff;
+use crate::config::Endpoint;
+use crate::entropy::{Entropy, SystemEntropy};
+use crate::limits::{PING_TIMEOUT, RUN_RETRY_FIRST};
+use crate::lock::Rotation;
+
+/// The proxies that the user has named, at least one.
+#[derive(Clone)]
+pub(super) struct Proxies {
+    endpoints: Vec<Endpoint>,
+    rotation: Rotation,
+    backoff: Backoff,
+}
+
+impl Proxies {
+    /// Parses the addresses. The error names the invalid one.
+    pub(super) fn parse(addresses: &[String]) -> Result<Self, String> {
+        let endpoints = addresses.iter().map(|text| text.parse().map_err(|error| format!("{error}")));
+        Ok(Self {
+            endpoints: endpoints.collect::<Result<_, _>>()?,
+            rotation: Rotation::new(addresses.len()).ok_or("no proxy address was given")?,
+            backoff: Backoff::new(RUN_RETRY_FIRST),
+        })
+    }
+
+    pub(super) fn all(&self) -> &[Endpoint] {
+        &self.endpoints
+    }
+
+    pub(super) fn current(&self) -> &Endpoint {
+        &self.endpoints[self.rotation.current()]
+    }
+
+    pub(super) fn rotation(&self) -> Rotation {
+        self.rotation
+    }
+
+    /// Records that the proxy with this index works, and makes it the current one.
+    pub(super) fn settle(&mut self, proxy: usize) {
+        self.rotation.settle(proxy);
+        self.backoff = Backoff::new(RUN_RETRY_FIRST);
+    }
+
+    /// Stays with the current proxy, and forgets the failures so far.
+    pub(super) fn stay(&mut self) {
+        self.settle(self.rotation.current());
+    }
+
+    /// Moves to the next proxy after a failure. After each cycle through all of them, backs off for at most
+    /// `time_left`. Returns false if all have failed and no time is left.
+    pub(super) async fn fail_over(&mut self, time_left: Duration) -> bool {
+        let is_cycle_complete = self.rotation.advance();
+        if time_left.is_zero() {
+            return self.rotation.untried() > 0;
+        }
+        if is_cycle_complete {
+            sleep(self.backoff.next_with_full_jitter(SystemEntropy.jitter()).min(time_left)).await;
+        }
+        true
+    }
+
+    /// Tries each proxy once. Returns the first success, or all errors.
+    pub(super) async fn try_each<T, E>(
+        &mut self,
+        attempt: impl AsyncFn(&Endpoint) -> Result<T, E>,
+    ) -> Result<T, Vec<E>> {
+        self.stay();
+        let mut errors = Vec::new();
+        loop {
+            match attempt(self.current()).await {
+                Ok(value) => return Ok(value),
+                Err(error) => errors.push(error),
+            }
+            if !self.fail_over(Duration::ZERO).await {
+                return Err(errors);
+            }
+        }
+    }
+
+    /// Chooses the proxy for an operator's command, which is not safe to repeat on another: one that has a quorum or,
+    /// failing that, one that responds.
+    pub(super) async fn choose(&mut self) -> &Endpoint {
+        let has_quorum = async |proxy: &Endpoint| status(proxy).await.ok().filter(|it| it.has_quorum).ok_or(());
+        let responds = async |proxy: &Endpoint| match status(proxy).await {
+            // An error reply counts as a response.
+            Err(error) if error.kind() != io::ErrorKind::Other => Err(()),
+            _ => Ok(()),
+        };
+        if self.endpoints.len() > 1 && self.try_each(has_quorum).await.is_err() {
+            // If none responds, the command itself reports the error.
+            let _ = self.try_each(responds).await;
+        }
+        self.current()
+    }
+}
+
+async fn status(proxy: &Endpoint) -> io::Result<Status> {
+    let info = async { Proxy::connect(proxy).await?.ask(&Status::REQUEST, PING_TIMEOUT).await };
+    Ok(Status::of(&timeout(PING_TIMEOUT, info).await??))
+}

@@ -1,0 +1,80 @@
+//! Watches the proxy at which a request for a lock is waiting.
+//!
+//! A connection that waits is silent, and so is a proxy that has frozen or lost its quorum. Repeating a short `WAIT`
+//! would tell them apart, but in each gap the readers behind a waiting writer would get the lock. So the request stays
+//! in its queue, and a second connection probes the proxy.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::client::{Connection, LockClient, RequestError};
+use crate::cli::failover::Proxies;
+use crate::cli::proxy::Status;
+use crate::config::Endpoint;
+use crate::limits::{RUN_PROBE_ATTEMPTS, RUN_PROBE_SPARE_CONNECTIONS, RUN_TTL_DEFAULT};
+use crate::protocol::Answer;
+
+/// The timing of the probes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Probes {
+    pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+}
+
+impl Probes {
+    /// Returns a timing that finds a working proxy within a third of the ttl, even if all others are silent.
+    pub(super) fn new(ttl: Duration, proxies: &Proxies) -> Self {
+        let ttl = ttl.min(RUN_TTL_DEFAULT);
+        Self { interval: ttl / 12, timeout: ttl / 5 / (proxies.rotation().count() - 1).max(1) }
+    }
+
+    /// Probes the current proxy on the client's own connection, before a request is sent there.
+    pub(super) async fn check(self, client: &mut LockClient) -> Result<Status, RequestError> {
+        let status = match client.ask(&Status::REQUEST, self.timeout).await {
+            Ok(info) => Status::of(&info),
+            // The request itself will get the more useful error.
+            Err(RequestError::Reply(_)) => Status::of(&Answer::Null),
+            Err(error) => return Err(error),
+        };
+        if !status.has_quorum && client.proxies.rotation().untried() > 1 {
+            return Err(no_quorum(client.proxies.current()));
+        }
+        Ok(status)
+    }
+
+    /// Probes the proxy that answered [`check`](Self::check) with `checked`. Returns when it no longer works.
+    pub(super) async fn watch(self, proxy: &Endpoint, checked: &Status) -> RequestError {
+        let mut connection = Connection::default();
+        loop {
+            sleep(self.interval).await;
+            match timeout(self.timeout, self.has_quorum(proxy, &mut connection, checked)).await {
+                Ok(true) => {}
+                Ok(false) => return no_quorum(proxy),
+                Err(_) => return RequestError::timeout(proxy, self.timeout),
+            }
+        }
+    }
+
+    /// Sends one probe. Behind a load balancer, reconnects until it reaches the process that was `checked`.
+    async fn has_quorum(self, proxy: &Endpoint, connection: &mut Connection, checked: &Status) -> bool {
+        let mut spare = Vec::new();
+        loop {
+            match connection.ask(proxy, &Status::REQUEST, self.timeout).await.map(|info| Status::of(&info)) {
+                Ok(status) if status.run_id == checked.run_id || checked.run_id.is_none() => return status.has_quorum,
+                // A proxy that is full, or has a new password, still serves its existing connections.
+                Err(RequestError::Reply(_)) => return true,
+                Ok(_) | Err(_) => spare.push(std::mem::take(connection)),
+            }
+            spare.truncate(RUN_PROBE_SPARE_CONNECTIONS);
+            sleep(self.timeout / RUN_PROBE_ATTEMPTS).await;
+        }
+    }
+}
+
+fn no_quorum(proxy: &Endpoint) -> RequestError {
+    RequestError::Failed(format!("{}: no quorum of primaries votes; see `redlock-proxy primaries`", proxy.address))
+}
+
+#[cfg(test)]
+mod tests;

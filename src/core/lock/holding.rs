@@ -1,0 +1,280 @@
+//! The timing of a client that runs a job under a lock: when to renew, retry, change proxy, warn and terminate.
+//!
+//! ```text
+//! request sent      renewal due          deadline: SIGTERM      SIGKILL    validity ends
+//!      ├─────────────────┼───── retries ─────────┼──── grace ──────┼─ margin ─┤
+//! ```
+//!
+//! A validity counts from when its request was sent, and every other moment derives from those two, so the rules
+//! cannot disagree. The job starts only while no renewal is due; a grant that follows a long wait is renewed first.
+//!
+//! Renewals are hedged instead of timed out. Until one succeeds, each proxy gets another request per retry delay, and
+//! the earlier requests stay in flight, since a late success is as good as an early one.
+
+use core::time::Duration;
+
+use super::renewal;
+use super::rotation::Rotation;
+use super::time::Moment;
+use crate::limits::{RUN_MARGIN, RUN_MIN_TTL};
+
+/// The durations of a job and its lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JobTimes {
+    pub ttl: Duration,
+    /// Time between SIGTERM and SIGKILL.
+    pub grace: Duration,
+    /// The job's maximum run time.
+    pub limit: Option<Duration>,
+}
+
+impl JobTimes {
+    /// Returns how long before the end of the validity the job is killed, since killing takes time on a busy machine.
+    pub fn margin(self) -> Duration {
+        RUN_MARGIN.min(self.ttl / 10)
+    }
+}
+
+/// The next action of a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HoldingStep {
+    /// Ask the proxy with this index to extend the lock by `ttl`.
+    Renew { proxy: usize, ttl: Duration },
+    /// Tell the user that the renewal is failing or late. Returned once per renewal.
+    Warn,
+    /// Act on the job.
+    Job(JobStep),
+    /// Poll again at this moment, or after the next reply.
+    Sleep(Moment),
+}
+
+/// An action on the job. Each is returned at most once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobStep {
+    /// The job may start.
+    Ready,
+    /// The grant could not be confirmed, so the job must not start.
+    GiveUp,
+    /// Send SIGTERM.
+    Terminate(StopCause),
+    /// Send SIGKILL.
+    Kill,
+}
+
+/// Why a job is terminated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopCause {
+    /// Its lock is lost, or was not renewed in time.
+    Lock,
+    /// It has reached its maximum run time.
+    Time,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The grant has arrived. Unless renewed, it has certainly expired by `give_up_at`.
+    Granted {
+        give_up_at: Moment,
+    },
+    /// No job is running.
+    Idle,
+    Running {
+        limit: Moment,
+    },
+    Terminating {
+        cause: StopCause,
+        kill_at: Moment,
+    },
+    Killed(StopCause),
+    /// The job has ended, and the lock is kept until `end`.
+    Hold {
+        end: Moment,
+    },
+}
+
+/// The state machine of one held lock and its job.
+#[derive(Debug, Clone)]
+pub struct Holding {
+    times: JobTimes,
+    stage: Stage,
+    /// When the last successful request was sent.
+    confirmed_at: Moment,
+    /// The end of the validity.
+    until: Moment,
+    /// When a reply showed that the lock is gone.
+    lost_at: Option<Moment>,
+    /// When to send the next request.
+    send_at: Moment,
+    /// When to warn about the current renewal. `None` once that is done.
+    warn_at: Option<Moment>,
+    proxies: Rotation,
+}
+
+impl Holding {
+    /// Creates the state for a grant that was requested at `sent_at` from the current proxy, and arrived at `now`.
+    pub fn new(times: JobTimes, proxies: Rotation, sent_at: Moment, validity: Duration, now: Moment) -> Self {
+        let mut holding = Self {
+            times,
+            stage: Stage::Granted { give_up_at: now.after(validity) },
+            confirmed_at: sent_at,
+            until: sent_at,
+            lost_at: None,
+            send_at: now,
+            warn_at: None,
+            proxies,
+        };
+        holding.handle_renewed(proxies.current(), sent_at, validity);
+        holding
+    }
+
+    /// Returns the next action. Call it until it returns [`HoldingStep::Sleep`].
+    pub fn poll(&mut self, now: Moment, random: u64) -> HoldingStep {
+        if let Some(step) = self.poll_job(now) {
+            return HoldingStep::Job(step);
+        }
+        if self.is_lost() {
+            return HoldingStep::Sleep(self.job_timer());
+        }
+        if self.send_at <= now {
+            return self.renew(now, random);
+        }
+        if self.warn_at.take_if(|at| *at <= now).is_some() && !matches!(self.stage, Stage::Granted { .. }) {
+            return HoldingStep::Warn;
+        }
+        HoldingStep::Sleep(self.job_timer().min(self.send_at).min(self.warn_at.unwrap_or(Moment::END)))
+    }
+
+    /// Records that the renewal sent to `proxy` at `sent_at` succeeded. The caller drops the other requests in flight.
+    /// A termination that has begun continues.
+    pub fn handle_renewed(&mut self, proxy: usize, sent_at: Moment, validity: Duration) {
+        self.confirmed_at = sent_at;
+        self.until = self.until.max(sent_at.after(validity));
+        self.proxies.settle(proxy);
+        // A validity that is too short for the grace period must not cause a busy loop.
+        self.send_at = self.renewal_due().max(sent_at.after(renewal::shortest_retry(self.times.ttl)));
+        self.warn_at = Some(halfway(self.send_at, self.deadline()));
+    }
+
+    /// Records that a renewal got an error, or lost its connection.
+    pub fn handle_failure(&mut self, now: Moment) {
+        self.warn_at = self.warn_at.map(|_| now);
+        if self.proxies.untried() > 0 {
+            self.send_at = now;
+        }
+    }
+
+    /// Records that a renewal found the lock gone. That is final.
+    pub fn handle_lost(&mut self, now: Moment) {
+        self.lost_at.get_or_insert(now);
+    }
+
+    /// Records the start of the job. Returns false if it must not start, because the deadline has passed since
+    /// [`JobStep::Ready`].
+    pub fn start_job(&mut self, now: Moment) -> bool {
+        let may_start = self.stage == Stage::Idle && now < self.deadline();
+        if may_start {
+            self.stage = Stage::Running { limit: self.times.limit.map_or(Moment::END, |limit| now.after(limit)) };
+        }
+        may_start
+    }
+
+    /// Records that the job has ended, and that the lock is still needed until `hold_end`. Returns why the job was
+    /// terminated or should have been, if that is so.
+    pub fn end_job(&mut self, now: Moment, hold_end: Moment) -> Option<StopCause> {
+        match core::mem::replace(&mut self.stage, Stage::Hold { end: hold_end }) {
+            Stage::Terminating { cause, .. } | Stage::Killed(cause) => Some(cause),
+            _ => (self.kill_at() <= now).then_some(StopCause::Lock),
+        }
+    }
+
+    /// Returns how much longer the lock must be kept after the job.
+    pub fn hold_left(&self, now: Moment) -> Duration {
+        match self.stage {
+            Stage::Hold { end } if !self.is_lost() => end.since(now),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Returns the end of the validity.
+    pub fn until(&self) -> Moment {
+        self.until
+    }
+
+    pub fn times(&self) -> JobTimes {
+        self.times
+    }
+
+    fn is_lost(&self) -> bool {
+        self.lost_at.is_some()
+    }
+
+    fn poll_job(&mut self, now: Moment) -> Option<JobStep> {
+        let terminate = |cause| {
+            let kill_at = self.kill_at().min(now.after(self.times.grace));
+            (Stage::Terminating { cause, kill_at }, JobStep::Terminate(cause))
+        };
+        let (stage, step) = match self.stage {
+            Stage::Granted { .. } if self.is_lost() => (Stage::Idle, JobStep::GiveUp),
+            Stage::Granted { .. } if now < self.renewal_due() => (Stage::Idle, JobStep::Ready),
+            _ if now < self.job_timer() => return None,
+            Stage::Granted { .. } => {
+                self.handle_lost(now);
+                (Stage::Idle, JobStep::GiveUp)
+            }
+            Stage::Running { .. } if self.deadline() <= now => terminate(StopCause::Lock),
+            Stage::Running { .. } => terminate(StopCause::Time),
+            Stage::Terminating { cause, .. } => (Stage::Killed(cause), JobStep::Kill),
+            Stage::Idle | Stage::Killed(_) | Stage::Hold { .. } => return None,
+        };
+        self.stage = stage;
+        Some(step)
+    }
+
+    /// Returns when the current stage ends, unless a reply arrives first.
+    fn job_timer(&self) -> Moment {
+        match self.stage {
+            Stage::Granted { give_up_at } => give_up_at,
+            Stage::Running { limit } => limit.min(self.deadline()),
+            Stage::Terminating { kill_at, .. } => kill_at,
+            Stage::Idle | Stage::Killed(_) | Stage::Hold { .. } => Moment::END,
+        }
+    }
+
+    fn renew(&mut self, now: Moment, random: u64) -> HoldingStep {
+        let (ttl, deadline) = match self.stage {
+            Stage::Granted { give_up_at } => (self.times.ttl, give_up_at),
+            // An extension cannot be taken back, so it reaches only slightly beyond the hold.
+            Stage::Hold { end } => (self.times.ttl.min(end.since(now).saturating_add(RUN_MIN_TTL)), self.deadline()),
+            _ => (self.times.ttl, self.deadline()),
+        };
+        self.send_at = now.after(renewal::retry_delay(self.times.ttl, now, deadline, random) / self.proxies.count());
+        let proxy = self.proxies.current();
+        self.proxies.advance();
+        HoldingStep::Renew { proxy, ttl }
+    }
+
+    /// Returns when the next renewal is due. Whatever the grace period, half of the time is left for retries.
+    fn renewal_due(&self) -> Moment {
+        self.confirmed_at.after(renewal::interval(self.times.ttl)).min(halfway(self.confirmed_at, self.deadline()))
+    }
+
+    /// Returns the moment by which a renewal must be confirmed.
+    fn deadline(&self) -> Moment {
+        match self.stage {
+            Stage::Hold { .. } => self.until,
+            _ => self.kill_at().before(self.times.grace),
+        }
+    }
+
+    fn kill_at(&self) -> Moment {
+        let after_loss = self.lost_at.map_or(Moment::END, |at| at.after(self.times.grace));
+        self.until.before(self.times.margin()).min(after_loss)
+    }
+}
+
+fn halfway(from: Moment, to: Moment) -> Moment {
+    from.after(to.since(from) / 2)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,31 @@
+//! When to renew a lock and when to retry: the rules that a [`Lease`](super::Lease) and a [`Holding`](super::Holding)
+//! share.
+//!
+//! Both have a *deadline* by which a renewal must be confirmed: the end of the validity, or the moment at which a job
+//! has to be terminated. Retries do not back off, because a long pause could miss the only chance before it.
+
+use core::time::Duration;
+
+use super::time::Moment;
+use crate::backoff::Backoff;
+use crate::limits::{RENEWAL_FRACTION, RENEWAL_LAST_RETRY_FRACTION, RENEWAL_RETRY_FRACTION};
+
+/// Returns the usual interval from the start of one renewal to the start of the next.
+pub(super) fn interval(ttl: Duration) -> Duration {
+    ttl / RENEWAL_FRACTION
+}
+
+/// Returns the jittered delay before a retry at `now`. It shrinks as the deadline approaches.
+pub(super) fn retry_delay(ttl: Duration, now: Moment, deadline: Moment, random: u64) -> Duration {
+    let longest = ttl / RENEWAL_RETRY_FRACTION;
+    let bound = if now < deadline { (deadline.since(now) / 2).max(shortest_retry(ttl)).min(longest) } else { longest };
+    Backoff::new(bound).next_with_equal_jitter(random)
+}
+
+/// Returns the bound on the delay of the last retries before the deadline.
+pub(super) fn shortest_retry(ttl: Duration) -> Duration {
+    ttl / RENEWAL_LAST_RETRY_FRACTION
+}
+
+#[cfg(test)]
+mod tests;

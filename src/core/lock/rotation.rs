@@ -1,0 +1,43 @@
+//! The order in which a client tries its proxies: round robin, starting with the one that worked last.
+
+/// A position in a list of proxies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rotation {
+    count: usize,
+    first: usize,
+    /// Number of attempts since the last success.
+    tried: usize,
+}
+
+impl Rotation {
+    /// Starts with the first of `count` proxies. Returns `None` if there is none.
+    pub fn new(count: usize) -> Option<Self> {
+        (count > 0).then_some(Self { count, first: 0, tried: 0 })
+    }
+
+    pub fn count(self) -> u32 {
+        u32::try_from(self.count).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the index of the proxy for the next attempt.
+    pub fn current(self) -> usize {
+        (self.first + self.tried) % self.count
+    }
+
+    /// Returns how many proxies have not been tried since the last success, including the current one.
+    pub fn untried(self) -> usize {
+        self.count.saturating_sub(self.tried)
+    }
+
+    /// Moves to the next proxy. Returns whether that completes a cycle through all of them.
+    pub fn advance(&mut self) -> bool {
+        self.tried += 1;
+        self.current() == self.first
+    }
+
+    /// Records that `proxy` works, so that the next attempt uses it.
+    pub fn settle(&mut self, proxy: usize) {
+        self.first = proxy;
+        self.tried = 0;
+    }
+}

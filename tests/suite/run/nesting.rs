@@ -1,0 +1,72 @@
+//! A `run` inside the job of another `run`.
+
+use support::unique_key;
+
+use super::{Ended, ended, rig, run};
+use crate::common::{PROXY, granted};
+
+/// Runs `script` under a new lock `$KEY`. In it, `$RUN` starts another `run`, and `show` is the text of a job that prints
+/// its token and fencing token.
+async fn under_lock(options: &str, script: &str) -> Ended {
+    let key = unique_key("nested, 100% \u{fc}");
+    let script = script.replace("show", r#"sh -c 'echo "$REDLOCK_TOKEN ${REDLOCK_FENCE-none}"'"#);
+    let words: Vec<&str> = options.split_whitespace().chain([&key, "sh", "-ec", &script]).collect();
+    let mut outer = run(&rig().await.proxy.address(), &words);
+    outer.env("KEY", &key).env("RUN", format!("{PROXY} run"));
+    ended(outer).await
+}
+
+#[track_caller]
+fn lines(ended: &Ended) -> Vec<&str> {
+    assert_eq!((ended.status, ended.errors.as_str()), (Some(0), ""), "{ended:?}");
+    ended.output.lines().collect()
+}
+
+#[tokio::test]
+async fn a_nested_run_joins_the_lock_and_releases_nothing() {
+    for (outer, inner) in [
+        ("", ""),
+        ("--fence", "--fence --wait 1s"),
+        ("--fence", "--shared"),
+        ("--shared", "--shared"),
+        ("--permits 1", "--permits 1"),
+    ] {
+        // If the first released the lock, the second would get a new token.
+        let script = format!(r#"show; $RUN {inner} "$KEY" show; $RUN "$KEY-2" $RUN "$KEY-3" $RUN {inner} "$KEY" show"#);
+        let ended = under_lock(outer, &script).await;
+        let lines = lines(&ended);
+        assert_eq!(lines, [lines[0]; 3], "{inner} under {outer}");
+    }
+}
+
+#[tokio::test]
+async fn another_lock_inherits_neither_token_nor_fence() {
+    for inner in [r#""$KEY-2""#, r#"--permits 2 "$KEY""#] {
+        let ended = under_lock("--fence", &format!("show; $RUN {inner} show")).await;
+        let shown: Vec<_> = lines(&ended).into_iter().filter_map(|line| line.split_once(' ')).collect();
+        assert!(shown[0].0 != shown[1].0 && shown[0].1 != "none" && shown[1].1 == "none", "{shown:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_nested_run_that_needs_more_than_the_outer_says_so() {
+    for (outer, inner, advice) in [("--shared", "", "remove --shared"), ("", "--fence", "add --fence")] {
+        let ended = under_lock(outer, &format!(r#"$RUN --wait 1s {inner} "$KEY" show"#)).await;
+        assert!(ended.status == Some(64) && ended.output.is_empty() && ended.errors.contains(advice), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_inherited_token_counts_only_while_it_holds_the_lock() {
+    let (rig, key) = (rig().await, unique_key("nested"));
+    let stale = ended(run(&rig.proxy.address(), &[&key, "printenv", "REDLOCK_TOKEN"])).await.output;
+    let inherits = async || {
+        let mut inner = run(&rig.proxy.address(), &[&key, "true"]);
+        inner.env("REDLOCK_KEY", &key).env("REDLOCK_TOKEN", stale.trim());
+        ended(inner).await.status
+    };
+    assert_eq!(inherits().await, Some(0));
+    granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await);
+    assert_eq!(inherits().await, Some(75));
+    assert_eq!(under_lock("", r#"env -u REDLOCK_TOKEN $RUN "$KEY" true"#).await.status, Some(75));
+}
