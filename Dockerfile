@@ -2,19 +2,15 @@
 
 # ---- build
 FROM rust:1.95.0-slim-trixie AS build
-# The binary is static, as that of `make dist` is, so it can be copied into any other image. The base image's Debian
-# release determines the version of musl.
-# hadolint ignore=DL3008
-RUN apt-get update && apt-get install -y --no-install-recommends musl-tools && rm -rf /var/lib/apt/lists/* \
-    && rustup target add "$(uname -m)-unknown-linux-musl"
+# Linked with glibc, because musl does not apply `search` domains to a name such as `redis.prod`.
 WORKDIR /source
 COPY . .
 # Cache mounts keep the compiled dependencies across builds. They are not part of the image, so the binary is copied
 # out.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    TARGET_CC=musl-gcc cargo build --release --locked --target "$(uname -m)-unknown-linux-musl" --bin redlock-proxy \
-    && cp "target/$(uname -m)-unknown-linux-musl/release/redlock-proxy" /usr/local/bin/
+    cargo build --release --locked --bin redlock-proxy \
+    && cp target/release/redlock-proxy /usr/local/bin/
 
 # ---- run
 # The Helm chart uses this image's shell and `sleep`.

@@ -77,7 +77,7 @@ fuzz: ## each fuzz target for SECONDS=5; ONLY=name selects some (6 min cold)
 .PHONY: upgrade
 upgrade: ## the upgrade tests against each earlier release, built from its commit (8 min cold); FORMER=0.2.0 selects one
 	@scripts/tools redis valkey
-	for release in $(or $(FORMER),0.1.0 0.2.0 0.3.0); do \
+	for release in $(or $(FORMER),0.1.0 0.2.0 0.3.0 0.4.0); do \
 	  former=$$(scripts/former $$release) && \
 	  $(test_environment) REDLOCK_FORMER=$$former $(CARGO) test --locked --workspace --test suite -- upgrade || exit 1; \
 	done
@@ -98,10 +98,11 @@ bench: ## benchmark locks and the relay against baselines, Redlock libraries and
 
 .PHONY: dist
 dist: static_target = $(shell uname -m)-unknown-linux-musl
-dist: ## a static binary, packaged in target/dist as a .deb and as an archive for any Linux (7 min)
+dist: ## a .deb, and an archive with a static binary for any Linux, in target/dist (14 min)
 	@scripts/tools musl cargo-deb
+	$(CARGO) build --locked --release --bin redlock-proxy
 	TARGET_CC=musl-gcc $(CARGO) build --locked --release --target $(static_target) --bin redlock-proxy
-	scripts/dist "$${CARGO_TARGET_DIR:-target}/$(static_target)/release/redlock-proxy"
+	scripts/dist "$${CARGO_TARGET_DIR:-target}/release/redlock-proxy" "$${CARGO_TARGET_DIR:-target}/$(static_target)/release/redlock-proxy"
 
 .PHONY: package
 package: ## test the .deb in a clean Debian, and the archive in an empty root: of the debug build, or with DIST=1 those of `dist` (needs root)

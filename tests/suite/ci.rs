@@ -1,4 +1,4 @@
-//! CI retries only the test failures that a slow machine can explain.
+//! The build scripts: which test failures CI retries, and how a release is linked.
 
 use std::process::Command;
 
@@ -31,4 +31,16 @@ fn only_failures_due_to_a_slow_machine_are_retried() {
     }
     assert_eq!(retried(&[slow], 2), None, "another program has crashed");
     assert_eq!(retried(&[], 0), None, "nothing was compiled");
+}
+
+/// CI packages only a debug build, so `scripts/try-package` cannot notice which C library a release would get.
+#[test]
+fn only_the_archive_is_built_with_musl() {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let plan = Command::new("make").args(["--dry-run", "-C", root, "dist"]).output().expect("make runs").stdout;
+    let plan = String::from_utf8(plan).expect("UTF-8");
+    let binaries = plan.lines().find_map(|line| line.strip_prefix("scripts/dist ")).expect("the packaging step");
+    assert_eq!(binaries.split(' ').map(|binary| binary.contains("musl")).collect::<Vec<_>>(), [false, true]);
+    let image = std::fs::read_to_string(format!("{root}/Dockerfile")).expect("it exists");
+    assert!(image.lines().all(|line| line.starts_with('#') || !line.contains("musl")), "{image}");
 }
