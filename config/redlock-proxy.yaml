@@ -87,6 +87,10 @@ adopt: [] # patterns, at most 256 of them
 # out from the script's source.
 adopt_scripts: [] # scripts, at most 256 of them
 
+# Whether a different value may replace the holder's on an adopted lock, as on Redis. If false, SET XX returns null
+# instead, and other overwrites are rejected.
+adopt_overwrite: true # true or false
+
 # The name of this set of primaries; must be the same on every proxy. Proxies store the name on each primary, and a
 # primary that stores a different name does not vote.
 set_name: "main" # 1 to 64 letters, digits, `_`, `.` and `-`
@@ -98,8 +102,9 @@ quorum: null # primaries, the majority to all
 key_prefix: "" # text, at most 256 bytes
 
 # Maximum ttl that a client may request. A primary that may have lost locks is also barred from voting for this long,
-# unless the proxy restores those locks from the other primaries.
-max_ttl_ms: 60000 # milliseconds, 1000 to 86400000
+# unless the proxy restores those locks from the other primaries. If set, it raises the value that the primaries store;
+# the default never does.
+#max_ttl_ms: 60000 # milliseconds, 1000 to 86400000
 
 # Maximum WAIT time that a client may request.
 max_wait_ms: 3600000 # milliseconds, 0 to 86400000

@@ -74,6 +74,8 @@ pub struct Config {
     pub key_prefix: Bytes,
     /// `max_ttl_ms`: the maximum ttl that a client may request.
     pub max_ttl: Ttl,
+    /// Whether the operator has set `max_ttl_ms`. Only then does it raise the value that the primaries store.
+    pub is_max_ttl_explicit: bool,
     /// `max_wait_ms`: the maximum time for which a client may wait for a lock.
     pub max_wait: Duration,
     /// `attempts`: the maximum number of attempts to acquire a lock when the primaries' votes are split; at least 1.
@@ -480,6 +482,7 @@ fn config(values: &mut Values) -> Option<Config> {
         set_name: values.set_name(),
         key_prefix: Bytes::from(values.key_prefix()),
         max_ttl: Ttl::from_millis(values.integer(&keys::MAX_TTL_MS))?,
+        is_max_ttl_explicit: values.is_given(&keys::MAX_TTL_MS),
         max_wait: duration(values, &keys::MAX_WAIT_MS),
         attempts: count(values, &keys::ATTEMPTS),
         retry_delay: duration(values, &keys::RETRY_DELAY_MS),
@@ -763,7 +766,7 @@ impl Effective {
         let upstream = (renew(&upstream_passwords(old), &upstream_passwords(next)), old.upstream != next.upstream);
         // `fence_retention_ms` changes only at a restart, and must stay at least `max_ttl_ms`.
         let outlasts_fences = u128::from(next.max_ttl.as_millis()) > old.fence_retention.as_millis();
-        let max_ttl = if outlasts_fences { old.max_ttl } else { next.max_ttl };
+        let &Config { max_ttl, is_max_ttl_explicit, .. } = if outlasts_fences { old } else { next };
         let has_other_password = old.password != next.password;
         for (key, shown, location) in &mut self.shown {
             let Some((_, new_shown, new_location)) = new.shown.iter().find(|(other, ..)| other.path == key.path) else {
@@ -774,6 +777,7 @@ impl Effective {
                 "upstream" => upstream,
                 "users" => (old.users != next.users, false),
                 "max_ttl_ms" if outlasts_fences => (false, true),
+                "max_ttl_ms" if old.is_max_ttl_explicit != is_max_ttl_explicit => (true, false),
                 "auth.password" => (has_other_password, false),
                 "auth.second_password" => (old.second_password != next.second_password, false),
                 path => (shown != new_shown && is_live(path), shown != new_shown && !is_live(path)),
@@ -789,8 +793,18 @@ impl Effective {
         self.config.password_files.retain(|file| file.strong_count() > 0);
         self.config.password_files.extend(new.config.password_files.iter().cloned());
         let Config { max_wait, users, password, second_password, rbreak, limits, log, .. } = new.config;
-        self.config =
-            Config { max_ttl, max_wait, users, password, second_password, rbreak, limits, log, ..self.config.clone() };
+        self.config = Config {
+            max_ttl,
+            is_max_ttl_explicit,
+            max_wait,
+            users,
+            password,
+            second_password,
+            rbreak,
+            limits,
+            log,
+            ..self.config.clone()
+        };
         changes
     }
 }

@@ -162,6 +162,8 @@ counters! {
     Counter adopted_noquorum,
     /// Commands on adopted keys that were rejected because they are not supported lock operations.
     Counter adopted_refused,
+    /// Held adopted locks whose value was replaced by a different one.
+    Counter adopted_overwritten,
     /// Writes and published messages, deferred until after a change to an adopted lock, that were not sent or that the
     /// upstream rejected.
     Counter adopted_writes_failed,

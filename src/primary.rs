@@ -211,7 +211,7 @@ impl Primaries {
         let members = (config.quarantine == Quarantine::Auto && !addresses.is_empty())
             .then(|| Arc::new(SharedMembers::new(config, Arc::clone(counters))));
         let max_ttl_limit =
-            members.as_ref().map_or_else(|| MaxTtl::new(config.max_ttl), |members| members.max_ttl_limit());
+            members.as_ref().map_or_else(|| MaxTtl::new(config), |members| members.max_ttl_limit().clone());
         let servers: Arc<[Settings]> = config
             .quorum
             .nodes()
@@ -443,6 +443,10 @@ impl LockNode for Primary {
         self.members.as_deref().map(SharedMembers::quorum)
     }
 
+    fn max_ttl(&self) -> Option<Ttl> {
+        self.members.as_ref().map(|members| members.max_ttl_limit().ttl())
+    }
+
     fn last_error(&self) -> Option<String> {
         self.representative().last_error()
     }
@@ -492,6 +496,11 @@ pub trait LockNode: Send + Sync + 'static {
     /// The current quorum of the set that this primary belongs to; `None` if membership is not tracked, so that the
     /// quorum never changes.
     fn quorum(&self) -> Option<Quorum> {
+        None
+    }
+
+    /// The longest ttl that the set allows now; `None` if membership is not tracked.
+    fn max_ttl(&self) -> Option<Ttl> {
         None
     }
 

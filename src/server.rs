@@ -180,7 +180,7 @@ impl Server {
 async fn reload_max_ttl(config: &Config, coordinator: &Coordinator, primaries: &Primaries) {
     // The coordinator must allow for longer locks before any is granted.
     coordinator.allow_ttl(config.max_ttl);
-    primaries.set_max_ttl(config.max_ttl);
+    primaries.set_max_ttl(config.max_ttl, config.is_max_ttl_explicit);
     let _ = timeout(config.connect_timeout, primaries.max_ttl_stored()).await;
     check_max_ttl(config, primaries);
 }
@@ -193,7 +193,7 @@ fn log_primaries(config: &Config, primaries: &Primaries) {
 /// Warns if the configured `max_ttl_ms` is higher than the one in force.
 fn check_max_ttl(config: &Config, primaries: &Primaries) {
     let max_ttl_ms = primaries.max_ttl_limit().ttl().as_millis();
-    if max_ttl_ms < config.max_ttl.as_millis() {
+    if config.is_max_ttl_explicit && max_ttl_ms < config.max_ttl.as_millis() {
         tracing::warn!(
             configured = config.max_ttl.as_millis(),
             in_force = max_ttl_ms,

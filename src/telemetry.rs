@@ -12,11 +12,18 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use tracing::field::Field;
+use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::reload;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::limits::{LOG_BUFFER_BYTES, LOG_FLUSH, LOGGED_TEXT_BYTES};
+
+/// The target of events that the user of an in-process proxy must see, although that proxy keeps no log.
+pub const NOTICE: &str = "redlock_proxy::notice";
 
 /// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -92,6 +99,20 @@ pub fn start(filter: &str, format: Format) -> Result<(LogWriter, Level), String>
         }
     };
     result.map(|()| (writer, Level(set_filter))).map_err(|error| error.to_string())
+}
+
+/// Installs a global logger that passes the message of each [`NOTICE`] event to `show`, and discards other events.
+pub fn forward_notices(show: impl Fn(String) + Send + Sync + 'static) {
+    let _ =
+        tracing_subscriber::registry().with(EnvFilter::new(format!("{NOTICE}=info"))).with(Forward(show)).try_init();
+}
+
+struct Forward<F>(F);
+
+impl<S: Subscriber, F: Fn(String) + 'static> Layer<S> for Forward<F> {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        event.record(&mut |_: &Field, message: &dyn std::fmt::Debug| self.0(format!("{message:?}")));
+    }
 }
 
 type SetFilter = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;

@@ -141,7 +141,7 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
             },
             report = keeper.next() => match report {
                 Some(Report::Held { until }) => break until,
-                Some(Report::Notice { text }) => print_status(run, &text),
+                Some(Report::Notice { text }) => print_error(run, &text),
                 Some(Report::Refused { text }) => {
                     print_status(run, &text);
                     return Ok(RunEnd::Status(run.request.conflict_exit_code));

@@ -51,6 +51,8 @@ const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 pub struct Adopt {
     patterns: Arc<[Bytes]>,
     scripts: HashMap<ScriptDigest, Form>,
+    /// The inverse of `adopt_overwrite`.
+    pub protects_holder: bool,
 }
 
 impl Adopt {
@@ -58,7 +60,7 @@ impl Adopt {
     /// `None` if there are no patterns.
     pub fn new(patterns: Vec<String>, scripts: HashMap<ScriptDigest, Form>) -> Option<Self> {
         let patterns: Arc<[Bytes]> = patterns.into_iter().map(Bytes::from).collect();
-        (!patterns.is_empty()).then_some(Self { patterns, scripts })
+        (!patterns.is_empty()).then_some(Self { patterns, scripts, protects_holder: false })
     }
 
     /// Returns whether `key` matches a pattern of the `adopt` setting, and so is served as a lock on the primaries
@@ -114,11 +116,12 @@ impl Adopt {
                 let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
                 // Validate with a dry run: a malformed command fails regardless of the key's state and the time.
                 OneKey::new(key, None, Some(0)).run(&words)?;
+                let words = if name == "set" && self.protects_holder { xx_as_ifeq(words) } else { words };
                 (name, vec![Instruction::Command(words)])
             }
         };
         let resource = Resource::new(key, longest_key)?;
-        Ok(LockCode { name, resource, instructions, watch: None })
+        Ok(LockCode { name, resource, instructions, watch: None, protects_holder: self.protects_holder })
     }
 
     /// Parses `EVAL script numkeys key … argument …`, `EVALSHA digest …` or one of their read-only variants into an
@@ -153,6 +156,18 @@ impl Adopt {
     }
 }
 
+/// Rewrites `SET key value XX` to `SET key value IFEQ value`, so that a late renewal learns that its lock is gone. With
+/// `GET`, the reply would not show that nothing was written.
+fn xx_as_ifeq(mut words: Vec<Bytes>) -> Vec<Bytes> {
+    let has = |option: &[u8]| words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
+    if has(b"xx") && !has(b"get") && !has(b"ifeq") {
+        let options = words.split_off(3).into_iter().filter(|word| !word.eq_ignore_ascii_case(b"xx"));
+        let value = words.last().cloned();
+        words.extend(options.chain(["ifeq".into()]).chain(value));
+    }
+    words
+}
+
 fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
     patterns.iter().any(|pattern| glob::matches_key(pattern, key))
 }
@@ -178,6 +193,8 @@ pub struct LockCode {
     /// The client's `WATCH` on this lock, if any. Each state of the lock that is read while the commands run is
     /// reported to it, so that it can detect a change.
     pub watch: Option<Arc<LockWatch>>,
+    /// Whether the code is refused if it would replace the holder's value with another.
+    pub protects_holder: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -199,7 +216,7 @@ impl fmt::Debug for LockCode {
 impl LockCode {
     /// Creates an empty transaction on a watched lock. It runs only if the lock has not changed since WATCH.
     pub fn guarded(resource: Resource, watch: Arc<LockWatch>) -> Self {
-        Self { name: "exec", resource, instructions: Vec::new(), watch: Some(watch) }
+        Self { name: "exec", resource, instructions: Vec::new(), watch: Some(watch), protects_holder: false }
     }
 
     /// Whether this is a transaction that must be aborted because its watched lock has changed.
@@ -216,7 +233,13 @@ impl LockCode {
     /// Creates the instruction for a `PUBLISH` that is queued in a transaction on the lock `resource`.
     pub fn publish(resource: Resource, channel: &[u8], message: &[u8]) -> Self {
         let words = [b"PUBLISH", channel, message].map(Bytes::copy_from_slice).into();
-        Self { name: "publish", resource, instructions: vec![Instruction::Command(words)], watch: None }
+        Self {
+            name: "publish",
+            resource,
+            instructions: vec![Instruction::Command(words)],
+            watch: None,
+            protects_holder: false,
+        }
     }
 
     /// Creates the instructions `GET` and `PTTL` for the lock `resource`, so that both are answered from a single read
@@ -224,12 +247,13 @@ impl LockCode {
     pub fn value_and_expiry(resource: Resource) -> Self {
         let key = Bytes::copy_from_slice(resource.as_bytes());
         let instructions = ["get", "pttl"].map(|name| Instruction::Command(vec![name.into(), key.clone()])).into();
-        Self { name: "get", resource, instructions, watch: None }
+        Self { name: "get", resource, instructions, watch: None, protects_holder: false }
     }
 
     /// Appends the instructions of `next`, a later command on the same lock in a `MULTI` transaction.
     pub fn append(&mut self, next: Self) {
         self.instructions.extend(next.instructions);
+        self.protects_holder |= next.protects_holder;
     }
 
     /// Returns the approximate memory size of the commands' arguments and script texts, in bytes.

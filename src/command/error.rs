@@ -137,6 +137,11 @@ pub enum CommandError {
         "ERR '{0}' is held through RLOCK or a Redlock library, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedOverwrite(String),
+    /// Lock code would replace the holder's value under this key, and `adopt_overwrite` is false.
+    #[error(
+        "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
+    )]
+    AdoptedHolder(String),
     /// A transaction on a key that the `adopt` setting makes a lock is not supported. Contains the key, and a sentence
     /// for the client that says why.
     #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
@@ -283,6 +288,7 @@ impl CommandError {
             }
             Self::AdoptedNoExpiry(_) => "give the lock an expiry, or leave the key out of `adopt`",
             Self::AdoptedOverwrite(_) => "delete the key and take it with NX, or leave it out of `adopt`",
+            Self::AdoptedHolder(_) => "delete the key and take it with NX, or set `adopt_overwrite: true`",
             Self::AdoptedTransaction(..) => "give the lock a transaction of its own, or leave the key out of `adopt`",
             Self::AdoptedTtl { .. } => "raise `max_ttl_ms`, or ask for a shorter lock",
             Self::AdoptedValue => "store less in the lock, or leave the key out of `adopt`",

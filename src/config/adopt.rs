@@ -37,7 +37,10 @@ impl Values {
         if patterns.is_empty() && !scripts.is_empty() {
             self.warn(&keys::ADOPT_SCRIPTS, "does nothing without `adopt`");
         }
-        Adopt::new(patterns, scripts).map(Arc::new)
+        let may_overwrite = self.boolean(&keys::ADOPT_OVERWRITE);
+        let mut adopt = Adopt::new(patterns, scripts)?;
+        adopt.protects_holder = !may_overwrite;
+        Some(Arc::new(adopt))
     }
 
     /// Reads a possibly empty list of strings, and validates each with `check`.

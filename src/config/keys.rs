@@ -288,6 +288,9 @@ keys! {
     ADOPT_SCRIPTS: Texts = "adopt_scripts", "scripts", Texts(limits::ADOPTED_PATTERNS),
         "Declares, by SHA-1, what a Lua script does to a lock whose key matches `adopt`. Needed when the proxy cannot \
          work that out from the script's source.";
+    ADOPT_OVERWRITE: Boolean = "adopt_overwrite", "", Boolean(true),
+        "Whether a different value may replace the holder's on an adopted lock, as on Redis. If false, SET XX returns \
+         null instead, and other overwrites are rejected.";
     SET_NAME: Special = "set_name", "", Special(Kind::SetName(limits::SET_NAME_DEFAULT)),
         "The name of this set of primaries; must be the same on every proxy. Proxies store the name on each primary, \
          and a primary that stores a different name does not vote.";
@@ -297,7 +300,8 @@ keys! {
         "Prefix of every key that the proxy stores on the primaries. Clients never see it.";
     MAX_TTL_MS: Integer = "max_ttl_ms", "milliseconds", Integer::within(limits::MAX_TTL_MS, limits::MAX_TTL_MS_DEFAULT),
         "Maximum ttl that a client may request. A primary that may have lost locks is also barred from voting for \
-         this long, unless the proxy restores those locks from the other primaries.";
+         this long, unless the proxy restores those locks from the other primaries. If set, it raises the value that \
+         the primaries store; the default never does.";
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),

@@ -317,9 +317,22 @@ impl Coordinator {
         }
     }
 
+    /// Returns the set's `max_ttl_ms` if the request exceeds it. A request may have been parsed before any marker was
+    /// read, and its lock would outlast a quarantine.
+    fn exceeded_max_ttl(&self, request: &AcquireRequest) -> Option<Ttl> {
+        let max_ttl = self.nodes.first()?.max_ttl().filter(|max_ttl| request.ttl > *max_ttl)?;
+        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.takes_over());
+        (!is_adopted || request.ttl > self.rules.longest_adopted_record(max_ttl)).then_some(max_ttl)
+    }
+
     /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
     /// the attempt replaced its owner's previous token on a quorum, also replaces it on the remaining primaries.
-    pub(super) fn counted(&self, request: &AcquireRequest, decided: Decided) -> Acquired {
+    pub(super) fn counted(&self, request: &AcquireRequest, mut decided: Decided) -> Acquired {
+        if matches!(decided, Decided::Granted(_))
+            && let Some(max_ttl) = self.exceeded_max_ttl(request)
+        {
+            decided = Decided::Unsettled(AcquireVerdict::NoQuorum, NoQuorum::ttl_above(max_ttl));
+        }
         let (counters, several) = (&*self.counters, request.is_multi_key());
         if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
             attempt.keys().for_each(|key| self.follow_up(key, &attempt.token));

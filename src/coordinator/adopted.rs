@@ -35,7 +35,7 @@ use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::backoff::Backoff;
 use crate::command::CommandError;
-use crate::command::adopt::{Consulted, Evaluated, HeldKey, KeyChange, LockCode, Registration};
+use crate::command::adopt::{Consulted, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME};
 use crate::lock::{GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl};
@@ -357,7 +357,11 @@ impl Execution<'_> {
             self.check_watch(Some(&latest.version_id()))?;
         }
         let held = HeldKey::by_value(Bytes::copy_from_slice(latest.value()), self.coordinator.usable_ms(state.left()));
-        Ok(Some(self.evaluate(Some(&held))?))
+        let evaluated = self.evaluate(Some(&held))?;
+        if evaluated.replaces_holder && self.code.protects_holder {
+            return Err(CommandError::AdoptedHolder(shown(self.code.resource.as_bytes())).into());
+        }
+        Ok(Some(evaluated))
     }
 
     /// Returns true if a Paxos proposal may start now: no other is in flight, or the other proposer has stalled.

@@ -5,7 +5,7 @@ use std::fmt;
 use super::Coordinator;
 use super::round::AcquireRound;
 use crate::limits::NOQUORUM_LINE_BYTES;
-use crate::lock::{AcquireVerdict, NodeId, NodeSet, Quorum};
+use crate::lock::{AcquireVerdict, NodeId, NodeSet, Quorum, Ttl};
 use crate::primary::members::{SetWait, WaitCause};
 use crate::primary::{NoVoteReason, NoVoteReasons, QuarantineReason};
 
@@ -73,6 +73,12 @@ impl NoQuorum {
     pub(super) fn busy() -> Self {
         let line = "NOQUORUM busy: the primaries have more to do than they can, so this was not begun; ask again later";
         Self { line: line.to_owned(), is_transient: false, is_busy: true }
+    }
+
+    /// Returns the error for a request whose ttl turned out to exceed the set's limit.
+    pub(super) fn ttl_above(max_ttl: Ttl) -> Self {
+        let line = format!("NOQUORUM the set's max_ttl_ms is now {}; ask for a shorter ttl", max_ttl.as_millis());
+        Self { line, is_transient: false, is_busy: false }
     }
 
     /// Refines the failure by the reasons for the missing votes: it is transient if a membership change caused one of

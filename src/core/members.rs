@@ -73,6 +73,8 @@ pub struct MemberRules {
     /// members.
     pub quorum: Quorum,
     pub max_ttl: Ttl,
+    /// Whether the operator has set `max_ttl`. A default applies to a new set, but never raises a stored value.
+    pub is_max_ttl_explicit: bool,
     pub drift: Drift,
     pub node_timeout: Duration,
     pub probe_interval: Duration,
@@ -182,9 +184,9 @@ pub struct Membership {
     /// For each member, the latest incarnation (lifetime of its data between two losses) that any member has reported.
     incarnations: Incarnations,
     views: Views,
-    /// The largest `max_ttl` in this proxy's configuration or in any marker (a primary's key for detecting data loss)
-    /// that it has read. It determines the length of a quarantine, in which a primary that lost data does not vote.
-    longest: Ttl,
+    /// The largest `max_ttl` that the operator has set since this proxy started.
+    explicit_max_ttl: Option<Ttl>,
+    stored_max_ttl: Option<Ttl>,
     /// Whether any primary was ever seen with trusted data (marked `sound`). Until then, a new set is indistinguishable
     /// from one that lost all data.
     has_seen_sound: bool,
@@ -229,7 +231,8 @@ impl Membership {
         Members::first(names.iter().cloned())?;
         Some(Self {
             peers: names.into_iter().map(|name| KnownPrimary::new(name, rules.drift)).collect(),
-            longest: rules.max_ttl,
+            explicit_max_ttl: rules.is_max_ttl_explicit.then_some(rules.max_ttl),
+            stored_max_ttl: None,
             rules,
             newest: None,
             rival: None,
@@ -337,11 +340,12 @@ impl Membership {
         self.recompute(now);
     }
 
-    /// Changes this proxy's configured `max_ttl`. A higher value is then written into the members' markers (the keys
+    /// Changes this proxy's configured `max_ttl`. A higher explicit value is then written into the members' markers (the keys
     /// that detect data loss). A lower one shortens no quarantine, because longer locks may still be held.
-    pub fn set_max_ttl(&mut self, max_ttl: Ttl) {
+    pub fn set_max_ttl(&mut self, max_ttl: Ttl, is_explicit: bool) {
         self.rules.max_ttl = max_ttl;
-        self.longest = self.longest.max(max_ttl);
+        self.rules.is_max_ttl_explicit = is_explicit;
+        self.explicit_max_ttl = self.explicit_max_ttl.max(is_explicit.then_some(max_ttl));
         self.has_changed = true;
     }
 
@@ -363,7 +367,7 @@ impl Membership {
             if let Some(marker) = peer.marker() {
                 let is_loss = marker.state == MarkerState::Forgot && peer.epoch != epoch && !was_half_marked;
                 self.quarantines += u64::from(is_loss && !self.is_beginning(node));
-                self.longest = self.longest.max(marker.max_ttl);
+                self.stored_max_ttl = self.stored_max_ttl.max(Some(marker.max_ttl));
             }
             self.has_seen_sound |= peer.memory(now) == Memory::Sound;
             self.read_record(node);
@@ -763,8 +767,19 @@ impl Membership {
     /// and could keep the lower value unnoticed.
     pub fn is_raising(&self) -> bool {
         let is_connected = |peer: &&KnownPrimary| peer.is_reached == Some(true) && peer.marker().is_some();
-        self.max_ttl_limit() < self.rules.max_ttl
+        self.rules.is_max_ttl_explicit
+            && self.max_ttl_limit() < self.rules.max_ttl
             && self.newest().is_some_and(|members| self.members().filter(is_connected).count() == members.names().len())
+    }
+
+    /// Returns the largest `max_ttl` in any marker that has been read.
+    pub fn stored_max_ttl(&self) -> Option<Ttl> {
+        self.stored_max_ttl
+    }
+
+    /// Returns the longest ttl that a lock may have, which determines the length of a quarantine.
+    fn longest(&self) -> Ttl {
+        self.explicit_max_ttl.max(self.stored_max_ttl).unwrap_or(self.rules.max_ttl)
     }
 
     /// Returns the maximum lock ttl that is stored in the primary's marker key, or `None` if no marker has been read.
@@ -783,7 +798,8 @@ impl Membership {
     /// The length of a quarantine (the time in which a primary that lost data does not vote), counted from when the
     /// data loss was first seen. Copying the other primaries' locks to it ends the quarantine earlier.
     pub fn quarantine(&self) -> Duration {
-        Duration::from_millis(self.longest.as_millis() + self.rules.drift.of(self.longest)) + self.rules.node_timeout
+        Duration::from_millis(self.longest().as_millis() + self.rules.drift.of(self.longest()))
+            + self.rules.node_timeout
     }
 
     /// Number of times a primary has been quarantined (barred from voting because it may have lost locks).
@@ -844,7 +860,7 @@ impl Membership {
         let incarnations = peer.stored_incarnations.clone();
         let found = Marks { marker: observation.value.clone(), members: kept.value.clone(), incarnations };
         let (set, run, state) = (Arc::clone(&self.rules.set), Arc::clone(run), MarkerState::Forgot);
-        let forgot = Marker { set, total: 0, max_ttl: self.longest, run, epoch, state, needs_record: false };
+        let forgot = Marker { set, total: 0, max_ttl: self.longest(), run, epoch, state, needs_record: false };
         let next = self.record_write(peer, &found, &forgot, now).map(|written| (written, now));
         let next = next.or_else(|| self.incarnations_write(peer, &found)).or_else(|| {
             let marking = self.marker_write(peer, forgot, now).map(|(marker, due)| {
@@ -920,7 +936,7 @@ impl Membership {
             let raised = || Marker { max_ttl: self.rules.max_ttl, epoch: forgot.epoch, ..marker.clone() };
             return must_raise.then(|| (raised(), now));
         }
-        if marker.max_ttl < self.longest {
+        if marker.max_ttl < self.longest() {
             // The proxy that marked the loss may have missed a raise, and would end the quarantine too early.
             return Some((forgot, now));
         }

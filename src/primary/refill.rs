@@ -505,7 +505,7 @@ impl<S: RefillSet> Attempt<'_, S> {
                     names.push(name);
                     continue;
                 };
-                if let Some(node) = self.first_unproven(&name, &found).and_then(|index| nodes.get(index)) {
+                if let Some(node) = self.first_foreign(&name, &found).and_then(|index| nodes.get(index)) {
                     return Err(RefillError::UnprovenKey(
                         self.refiller.set.address(*node),
                         Bytes::copy_from_slice(&name),
@@ -516,8 +516,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    fn first_unproven(&self, name: &[u8], found: &[Stored]) -> Option<usize> {
-        self.refiller.scope.first_unproven(name, found, self.order.quarantine)
+    fn first_foreign(&self, name: &[u8], found: &[Stored]) -> Option<usize> {
+        self.refiller.scope.first_foreign(name, found, self.order.quarantine)
     }
 
     fn sources_and_primary(&self) -> Vec<NodeId> {
@@ -668,7 +668,7 @@ impl<S: RefillSet> Attempt<'_, S> {
                 compared.edits.extend(merged_promise(&found, &self.order.members).map(|edit| (name.clone(), edit)));
                 continue;
             }
-            if self.first_unproven(name, &found).is_some() {
+            if self.first_foreign(name, &found).is_some() {
                 unproven.push(Bytes::copy_from_slice(name));
                 continue;
             }
@@ -682,7 +682,7 @@ impl<S: RefillSet> Attempt<'_, S> {
                 None => _ = compared.disputes.insert(Bytes::copy_from_slice(name), Dispute::new(remaining)),
             }
         }
-        // An older proxy's lock may have been in flight. If so, it is retried like a disputed name.
+        // A key that is gone by now is retried like a disputed one.
         self.require_locks(&unproven).await?;
         compared.disputes.extend(unproven.into_iter().map(|name| (name, Dispute::default())));
         Ok(compared)
@@ -774,7 +774,7 @@ impl<S: RefillSet> Attempt<'_, S> {
             let is_copy = |(copied, edit): &(Bytes, Edit)| {
                 copied == name && edit.string().is_some_and(|value| own.text() == Some(value))
             };
-            self.first_unproven(name, std::slice::from_ref(own)).is_some() && !copies.iter().any(is_copy)
+            !self.refiller.scope.is_proven(name, own) && !copies.iter().any(is_copy)
         };
         let mut names = names.to_vec();
         let mut outdated = Vec::new();

@@ -18,6 +18,7 @@ use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::lock::{Moment, NodeId, Quorum, Ttl};
 use crate::protocol::Answer;
+use crate::telemetry::NOTICE;
 
 /// How often a task that waits for a write on the primaries checks whether the write has taken effect.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -30,13 +31,15 @@ pub struct MaxTtl(Arc<MaxTtlMillis>);
 #[derive(Debug)]
 struct MaxTtlMillis {
     in_force: AtomicU64,
-    configured: AtomicU64,
+    /// The value that the operator has set, or 0.
+    explicit: AtomicU64,
 }
 
 impl MaxTtl {
-    pub fn new(max_ttl: Ttl) -> Self {
-        let millis = max_ttl.as_millis();
-        Self(Arc::new(MaxTtlMillis { in_force: millis.into(), configured: millis.into() }))
+    pub fn new(config: &Config) -> Self {
+        let millis = config.max_ttl.as_millis();
+        let explicit = if config.is_max_ttl_explicit { millis } else { 0 };
+        Self(Arc::new(MaxTtlMillis { in_force: millis.into(), explicit: explicit.into() }))
     }
 
     /// Returns the longest ttl that may be granted now.
@@ -44,9 +47,9 @@ impl MaxTtl {
         Ttl::clamped(self.0.in_force.load(Ordering::Acquire))
     }
 
-    /// Returns the current value of the setting `max_ttl_ms`.
+    /// Returns the limit that will be in force once the primaries have stored any raise.
     pub fn configured(&self) -> Ttl {
-        Ttl::clamped(self.0.configured.load(Ordering::Relaxed))
+        Ttl::from_millis(self.0.explicit.load(Ordering::Relaxed)).unwrap_or_else(|| self.ttl())
     }
 
     fn set(&self, max_ttl: Ttl) {
@@ -57,10 +60,10 @@ impl MaxTtl {
 /// The parts of the membership state that the server reports and reconfigures.
 impl Primaries {
     /// Changes `max_ttl_ms`. A lower value is in force immediately, and a higher one once every primary has stored it.
-    pub fn set_max_ttl(&self, max_ttl: Ttl) {
-        self.max_ttl_limit.0.configured.store(max_ttl.as_millis(), Ordering::Relaxed);
+    pub fn set_max_ttl(&self, max_ttl: Ttl, is_explicit: bool) {
+        self.max_ttl_limit.0.explicit.store(if is_explicit { max_ttl.as_millis() } else { 0 }, Ordering::Relaxed);
         match self.shared() {
-            Ok(shared) => shared.change(|known| known.set_max_ttl(max_ttl)),
+            Ok(shared) => shared.change(|known| known.set_max_ttl(max_ttl, is_explicit)),
             Err(_) => self.max_ttl_limit.set(max_ttl),
         }
     }
@@ -114,6 +117,7 @@ impl SharedMembers {
             set: config.set_name.as_str().into(),
             quorum: config.quorum,
             max_ttl: config.max_ttl,
+            is_max_ttl_explicit: config.is_max_ttl_explicit,
             drift: config.drift,
             node_timeout: config.node_timeout,
             probe_interval: config.probe_interval,
@@ -128,7 +132,7 @@ impl SharedMembers {
         let names = config.primaries.iter().map(name).collect();
         let known = Membership::new(rules, names).expect("1 to 9 primaries, each configured once");
         Self {
-            max_ttl_limit: MaxTtl::new(config.max_ttl),
+            max_ttl_limit: MaxTtl::new(config),
             quorum: AtomicU64::new(known.quorum().to_bits()),
             oldest_valid_view: AtomicU32::new(known.oldest_valid_view()),
             revision: AtomicU64::new(1),
@@ -144,8 +148,8 @@ impl SharedMembers {
         self.wakes.lock().unwrap_or_else(PoisonError::into_inner).push(wake);
     }
 
-    pub(crate) fn max_ttl_limit(&self) -> MaxTtl {
-        self.max_ttl_limit.clone()
+    pub(crate) fn max_ttl_limit(&self) -> &MaxTtl {
+        &self.max_ttl_limit
     }
 
     /// The current quorum for lock operations.
@@ -184,10 +188,15 @@ impl SharedMembers {
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> R {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let before = known.quarantines();
+        let stored = known.stored_max_ttl();
         let result = change(&mut known);
         if known.take_changed() {
             self.counters.quarantines.add(known.quarantines() - before);
             self.max_ttl_limit.set(known.max_ttl_limit());
+            if let Some((from, to)) = stored.zip(known.stored_max_ttl()).filter(|(from, to)| from < to) {
+                let [from, to] = [from, to].map(Ttl::as_millis);
+                tracing::info!(target: NOTICE, "the set's max_ttl_ms is raised from {from} to {to}");
+            }
             self.quorum.store(known.quorum().to_bits(), Ordering::Release);
             self.oldest_valid_view.store(known.oldest_valid_view(), Ordering::Release);
             self.revision.fetch_add(1, Ordering::Release);

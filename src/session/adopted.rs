@@ -143,6 +143,9 @@ async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence
     let failure = match service.coordinator.serve(code, max_ttl, presence).await {
         Ok(Served { evaluated, lock }) => {
             counters.adopted_commands.increment();
+            if evaluated.replaces_holder {
+                service.report_overwrite(code.resource.as_bytes());
+            }
             let lifetime = lock.as_ref().map(AdoptedLock::asked).unwrap_or_default();
             service.setnx_locks.note(&code.resource, &evaluated.change, started, lifetime, max_ttl);
             return KeyOutcome {

@@ -240,6 +240,7 @@ pub(super) struct LogOnce {
     empty_name: AtomicBool,
     unsent_write: AtomicBool,
     refused_write: AtomicBool,
+    overwrite: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a `NOPERM` error was last logged.
@@ -311,6 +312,18 @@ impl Service {
                 command,
                 error = error.map(shown),
                 "a write that follows the change of an adopted lock {what}; this is logged once"
+            );
+        }
+    }
+
+    /// Counts the replacement of an adopted lock's value by a different one, and logs the first.
+    pub(super) fn report_overwrite(&self, key: &[u8]) {
+        self.counters.adopted_overwritten.increment();
+        if !self.log_once.overwrite.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(key),
+                "a held lock was overwritten with a different value, and may have two holders: renew with a script or \
+                 SET IFEQ, or set `adopt_overwrite: false`; this is logged once"
             );
         }
     }

@@ -295,15 +295,8 @@ impl Proxy {
         };
         let quorum = config.quorum;
         let snapshot = move || Snapshot { primaries: Vec::new(), voting: 3, quorum, ready: true, wait: None };
-        let service = Service::new(
-            &config,
-            coordinator,
-            counters,
-            Drain::default(),
-            server_info,
-            MaxTtl::new(config.max_ttl),
-            snapshot,
-        );
+        let service =
+            Service::new(&config, coordinator, counters, Drain::default(), server_info, MaxTtl::new(&config), snapshot);
         let listener = Listener::bind(&config.listen[0].address).await.expect("a free port");
         let address = listener.local_address().expect("a bound address");
         let accepting = tokio::spawn(accept_loop(watch::Sender::new(Arc::clone(&service)).subscribe(), listener, None));

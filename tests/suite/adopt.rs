@@ -9,6 +9,7 @@ mod exclusion;
 mod faults;
 mod keys;
 mod linearizable;
+mod overwrites;
 mod refusals;
 mod replies;
 mod scripts;

@@ -5,6 +5,7 @@ mod founding;
 mod lists;
 mod load;
 mod losses;
+mod max_ttl;
 mod starting;
 mod upgrade;
 

@@ -40,6 +40,7 @@ use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
 use crate::limits::RUN_ORDERS;
 use crate::lock::{JobTimes, Moment};
+use crate::telemetry::forward_notices;
 
 /// The entry point of the keeper: the child process of `redlock-proxy run` that holds the lock and runs the user's
 /// command. Reads the standard streams, the command line and then the orders of `run` from the socket that is its
@@ -99,6 +100,9 @@ impl Keeper {
     /// Acquires the lock, runs the user's command and gives the lock up. `terminate` receives this process's SIGTERM.
     /// If the lock is not acquired, the error is the report that tells the parent process why.
     async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
+        // The logger is never dropped, and must not keep the channel open.
+        let reports = self.reports.downgrade();
+        forward_notices(move |text| _ = reports.upgrade().map(|reports| reports.send(Report::Notice { text })));
         let (client, embedded) = open(&self.run.source).await?;
         self.hold(client, streams, terminate).await?;
         if let Some(embedded) = embedded {
@@ -122,7 +126,7 @@ impl Keeper {
             takes_over: false,
             names_holder,
         };
-        let on_wait = |text| _ = self.reports.send(Report::Notice { text });
+        let on_wait = |text| _ = names_holder.then(|| self.reports.send(Report::Notice { text }));
         let mut is_nested = false;
         let acquire = async {
             let Some(lock) = join(&mut client, &request).await? else {

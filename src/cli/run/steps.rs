@@ -22,6 +22,7 @@ use crate::cli::{Exit, log, proxy};
 use crate::limits::RUN_STEP_TIMEOUT;
 use crate::lock::JobTimes;
 use crate::protocol::Answer;
+use crate::telemetry::forward_notices;
 
 const LOCK_HELP: &str = "\
 Nothing renews the lock: it ends after --ttl, unless `extend` or `unlock` is called with the token.
@@ -215,6 +216,7 @@ impl Step<'_> {
         action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>,
     ) -> io::Result<RunEnd> {
         let mut signals = CommandSignals::listen()?;
+        forward_notices(|text| log(format_args!("redlock-proxy: {text}")));
         let (mut client, embedded) = match open(self.source).await {
             Ok(opened) => opened,
             Err(failure) => return Ok(self.report(Err(failure))),

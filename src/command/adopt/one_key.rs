@@ -144,6 +144,8 @@ pub struct Evaluated {
     /// The replies, one for each command or script, in order.
     pub replies: Vec<Reply>,
     pub change: KeyChange,
+    /// Whether the change replaces the holder's value with a different one.
+    pub replaces_holder: bool,
     /// Writes to other keys, and `PUBLISH` commands, to send to the upstream once the change to the lock has been
     /// applied.
     pub deferred: Vec<DeferredWrite>,
@@ -194,6 +196,7 @@ impl<'a> OneKey<'a> {
     /// the commands leave the key without an expiry (except after `SETNX` on a free key), or overwrite a lock that is
     /// held through `RLOCK` or a Redlock library.
     pub(super) fn finish(self, replies: Vec<Reply>) -> Result<Evaluated, CommandError> {
+        let replaces_holder = self.before.zip(self.held.as_ref()).is_some_and(|(old, new)| old.value != new.value);
         let change = match (self.before, self.held) {
             (None, None) if self.is_written => KeyChange::Touch,
             (None, None) => KeyChange::Nothing,
@@ -211,7 +214,7 @@ impl<'a> OneKey<'a> {
             }
             _ => return Err(CommandError::AdoptedOverwrite(shown(self.name))),
         };
-        Ok(Evaluated { replies, change, deferred: self.deferred, consulted: self.consulted })
+        Ok(Evaluated { replies, change, replaces_holder, deferred: self.deferred, consulted: self.consulted })
     }
 
     /// Runs the Redis command `words` against the in-memory lock key, and returns its reply. `Err` refuses the whole

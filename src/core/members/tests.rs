@@ -20,6 +20,7 @@ fn rules(total: usize) -> MemberRules {
         set: "main".into(),
         quorum: Quorum::majority(total).expect("1 to 9"),
         max_ttl: Ttl::from_millis(60_000).expect("in range"),
+        is_max_ttl_explicit: true,
         drift: Drift::from_parts_per_million(10_000),
         node_timeout: Duration::from_millis(50),
         probe_interval: Duration::from_secs(1),
@@ -815,7 +816,7 @@ fn replacement_waits_until_the_old_generation_is_over() {
 /// one hour.
 fn with_long_locks() -> World {
     let mut world = World::found("abcd", &[('s', ABC), ('s', ABC), ('s', ABC), ('-', "")]);
-    world.known.longest = Ttl::from_millis(3_600_000).expect("in range");
+    world.known.stored_max_ttl = Some(Ttl::from_millis(3_600_000).expect("in range"));
     assert_eq!(world.known.next_change_in(world.at()), None, "the first membership has no predecessor to wait for");
     world
 }

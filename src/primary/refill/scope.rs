@@ -25,26 +25,29 @@ pub enum RefillScope {
 }
 
 impl RefillScope {
-    /// Given what different primaries store under `name`, returns the index of the first entry that cannot be shown to
-    /// be a lock, or `None`. Such an entry stops a refill (copying locks to a primary that lost data). `quarantine` is
-    /// the longest time that a lock can last.
-    pub fn first_unproven(self, name: &[u8], found: &[Stored], quarantine: Duration) -> Option<usize> {
-        if self.trusts(name) {
-            return None;
-        }
-        let copies = |value| found.iter().filter(|other| other.text() == Some(value)).count();
-        let is_proven = |stored| match stored {
-            &Stored::Nothing => true,
-            Stored::Text(value, left_ms) if is_proxy_token(value) => *left_ms <= RECORD_MS,
-            // Tokens of 0.3 and older have no checksum. Primaries do not replicate, so the same random value under the same
-            // name on two of them was written by a quorum protocol.
+    /// Given what different primaries store under `name`, returns the index of the first entry that stops a refill.
+    ///
+    /// A token of 0.3 or older has no checksum, and may as well be a digest. It stops nothing, because copying it to a
+    /// free key destroys nothing. But it is not [proven](Self::is_proven).
+    pub fn first_foreign(self, name: &[u8], found: &[Stored], quarantine: Duration) -> Option<usize> {
+        let is_possible = |stored: &Stored| match stored {
             Stored::Text(value, left_ms) => {
-                token_digits(value).is_some() && Duration::from_millis(*left_ms) <= quarantine && copies(value) > 1
+                token_digits(value).is_some() && Duration::from_millis(*left_ms) <= quarantine
             }
-            Stored::Set(members, left_ms) => are_readers(members) && *left_ms <= RECORD_MS,
-            Stored::Other(_) | Stored::Data => false,
+            _ => false,
         };
-        found.iter().position(|stored| !is_proven(stored))
+        found.iter().position(|stored| !self.is_proven(name, stored) && !is_possible(stored))
+    }
+
+    /// Whether `stored` is certainly not application data, so that a refill may delete or replace it.
+    pub(crate) fn is_proven(self, name: &[u8], stored: &Stored) -> bool {
+        self.trusts(name)
+            || match stored {
+                Stored::Nothing => true,
+                Stored::Text(value, left_ms) => is_proxy_token(value) && *left_ms <= RECORD_MS,
+                Stored::Set(members, left_ms) => are_readers(members) && *left_ms <= RECORD_MS,
+                Stored::Other(_) | Stored::Data => false,
+            }
     }
 
     /// Whether a refill (copying locks to a primary that lost data) may treat the key `name` as the proxy's own without

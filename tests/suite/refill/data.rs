@@ -20,7 +20,6 @@ pub(super) fn token(owner: Option<&Owner>) -> String {
 fn kinds_of_data() -> Vec<String> {
     vec![
         format!("SET data 829104 PX {HOUR}"),
-        format!("SET data {SHA1} PX {HOUR}"),
         format!("SET data main:{SHA1} EX 31536000"),
         format!("SET data {} PX {HOUR}", "long".repeat(2_000)),
         "SET data for-ever".to_owned(),
@@ -56,6 +55,16 @@ async fn any_data_stops_a_refill_before_its_first_write() {
 }
 
 #[tokio::test]
+async fn a_digest_on_the_refilled_primary_is_kept() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(fleet.addresses())).await;
+    create(&fleet[0], &format!("SET digest {SHA1} PX {HOUR}")).await;
+    fleet[0].del("redlock-proxy:marker").await;
+    refilled(&proxy).await;
+    assert_eq!(fleet.get("digest").await, [Some(SHA1.to_owned()), None, None]);
+}
+
+#[tokio::test]
 async fn beside_data_the_quarantine_ends_by_time() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(fleet.addresses()).set("max_ttl_ms", 2_000).set("node_timeout_ms", 1_000)).await;
@@ -87,7 +96,7 @@ async fn keeps_late_data(kind: Kind, lock: &str) {
     create(&fleet[2], &rival).await;
     fleet[0].flushall().await;
     let kinds = kinds_of_data();
-    for commands in [&kinds[1], &kinds[6], &kinds[7]] {
+    for commands in [&format!("SET data {SHA1} PX {HOUR}"), &kinds[5], &kinds[6]] {
         create(&fleet[2], &rival).await;
         fleet[0].del("data").await;
         wait_for_status(&proxy, "agree on 1 more").await;
@@ -114,10 +123,8 @@ async fn refills_own_locks(kind: Kind) {
     }
     assert_eq!(proxy.command(&["SET", "adopted", "its value", "NX", "PX", HOUR]).await, Value::ok());
     settled(&proxy).await;
-    // A token of 0.3 has no checksum. The others need no second source.
-    for source in [1, 2] {
-        create(&fleet[source], &format!("SET older {SHA1} PX {HOUR}")).await;
-    }
+    // A token of 0.3 has no checksum. No lock needs a second source.
+    create(&fleet[2], &format!("SET older {SHA1} PX {HOUR}")).await;
     for key in ["plain", "owned", "read"] {
         fleet[1].del(key).await;
     }

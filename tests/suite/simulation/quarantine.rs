@@ -26,6 +26,7 @@ fn rules(plan: &Plan) -> MemberRules {
         set: "main".into(),
         quorum: plan.quorum,
         max_ttl: Ttl::from_millis(plan.pace.longest_ttl_ms()).expect("in range"),
+        is_max_ttl_explicit: true,
         drift: plan.drift(),
         node_timeout: Duration::from_millis(plan.pace.node_timeout_ms),
         probe_interval: Duration::from_micros(plan.probe_interval),

@@ -148,7 +148,7 @@ fn a_waiver_does_not_skip_the_announcement() {
 #[test]
 fn max_ttl_is_raised_once_every_member_is_connected() {
     let mut world = World::found("abc", &[('s', ABC), ('s', ABC), ('?', "")]);
-    world.known.set_max_ttl(ttl(300));
+    world.known.set_max_ttl(ttl(300), true);
     world.live(2);
     assert_eq!((world.known.max_ttl_limit(), world.known.is_raising()), (ttl(60), false));
     world.put(2, 's', ABC);
@@ -160,7 +160,7 @@ fn max_ttl_is_raised_once_every_member_is_connected() {
     assert_eq!((world.known.max_ttl_limit(), world.stored_max_ttls()), (ttl(300), vec![ttl(300); 3]));
 
     // Longer locks may still be held, so a lower value shortens no quarantine.
-    world.known.set_max_ttl(ttl(10));
+    world.known.set_max_ttl(ttl(10), true);
     world.live(2);
     assert_eq!((world.known.max_ttl_limit(), world.stored_max_ttls()), (ttl(10), vec![ttl(300); 3]));
     assert!(world.known.quarantine() > Duration::from_secs(300));
@@ -170,7 +170,7 @@ fn max_ttl_is_raised_once_every_member_is_connected() {
 #[test]
 fn a_quarantine_that_is_marked_too_short_is_raised() {
     let mut world = World::sound(3);
-    world.known.set_max_ttl(ttl(300));
+    world.known.set_max_ttl(ttl(300), true);
     world.live(1);
     world.known.lost(node(2));
     world.put(0, 'f', ABC);

@@ -7,7 +7,7 @@ use crate::lock::Owner;
 const SHA1: &str = "da39a3ee5e6b4b0d3255bfef95601890afd80709";
 
 fn unproven(found: &[Stored]) -> Option<usize> {
-    RefillScope::Proven.first_unproven(b"job", found, Duration::from_secs(60))
+    RefillScope::Proven.first_foreign(b"job", found, Duration::from_secs(60))
 }
 
 fn text(value: impl AsRef<[u8]>, left_ms: u64) -> Stored {
@@ -17,19 +17,18 @@ fn text(value: impl AsRef<[u8]>, left_ms: u64) -> Stored {
 #[test]
 fn data_is_unproven_unless_its_name_is_reserved() {
     let scores = Stored::Set(vec![("player".into(), 0)], 100);
-    for data in [text("829104", 100), text(SHA1, 100), scores, Stored::Other(100), Stored::Data] {
+    for data in [text("829104", 100), text(SHA1, 60_001), scores, Stored::Other(100), Stored::Data] {
         let found = [Stored::Nothing, data];
         assert_eq!(unproven(&found), Some(1));
-        assert_eq!(RefillScope::Proven.first_unproven(b"redlock-proxy:fence:job", &found, Duration::MAX), None);
-        assert_eq!(RefillScope::Everything.first_unproven(b"job", &found, Duration::MAX), None);
+        assert_eq!(RefillScope::Proven.first_foreign(b"redlock-proxy:fence:job", &found, Duration::MAX), None);
+        assert_eq!(RefillScope::Everything.first_foreign(b"job", &found, Duration::MAX), None);
     }
 }
 
 #[test]
-fn token_without_checksum_needs_two_primaries() {
-    assert_eq!(unproven(&[text(SHA1, 60_000), Stored::Nothing, text(SHA1, 5)]), None);
-    assert_eq!(unproven(&[text(SHA1, 5), text(SHA1, 60_001)]), Some(1), "the ttl is longer than a quarantine");
-    assert_eq!(unproven(&[text(SHA1, 5), text(format!("me:{SHA1}"), 5)]), Some(0));
+fn token_without_checksum_may_be_copied_but_not_destroyed() {
+    assert_eq!(unproven(&[text(SHA1, 60_000), Stored::Nothing, text(format!("me:{SHA1}"), 5)]), None);
+    assert!(!RefillScope::Proven.is_proven(b"job", &text(SHA1, 5)));
     assert_eq!(unproven(&[text("a library's", 5), text("a library's", 5)]), Some(0));
 }
 

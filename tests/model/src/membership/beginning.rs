@@ -78,6 +78,7 @@ fn rules(total: usize) -> MemberRules {
         set: "main".into(),
         quorum: Quorum::majority(total).expect("a small set"),
         max_ttl: Ttl::from_millis(1_000).expect("in range"),
+        is_max_ttl_explicit: true,
         drift: Drift::from_parts_per_million(0),
         node_timeout: Duration::ZERO,
         probe_interval: Duration::ZERO,
