@@ -45,6 +45,7 @@ use crate::tls::{ClientTls, ServerTls};
 
 /// The effective configuration. The fields' keys, units and ranges are explained in [`KEYS`].
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Config {
     /// `listen`: the addresses on which to accept clients; at least one.
     pub listen: Vec<Listen>,

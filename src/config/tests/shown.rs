@@ -16,6 +16,7 @@ primaries:
   - {{address: redis://b:1/3, user: 'u$$', password_file: {file}}}
   - redis://c:1/4
 quorum: 3
+max_ttl_ms: 5000
 limits:
   idle_timeout_ms: 1000
 "

@@ -50,7 +50,7 @@ listen:
     );
     // The output of `check` loads again.
     let again = nothing().file(given.load().expect("valid").to_yaml().replace("<redacted>", "secret"));
-    assert_eq!(format!("{:?}", again.config()), format!("{config:?}"));
+    assert_eq!(format!("{:?}", Config { is_max_ttl_explicit: false, ..again.config() }), format!("{config:?}"));
 }
 
 #[test]

@@ -243,8 +243,12 @@ impl Holding {
     fn renew(&mut self, now: Moment, random: u64) -> HoldingStep {
         let (ttl, deadline) = match self.stage {
             Stage::Granted { give_up_at } => (self.times.ttl, give_up_at),
-            // An extension cannot be taken back, so it reaches only slightly beyond the hold.
-            Stage::Hold { end } => (self.times.ttl.min(end.since(now).saturating_add(RUN_MIN_TTL)), self.deadline()),
+            // An extension cannot be taken back, so it reaches only slightly beyond the hold. The fraction covers the
+            // usual drift allowance, so that one extension is enough.
+            Stage::Hold { end } => {
+                let left = end.since(now);
+                (self.times.ttl.min(left.saturating_add(RUN_MIN_TTL + left / 50)), self.deadline())
+            }
             _ => (self.times.ttl, self.deadline()),
         };
         self.send_at = now.after(renewal::retry_delay(self.times.ttl, now, deadline, random) / self.proxies.count());

@@ -193,7 +193,8 @@ async fn drain_closes_no_client_between_handshake_and_command() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 40_000).await;
     let mut client = proxy.connect().await;
     proxy.terminate();
-    draining(&proxy).await;
+    // Not `draining`, whose SYN is dropped while the port closes, and takes a second to be sent again.
+    proxy.wait_for_log("shutting down").await;
     for greeting in [&["HELLO", "3"][..], &["CLIENT", "SETNAME", "late"], &["SELECT", "1"]] {
         assert!(!client.call(greeting).await.is_error(), "{greeting:?}");
         assert!(!client.has_ended(), "{greeting:?}");

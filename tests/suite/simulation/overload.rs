@@ -86,7 +86,7 @@ impl Stage {
             total: 3,
             quorum: Quorum::majority(3).expect("a small set"),
             proxies: load.proxies,
-            pace: Pace { node_timeout_ms: 500, ..ORDINARY },
+            pace: Pace { node_timeout_ms: 500, ttls_ms: [60_000; 4], ..ORDINARY },
             // No data is lost here, but the check for it reads the clock from which a link measures queueing delay.
             memory_loss: Some(MemoryLoss::Steps),
             probe_interval: 1_000_000,

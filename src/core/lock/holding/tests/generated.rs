@@ -180,7 +180,7 @@ impl<'a> World<'a> {
             Some((_, Outage::Drops)) => return,
         };
         if let (None, Some(hold_end)) = (self.job_end, self.hold_end) {
-            assert!(self.now + ttl <= hold_end + 1_000_000, "the lock is extended far beyond the hold");
+            assert!(self.now + ttl <= hold_end + 1_000_000 + ttl / 50, "the lock is extended far beyond the hold");
         }
         self.in_flight.push(InFlight { arrives_at, sent_at: self.now, proxy, message });
     }
