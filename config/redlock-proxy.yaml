@@ -121,10 +121,11 @@ clock_drift_factor: 0.01 # fraction of the ttl, 0 to 0.5
 # How long an attempt waits for a primary's reply. Capped at a tenth of the lock's ttl.
 node_timeout_ms: 500 # milliseconds, 1 to 60000
 
-# The proxy reconnects to a primary that has answered no request for this long. Must be greater than node_timeout_ms.
+# A primary that has answered no request for this long counts as down. Its connection is replaced if a new one is
+# answered first. Must be greater than node_timeout_ms.
 silence_timeout_ms: 1000 # milliseconds, 2 to 600000
 
-# Timeout for connecting to a primary.
+# Timeout for connecting to a primary. After a timeout, the next attempt also allows for the measured latency.
 connect_timeout_ms: 1000 # milliseconds, 1 to 60000
 
 # Interval between health checks of each primary.

@@ -8,7 +8,7 @@
 //!
 //! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join
 //! `wait_queues`, where only the head of each queue makes attempts (`waiting`). `notices` implements the messages that
-//! proxies exchange about their queues.
+//! proxies exchange about their queues. `renewals` and `repair` keep held locks alive.
 
 mod adopted;
 mod notices;
@@ -24,32 +24,37 @@ mod acquire;
 mod no_quorum;
 mod permits;
 mod wait_queues;
+mod loss_log;
+mod renewals;
+mod repair;
 mod retry;
 mod round;
 mod waiting;
 mod release;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 pub use self::acquire::{AcquireRequest, Acquired, Grant};
 use self::admission::Admission;
-use self::adopted::KeyQueues;
 pub use self::adopted::{AdoptedLock, Served, Unserved};
+use self::adopted::{KeyQueues, Prolonged};
 pub use self::client_presence::ClientPresence;
-use self::extend::Restoring;
-pub use self::extend::{Extended, ExtendedSeveral, Extension};
+pub use self::extend::{Extended, ExtendedSeveral, Extension, Within};
 pub use self::inspect::{Inspection, LockHolder};
 use self::leases::Leases;
-pub use self::leases::{LockSession, LockSlot, Loss};
+pub use self::leases::{LockSession, LockSlot, Loss, ReserveError};
 pub use self::lock_stats::{HeldNow, LockStats, PatternStats};
+use self::loss_log::LossLog;
 pub use self::no_quorum::NoQuorum;
 use self::permits::PermitHints;
 pub use self::queue_order::{HeldBy, QueueLimits, SeenHolder};
 pub use self::release::{Released, ReleasedSeveral};
+use self::renewals::Renewals;
+use self::repair::Repairs;
 pub use self::round::ValidityWindow;
 use self::wait_queues::WaitQueues;
 use crate::clock::{self, Clock};
@@ -57,7 +62,7 @@ use crate::config::{Limits, SessionConfig};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::limits::QUEUES_SCANNED;
-use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, Token, Ttl};
+use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
 use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
 
 /// Runs lock operations (acquire, extend, release, inspect) against one set of primaries.
@@ -75,7 +80,12 @@ pub struct Coordinator {
     adopted_queues: KeyQueues,
     admission: Admission,
     leases: Leases,
-    restoring: Restoring,
+    renewals: Renewals,
+    loss_log: LossLog,
+    repairs: Repairs,
+    /// The sum of all [`Widening`](extend::Widening)s.
+    widened_by: Mutex<usize>,
+    prolonged: Prolonged,
     session_limits: SessionLimits,
     /// Allows only one scan of all permits of a semaphore at a time. The value is the earliest time for the next read,
     /// which limits the rate of scans.
@@ -101,7 +111,6 @@ impl Coordinator {
         );
         let queues = WaitQueues::new(rules.queues, rules.quorum, clock, Arc::clone(&counters));
         let admission = Admission::new(&nodes, Arc::clone(&counters));
-        let (leases, restoring) = (Leases::default(), Restoring::default());
         let (session_limits, permit_scans) =
             (SessionLimits::new(&rules.sessions), tokio::sync::Mutex::new(Instant::now()));
         Arc::new(Self {
@@ -115,8 +124,12 @@ impl Coordinator {
             queues,
             adopted_queues: KeyQueues::default(),
             admission,
-            leases,
-            restoring,
+            leases: Leases::default(),
+            renewals: Renewals::default(),
+            loss_log: LossLog::default(),
+            repairs: Repairs::default(),
+            widened_by: Mutex::new(0),
+            prolonged: Prolonged::default(),
             session_limits,
             permit_scans,
             stats: OnceLock::new(),
@@ -158,6 +171,10 @@ impl Coordinator {
 
     fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
         ValidityWindow { started, ttl, drift: self.rules.drift }
+    }
+
+    fn bounds(&self) -> SafetyBounds {
+        SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift }
     }
 
     fn lease_rules(&self) -> LeaseRules {

@@ -204,6 +204,8 @@ counters! {
     Counter session_renewals,
     /// Renewals of session locks that failed because no quorum of primaries replied.
     Counter session_renewal_failures,
+    /// Renewals of session locks that ended with less than half of the ttl left.
+    Counter session_renewals_late,
     /// Session locks that were lost.
     Counter session_lost,
     /// Session locks released because their client closed or reset its connection.

@@ -70,9 +70,26 @@ pub const KEYS_PER_COMMAND: usize = 64;
 /// A ttl below this, in milliseconds, is probably a mistake, and is logged once.
 pub const UNUSUAL_TTL_MS: u64 = 100;
 
-/// Maximum number of renewals of session locks in flight, so that client commands do not queue behind the renewals of
-/// all locks. Each uses a few kilobytes while in flight, mostly in the queues of the connections to the primaries.
-pub const RENEWALS_IN_FLIGHT: usize = 256;
+/// Bounds on the number of renewals of session locks in flight, which follows the congestion windows. The upper one
+/// leaves half of a link's default queue to other commands.
+pub const RENEWALS_IN_FLIGHT: RangeInclusive<usize> = 64..=32_768;
+/// Number of timers or verdicts that the renewal task handles before it yields.
+pub const RENEWALS_PER_YIELD: usize = 1_024;
+/// Number of lost session locks that are logged individually within `LOSS_LOG_INTERVAL`. One line counts the rest.
+pub const LOSS_LOG_LINES: u64 = 100;
+pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of locks under repair. A lock beyond that is repaired after a later renewal.
+pub const REPAIRS: usize = 16_384;
+/// Number of recent releases that are remembered, to spare their locks a repair.
+pub const REPAIR_RELEASES: usize = 4_096;
+/// How long after its grant a lock is first repaired, by when most are released, and the pause between tries.
+pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
+/// For how long after a grant a repair waits for another holder's record to go away.
+pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of Paxos proposals with which a repair tries to confirm an adopted lock.
+pub const REPAIR_PROPOSALS: usize = 8;
+/// Number of round trips that the handshake with a slow primary may take.
+pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
 
 /// Maximum initial backoff before an attempt to get a semaphore permit is retried because another attempt with the same
 /// `OWNER` is in flight.

@@ -431,6 +431,22 @@ impl LockNode for Primary {
         Some(usize::try_from(free).unwrap_or(0))
     }
 
+    fn window(&self) -> Option<usize> {
+        (self.state() == PrimaryState::Up).then(|| self.inboxes().iter().map(|inbox| inbox.window()).sum())
+    }
+
+    fn widen_window(&self, extra: usize) {
+        self.inboxes().iter().for_each(|inbox| inbox.widen_window(extra));
+    }
+
+    fn takes_repairs(&self) -> bool {
+        let refill = || self.refiller.as_ref()?.set.status()?.progress();
+        match self.state() {
+            PrimaryState::Quarantined => refill().is_none(),
+            state => state == PrimaryState::Up,
+        }
+    }
+
     fn silent_for(&self) -> Duration {
         self.inboxes().iter().map(|inbox| inbox.silent_for()).max().unwrap_or_default()
     }
@@ -479,6 +495,19 @@ pub trait LockNode: Send + Sync + 'static {
     /// limit. `None` while the primary does not vote, since its operations then fail immediately or do not count.
     fn free_capacity(&self) -> Option<usize> {
         Some(usize::MAX)
+    }
+
+    /// The size of the congestion window; `None` while the primary does not vote.
+    fn window(&self) -> Option<usize> {
+        None
+    }
+
+    /// Allows `extra` operations in flight beyond the congestion window, without admitting more new work.
+    fn widen_window(&self, _extra: usize) {}
+
+    /// Whether a missing record is worth writing now: the primary is connected, and no refill is about to write it.
+    fn takes_repairs(&self) -> bool {
+        false
     }
 
     /// How long the primary has sent nothing while requests to it were outstanding.

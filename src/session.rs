@@ -177,12 +177,14 @@ impl Session {
             self.decide();
             // Start locks: a command sends its requests to the primaries when its future is first polled.
             while let Some(queued) = self.next_startable() {
+                let is_adopted = matches!(queued.command, LockCommand::Adopted(_));
+                let turn = if is_adopted { self.replies.turn(queued.reply) } else { None };
                 let Self { service, connection, presence, .. } = &*self;
                 let lock_session = self.locks.lock_session();
                 if queued.command.waits() {
                     commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session));
                 } else {
-                    commands.push(queued.execute(service, connection, presence, lock_session));
+                    commands.push(queued.execute(service, connection, presence, lock_session, turn));
                 }
             }
             self.relay();

@@ -80,6 +80,12 @@ groups:
           summary: "The p99 lock latency through {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: "A majority of the primaries is overloaded or far away."
 
+      - alert: RedlockProxyRenewalsLate
+        expr: increase(redlock_proxy_session_renewals_late_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} renews session locks with less than half of their ttl left"
+
       - alert: RedlockProxyLocksLost
         expr: increase(redlock_proxy_session_lost_total[10m]) + increase(redlock_proxy_rextend_lost_total[10m]) > 0
         labels: {severity: warning}

@@ -32,6 +32,7 @@ tests:
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.001"}', values: 0+100x60}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="+Inf"}', values: 0+100x60}
       - {series: 'redlock_proxy_session_lost_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_session_renewals_late_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_rextend_lost_total{instance="a"}', values: 3x60}
       # A restart of a primary in the middle.
       - {series: 'redlock_proxy_quarantines_total{instance="a"}', values: 3x20 4x40}
@@ -76,6 +77,7 @@ tests:
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="0.1"}', values: 0+100x60}
       - {series: 'redlock_proxy_rlock_duration_seconds_bucket{instance="a",le="+Inf"}', values: 0+100x60}
       - {series: 'redlock_proxy_session_lost_total{instance="a"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_session_renewals_late_total{instance="a"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_rextend_lost_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_quarantines_total{instance="a"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_incarnation_changes_total{instance="a"}', values: 2x60}
@@ -112,6 +114,7 @@ tests:
           - {labels: '{alertname="RedlockProxyPrimaryHasTwoServers"}', value: 1}
           - {labels: '{alertname="RedlockProxyPrimaryIsNoMember"}', value: 1}
           - {labels: '{alertname="RedlockProxyReleasesPending"}', value: 1}
+          - {labels: '{alertname="RedlockProxyRenewalsLate"}', value: 1}
           - {labels: '{alertname="RedlockProxySlow"}', value: 1}
           - {labels: '{alertname="RedlockProxyUpstreamDown"}', value: 1}
           - {labels: '{alertname="RedlockProxyUpstreamReadOnly"}', value: 1}

@@ -1,15 +1,17 @@
 //! `REXTEND` and `RMEXTEND`: extend one lock or several.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
-use super::{ArgumentCursor, CommandError, CommandLimits};
+use super::{ArgumentCursor, CommandError, CommandLimits, integer};
+use crate::limits::MAX_TTL_MS;
 use crate::lock::{Resource, Token, Ttl, Validity};
 use crate::protocol::Reply;
 
-/// `REXTEND key token ttl`
+/// `REXTEND key token ttl [WITHIN ms]`
 ///
 /// Sets the TTL of the lock that `token` holds on `key` to `ttl` milliseconds, unless its remaining TTL is longer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,14 +22,20 @@ pub struct Rextend {
     pub token: Token,
     /// The requested TTL, counted from now.
     pub ttl: Ttl,
+    /// How long the holder's present validity lasts, and so how long the proxy keeps trying.
+    pub within: Option<Duration>,
 }
 
 impl Rextend {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(REXTEND.name, arguments);
-        let command =
-            Self { resource: arguments.resource(limits)?, token: arguments.token()?, ttl: arguments.ttl(limits)? };
+        let command = Self {
+            resource: arguments.resource(limits)?,
+            token: arguments.token()?,
+            ttl: arguments.ttl(limits)?,
+            within: within(&mut arguments)?,
+        };
         arguments.finish()?;
         Ok(command)
     }
@@ -43,7 +51,7 @@ impl Rextend {
     }
 }
 
-/// `RMEXTEND numkeys key [key …] token ttl`
+/// `RMEXTEND numkeys key [key …] token ttl [WITHIN ms]`
 ///
 /// Sets the TTL of each lock that `token` holds to `ttl` milliseconds, unless its remaining TTL is longer. The replies
 /// are those of [`Rextend`]: null if any of the locks is lost.
@@ -55,24 +63,45 @@ pub struct Rmextend {
     pub token: Token,
     /// The requested TTL, counted from now.
     pub ttl: Ttl,
+    /// How long the holder's present validity lasts, and so how long the proxy keeps trying.
+    pub within: Option<Duration>,
 }
 
 impl Rmextend {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RMEXTEND.name, arguments);
-        let command =
-            Self { resources: arguments.resources(limits)?, token: arguments.token()?, ttl: arguments.ttl(limits)? };
+        let command = Self {
+            resources: arguments.resources(limits)?,
+            token: arguments.token()?,
+            ttl: arguments.ttl(limits)?,
+            within: within(&mut arguments)?,
+        };
         arguments.finish()?;
         Ok(command)
     }
 }
 
+/// Parses `[WITHIN ms]`. Zero leaves no time to wait, and is the same as no option.
+fn within(arguments: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
+    if !arguments.next_is(b"within") {
+        return Ok(None);
+    }
+    let longest = *MAX_TTL_MS.end();
+    match u64::try_from(integer(arguments.value()?).ok_or(CommandError::Timeout)?) {
+        Err(_) => Err(CommandError::TimeoutNegative),
+        Ok(millis) if millis > longest => Err(CommandError::TimeoutRange(Duration::from_millis(longest))),
+        Ok(millis) => Ok((millis > 0).then(|| Duration::from_millis(millis))),
+    }
+}
+
+const WITHIN: Argument = Argument::new("validity", ArgumentKind::Integer).token("WITHIN").optional();
+
 /// The command table entry for REXTEND.
 pub(super) static REXTEND: Entry = Entry {
     name: "rextend",
     action: Action::Lock(LockVerb::Rextend),
-    arity: 4,
+    arity: -4,
     flags: &["write", "noscript", "no_multi"],
     keys: Keys::First(&["RW", "access", "update"]),
     categories: &["@write", "@slow"],
@@ -85,6 +114,7 @@ pub(super) static REXTEND: Entry = Entry {
         Argument::key("key"),
         Argument::new("token", ArgumentKind::String),
         Argument::new("milliseconds", ArgumentKind::Integer),
+        WITHIN,
     ],
     subcommands: &[],
 };
@@ -107,6 +137,7 @@ pub(super) static RMEXTEND: Entry = Entry {
         Argument::key("key").multiple(),
         Argument::new("token", ArgumentKind::String),
         Argument::new("milliseconds", ArgumentKind::Integer),
+        WITHIN,
     ],
     subcommands: &[],
 };

@@ -316,11 +316,11 @@ keys! {
         "How long an attempt waits for a primary's reply. Capped at a tenth of the lock's ttl.";
     SILENCE_TIMEOUT_MS: Integer = "silence_timeout_ms", "milliseconds",
         Integer::within(limits::SILENCE_TIMEOUT_MS, limits::SILENCE_TIMEOUT_MS_DEFAULT),
-        "The proxy reconnects to a primary that has answered no request for this long. Must be greater than \
-         node_timeout_ms.";
+        "A primary that has answered no request for this long counts as down. Its connection is replaced if a new one \
+         is answered first. Must be greater than node_timeout_ms.";
     CONNECT_TIMEOUT_MS: Integer = "connect_timeout_ms", "milliseconds",
         Integer::within(limits::CONNECT_TIMEOUT_MS, limits::CONNECT_TIMEOUT_MS_DEFAULT),
-        "Timeout for connecting to a primary.";
+        "Timeout for connecting to a primary. After a timeout, the next attempt also allows for the measured latency.";
     PROBE_INTERVAL_MS: Integer = "probe_interval_ms", "milliseconds",
         Integer::within(limits::PROBE_INTERVAL_MS, limits::PROBE_INTERVAL_MS_DEFAULT),
         "Interval between health checks of each primary.";

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::admission::count_failure;
 use super::leases::BoundLock;
+use super::repair::Repairable;
 use super::retry::MembershipBackoff;
 use super::round::{AcquireRound, Work};
 use super::{ClientPresence, Coordinator, LockSlot, NoQuorum};
@@ -513,8 +514,16 @@ impl Grant {
     /// lock starts being renewed.
     pub fn hand_over(mut self) {
         self.0.kept = true;
-        for lease in self.0.keys().filter_map(|key| key.lease.as_ref()) {
-            self.0.coordinator.hand_over_bound(lease);
+        let Attempt { coordinator, token, .. } = &self.0;
+        for KeyAttempt { resource, round, lease } in self.0.keys() {
+            round.repair_when_complete(|| Repairable {
+                coordinator: Arc::clone(coordinator),
+                resource: resource.clone(),
+                token: token.clone(),
+            });
+            if let Some(lease) = lease {
+                coordinator.hand_over_bound(lease);
+            }
         }
     }
 

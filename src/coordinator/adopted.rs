@@ -26,6 +26,8 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 pub use self::expiry::AdoptedLock;
+pub(super) use self::expiry::Prolonged;
+use self::expiry::about_to_expire;
 use self::key_queue::KeyGuard;
 pub(super) use self::key_queue::KeyQueues;
 use self::proposal::{Proposal, Proposed};
@@ -305,6 +307,11 @@ impl Execution<'_> {
             Ok(None) | Err(_) => (Proposal::Confirm, None),
         };
         self.releases = matches!(proposal, Proposal::Release);
+        if let Some(left) = about_to_expire(state) {
+            // If the records expired between the two phases, the outcome would be unknown.
+            sleep(left).await;
+            return Ok(None);
+        }
         if !self.may_propose(state, read).await? {
             return Ok(None);
         }
@@ -356,7 +363,7 @@ impl Execution<'_> {
         if self.code.watch.is_some() {
             self.check_watch(Some(&latest.version_id()))?;
         }
-        let held = HeldKey::by_value(Bytes::copy_from_slice(latest.value()), self.coordinator.usable_ms(state.left()));
+        let held = HeldKey::by_value(Bytes::copy_from_slice(latest.value()), self.coordinator.shown_ms(state));
         let evaluated = self.evaluate(Some(&held))?;
         if evaluated.replaces_holder && self.code.protects_holder {
             return Err(CommandError::AdoptedHolder(shown(self.code.resource.as_bytes())).into());

@@ -1,31 +1,37 @@
-//! REXTEND and RMEXTEND: extend a lock, and restore its record on primaries that have lost it.
+//! Extends a lock, for REXTEND, RMEXTEND and the renewal of a session lock.
 //!
-//! A primary that restarts empty may not vote until every lock that it may have lost has expired. A lock that keeps
-//! being extended never expires, so unless its record is restored, the restart of another primary would take the lock
-//! from its holder. A successful extension therefore sets the record again on each quarantined primary that reported it
-//! absent in that same round.
-//!
-//! Restoring must not undo a release. A release through this proxy first removes the extension from `Restoring`, so it
-//! either prevents the restore or is queued after it. A lock released through another proxy can reappear only on the
-//! quarantined primary, where it expires with its ttl.
+//! An extension may have a *deadline*: the end of the holder's validity. A late success is as good as an early one, so
+//! it then waits and retries until that time instead of `node_timeout_ms`.
 
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
 
 use super::leases::BoundLock;
+use super::repair::Repairable;
 use super::retry::MembershipBackoff;
-use super::{Coordinator, NoQuorum, ValidityWindow};
+use super::{ClientPresence, Coordinator, NoQuorum, ValidityWindow};
 use crate::clock::Clock;
-use crate::counters::Counters;
+use crate::limits::RECONNECT_MAX;
 use crate::lock::{
-    AcquireVote, Confirmed, ExtendTally, ExtendVerdict, ExtendVote, Moment, NodeId, NodeSet, Quorum, Resource, Token,
-    Ttl, Validity,
+    Confirmed, ExtendTally, ExtendVerdict, ExtendVote, Moment, NodeId, NodeSet, Quorum, Resource, SafetyBounds, Token,
+    Ttl, Validity, renewal,
 };
-use crate::primary::{Ballot, Count, NoVoteReason, NoVoteReasons, SingleRound, Ticket, operation};
+use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, operation};
+
+/// A client's `WITHIN` option.
+#[derive(Debug, Clone)]
+pub struct Within {
+    pub deadline: Moment,
+    /// Retries stop when the client leaves, or the proxy shuts down.
+    pub client: Arc<ClientPresence>,
+}
+
+pub(super) type ExtendRound = Arc<SingleRound<Extending>>;
 
 /// The result of [`Coordinator::extend`].
 #[derive(Debug)]
@@ -48,7 +54,7 @@ pub enum ExtendedSeveral {
 /// A successful extension of a lock's ttl. The remaining validity is computed only when the reply is written.
 pub struct Extension {
     coordinator: Arc<Coordinator>,
-    round: Arc<SingleRound<Extending>>,
+    round: ExtendRound,
     window: ValidityWindow,
     lease: Option<Arc<BoundLock>>,
 }
@@ -81,6 +87,11 @@ impl fmt::Debug for Extension {
 pub(super) struct Extending {
     pub(super) votes: ExtendTally,
     pub(super) window: ValidityWindow,
+    /// When replies that the record is absent stop counting.
+    late_at: Moment,
+    lock: Option<Repairable>,
+    /// The primaries that have reported the record absent, whether or not that counted.
+    missing: NodeSet,
     clock: Clock,
 }
 
@@ -95,8 +106,22 @@ impl Count for Extending {
     type Vote = ExtendVote;
 
     fn count(&mut self, node: NodeId, vote: ExtendVote, _quorum: Quorum) -> bool {
-        self.votes.handle_vote(node, vote);
-        self.verdict().is_some()
+        if matches!(vote, ExtendVote::Lacking | ExtendVote::LackingInQuarantine) {
+            self.missing.insert(node);
+        }
+        let is_late = vote == ExtendVote::Lacking && self.clock.now() > self.late_at;
+        self.votes.handle_vote(node, if is_late { ExtendVote::Unknown } else { vote });
+        let verdict = self.verdict();
+        let needs_repair = !self.missing.is_empty() && verdict == Some(ExtendVerdict::Extended);
+        if let Some(lock) = self.lock.take_if(|_| needs_repair) {
+            lock.repair(self.missing, None);
+        }
+        verdict.is_some()
+    }
+
+    /// A primary that is far behind the quorum skips the extension, or it would never catch up.
+    fn is_wanted(&self) -> bool {
+        !self.votes.is_decided() || self.clock.now() <= self.late_at
     }
 
     fn is_overdue(&self) -> bool {
@@ -109,15 +134,32 @@ impl SingleRound<Extending> {
         self.answer(|extending| extending.verdict().unwrap_or(ExtendVerdict::NoQuorum))
     }
 
+    /// Returns the lifetime that the round confirms if it succeeds.
+    pub(super) fn extension(&self) -> Confirmed {
+        self.with(|Extending { window, .. }| Confirmed { started: window.started, ttl: window.ttl })
+    }
+
     /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
     pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
-        (self.with(|extending| extending.votes.answered()), self.reasons())
+        let (answered, missing) = self.with(|extending| (extending.votes.answered(), extending.missing));
+        let mut reasons = self.reasons();
+        for node in missing.without(answered).iter() {
+            reasons[node.index()]
+                .get_or_insert_with(|| NoVoteReason::Other("lacks the lock, but may have lost it".into()));
+        }
+        (answered, reasons)
     }
 }
 
 impl Coordinator {
     /// Extends the lock to at least `ttl` from now, if `token` holds it.
-    pub async fn extend(self: Arc<Self>, resource: Resource, token: Token, ttl: Ttl) -> Extended {
+    pub async fn extend(
+        self: Arc<Self>,
+        resource: Resource,
+        token: Token,
+        ttl: Ttl,
+        within: Option<Within>,
+    ) -> Extended {
         let lease = self.leases.find(&resource, &token);
         if let Some(lease) = &lease {
             lease.lock().lease.used();
@@ -126,30 +168,17 @@ impl Coordinator {
             self.counters.rextend_lost.increment();
             return Extended::Lost;
         }
-        let restore = self.may_restore(&resource, &token);
-        let mut membership_backoff = MembershipBackoff::default();
-        let (window, round, verdict) = loop {
-            let window = self.window(self.clock.now(), ttl);
-            let round = self.submit_extension(&resource, &token, window);
-            let verdict = round.verdict().await;
-            self.log_extension(&resource, &token, &round, verdict);
-            let is_transient = verdict == ExtendVerdict::NoQuorum && self.explain(round.report()).is_transient();
-            if !is_transient || !membership_backoff.pause().await {
-                break (window, round, verdict);
-            }
-        };
+        let (round, verdict) = self.extend_records(&resource, &token, ttl, within).await;
+        let window = round.with(|extending| extending.window);
         match verdict {
             ExtendVerdict::Extended => {
-                let extension = Confirmed { started: window.started, ttl };
+                let extension = round.extension();
                 if lease.as_ref().is_some_and(|lease| self.extended_bound(lease, extension)) {
                     self.counters.rextend_lost.increment();
                     return Extended::Lost;
                 }
                 self.counters.rextend_extended.increment();
                 self.note_extension(resource.as_bytes(), token.as_bytes(), extension);
-                if let Some(restore) = restore {
-                    restore.when_complete(Arc::clone(&round), extension);
-                }
                 Extended::Extended(Extension { coordinator: self, round, window, lease })
             }
             ExtendVerdict::NoQuorum if !lease.as_ref().is_some_and(|lease| self.is_lost(lease)) => {
@@ -177,9 +206,11 @@ impl Coordinator {
         resources: Arc<[Resource]>,
         token: Token,
         ttl: Ttl,
+        within: Option<Within>,
     ) -> ExtendedSeveral {
-        let extensions =
-            resources.iter().map(|resource| Arc::clone(&self).extend(resource.clone(), token.clone(), ttl));
+        let extensions = resources
+            .iter()
+            .map(|resource| Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, within.clone()));
         let (mut extended, mut is_lost, mut unsettled) = (Vec::new(), false, None);
         for outcome in join_all(extensions).await {
             match outcome {
@@ -195,15 +226,114 @@ impl Coordinator {
         }
     }
 
-    /// Sends all primaries the request to extend the lock, and returns the object that collects their votes.
-    pub(super) fn submit_extension(
-        &self,
+    /// Runs rounds until one is conclusive, or a retry is no longer useful.
+    async fn extend_records(
+        self: &Arc<Self>,
         resource: &Resource,
         token: &Token,
-        window: ValidityWindow,
-    ) -> Arc<SingleRound<Extending>> {
-        let (ttl, timeout) = (window.ttl, window.ttl.node_timeout(self.rules.node_timeout));
-        let extending = |quorum| Extending { votes: ExtendTally::new(quorum), window, clock: self.clock };
+        ttl: Ttl,
+        within: Option<Within>,
+    ) -> (ExtendRound, ExtendVerdict) {
+        let deadline = within.as_ref().map(|within| within.deadline);
+        let submit = || {
+            // The command may have been parsed before the set's limit was known.
+            let ttl = self.nodes.first().and_then(|node| node.max_ttl()).map_or(ttl, |max_ttl| max_ttl.min(ttl));
+            self.submit_extension((resource.clone(), token.clone()), ttl, deadline)
+        };
+        let mut membership_backoff = MembershipBackoff::default();
+        loop {
+            let round = submit();
+            let (round, verdict) = match &within {
+                Some(Within { deadline, client }) => {
+                    let hedge = || self.may_retry(client).then(submit);
+                    Box::pin(self.decide_extension(round, *deadline, hedge)).await
+                }
+                None => decided(round).await,
+            };
+            self.log_extension(resource, token, &round, verdict);
+            let should_retry = verdict == ExtendVerdict::NoQuorum
+                && match &within {
+                    Some(within) => Box::pin(self.pause_before_retry(ttl, within)).await,
+                    None => self.explain(round.report()).is_transient() && membership_backoff.pause().await,
+                };
+            if !should_retry {
+                return (round, verdict);
+            }
+        }
+    }
+
+    /// Returns whether to retry.
+    async fn pause_before_retry(&self, ttl: Ttl, Within { deadline, client }: &Within) -> bool {
+        let now = self.clock.now();
+        // The client waits meanwhile, and `WITHIN` may be far shorter than the ttl.
+        let delay = renewal::retry_delay(ttl.as_duration(), now, *deadline, self.entropy.jitter());
+        let delay = delay.min(RECONNECT_MAX);
+        if now.after(delay) >= *deadline {
+            return false;
+        }
+        sleep(delay).await;
+        self.may_retry(client)
+    }
+
+    fn may_retry(&self, client: &ClientPresence) -> bool {
+        !client.is_wait_cancelled() && !self.queues.is_closed()
+    }
+
+    /// Waits for the verdict of `first`, or of a further round that `hedge` starts meanwhile.
+    ///
+    /// Links are ordered, so a second request to a slow primary is pointless. But a primary that has failed may be back
+    /// while the round still waits for one that will never answer.
+    pub(super) async fn decide_extension(
+        &self,
+        first: ExtendRound,
+        deadline: Moment,
+        mut hedge: impl FnMut() -> Option<ExtendRound>,
+    ) -> (ExtendRound, ExtendVerdict) {
+        let ttl = first.extension().ttl.as_duration();
+        let delay = || renewal::hedge_delay(ttl, self.clock.now(), deadline);
+        if let Ok(verdict) = timeout(delay(), first.verdict()).await {
+            return (first, verdict);
+        }
+        let mut widening = Widening::new(self);
+        let mut newest = Arc::clone(&first);
+        let mut rounds = FuturesUnordered::from_iter([decided(first)]);
+        loop {
+            if newest.with(|extending| extending.votes.has_failure())
+                && self.clock.now() < deadline
+                && let Some(round) = hedge()
+            {
+                newest = Arc::clone(&round);
+                rounds.push(decided(round));
+            }
+            widening.set(rounds.len());
+            while let Ok(Some((round, verdict))) = timeout(delay(), rounds.next()).await {
+                if verdict != ExtendVerdict::NoQuorum || rounds.is_empty() {
+                    return (round, verdict);
+                }
+            }
+        }
+    }
+
+    /// Starts a round. If it succeeds but finds the record missing somewhere, it starts a repair.
+    pub(super) fn submit_extension(
+        self: &Arc<Self>,
+        (resource, token): (Resource, Token),
+        ttl: Ttl,
+        deadline: Option<Moment>,
+    ) -> ExtendRound {
+        let now = self.clock.now();
+        let timeout = match deadline {
+            Some(deadline) => deadline.since(now).min(SafetyBounds::ROUND),
+            None => ttl.node_timeout(self.rules.node_timeout),
+        };
+        let extending = |quorum| Extending {
+            votes: ExtendTally::new(quorum),
+            window: self.window(now, ttl),
+            late_at: now.after(self.bounds().absence()),
+            lock: Some(Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: token.clone() }),
+            missing: NodeSet::EMPTY,
+            clock: self.clock,
+        };
         self.submit_to_all(extending, timeout, |ticket| operation::Extend {
             resource: resource.clone(),
             token: token.clone(),
@@ -213,134 +343,34 @@ impl Coordinator {
     }
 }
 
-/// The extensions in flight that may afterwards rewrite their lock's record on primaries that lost it. Each has a
-/// unique number. A release removes the entry, so that the record is not rewritten after it.
-#[derive(Debug, Default)]
-pub(super) struct Restoring {
-    latest: AtomicU64,
-    extensions: Mutex<HashMap<(Resource, Token), u64>>,
+async fn decided(round: ExtendRound) -> (ExtendRound, ExtendVerdict) {
+    let verdict = round.verdict().await;
+    (round, verdict)
 }
 
-/// A guard that allows one extension of a lock to rewrite the lock's record on primaries that lost it, unless a release
-/// comes first. Dropping it removes the extension's entry from `Restoring`.
-pub(super) struct Restore {
-    coordinator: Arc<Coordinator>,
-    name: (Resource, Token),
-    number: u64,
+/// Exempts slow extensions from the congestion windows until it is dropped. After a jump in latency, the windows would
+/// let only a few through in each round trip.
+pub(super) struct Widening<'a> {
+    coordinator: &'a Coordinator,
+    extra: usize,
 }
 
-impl Restoring {
-    /// Prevents pending extensions from rewriting this lock's record on primaries that lost it, because the lock is
-    /// being released.
-    pub(super) fn forget(&self, resource: &Resource, token: &Token) {
-        // Fast path: no entry is ever added as long as all primaries vote.
-        if self.latest.load(Ordering::Acquire) > 0 {
-            let mut extensions = self.lock();
-            if !extensions.is_empty() {
-                extensions.remove(&(resource.clone(), token.clone()));
-            }
-        }
+impl<'a> Widening<'a> {
+    pub(super) fn new(coordinator: &'a Coordinator) -> Self {
+        Self { coordinator, extra: 0 }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<(Resource, Token), u64>> {
-        self.extensions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Coordinator {
-    /// Writes a lock's record (key and token) again on the primaries in `nodes`, which lack it. `held` is the session
-    /// lock, if it is one. The caller must block releases of the lock during the call, so that they are queued after
-    /// these writes.
-    pub(super) fn put_back(&self, record: &(Resource, Token), nodes: NodeSet, ttl: Ttl, held: Option<Arc<BoundLock>>) {
-        let ballot: Arc<dyn Ballot<AcquireVote>> =
-            Arc::new(RestoreBallot { held, counters: Arc::clone(&self.counters) });
-        for node in nodes.iter() {
-            let ((resource, token), ticket) = (record.clone(), Ticket::new(Arc::clone(&ballot), node));
-            self.submit(node, operation::Acquire { resource, token, ttl, wants_ttl: false, raise: None, ticket }, ttl);
-        }
-    }
-
-    /// Registers an extension that is about to start, so that it can later rewrite its record on primaries that lost
-    /// it. Returns `None` if every primary may vote, since then none has lost any records.
-    pub(super) fn may_restore(self: &Arc<Self>, resource: &Resource, token: &Token) -> Option<Restore> {
-        let now = self.clock.now();
-        if self.nodes.iter().all(|node| node.wall_clock(now).is_some_and(|clock| clock.votes)) {
-            return None;
-        }
-        let number = self.restoring.latest.fetch_add(1, Ordering::AcqRel) + 1;
-        // Owned by the guard, which may live until a silent primary times out.
-        let name = (resource.clone(), token.clone());
-        self.restoring.lock().insert(name.clone(), number);
-        Some(Restore { coordinator: Arc::clone(self), name, number })
-    }
-}
-
-impl Restore {
-    /// Spawns a task that waits until every primary has answered the successful extension or timed out, and then
-    /// rewrites the record on those that lost it.
-    pub(super) fn when_complete(self, round: Arc<SingleRound<Extending>>, extension: Confirmed) {
-        tokio::spawn(async move {
-            round.complete().await;
-            self.restore(&round, extension);
-        });
-    }
-
-    fn restore(&self, round: &SingleRound<Extending>, extension: Confirmed) {
-        let Self { coordinator, name, number } = self;
-        let forgot = round.with(|extending| extending.votes.forgot());
-        let Some(ttl) = left(extension, coordinator.clock.now()).filter(|_| !forgot.is_empty()) else { return };
-        // Hold the mutex until all requests are queued, so that a release is queued after them.
-        let extensions = coordinator.restoring.lock();
-        if extensions.get(name) == Some(number) {
-            coordinator.put_back(name, forgot, ttl, None);
+    pub(super) fn set(&mut self, extra: usize) {
+        if extra != self.extra {
+            let mut total = self.coordinator.widened_by.lock().unwrap_or_else(PoisonError::into_inner);
+            *total = *total + extra - std::mem::replace(&mut self.extra, extra);
+            self.coordinator.nodes.iter().for_each(|node| node.widen_window(*total));
         }
     }
 }
 
-impl Drop for Restore {
+impl Drop for Widening<'_> {
     fn drop(&mut self) {
-        let mut extensions = self.coordinator.restoring.lock();
-        if extensions.get(&self.name) == Some(&self.number) {
-            extensions.remove(&self.name);
-        }
-    }
-}
-
-/// Returns the remaining part of the extension's ttl, or `None` if it has run out. A record that is rewritten on a
-/// primary gets this ttl, so that it does not outlive the extended ones.
-fn left(extension: Confirmed, now: Moment) -> Option<Ttl> {
-    let elapsed_ms = u64::try_from(now.since(extension.started).as_millis()).unwrap_or(u64::MAX);
-    Ttl::from_millis(extension.ttl.as_millis().saturating_sub(elapsed_ms))
-}
-
-/// Receives the replies to the `SET` requests that rewrite a lock's record on primaries that lack it. They count
-/// towards no quorum.
-struct RestoreBallot {
-    /// The session lock whose record is being rewritten, or `None` for an ordinary lock. If a primary refuses the
-    /// write, the session lock's next renewal may retry it.
-    held: Option<Arc<BoundLock>>,
-    counters: Arc<Counters>,
-}
-
-impl Ballot<AcquireVote> for RestoreBallot {
-    /// A request that restores a record may always be sent, because any release of the lock is queued after it.
-    fn may_send(&self, _node: NodeId) -> bool {
-        true
-    }
-
-    /// A request that restores a record is never resent, because the lock may have been released in the meantime.
-    fn may_repeat(&self, _node: NodeId) -> bool {
-        false
-    }
-
-    fn cast(&self, node: NodeId, vote: AcquireVote, _reason: Option<NoVoteReason>) {
-        // A silent primary may have executed the SET, so it is not marked for a retry.
-        if let (Some(held), AcquireVote::Held(_) | AcquireVote::Unsent) = (&self.held, vote) {
-            held.refused_at([node].into_iter().collect());
-        }
-    }
-
-    fn report_set(&self, _node: NodeId) {
-        self.counters.rextend_records_restored.increment();
+        self.set(0);
     }
 }

@@ -99,7 +99,7 @@ impl Coordinator {
     /// result as soon as `is_enough` returns true.
     pub(super) fn read_records(&self, resource: &Resource, is_enough: IsEnough) -> Arc<SingleRound<Records>> {
         let records = |quorum| Records { inspect: InspectTally::new(quorum), is_enough };
-        self.submit_to_all(records, self.rules.node_timeout, |ticket| operation::Inspect {
+        self.submit_to_all(records, self.bounds().absence(), |ticket| operation::Inspect {
             resource: resource.clone(),
             ticket,
         })
@@ -122,7 +122,9 @@ impl Coordinator {
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
-            (LockMode::Exclusive, Vec::new(), 0)
+            let blocked = inspect.blocked();
+            let count = blocked.len();
+            (LockMode::Exclusive, blocked.into_iter().map(|(token, left)| holder(token, left)).collect(), count)
         };
         let state = if holders.is_empty() { inspect.state() } else { LockState::Held };
         let mode = Some(mode).filter(|_| state == LockState::Held);

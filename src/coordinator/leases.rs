@@ -1,8 +1,8 @@
-//! Session locks, which are bound to a connection: their registry, and the single task that renews them all.
+//! Session locks, which are bound to a connection: their registry, their timers and their lifecycle.
 //!
 //! The registry is only local state: the primaries decide who holds a lock. Each lock has its own mutex, under which
-//! renewals and restores are submitted. A release through this proxy ends the lease under the same mutex before it
-//! submits anything, so no renewal or restore is ever queued after a release. Of this module's other mutexes, only the
+//! renewals are submitted. A release through this proxy ends the lease under the same mutex before it
+//! submits anything, so no renewal is ever queued after a release. Of this module's other mutexes, only the
 //! timers' is taken while it is held. Renewals that are due together are submitted together, so that each link writes
 //! them as one batch.
 //!
@@ -18,28 +18,19 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::future::pending;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use dashmap::DashSet;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 
-use super::extend::Extending;
+use super::renewals::rate;
 use super::round::AcquireRound;
-use super::{BoundLockView, Coordinator};
+use super::{BoundLockView, Coordinator, NoQuorum};
 use crate::coordinator::release::WakeWaiters;
-use crate::limits::{RENEWAL_SLACK, RENEWALS_IN_FLIGHT};
-use crate::lock::{
-    Confirmed, ExtendVerdict, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token,
-};
-use crate::primary::SingleRound;
-use crate::telemetry::text;
+use crate::limits::RENEWAL_SLACK;
+use crate::lock::{Confirmed, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token};
 
 /// A reservation for one session lock (a lock that the proxy renews while its connection is open). Until it is dropped,
 /// it counts towards the maximum numbers of such locks per proxy and per connection.
@@ -64,18 +55,15 @@ pub(super) struct BoundLock {
     pub(super) session: Arc<LockSession>,
     /// Whether to notify the client if the lock is lost.
     pub(super) notify: bool,
-    number: u64,
-    /// Bit mask of the primaries known not to have stored this lock's token, on which a renewal may therefore write it.
-    /// It is atomic rather than under the lock's mutex, because replies may arrive while that mutex is held.
-    refused: AtomicU16,
+    pub(super) number: u64,
     state: Mutex<BoundLockState>,
 }
 
 #[derive(Debug)]
 pub(super) struct BoundLockState {
     pub(super) lease: Lease,
-    /// Whether the lock is included in the `session_locks` gauge.
-    pub(super) is_counted: bool,
+    /// What the lock adds to the demand for renewals. It is 0 unless the `session_locks` gauge includes the lock.
+    rate: u32,
     /// When the session lock must next be renewed or checked for expiry, which is its key in the map of timers.
     /// `Moment::END` if it has no timer.
     timer_at: Moment,
@@ -85,17 +73,7 @@ pub(super) struct BoundLockState {
 impl BoundLock {
     pub(super) fn lock(&self) -> MutexGuard<'_, BoundLockState> {
         // Nothing that runs under it panics.
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.refused.load(Ordering::Relaxed) != 0 {
-            state.lease.refused_at(NodeSet::from_bits(self.refused.swap(0, Ordering::Relaxed)));
-        }
-        state
-    }
-
-    /// Records that these primaries did not execute the `SET` of this lock's token, so that a renewal may write the
-    /// record there.
-    pub(super) fn refused_at(&self, nodes: NodeSet) {
-        self.refused.fetch_or(nodes.bits(), Ordering::Relaxed);
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,8 +139,8 @@ impl Leases {
     pub(super) fn bind(&self, name: Packed, lease: Lease, slot: LockSlot, notify: bool) -> Arc<BoundLock> {
         let session = Arc::clone(&slot.session);
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        let state = Mutex::new(BoundLockState { lease, is_counted: false, timer_at: Moment::END, slot: Some(slot) });
-        let held = Arc::new(BoundLock { name, session, notify, number, refused: AtomicU16::new(0), state });
+        let state = Mutex::new(BoundLockState { lease, rate: 0, timer_at: Moment::END, slot: Some(slot) });
+        let held = Arc::new(BoundLock { name, session, notify, number, state });
         held.session.bind(&held);
         if notify {
             self.listening().insert(self.listener_key(&held), Arc::clone(&held));
@@ -214,7 +192,7 @@ impl Leases {
     /// Returns up to `max` of the locks that are currently held.
     pub(super) fn sample(&self, max: usize) -> Vec<BoundLockView> {
         let view = |bound: &Arc<BoundLock>| {
-            let until = Some(bound.lock()).filter(|state| state.is_counted).map(|state| state.lease.until())?;
+            let until = Some(bound.lock()).filter(|state| state.rate > 0).map(|state| state.lease.until())?;
             let (resource, token) = bound.name.unpack();
             Some(BoundLockView { resource, token, client: bound.session.client(), until })
         };
@@ -432,34 +410,28 @@ pub(super) fn take_slot(slots: &AtomicUsize, max: usize) -> bool {
     slots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| (taken < max).then_some(taken + 1)).is_ok()
 }
 
-/// A renewal of a session lock that has been sent to the primaries and awaits their votes.
-struct Renewal {
-    held: Arc<BoundLock>,
-    extension: Confirmed,
-    round: Arc<SingleRound<Extending>>,
-}
-
-/// The deferred step that follows once a session lock's renewal has succeeded or failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FollowUp {
-    /// The renewal succeeded. Once every primary has replied or timed out, restore the record where it is missing.
-    RestoreRecord,
-    /// The session lock was lost. Delete its remaining records, but only once a concurrent release through another
-    /// proxy has had time to finish.
-    Withdraw,
+/// Why no further session lock is accepted.
+#[derive(Debug)]
+pub enum ReserveError {
+    /// The proxy or the connection has its configured maximum.
+    Limit,
+    /// The proxy could not renew another lock.
+    Busy(NoQuorum),
 }
 
 /// Session locks: locks that the proxy renews for as long as their client's connection is open.
 impl Coordinator {
-    /// Reserves capacity for one more session lock of this connection. Returns `None` if the proxy or the connection
-    /// already has its maximum number of session locks.
-    pub fn reserve(&self, session: &Arc<LockSession>) -> Option<LockSlot> {
-        let capacity = &self.session_limits;
-        let slot = self.leases.reserve(session, capacity.max(), capacity.max_per_connection());
-        if slot.is_none() {
-            self.counters.errors_limit.increment();
+    /// Reserves capacity for one more session lock of this connection.
+    pub fn reserve(&self, session: &Arc<LockSession>) -> Result<LockSlot, ReserveError> {
+        if self.renewals.is_full.load(Ordering::Relaxed) {
+            self.counters.busy_refused.increment();
+            return Err(ReserveError::Busy(NoQuorum::busy()));
         }
-        slot
+        let capacity = &self.session_limits;
+        self.leases.reserve(session, capacity.max(), capacity.max_per_connection()).ok_or_else(|| {
+            self.counters.errors_limit.increment();
+            ReserveError::Limit
+        })
     }
 
     /// Records that the client has sent something, and resumes the renewals of its session locks that were paused
@@ -522,52 +494,6 @@ impl Coordinator {
         }
     }
 
-    /// Runs the renewal loop. Never returns.
-    pub async fn run_renewals(self: Arc<Self>) {
-        // Only undecided renewals count against the limit, so that a slow minority of primaries cannot delay other
-        // locks.
-        let (mut undecided, mut decided) = (FuturesUnordered::new(), FuturesUnordered::new());
-        loop {
-            if let Some(capacity @ 1..) = RENEWALS_IN_FLIGHT.checked_sub(undecided.len()) {
-                for held in self.leases.take_due(self.clock.now(), capacity) {
-                    undecided.extend(self.catch_panic(&held, || self.on_timer(&held)).map(verdict_of));
-                }
-            }
-            let next = self.leases.next().filter(|_| undecided.len() < RENEWALS_IN_FLIGHT);
-            let wait = next.map(|at| at.since(self.clock.now()));
-            tokio::select! {
-                biased;
-                Some((renewal, verdict)) = undecided.next() => {
-                    let follow_up = self.catch_panic(&renewal.held, || self.apply_verdict(&renewal, verdict));
-                    decided.extend(follow_up.map(|follow_up| when_due(follow_up, renewal, self.rules.node_timeout)));
-                }
-                Some((follow_up, renewal)) = decided.next() => {
-                    self.catch_panic(&renewal.held, || {
-                        match follow_up {
-                            FollowUp::RestoreRecord => self.restore_after_renewal(&renewal),
-                            FollowUp::Withdraw => self.withdraw_lost(&renewal.held),
-                        }
-                        None::<()>
-                    });
-                }
-                () = self.leases.first_timer_changed() => {}
-                () = sleep_if_some(wait) => {}
-            }
-        }
-    }
-
-    /// Runs `step` for one session lock and catches panics, so that a bug cannot stop the renewal of all other locks.
-    /// After a panic it returns `None`, and the lock's renewal is retried.
-    fn catch_panic<R>(&self, held: &Arc<BoundLock>, step: impl FnOnce() -> Option<R>) -> Option<R> {
-        catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|_| {
-            tracing::error!(key = text(held.name.resource()), "internal error while renewing a session lock");
-            let mut state = held.lock();
-            let again = state.lease.unsettled(self.clock.now(), 0);
-            self.leases.set_timer_at(held, &mut state, again);
-            None
-        })
-    }
-
     /// Makes a newly acquired lock a session lock of the connection that reserved `slot`. It is not renewed until the
     /// grant is delivered, but a release can end it from now on. If `notify` is true, the client is notified if it
     /// loses the lock.
@@ -580,12 +506,9 @@ impl Coordinator {
         round: &AcquireRound,
     ) -> Arc<BoundLock> {
         let won = Confirmed { started: round.window.started, ttl: round.window.ttl };
-        let (unset, signed) = round.never_set();
-        let lease = Lease::offered(won, unset, signed, &self.lease_rules());
-        let held = self.leases.bind(Packed::new(resource, token), lease, slot, notify);
-        let on_complete = Arc::clone(&held);
-        round.when_complete(move |unset| on_complete.refused_at(unset));
-        held
+        let (_, taken_over) = round.never_set();
+        let lease = Lease::offered(won, taken_over, &self.lease_rules());
+        self.leases.bind(Packed::new(resource, token), lease, slot, notify)
     }
 
     /// Starts renewing a lock once the client has been sent the grant.
@@ -593,7 +516,7 @@ impl Coordinator {
         let mut state = held.lock();
         if state.lease.hand_over(self.clock.now(), &self.lease_rules()) {
             self.counters.session_locks.increment();
-            state.is_counted = true;
+            self.update_demand(&mut state);
             self.leases.set_timer(held, &mut state);
         }
     }
@@ -650,8 +573,17 @@ impl Coordinator {
             self.withdraw_lost(held);
             return true;
         }
+        if state.rate > 0 {
+            self.update_demand(&mut state);
+        }
         self.leases.set_timer(held, &mut state);
         state.lease.is_lost()
+    }
+
+    fn update_demand(&self, state: &mut BoundLockState) {
+        let previous = std::mem::replace(&mut state.rate, rate(state.lease.ttl()));
+        self.renewals.demand.fetch_add(state.rate.into(), Ordering::Relaxed);
+        self.renewals.demand.fetch_sub(previous.into(), Ordering::Relaxed);
     }
 
     /// Marks the lock as lost after a client's extension found it gone.
@@ -676,89 +608,6 @@ impl Coordinator {
         is_lost
     }
 
-    /// Handles a session lock whose timer has fired: starts a renewal, sets the timer again, or reports the lock as
-    /// lost. Returns the renewal, if one was started.
-    fn on_timer(&self, held: &Arc<BoundLock>) -> Option<Renewal> {
-        let mut state = held.lock();
-        let mut step = self.poll(held, &mut state);
-        if let LeaseStep::Pause(_) = step {
-            held.session.pause();
-            // Poll again: activity just before the pause flag was set has triggered no wake-up.
-            step = self.poll(held, &mut state);
-        }
-        match step {
-            LeaseStep::Renew => {
-                let now = self.clock.now();
-                let ttl = state.lease.begin_renewal(now);
-                let (resource, token) = held.name.unpack();
-                let round = self.submit_extension(&resource, &token, self.window(now, ttl));
-                self.leases.set_timer(held, &mut state);
-                Some(Renewal { held: Arc::clone(held), extension: Confirmed { started: now, ttl }, round })
-            }
-            LeaseStep::Sleep(at) | LeaseStep::Pause(at) => {
-                self.leases.set_timer_at(held, &mut state, Some(at));
-                None
-            }
-            LeaseStep::Lose => {
-                drop(state);
-                self.report_loss(held, LAPSED);
-                self.withdraw_lost(held);
-                None
-            }
-            LeaseStep::Over => None,
-        }
-    }
-
-    fn poll(&self, held: &BoundLock, state: &mut BoundLockState) -> LeaseStep {
-        state.lease.poll(self.clock.now(), held.session.last_activity(), &self.lease_rules())
-    }
-
-    /// Updates a session lock with the result of its renewal. Returns the step to run later, if any: restoring missing
-    /// records after a success, or deleting the remaining ones after a loss.
-    fn apply_verdict(&self, renewal: &Renewal, verdict: ExtendVerdict) -> Option<FollowUp> {
-        let Renewal { held, extension, .. } = renewal;
-        let mut state = held.lock();
-        if !state.lease.is_alive() {
-            return None;
-        }
-        match verdict {
-            ExtendVerdict::Extended => {
-                self.counters.session_renewals.increment();
-                self.note_extension(held.name.resource(), held.name.token(), *extension);
-            }
-            ExtendVerdict::NoQuorum => self.counters.session_renewal_failures.increment(),
-            ExtendVerdict::Lost => {}
-        }
-        let now = self.clock.now();
-        if state.lease.renewed(verdict, *extension, now, self.entropy.jitter(), &self.lease_rules()) {
-            drop(state);
-            if verdict == ExtendVerdict::Lost {
-                self.report_loss(held, GONE);
-                return Some(FollowUp::Withdraw);
-            }
-            self.report_loss(held, LAPSED);
-            self.withdraw_lost(held);
-            return None;
-        }
-        self.leases.set_timer(held, &mut state);
-        (verdict == ExtendVerdict::Extended).then_some(FollowUp::RestoreRecord)
-    }
-
-    /// Rewrites a session lock's record on the primaries where its renewal found the record missing, except where that
-    /// could undo a release.
-    fn restore_after_renewal(&self, renewal: &Renewal) {
-        let Renewal { held, extension, round } = renewal;
-        let (lacking, forgot) = round.with(|round| (round.votes.lacking(), round.votes.forgot()));
-        let (now, view) = (self.clock.now(), round.quorum.generation());
-        let mut state = held.lock();
-        if view == self.quorum().generation() {
-            // A release counts votes for `node_timeout_ms`. Twice that allows for another proxy's clock.
-            state.lease.note_lacking(lacking, view, extension.started, now.after(2 * self.rules.node_timeout));
-        }
-        let Some((nodes, ttl)) = state.lease.put_back(lacking, forgot, *extension, now) else { return };
-        self.put_back(&held.name.unpack(), nodes, ttl, Some(Arc::clone(held)));
-    }
-
     /// Marks a session lock as lost on its connection, cancels its timer, and logs `reason`. Call this only once per
     /// lock.
     pub(super) fn report_loss(&self, held: &Arc<BoundLock>, reason: &str) {
@@ -767,51 +616,26 @@ impl Coordinator {
             self.leases.forget(&forgotten);
         }
         self.counters.session_lost.increment();
-        let key = text(held.name.resource());
-        tracing::warn!(key, client = held.session.client(), reason, "session lock lost");
+        self.loss_log.record(held.name.resource(), held.session.client(), reason);
     }
 
     /// Deletes the remaining records of a lost lock.
-    fn withdraw_lost(&self, held: &BoundLock) {
+    pub(super) fn withdraw_lost(&self, held: &BoundLock) {
         let (resource, token) = held.name.unpack();
         self.withdraw(self.deletable(held), &resource, &token, WakeWaiters::Yes);
     }
 
     fn retire(&self, held: &Arc<BoundLock>) {
-        if std::mem::take(&mut held.lock().is_counted) {
+        if let rate @ 1.. = std::mem::take(&mut held.lock().rate) {
+            self.renewals.demand.fetch_sub(rate.into(), Ordering::Relaxed);
             self.counters.session_locks.decrement();
         }
         self.leases.retire(held);
     }
 }
 
-const GONE: &str = "its records are gone";
-const LAPSED: &str = "it could not be renewed in time";
-
-/// Waits for the renewal's verdict.
-async fn verdict_of(renewal: Renewal) -> (Renewal, ExtendVerdict) {
-    let verdict = AssertUnwindSafe(renewal.round.verdict()).catch_unwind().await;
-    (renewal, verdict.unwrap_or(ExtendVerdict::NoQuorum))
-}
-
-/// Waits until the step that follows a renewal may run. Restoring missing records waits until every primary has replied
-/// or timed out. Deleting a lost lock's records waits for `timeout`, so that a concurrent release through another proxy
-/// can finish.
-async fn when_due(follow_up: FollowUp, renewal: Renewal, timeout: Duration) -> (FollowUp, Renewal) {
-    match follow_up {
-        FollowUp::RestoreRecord => renewal.round.complete().await,
-        FollowUp::Withdraw => tokio::time::sleep(timeout).await,
-    }
-    (follow_up, renewal)
-}
-
-/// Sleeps for `wait`, or forever if it is `None`.
-async fn sleep_if_some(wait: Option<Duration>) {
-    match wait {
-        Some(wait) => tokio::time::sleep(wait).await,
-        None => pending().await,
-    }
-}
+pub(super) const GONE: &str = "its records are gone";
+pub(super) const LAPSED: &str = "it could not be renewed in time";
 
 #[cfg(test)]
 mod tests;

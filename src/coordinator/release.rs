@@ -8,8 +8,8 @@ use super::acquire::KeyAttempt;
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::clock;
 use crate::lock::{
-    InspectTally, InspectVote, LockState, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, ReleaseVote, Resource,
-    Token,
+    AdoptedRecord, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
+    ReleaseVerdict, ReleaseVote, Resource, Token,
 };
 use crate::primary::{Count, NoVoteReasons, SingleRound, operation};
 
@@ -122,7 +122,7 @@ impl Coordinator {
     /// Asks all primaries to delete the lock's record if it holds `token`, and returns the object that collects their
     /// votes.
     pub(super) fn submit_release(&self, resource: &Resource, token: &Token) -> Arc<SingleRound<ReleaseTally>> {
-        self.restoring.forget(resource, token);
+        self.repairs.cancel(resource, token);
         let quorum = self.quorum();
         let round = SingleRound::new(ReleaseTally::new(quorum), quorum);
         let now = self.clock.now();
@@ -133,7 +133,7 @@ impl Coordinator {
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
             let ticket = Some(round.ticket(id));
             let release = operation::Release { resource, token, until, notice, successor: None, ticket };
-            node.submit(release.into(), self.rules.node_timeout);
+            node.submit(release.into(), self.bounds().release());
         }
         // Wake the head of the queue only now, so that its attempt is queued after the deletes.
         self.queues.released(&resource.client_name());
@@ -174,7 +174,7 @@ impl Coordinator {
         token: &Token,
         wake: WakeWaiters,
     ) {
-        self.restoring.forget(resource, token);
+        self.repairs.cancel(resource, token);
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
         let until = now.after(self.longest());
@@ -232,7 +232,11 @@ impl Coordinator {
         {
             self.report_loss(&held, "it was broken by RBREAK");
         }
-        let released = self.release_records(resource.clone(), token).await;
+        let released = if found.mode == Some(LockMode::Exclusive) && found.inspect.holder().is_none() {
+            self.break_blocked(&resource, token).await
+        } else {
+            self.release_records(resource.clone(), token).await
+        };
         if !matches!(released, Released::NotHeld) {
             self.announce_break(&resource);
         }
@@ -240,6 +244,19 @@ impl Coordinator {
             self.counters.locks_broken.increment();
         }
         released
+    }
+
+    /// Deletes a [blocked](InspectTally::blocked) lock, whose records are too few for the verdict of a release.
+    async fn break_blocked(&self, resource: &Resource, token: Token) -> Released {
+        // This form also matches the lock's own blockers.
+        let token = AdoptedRecord::of_token(&token).map_or(token, |record| record.released(0).token());
+        let round = self.submit_release(resource, &token);
+        round.complete().await;
+        match round.verdict().await {
+            ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),
+            _ if round.with(ReleaseTally::deleted).is_empty() => Released::NotHeld,
+            _ => Released::Released,
+        }
     }
 
     /// Returns the error for a read that did not reach a quorum.

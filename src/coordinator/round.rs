@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::repair::{Origin, Repairable};
 use crate::clock::Clock;
 use crate::limits::ROUND_MAX_DURATION;
 use crate::lock::{
@@ -89,12 +90,9 @@ struct AcquireState {
     /// When the current holder's record expires on each primary. `None` unless the attempt is made by the head of a
     /// wait queue, which uses this to time its retry.
     forecast: Option<Box<Forecast>>,
-    /// An optional callback that runs once every primary has replied or timed out. It is given the primaries that never
-    /// stored the attempt's token.
-    on_complete: Option<OnComplete>,
+    /// The lock, if it was handed over before all votes were in.
+    granted: Option<Repairable>,
 }
-
-type OnComplete = Box<dyn FnOnce(NodeSet) + Send>;
 
 impl AcquireRound {
     pub(super) fn new(
@@ -123,7 +121,7 @@ impl AcquireRound {
                 closed: false,
                 reasons: None,
                 forecast: has_forecast.then(|| Box::new(Forecast::UNKNOWN)),
-                on_complete: None,
+                granted: None,
             }),
         })
     }
@@ -242,19 +240,14 @@ impl AcquireRound {
         self.state.with(|state| (state.core.never_set(), state.core.taken_over()))
     }
 
-    /// Calls `on_complete` with the primaries that never stored the token, once every primary has a vote. If that is
-    /// already the case, calls it immediately.
-    pub(super) fn when_complete(&self, on_complete: impl FnOnce(NodeSet) + Send + 'static) {
-        let known = self.state.with(|state| {
-            if state.core.is_complete() {
-                return Some((on_complete, state.core.never_set()));
+    /// Repairs the granted lock if it turns out to be missing somewhere, once every primary has voted.
+    pub(super) fn repair_when_complete(&self, lock: impl FnOnce() -> Repairable) {
+        self.state.with(|state| {
+            if state.core.granted().len() < self.quorum.total() {
+                state.granted = Some(lock());
+                state.repair_if_complete(self);
             }
-            state.on_complete = Some(Box::new(on_complete));
-            None
         });
-        if let Some((on_complete, never_set)) = known {
-            on_complete(never_set);
-        }
     }
 
     /// Returns the other holder's record, if a quorum reported the same one.
@@ -291,6 +284,18 @@ impl AcquireRound {
 }
 
 impl AcquireState {
+    fn repair_if_complete(&mut self, round: &AcquireRound) {
+        let Some(lock) = self.granted.take_if(|_| self.core.is_complete()) else { return };
+        let missing = round.quorum.nodes().collect::<NodeSet>().without(self.core.granted());
+        if !missing.is_empty() {
+            // A take-over also writes the token on primaries that refused the `SET`.
+            let is_plain = self.core.taken_over().is_empty();
+            let refused =
+                if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
+            lock.repair(missing, Some(Origin { started: round.window.started, quorum: round.quorum, refused }));
+        }
+    }
+
     /// Updates the attempt's state from the votes so far. Returns the verdict, or `Abandoned` if there is none yet.
     fn poll(&mut self, round: &AcquireRound) -> AcquireVerdict {
         let ValidityWindow { started, ttl, drift } = round.window;
@@ -347,22 +352,16 @@ impl AcquireState {
 
 impl AcquireRound {
     fn count(&self, node: NodeId, reason: Option<NoVoteReason>, vote: impl FnOnce(&mut AcquireTally)) {
-        let mut complete = None;
         self.state.change(|state| {
             vote(&mut state.core);
             state.record_reason(node, reason);
-            if state.on_complete.is_some() && state.core.is_complete() {
-                complete = state.on_complete.take().map(|on_complete| (on_complete, state.core.never_set()));
-            }
+            state.repair_if_complete(self);
             if state.verdict.is_some() {
                 return state.core.is_complete();
             }
             state.poll(self);
             state.has_work()
         });
-        if let Some((on_complete, never_set)) = complete {
-            on_complete(never_set);
-        }
     }
 
     /// Applies `vote`, the reply of `node` to a retry with a higher fencing number, and wakes the attempt's task if it

@@ -243,6 +243,10 @@ impl WaitQueues {
         self.change(|state| state.subscribed.remove(node));
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
     /// Closes the queues: wakes all waiters and rejects new ones.
     pub(super) fn close(&self) {
         let all_waiters: Vec<_> = self.change(|state| {

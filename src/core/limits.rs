@@ -83,3 +83,8 @@ pub const MAX_TTL_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 pub const RECORD_MS: u64 = 2 * (*MAX_TTL_MS.end() + *NODE_TIMEOUT_MS.end() + DRIFT_MARGIN_MS);
 /// Range of the setting `node_timeout_ms`.
 pub const NODE_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;
+/// The shortest pause in the replies to renewals that counts as a jump in latency. The congestion window keeps queueing
+/// delays well below it.
+pub const RENEWAL_GAP: Duration = Duration::from_millis(100);
+/// The time over which the load of renewals is averaged.
+pub const RENEWAL_LOAD_WINDOW: Duration = Duration::from_secs(1);

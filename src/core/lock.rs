@@ -6,6 +6,7 @@
 
 mod acquire;
 mod adopted_record;
+mod bounds;
 mod extend;
 mod fence;
 mod forecast;
@@ -17,7 +18,9 @@ mod name;
 mod key_state;
 mod permit;
 mod release;
-mod renewal;
+pub mod renewal;
+mod renewal_load;
+mod repair;
 mod rotation;
 mod shared;
 mod tally;
@@ -25,7 +28,8 @@ mod time;
 mod watch;
 
 pub use self::acquire::{AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Holder, TakeOverVote};
-pub use self::adopted_record::{AdoptedRecord, FORMAT, GRANT_DIGITS, Revision, STATE_DIGITS};
+pub use self::adopted_record::{AdoptedRecord, FORMAT, GRANT_DIGITS, KEY_BLOCKER, Revision, STATE_DIGITS};
+pub use self::bounds::SafetyBounds;
 pub use self::extend::{ExtendTally, ExtendVerdict, ExtendVote};
 pub use self::fence::{CounterBefore, Fence, FenceNumber, FenceStep, RaiseVote, RecordCheck};
 pub use self::forecast::Forecast;
@@ -37,6 +41,8 @@ pub use self::lease::{Confirmed, Lease, LeaseRules, LeaseStep};
 pub use self::name::{FENCE_PREFIX, NameError, Owner, Packed, RESERVED_PREFIX, Resource, Token};
 pub use self::permit::{PERMIT_PREFIX, PermitChoice, Permits, PermitsSeen, PermitsVote, record_of};
 pub use self::release::{ReleaseTally, ReleaseVerdict, ReleaseVote};
+pub use self::renewal_load::RenewalLoad;
+pub use self::repair::{RepairStep, RepairTally, RepairVote};
 pub use self::rotation::Rotation;
 pub use self::shared::{Readers, ReadersVote};
 pub use self::tally::{NodeId, NodeSet, Quorum};

@@ -63,7 +63,7 @@ pub use self::reason::{BEGIN, BEGIN_NOW, EvictionPolicy, NoVoteReason, Quarantin
 pub use self::record::{Members, Name, is_member_name};
 pub use self::wait::{SetWait, WaitCause, Waiver};
 use crate::limits::{MARKING_RETRY_DELAY, RECHECK_DELAY};
-use crate::lock::{Drift, Moment, NodeId, NodeSet, Quorum, Ttl};
+use crate::lock::{Drift, Moment, NodeId, NodeSet, Quorum, SafetyBounds, Ttl};
 
 /// The configuration settings that determine whether a primary may vote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -798,8 +798,7 @@ impl Membership {
     /// The length of a quarantine (the time in which a primary that lost data does not vote), counted from when the
     /// data loss was first seen. Copying the other primaries' locks to it ends the quarantine earlier.
     pub fn quarantine(&self) -> Duration {
-        Duration::from_millis(self.longest().as_millis() + self.rules.drift.of(self.longest()))
-            + self.rules.node_timeout
+        SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift }.quarantine(self.longest())
     }
 
     /// Number of times a primary has been quarantined (barred from voting because it may have lost locks).

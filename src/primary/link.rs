@@ -9,7 +9,7 @@
 //! never written, because there is no connection, the queue is full, or its round no longer needs it.
 //!
 //! A slow server keeps its connection, because reconnecting would lose the ordering. The connection is replaced only
-//! when it breaks, or when nothing has been received for `silence_timeout_ms`. The new connection kills the previous
+//! when it breaks, or stays silent while a new one is answered. The new connection kills the previous
 //! one on the server, sends the releases that are still pending, and only then takes new work.
 //!
 //! The logic does no I/O, so the simulation runs it unchanged: [`Link`] is the state that outlives connections, and

@@ -14,6 +14,7 @@ mod negotiate;
 mod raise;
 mod read_watch;
 mod release;
+mod repair;
 mod revise;
 mod shared;
 mod take_over;
@@ -33,6 +34,7 @@ pub use self::raise::{CounterRaise, Raise};
 pub use self::read_watch::ReadWatch;
 pub(crate) use self::release::PendingRelease;
 pub use self::release::{Release, Successor};
+pub use self::repair::Repair;
 pub use self::revise::Revise;
 pub use self::take_over::TakeOver;
 use crate::lock::Resource;
@@ -99,6 +101,8 @@ operations! {
     InspectReaders,
     /// Extends the record's TTL if it holds the token.
     Extend,
+    /// Reads a held lock's record, or writes it where it is missing.
+    Repair,
     /// Deletes the record if it holds the token.
     Release,
     /// Publishes a Pub/Sub message that tells other proxies about an event on the lock, such as a new waiter.

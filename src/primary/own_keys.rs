@@ -14,6 +14,9 @@ use crate::protocol::{encode_request, write_bulk, write_header};
 /// The name, without the key prefix, of the marker: the key that the proxy keeps on each primary to detect data loss.
 /// Like the names below, it is not a valid lock name.
 pub(crate) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
+
+/// The prefix of the short-lived keys with which repairs claim a primary.
+pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
 /// The name, without the key prefix, of the membership record, which lists the members of the set.
 const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 /// The name, without the key prefix, of the crash vector, which records each member's latest incarnation (lifetime of

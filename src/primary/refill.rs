@@ -35,12 +35,12 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use tokio::time::sleep;
 
-use self::dispute::{Dispute, as_blockers, may_succeed};
+use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
 pub use self::scope::RefillScope;
 use self::scope::{are_readers, is_proxy_token, may_be_lock};
 use self::veto::VETO_KEY;
 use super::members::{Members, Promise};
-use super::own_keys::MARKER_KEY;
+use super::own_keys::{GUARD_PREFIX, MARKER_KEY};
 use super::{Marker, NoVoteReason, RefillOrder};
 use crate::backoff::Backoff;
 use crate::clock::Clock;
@@ -50,7 +50,10 @@ use crate::limits::{
     REFILL_READERS_PER_EDIT, REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY,
     REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH,
 };
-use crate::lock::{AdoptedRecord, Drift, FENCE_PREFIX, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource};
+use crate::lock::{
+    AdoptedRecord, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource,
+    SafetyBounds,
+};
 
 /// The key, without the configured prefix, that holds one proxy's lease on refilling a primary (copying locks to it
 /// after data loss), so that other proxies do not duplicate the work.
@@ -81,6 +84,12 @@ pub trait RefillSet {
     /// upstream, or a proxy of version 0.2 or older may be connected. Otherwise returns whether older proxies, which
     /// require a longer wait, may be connected.
     fn check_users(&self, node: NodeId, sources: &[NodeId]) -> impl Future<Output = Refilled<Peers>> + Send;
+
+    /// Whether every proxy that is connected to `members` knows [`KEY_BLOCKER`]. Older ones take it for another holder,
+    /// and would delete it or the records of the lock that it protects.
+    fn knows_key_blockers(&self, _members: &[NodeId]) -> impl Future<Output = bool> + Send {
+        async { true }
+    }
 
     /// Returns one page of key names and the next cursor. As with `SCAN`, cursor 0 both starts and ends the iteration.
     /// The names may be slices of the whole reply, so copy any that are kept for long.
@@ -277,6 +286,8 @@ struct Attempt<'a, S> {
     /// is an application's own `SET NX` lock. That record makes the receiving primary abstain on the key, so that its
     /// votes on all other keys are not delayed.
     writes_blockers: bool,
+    /// Whether the disagreement has outlasted every attempt, so that any other disputed key gets a [`KEY_BLOCKER`].
+    blocks_keys: bool,
 }
 
 /// The result of comparing some keys across the primaries whose locks are being copied to one that lost data: what to
@@ -414,6 +425,7 @@ impl<S: RefillSet> Refiller<S> {
             unswept,
             outdated,
             writes_blockers: false,
+            blocks_keys: false,
         };
 
         // Check before claiming: a claim would block another proxy that is allowed to refill.
@@ -619,11 +631,13 @@ impl<S: RefillSet> Attempt<'_, S> {
     }
 
     /// Rereads the keys on which the primaries being copied from disagree, with exponential backoff, and copies each
-    /// once they agree. If two values persist, there is no way to tell which is the held lock, but the other one will
-    /// be deleted by its failed attempt or expire.
+    /// once they agree. If two values persist, there is no way to tell which is the held lock, so the key is blocked.
     async fn resolve_disputes(&mut self, mut disputes: Disputes) -> Refilled<()> {
         let mut backoff = Backoff::between(REFILL_RETRY_FIRST, REFILL_RETRY_MAX);
+        let Refiller { set, clock, .. } = self.refiller;
+        let attempts_end = clock.now().after(SafetyBounds::ROUND);
         while !disputes.is_empty() {
+            self.blocks_keys = clock.now() > attempts_end && set.knows_key_blockers(&self.sources_and_primary()).await;
             self.writes_blockers = backoff.peek() >= REFILL_BLOCKER_DELAY;
             sleep(backoff.next_delay()).await;
             let earlier = std::mem::take(&mut disputes);
@@ -677,7 +691,8 @@ impl<S: RefillSet> Attempt<'_, S> {
             let remaining = narrowed.as_deref().unwrap_or(&found);
             // Narrowing drops a record that reached its source after the first read, although the sources now agree.
             let edits = agreed(remaining).or_else(|| agreed(&found));
-            match edits.or_else(|| agreed(&as_blockers(remaining).filter(|_| self.writes_blockers)?)) {
+            let edits = edits.or_else(|| agreed(&as_blockers(remaining).filter(|_| self.writes_blockers)?));
+            match edits.or_else(|| agreed(&[as_key_blocker(remaining).filter(|_| self.blocks_keys)?])) {
                 Some(edits) => compared.edits.extend(edits.into_iter().map(|edit| (name.clone(), edit))),
                 None => _ = compared.disputes.insert(Bytes::copy_from_slice(name), Dispute::new(remaining)),
             }
@@ -910,7 +925,9 @@ impl Leftover {
     /// tokens that were `found` under the same key on another primary, since those are still held. Returns `None` if no
     /// token is left to delete.
     fn without(mut self, found: Stored) -> Option<Self> {
-        if self.own.text().is_some() && self.own.text() == found.text() {
+        // A key blocker stands for any lock, on either side.
+        let is_blocked = [&self.own, &found].into_iter().filter_map(Stored::text).any(|value| value == KEY_BLOCKER);
+        if is_blocked && found != Stored::Nothing || self.own.text().is_some() && self.own.text() == found.text() {
             return None;
         }
         let deletions = leftovers(&self.own, &[found]);
@@ -1087,7 +1104,9 @@ fn take_full_chunks(names: &mut Vec<Bytes>, is_last: bool) -> Vec<Bytes> {
 
 /// Whether a key with this name can be a lock record.
 fn is_record(name: &[u8]) -> bool {
-    !name.starts_with(FENCE_PREFIX) && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
+    !name.starts_with(FENCE_PREFIX)
+        && !name.starts_with(GUARD_PREFIX)
+        && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
 }
 
 /// Whether `name` is the marker key (which detects data loss) of another set of primaries that uses the same server,

@@ -13,7 +13,7 @@ use super::operation::{Cancelled, PaxosStateVote};
 use crate::limits::{PRIMARIES, ROUND_MAX_DURATION};
 use crate::lock::{
     AcquireVote, ExtendVote, InspectVote, NodeId, NodeSet, PermitsVote, Quorum, RaiseVote, ReadersVote, ReleaseVote,
-    TakeOverVote,
+    RepairVote, TakeOverVote,
 };
 
 /// A primary's vote, with values for the cases in which the primary gave no reply.
@@ -107,12 +107,21 @@ impl Vote for ExtendVote {
     }
 }
 
+impl Vote for RepairVote {
+    const SILENT: Self = Self::Unknown;
+    const UNSENT: Self = Self::Unknown;
+
+    fn quarantined(self) -> Self {
+        if matches!(self, Self::Vacant | Self::VacantAfterLoss) { Self::VacantAfterLoss } else { Self::Unknown }
+    }
+}
+
 impl Vote for PaxosStateVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;
 }
 
-/// No late reply to a release counts, even if it confirms a deletion. A session lock's renewal restores a record that
+/// No late reply to a release counts, even if it confirms a deletion. A repair restores a record that
 /// has been missing for longer than a release can take, so a slower release could report success for a held lock.
 impl Vote for ReleaseVote {
     const SILENT: Self = Self::Unknown;
@@ -147,9 +156,6 @@ pub trait Ballot<V>: Send + Sync {
     /// Reports the remaining ttl of the other client's lock that blocked an acquire on the primary `node`. `None` means
     /// that the lock never expires or its ttl is unknown.
     fn report_ttl(&self, _node: NodeId, _left: Option<Duration>) {}
-    /// Reports that the primary `node` has stored this attempt's token under the lock's key, whether or not its vote
-    /// counts.
-    fn report_set(&self, _node: NodeId) {}
 }
 
 /// A one-shot handle for casting one primary's vote in a round (one operation sent to all primaries). If it is dropped
@@ -186,11 +192,6 @@ impl<V: Vote> Ticket<V> {
     /// be called before the vote is cast.
     pub fn report_ttl(&self, left: Option<Duration>) {
         self.ballot.report_ttl(self.node, left);
-    }
-
-    /// Reports that the primary has set the lock record. Must be called before the vote is cast.
-    pub fn report_set(&self) {
-        self.ballot.report_set(self.node);
     }
 
     /// Casts the vote that the primary replied with.
@@ -262,6 +263,11 @@ pub(crate) trait Count: Send + 'static {
     fn is_overdue(&self) -> bool {
         false
     }
+
+    /// Whether a request that is still queued is worth sending.
+    fn is_wanted(&self) -> bool {
+        true
+    }
 }
 
 /// A single-stage round: one request goes to the primaries, and their votes are counted as they arrive. All rounds are
@@ -321,7 +327,7 @@ impl<C: Count> SingleRound<C> {
 
 impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
     fn may_send(&self, _node: NodeId) -> bool {
-        true
+        self.with(C::is_wanted)
     }
 
     fn generation(&self) -> Option<u32> {

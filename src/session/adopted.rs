@@ -5,13 +5,14 @@ mod setnx;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 
 pub(super) use self::setnx::SetnxLocks;
 use super::Service;
 use super::lock_commands::LockReply;
-use super::reply_queue::Settled;
+use super::reply_queue::{Settled, Turn};
 use crate::command::adopt::{Adopted, DeferredWrite, ExecElement, KeyChange, LockCode};
 use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, Unserved};
 use crate::lock::Moment;
@@ -43,6 +44,17 @@ struct KeyOutcome {
     change: KeyChange,
     lock: Option<AdoptedLock>,
     deferred: Vec<DeferredWrite>,
+}
+
+impl KeyOutcome {
+    /// Keeps the whole ttl of a lock that was taken or renewed, until its reply can be written.
+    async fn keep_until(&mut self, turn: impl Future, service: &Service) {
+        let Some(lock) = self.lock.take() else { return };
+        match service.coordinator.prolong_until(lock, turn).await {
+            Ok(lock) => self.lock = lock,
+            Err(reason) => self.replies = Err(try_again(reason)),
+        }
+    }
 }
 
 impl AdoptedReply {
@@ -122,13 +134,22 @@ fn try_again(reason: NoQuorum) -> Reply {
 
 /// Runs a command or transaction on adopted locks (applications' own `SET NX` locks) against the primaries, and returns
 /// its outcome. Its locks are processed concurrently.
-pub(super) async fn run(command: Adopted, service: Arc<Service>, presence: Arc<ClientPresence>) -> Settled<LockReply> {
+pub(super) async fn run(
+    command: Adopted,
+    service: Arc<Service>,
+    presence: Arc<ClientPresence>,
+    turn: Option<Turn>,
+) -> Settled<LockReply> {
     let (shape, codes) = match command {
         Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
         Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
         Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
     };
-    let outcomes = join_all(codes.iter().map(|code| serve(code, &service, &presence))).await;
+    let mut outcomes = join_all(codes.iter().map(|code| serve(code, &service, &presence))).await;
+    if turn.is_some() || outcomes.len() > 1 {
+        let turn = OptionFuture::from(turn).shared();
+        join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &service))).await;
+    }
     let reply = AdoptedReply { outcomes, shape };
     if reply.outcomes.iter().all(|outcome| outcome.change == KeyChange::Nothing && outcome.deferred.is_empty()) {
         return Settled::Reply(reply.written());

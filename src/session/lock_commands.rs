@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt};
 
 use super::adopted::AdoptedReply;
 use super::operators::{apply_primaries, break_lock};
-use super::reply_queue::{ReplyId, Settled, Timed};
+use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, adopted, operators};
 use crate::command::adopt::{Adopted, DeferredWrite, KeyChange};
@@ -25,7 +25,7 @@ use crate::command::{
 use crate::config::User;
 use crate::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Extended, ExtendedSeveral, Extension, Grant, LockSession,
-    NoQuorum, Released, ReleasedSeveral,
+    NoQuorum, Released, ReleasedSeveral, ReserveError, Within,
 };
 use crate::latency::{Durations, Histogram};
 use crate::local::Connection;
@@ -176,25 +176,26 @@ impl QueuedCommand {
         let timer = timer(&command, read_at);
         let LockCommand::Rlock(Rlock { resource, ttl, options }) = command else {
             let queued = Self { reply, command, read_at };
-            return Box::pin(queued.execute(service, connection, presence, lock_session));
+            return Box::pin(queued.execute(service, connection, presence, lock_session, None));
         };
         let resources = Resources::One(resource.clone());
-        let Some(slots) = LockSlots::reserve(&service.coordinator, lock_session.as_ref(), options.session, 1) else {
-            return Box::pin(ready(CompletedCommand {
-                reply,
-                resources,
-                blocking: Blocking::All,
-                op: LockOp::Acquire,
-                timer,
-                settled: Settled::Reply(full()),
-            }));
+        let completed = move |settled| CompletedCommand {
+            reply,
+            resources,
+            blocking: Blocking::All,
+            op: LockOp::Acquire,
+            timer,
+            settled,
+        };
+        let slots = match LockSlots::reserve(&service.coordinator, lock_session.as_ref(), options.session, 1) {
+            Ok(slots) => slots,
+            Err(error) => return Box::pin(ready(completed(unreserved(error)))),
         };
         let request = AcquireRequest::new(Resources::One(resource), ttl, options);
         // An `async` block would store the inner future twice: once as a capture and once while awaiting it.
         let ended = Arc::clone(&service.coordinator).acquire_in_queue(request, Arc::clone(presence));
         Box::pin(ended.map(move |ended| {
-            let settled = acquired(ended, |grant| LockReply::Granted { grant: slots.bind(grant), read_at });
-            CompletedCommand { reply, resources, blocking: Blocking::All, op: LockOp::Acquire, timer, settled }
+            completed(acquired(ended, |grant| LockReply::Granted { grant: slots.bind(grant), read_at }))
         }))
     }
 
@@ -208,6 +209,7 @@ impl QueuedCommand {
         connection: &Connection,
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
+        turn: Option<Turn>,
     ) -> impl Future<Output = CompletedCommand> + Send + use<> {
         let Self { reply, command, read_at } = self;
         let (resources, blocking, timer) = (command.resources(), Blocking::of(&command), timer(&command, read_at));
@@ -229,7 +231,10 @@ impl QueuedCommand {
                         presence,
                         lock_session,
                     )),
-                    LockCommand::Rextend(command) => Box::pin(extend(command, coordinator)),
+                    LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence)),
+                    LockCommand::Adopted(command) => {
+                        Box::pin(run_adopted(*command, read_at, Arc::clone(service), presence, turn))
+                    }
                     command => {
                         let user = connection.user().filter(|_| connection.has_users()).cloned();
                         Box::pin(run(command, read_at, Arc::clone(service), user, presence, lock_session))
@@ -263,8 +268,9 @@ async fn acquire(
     lock_session: Option<Arc<LockSession>>,
 ) -> Settled<LockReply> {
     // Reserve only now, when the command starts: an earlier release in the pipeline may have freed a slot.
-    let Some(slots) = LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) else {
-        return Settled::Reply(full());
+    let slots = match LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) {
+        Ok(slots) => slots,
+        Err(error) => return unreserved(error),
     };
     let ended = coordinator.acquire(AcquireRequest::new(resources, ttl, options), presence).await;
     acquired(ended, |grant| LockReply::Granted { grant: slots.bind(grant), read_at })
@@ -284,9 +290,14 @@ fn release(
     })
 }
 
-async fn extend(Rextend { resource, token, ttl }: Rextend, coordinator: Arc<Coordinator>) -> Settled<LockReply> {
+async fn extend(
+    Rextend { resource, token, ttl, within }: Rextend,
+    coordinator: Arc<Coordinator>,
+    client: Arc<ClientPresence>,
+) -> Settled<LockReply> {
     let (resource, token) = record_of(resource, token);
-    match coordinator.extend(resource, token, ttl).await {
+    let within = within.map(|time| Within { deadline: coordinator.clock().now().after(time), client });
+    match coordinator.extend(resource, token, ttl, within).await {
         Extended::Extended(extension) => Settled::Timed(LockReply::Extended(extension)),
         Extended::Lost => Settled::Reply(Rextend::lost()),
         Extended::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
@@ -309,7 +320,7 @@ async fn run(
             acquire((Resources::One(resource), ttl, options), read_at, coordinator, presence, lock_session).await
         }
         LockCommand::Runlock(command) => release(command, coordinator).await,
-        LockCommand::Rextend(command) => extend(command, coordinator).await,
+        LockCommand::Rextend(command) => extend(command, coordinator, presence).await,
         LockCommand::Rmlock(Rmlock { resources, ttl, options }) => {
             acquire((Resources::Several(resources), ttl, options), read_at, coordinator, presence, lock_session).await
         }
@@ -319,8 +330,9 @@ async fn run(
                 ReleasedSeveral::NoQuorum(reason) => no_quorum_reply(reason),
             })
         }
-        LockCommand::Rmextend(Rmextend { resources, token, ttl }) => {
-            match coordinator.extend_several(resources, token, ttl).await {
+        LockCommand::Rmextend(Rmextend { resources, token, ttl, within }) => {
+            let within = within.map(|time| Within { deadline: service.clock.now().after(time), client: presence });
+            match coordinator.extend_several(resources, token, ttl, within).await {
                 ExtendedSeveral::Extended(extensions) => Settled::Timed(LockReply::ExtendedSeveral(extensions)),
                 ExtendedSeveral::Lost => Settled::Reply(Rextend::lost()),
                 ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
@@ -349,7 +361,7 @@ async fn run(
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
         LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, user, &service).await),
-        LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence).await,
+        LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence, None).await,
         // The session answers RPRIMARIES from local state, so it never gets here.
         LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),
     }
@@ -362,9 +374,10 @@ async fn run_adopted(
     read_at: Option<Moment>,
     service: Arc<Service>,
     presence: Arc<ClientPresence>,
+    turn: Option<Turn>,
 ) -> Settled<LockReply> {
     let takes = command.takes();
-    let settled = adopted::run(command, Arc::clone(&service), presence).await;
+    let settled = adopted::run(command, Arc::clone(&service), presence, turn).await;
     let op_of = |(change, _): (&KeyChange, _)| match change {
         KeyChange::Take(..) => Some(LockOp::Acquire),
         KeyChange::Renew(_) | KeyChange::Overwrite(..) => Some(LockOp::Extend),
@@ -423,8 +436,11 @@ fn smallest(mut validities: impl Iterator<Item = Option<Validity>>) -> Option<Va
     validities.try_fold(first, |smallest, validity| validity.map(|validity| smallest.min(validity)))
 }
 
-fn full() -> Reply {
-    Reply::Error("ERR max number of session locks reached".into())
+fn unreserved(error: ReserveError) -> Settled<LockReply> {
+    Settled::Reply(match error {
+        ReserveError::Limit => Reply::Error("ERR max number of session locks reached".into()),
+        ReserveError::Busy(reason) => no_quorum_reply(reason),
+    })
 }
 
 fn no_quorum_reply(reason: NoQuorum) -> Reply {

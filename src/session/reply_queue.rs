@@ -14,9 +14,10 @@
 //!
 //! Does no I/O: the time is an argument, and the queue returns bytes and passes delivered replies to the caller.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BytesMut};
+use tokio::sync::oneshot;
 
 use crate::limits::{OUTPUT_CHUNK_BYTES, RETAINED_BUFFER_BYTES};
 use crate::lock::Moment;
@@ -57,6 +58,9 @@ impl<T> Settled<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReplyId(u64);
 
+/// Completes once all earlier replies are settled, or the queue is abandoned.
+pub(super) type Turn = oneshot::Receiver<()>;
+
 /// One client's unwritten replies, in request order.
 #[derive(Debug)]
 pub(super) struct ReplyQueue<T> {
@@ -76,6 +80,8 @@ pub(super) struct ReplyQueue<T> {
     /// Whether each reply that reports a lock's remaining validity gets a write of its own. True for TLS, where bytes
     /// that were not sent cannot be taken back and encoded again with a newer validity.
     is_unbatched: bool,
+    /// The senders of the [`Turn`]s that have not come yet, by reply id.
+    turns: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 /// A reply that reports a lock's remaining validity, and is encoded at `start..end` of the output buffer. It is kept so
@@ -111,6 +117,7 @@ impl<T> Default for ReplyQueue<T> {
             first: 0,
             queue_bytes: 0,
             is_unbatched: false,
+            turns: BTreeMap::new(),
         }
     }
 }
@@ -175,6 +182,22 @@ impl<T: Timed> ReplyQueue<T> {
             self.queue_bytes += text_bytes(&settled);
             slot.settled = Some(settled);
         }
+        if !self.turns.is_empty() {
+            self.turns.remove(&id.0);
+            self.first_pending().and_then(|first| self.turns.remove(&first));
+        }
+    }
+
+    /// Returns the turn of a pending reply, or `None` if it has come already.
+    pub(super) fn turn(&mut self, id: ReplyId) -> Option<Turn> {
+        self.first_pending().filter(|first| *first < id.0)?;
+        let (sender, turn) = oneshot::channel();
+        self.turns.insert(id.0, sender);
+        Some(turn)
+    }
+
+    fn first_pending(&self) -> Option<u64> {
+        self.queue.iter().position(|slot| slot.settled.is_none()).map(|index| self.first + index as u64)
     }
 
     /// Encodes the replies that are ready as of `now`, up to about [`OUTPUT_CHUNK_BYTES`], and returns the bytes to

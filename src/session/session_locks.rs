@@ -18,7 +18,7 @@ use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
 use crate::command::adopt::KeyChange;
 use crate::command::{Binding, LockCommand, Rlock};
-use crate::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss};
+use crate::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, ReserveError};
 use crate::lock::Moment;
 use crate::protocol::{Reply, Version};
 
@@ -155,18 +155,18 @@ pub(super) struct LockSlots {
 
 impl LockSlots {
     /// Reserves capacity for `count` locks under the limit on session locks, if the command has the `SESSION` option
-    /// (`binding`). Otherwise returns an empty reservation. Returns `None` if the limit would be exceeded.
+    /// (`binding`). Otherwise returns an empty reservation.
     pub(super) fn reserve(
         coordinator: &Coordinator,
         lock_session: Option<&Arc<LockSession>>,
         binding: Option<Binding>,
         count: usize,
-    ) -> Option<Self> {
+    ) -> Result<Self, ReserveError> {
         let Some((lock_session, Binding { notify })) = lock_session.zip(binding) else {
-            return Some(Self { slots: Vec::new(), notify: false });
+            return Ok(Self { slots: Vec::new(), notify: false });
         };
-        let slots = (0..count).map(|_| coordinator.reserve(lock_session)).collect::<Option<Vec<_>>>()?;
-        Some(Self { slots, notify })
+        let slots = (0..count).map(|_| coordinator.reserve(lock_session)).collect::<Result<_, _>>()?;
+        Ok(Self { slots, notify })
     }
 
     /// If capacity for session locks was reserved, makes the granted lock a session lock, which is renewed for as long

@@ -164,7 +164,7 @@ impl FakePrimaries {
             }
             Operation::InspectReaders(inspect) => inspect.ticket.answer(ReadersVote::Readers(0, Vec::new())),
             Operation::ReadWatch(read) => read.ticket.answer(WatchVote::Counters { watched: None, changed: None }),
-            Operation::Announce(_) | Operation::Negotiate(_) | Operation::Revise(_) => {}
+            Operation::Announce(_) | Operation::Negotiate(_) | Operation::Revise(_) | Operation::Repair(_) => {}
             Operation::Raise(raise) => answer(raise.raise.ticket, || RaiseVote::Raised(None, RecordCheck::Kept)),
             Operation::Extend(Extend { resource, token, ticket, .. }) => {
                 answer(ticket, || {
@@ -211,6 +211,7 @@ fn describe(operation: &Operation) -> String {
         Operation::Inspect(_) => "inspect",
         Operation::InspectPermits(_) => "inspect permits",
         Operation::InspectReaders(_) => "inspect readers",
+        Operation::Repair(_) => "repair",
         Operation::Negotiate(_) => "negotiate",
         Operation::Extend(_) => "extend",
         Operation::Release(Release { ticket: Some(_), .. }) => "release",

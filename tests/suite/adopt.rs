@@ -6,6 +6,7 @@ use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOption
 use crate::common::{PROXY, patient, voters};
 
 mod exclusion;
+mod expiry;
 mod faults;
 mod keys;
 mod linearizable;

@@ -220,7 +220,7 @@ async fn the_lock_commands_are_listed_with_arity_flags_and_keys() {
     for (name, arity, flags) in [
         ("rlock", -3, "write noscript no_multi blocking"),
         ("runlock", 3, "write noscript no_multi"),
-        ("rextend", 4, "write noscript no_multi"),
+        ("rextend", -4, "write noscript no_multi"),
     ] {
         let info = client.call(&["COMMAND", "INFO", &name.to_uppercase()]).await;
         let entry = info.items()[0].items();

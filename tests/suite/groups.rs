@@ -188,3 +188,36 @@ async fn key_denied_by_acl_does_not_fail_the_rest_of_its_group() {
         }
     }
 }
+
+#[tokio::test]
+async fn extensions_share_a_call_and_shorten_nothing() {
+    for (kind, options) in Kind::all().iter().flat_map(|kind| [(kind, OPTIONS[0]), (kind, OPTIONS[2])]) {
+        let (server, proxy) = one_primary(*kind).await;
+        let mut client = proxy.connect().await;
+        let keys = keys("job");
+        let takes: Vec<_> = keys.iter().map(|key| words(&[&["RLOCK", key, "30000"], options].concat())).collect();
+        let grants = ask(&mut client, &takes, Sending::Pipelined).await;
+        server.command(&["DEL", &keys[0], &keys[1]]).await;
+        server.command(&["HSET", &keys[1], "another", "type"]).await;
+        server.command(&["SET", &keys[2], "another holder", "PX", "30000"]).await;
+        let ttls = [LONGEST_TTL, "20000"].into_iter().cycle();
+        let extend =
+            |((key, grant), ttl): ((&String, &Value), _)| words(&["REXTEND", key, &grant.items()[0].text(), ttl]);
+        let extensions: Vec<_> = keys.iter().zip(&grants).zip(ttls).map(extend).collect();
+
+        let scripts = async || server.calls_of(["eval", "evalsha"]).await.iter().sum::<u64>();
+        for sending in [Sending::Pipelined, Sending::OneByOne] {
+            let before = scripts().await;
+            for (index, reply) in ask(&mut client, &extensions, sending).await.iter().enumerate() {
+                assert!(!reply.is_error() && reply.is_null() == (index < 3), "{kind}, {index}: {reply:?}");
+                let left = server.pttl(&keys[index]).await;
+                assert_eq!(
+                    (left > 20_000, left > 30_000),
+                    (index >= 2, index > 2 && index % 2 == 0),
+                    "{kind}, {index}"
+                );
+            }
+            assert_eq!(scripts().await - before < 50, sending == Sending::Pipelined, "{kind}, {options:?}");
+        }
+    }
+}

@@ -41,7 +41,7 @@ async fn links_per_primary_sets_the_number_of_connections() {
 /// Counts the proxy's lock connections (links) to `server`, recognized by their name in `CLIENT LIST`.
 async fn links_of(server: &Server) -> usize {
     let list = server.command(&["CLIENT", "LIST"]).await.text();
-    list.lines().filter(|line| line.contains(" name=redlock-proxy/3 ")).count()
+    list.lines().filter(|line| line.contains(" name=redlock-proxy/4 ")).count()
 }
 
 #[tokio::test]

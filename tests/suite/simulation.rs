@@ -17,7 +17,8 @@
 //!
 //! In [`failover`], a primary is replaced while the old server lives on.
 //!
-//! A separate world has no faults, but more load than the primaries can serve ([`overload`]).
+//! A separate world has no faults, but more load than the primaries can serve ([`overload`]). In [`keeping`], every
+//! lost lock needs an excuse.
 //!
 //! One seed gives one history. `REDLOCK_SEED=7` runs that one alone; `REDLOCK_SEEDS=20000` runs more than usual.
 //! `--nocapture` shows a digest of all histories: a pure refactoring must not change it.
@@ -33,6 +34,7 @@ mod fences;
 mod members;
 mod memory_loss;
 mod history;
+mod keeping;
 mod wait_queue;
 mod linearizable;
 mod lock_code;
@@ -47,6 +49,7 @@ mod primary;
 mod proxy;
 mod record;
 mod refill;
+mod repair;
 mod resp;
 mod server;
 mod sessions;

@@ -152,11 +152,17 @@ impl HeldLock {
         let endpoint = self.client.proxies.all()[proxy].clone();
         let command = rextend(&self.key, &self.token, ttl);
         let time_limit = self.holding.times().ttl;
+        let until = self.holding.until();
         // Only the first request of a renewal finds an open connection, and it goes to the proxy that answered last.
         let mut connection = std::mem::take(&mut self.client.connection);
         let renewal = async move {
             let sent_at = now();
-            let reply = connection.ask(&endpoint, &command, time_limit).await;
+            let within = ["WITHIN".to_owned(), until.since(sent_at).as_millis().to_string()];
+            let mut reply = connection.ask(&endpoint, &[&command[..], &within].concat(), time_limit).await;
+            if matches!(&reply, Err(RequestError::Reply(error)) if error.starts_with("ERR wrong number")) {
+                // A proxy of 0.4 or older. It may be upgraded at any time, so the next renewal tries the option again.
+                reply = connection.ask(&endpoint, &command, time_limit).await;
+            }
             Renewal { proxy, sent_at, connection, reply }
         };
         self.in_flight.push(renewal.boxed_local());

@@ -20,6 +20,18 @@ fn leftmost_error_is_reported() {
 }
 
 #[test]
+fn within_takes_up_to_a_day() {
+    let within = |value| parse(&format!("job t 1000 WiThIn{value}")).map(|command| command.within);
+    let day = Duration::from_secs(86_400);
+    assert_eq!(within(" 86400000"), Ok(Some(day)));
+    assert_eq!(within(" 0"), Ok(None));
+    assert_eq!(within(" 86400001"), Err(CommandError::TimeoutRange(day)));
+    assert_eq!(within(" -1"), Err(CommandError::TimeoutNegative));
+    assert_eq!(within(" soon"), Err(CommandError::Timeout));
+    assert_eq!(within(""), Err(CommandError::Syntax));
+}
+
+#[test]
 fn reply_is_the_validity_or_null_if_the_lock_is_lost() {
     let now = Moment::from_micros(5);
     let ttl = Ttl::from_millis(4).expect("in range");

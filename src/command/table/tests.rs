@@ -62,7 +62,7 @@ fn lock_commands_have_the_documented_arity_flags_and_keys() {
     let promised: [(_, _, &[&str], _); 10] = [
         ("rlock", -3, &["write", "noscript", "no_multi", "blocking"], (1, 1, 1)),
         ("runlock", 3, &["write", "noscript", "no_multi"], (1, 1, 1)),
-        ("rextend", 4, &["write", "noscript", "no_multi"], (1, 1, 1)),
+        ("rextend", -4, &["write", "noscript", "no_multi"], (1, 1, 1)),
         ("rmlock", -4, &["write", "noscript", "no_multi", "blocking", "movablekeys"], (0, 0, 0)),
         ("rmunlock", -4, &["write", "noscript", "no_multi", "movablekeys"], (0, 0, 0)),
         ("rmextend", -5, &["write", "noscript", "no_multi", "movablekeys"], (0, 0, 0)),

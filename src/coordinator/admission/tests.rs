@@ -339,7 +339,7 @@ async fn releases_and_extensions_never_wait() {
     let release = tokio::spawn(Arc::clone(&fixture.coordinator).release(resource("c"), token.clone()));
     assert_eq!(fixture.pending().await, [2; 3]);
     let ttl = Ttl::from_millis(10_000).expect("a ttl");
-    let _extension = tokio::spawn(Arc::clone(&fixture.coordinator).extend(resource("c"), token, ttl));
+    let _extension = tokio::spawn(Arc::clone(&fixture.coordinator).extend(resource("c"), token, ttl, None));
     assert_eq!(fixture.pending().await, [3; 3]);
     fixture.answer();
     assert!(matches!(release.await.expect("no panic"), Released::Released));

@@ -3,15 +3,20 @@
 //! Lock code is told no validity, and counts on the whole ttl from the reply on. So the records live longer than was
 //! asked: by the drift allowance, and by the time that writing them took.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
+use dashmap::DashMap;
+use tokio::time::{sleep, timeout};
 
 use crate::command::CommandError;
 use crate::command::adopt::LockCode;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::{AcquireRequest, Coordinator, Grant, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS};
-use crate::lock::{AdoptedRecord, Confirmed, Moment, NodeSet, Resource, Revision, Ttl};
+use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Resource, Revision, Ttl};
 use crate::primary::WallClock;
 
 /// The ttl that a client requested for an adopted lock (an application's own `SET NX` lock), checked against the
@@ -32,7 +37,7 @@ pub(super) struct Expiry {
 pub struct AdoptedLock {
     grant: Grant,
     window: ValidityWindow,
-    asked_ms: u64,
+    expiry: Expiry,
     /// If an existing lock was renewed, the primaries that accepted the renewal. They are listed in the error if the
     /// lock's validity runs out before the reply is sent. Empty for a newly acquired lock.
     renewed_on: NodeSet,
@@ -41,11 +46,17 @@ pub struct AdoptedLock {
 impl AdoptedLock {
     /// Returns whether the lock is still valid at `now` for the whole ttl that the client requested.
     pub fn is_whole(&self, now: Moment) -> bool {
-        self.window.validity(now).is_some_and(|validity| validity.as_millis() >= self.asked_ms)
+        self.window.validity(now).is_some_and(|validity| validity.as_millis() >= self.expiry.asked_ms)
     }
 
     pub fn asked(&self) -> Duration {
-        Duration::from_millis(self.asked_ms)
+        Duration::from_millis(self.expiry.asked_ms)
+    }
+
+    /// Returns by how much the records outlive the requested ttl, which is the time that the reply may take.
+    fn spare(&self) -> Duration {
+        let ValidityWindow { ttl, drift, .. } = self.window;
+        Duration::from_millis(drift.left_of(ttl.as_millis(), 0).saturating_sub(self.expiry.asked_ms))
     }
 
     /// Returns the lifetime of the lock's records.
@@ -64,6 +75,30 @@ impl AdoptedLock {
     pub fn too_late(self) -> NoQuorum {
         self.grant.too_late_on(self.renewed_on)
     }
+}
+
+/// The versions whose records this proxy has prolonged, with the requested ttl and the time of the last prolongation.
+/// Each is kept for as long as `PTTL` would exceed that ttl.
+#[derive(Debug, Default)]
+pub(in crate::coordinator) struct Prolonged(Arc<DashMap<Bytes, (u64, Moment)>>);
+
+impl Prolonged {
+    fn insert(&self, version: Bytes, lock: &AdoptedLock) {
+        let entry = (lock.expiry.asked_ms, lock.window.started);
+        self.0.insert(version.clone(), entry);
+        let versions = Arc::clone(&self.0);
+        let used_up = sleep(lock.spare());
+        tokio::spawn(async move {
+            used_up.await;
+            versions.remove_if(&version, |_, current| *current == entry);
+        });
+    }
+}
+
+/// Returns the time until a grant's records are gone, if the ttl that its client was promised has already ended.
+pub(super) fn about_to_expire(state: &GrantState) -> Option<Duration> {
+    let left = state.left().filter(|left| *left < Duration::from_millis(ADOPTED_ACQUIRE_MS / 2))?;
+    Some(left + Duration::from_millis(1))
 }
 
 impl Coordinator {
@@ -102,11 +137,17 @@ impl Coordinator {
         self.rules.drift.left_of(left_ms, ADOPTED_ACQUIRE_MS)
     }
 
+    /// Returns the ttl that clients see for a grant.
+    pub(super) fn shown_ms(&self, state: &GrantState) -> u64 {
+        let asked_ms = self.prolonged.0.get(&state.latest().version_id()).map_or(u64::MAX, |entry| entry.0);
+        self.usable_ms(state.left()).min(asked_ms)
+    }
+
     /// Returns the newly acquired lock, after calling [`prolong`](Self::prolong) in case the write was slow. Returns
     /// `None` if another client has already renewed or released it.
     pub(super) async fn lock_of_take(&self, grant: Grant, expiry: Expiry) -> Result<Option<AdoptedLock>, NoQuorum> {
         let window = grant.0.key.round.window;
-        self.prolong(AdoptedLock { grant, window, asked_ms: expiry.asked_ms, renewed_on: NodeSet::EMPTY }, expiry).await
+        self.prolong(AdoptedLock { grant, window, expiry, renewed_on: NodeSet::EMPTY }).await
     }
 
     /// Returns the lock for a renewal that a quorum accepted, after calling [`prolong`](Self::prolong) in case the
@@ -122,30 +163,49 @@ impl Coordinator {
         // An attempt that has sent nothing, so that dropping it withdraws nothing.
         let request = AcquireRequest::plain(resource.clone(), expiry.ttl);
         let grant = Grant(self.attempt_with(record.token(), &request, None, AttemptOptions::default()));
-        self.prolong(AdoptedLock { grant, window, asked_ms: expiry.asked_ms, renewed_on }, expiry).await
+        self.prolong(AdoptedLock { grant, window, expiry, renewed_on }).await
+    }
+
+    /// Keeps the lock whole while its reply waits for `turn`, behind slower commands of the same connection. Returns
+    /// `None` if another client has renewed or released it meanwhile.
+    pub async fn prolong_until(
+        &self,
+        mut lock: AdoptedLock,
+        turn: impl Future,
+    ) -> Result<Option<AdoptedLock>, NoQuorum> {
+        let mut turn = pin!(turn);
+        loop {
+            let pause = lock.window.started.after(lock.spare() / 2).since(self.clock.now());
+            let has_turn = timeout(pause + Duration::from_millis(1), &mut turn).await.is_ok();
+            match self.prolong(lock).await? {
+                Some(prolonged) if !has_turn => lock = prolonged,
+                done => return Ok(done),
+            }
+        }
     }
 
     /// Extends the lock's records if writing them was slow, so that the client still gets its whole ttl. This repeats
     /// up to `ADOPTED_EXTENSIONS` times. Returns `None` if another client has renewed or released the lock meanwhile,
-    /// so that `expiry` no longer applies.
-    async fn prolong(&self, mut lock: AdoptedLock, expiry: Expiry) -> Result<Option<AdoptedLock>, NoQuorum> {
-        let mut spare_ms = ADOPTED_ACQUIRE_MS;
+    /// so that its expiry no longer applies.
+    async fn prolong(&self, mut lock: AdoptedLock) -> Result<Option<AdoptedLock>, NoQuorum> {
+        let expiry = lock.expiry;
         for _ in 0..ADOPTED_EXTENSIONS {
             let now = self.clock.now();
             let taken_ms = u64::try_from(now.since(lock.window.started).as_millis()).unwrap_or(u64::MAX);
-            if taken_ms.saturating_mul(2) <= spare_ms {
+            if Duration::from_millis(taken_ms) <= lock.spare() / 2 {
                 break;
             }
             let Some(record) = AdoptedRecord::of_token(lock.grant.token()) else {
                 break;
             };
             // Prolonging takes about as long again, and so may the reply.
-            spare_ms = taken_ms.saturating_mul(4);
+            let spare_ms = taken_ms.saturating_mul(4);
             let ttl = Ttl::clamped(self.rules.drift.life_for(expiry.asked_ms, spare_ms)).min(expiry.longest);
             let revision = |_| Some(Revision::Prolong { record: record.clone(), ttl });
             let round = self.submit_revision(lock.grant.resource(), self.quorum(), now, revision);
             if round.is_applied().await {
                 lock.window = self.window(now, ttl);
+                self.prolonged.insert(record.version_id(), &lock);
                 continue;
             }
             let is_gone = round.with(|votes| votes.rejected.len() >= round.quorum.blocking());

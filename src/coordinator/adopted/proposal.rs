@@ -13,12 +13,14 @@ use futures_util::future::OptionFuture;
 
 use super::expiry::{AdoptedLock, Expiry};
 use super::watch::Notified;
+use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::coordinator::inspect::Records;
 use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::repair::Repairable;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{Coordinator, NoQuorum};
-use crate::limits::{DRIFT_MARGIN_MS, ROUND_MAX_DURATION};
+use crate::limits::{ADOPTED_BACKOFF, DRIFT_MARGIN_MS, REPAIR_PROPOSALS, ROUND_MAX_DURATION};
 use crate::lock::{
     AdoptedRecord, GrantState, KeyState, Moment, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, Resource,
     Revision, TakeOverVote, Ttl,
@@ -96,10 +98,8 @@ impl Coordinator {
         // The first proposal exposes the grant, so the watchers of the free key have to learn of it before.
         let is_first = latest.accepted() == 0 && !latest.is_released();
         let counters = OptionFuture::from(is_first.then(|| self.read_counters(resource)));
-        let (is_promised, counters) = tokio::join!(self.promise(resource, state, ballot, started), counters);
-        if !is_promised? {
-            return Ok(Proposed::Lost);
-        }
+        let (promised, counters) = tokio::join!(self.promise(resource, state, ballot, started), counters);
+        let Some(promised) = promised? else { return Ok(Proposed::Lost) };
         if let Some(counters) = counters
             && Box::pin(self.notify_of_grant(resource, latest, &counters?)).await? == Notified::GrantIsGone
         {
@@ -116,12 +116,17 @@ impl Coordinator {
         };
         match proposal {
             Proposal::Confirm => {
-                let confirmed = self.accept(resource, &latest.confirmed(ballot), unchanged_ttl, started).await;
-                Ok(confirmed.map_or(Proposed::Lost, |_| Proposed::Chosen(None)))
+                // A primary that has this version keeps its expiry, or each confirmation would prolong the lock.
+                let has_expiry = |node| promised.contains(node) && state.is_current_on(node);
+                let ttl = |node| if has_expiry(node) { Ttl::clamped(1) } else { unchanged_ttl };
+                let confirmed = self.accept(resource, &latest.confirmed(ballot), ttl, started).await;
+                Ok(confirmed.ok().flatten().map_or(Proposed::Lost, |_| Proposed::Chosen(None)))
             }
             Proposal::Write(value, expiry) => {
                 let (record, window) = (latest.written(&value, ballot), self.window(self.clock.now(), expiry.ttl));
-                let renewed_on = self.accept(resource, &record, expiry.ttl, started).await?;
+                let Some(renewed_on) = self.accept(resource, &record, |_| expiry.ttl, started).await? else {
+                    return Ok(Proposed::Lost);
+                };
                 self.lock_of_renewal(resource, &record, renewed_on, window, expiry).await.map(Proposed::Chosen)
             }
             Proposal::WriteValue(value) => {
@@ -133,7 +138,9 @@ impl Coordinator {
             }
             Proposal::Release => {
                 let record = latest.released(ballot);
-                self.accept(resource, &record, unchanged_ttl, started).await?;
+                if self.accept(resource, &record, |_| unchanged_ttl, started).await?.is_none() {
+                    return Ok(Proposed::Lost);
+                }
                 // RLOCK and older proxies take the key for held until the records are gone.
                 self.release_round(resource, &record.token()).await;
                 Ok(Proposed::Chosen(None))
@@ -141,22 +148,53 @@ impl Coordinator {
         }
     }
 
-    /// Runs Paxos phase 1 (prepare) on an adopted lock (an application's own `SET NX` lock). Returns whether a quorum
-    /// has promised `ballot`, and fails if too few primaries replied.
+    /// Has the grant of `record` confirmed under a new ballot, and returns the state for an acceptor that lacks it.
+    ///
+    /// That acceptor may have forgotten a promise, so a mere copy could let two proposers share a ballot. The new ballot
+    /// defeats every earlier proposal, releases included, which is why this kind of repair need not wait for them.
+    pub(in crate::coordinator) async fn confirm_for_repair(
+        self: &Arc<Self>,
+        resource: &Resource,
+        record: &AdoptedRecord,
+    ) -> Option<AdoptedRecord> {
+        let mut backoff = Backoff::new(ADOPTED_BACKOFF);
+        for _ in 0..REPAIR_PROPOSALS {
+            let turn = self.adopted_queues.lock(resource).await;
+            let read = self.read_key(resource).await;
+            let KeyState::Adopted(state) = read.with(|records| KeyState::of(&records.inspect, read.quorum))? else {
+                return None;
+            };
+            if state.latest().grant() != record.grant() || state.shows_release() {
+                return None;
+            }
+            // A client's proposal is never preempted, since the client would get an error.
+            if state.is_idle()
+                && let Proposed::Chosen(_) = self.propose(resource, &state, &read, Proposal::Confirm).await.ok()?
+            {
+                return Some(state.latest().confirmed(state.next_ballot()?));
+            }
+            drop(turn);
+            tokio::time::sleep(backoff.next_with_full_jitter(self.entropy.jitter())).await;
+        }
+        None
+    }
+
+    /// Runs Paxos phase 1 (prepare) on an adopted lock (an application's own `SET NX` lock). Returns the quorum that
+    /// has promised `ballot`, if any, and fails if too few primaries replied.
     async fn promise(
         self: &Arc<Self>,
         resource: &Resource,
         state: &GrantState,
         ballot: u32,
         started: Moment,
-    ) -> Result<bool, NoQuorum> {
+    ) -> Result<Option<NodeSet>, NoQuorum> {
         let records = |node| (state.expected_on(node).clone(), state.expected_on(node).promising(ballot));
         let round = self.submit_revision(resource, state.quorum(), started, |node| {
             let (found, record) = records(node);
             Some(Revision::Replace { found, record })
         });
         if round.is_applied().await {
-            return Ok(true);
+            return Ok(Some(round.with(|votes| votes.applied)));
         }
         // Other proposers wait for a promise that is left behind. Rivals write the same record for the same ballot, so
         // it is taken back only where it is known to be ours.
@@ -171,7 +209,7 @@ impl Coordinator {
         }
         let reason = self.explain_revision(&round);
         if applied.union(rejected).len() >= state.quorum().needed() || reason.is_transient() {
-            Ok(false)
+            Ok(None)
         } else {
             Err(reason)
         }
@@ -180,20 +218,37 @@ impl Coordinator {
     /// Paxos phase 2 (accept): writes `record` wherever no higher ballot was promised, and fails unless a quorum does
     /// so. It is idempotent, so it is retried during a membership change.
     ///
-    /// Returns the primaries that have accepted the record so far.
+    /// Returns the primaries that have accepted the record so far, or `None` if all have rejected it, so that the
+    /// proposal has had no effect.
     async fn accept(
         self: &Arc<Self>,
         resource: &Resource,
         record: &AdoptedRecord,
-        ttl: Ttl,
+        ttl: impl Fn(NodeId) -> Ttl,
         started: Moment,
-    ) -> Result<NodeSet, NoQuorum> {
+    ) -> Result<Option<NodeSet>, NoQuorum> {
         let mut membership_backoff = MembershipBackoff::default();
+        let mut is_first = true;
         loop {
-            let revision = |_| Some(Revision::Accept { record: record.clone(), ttl });
+            let revision = |node| Some(Revision::Accept { record: record.clone(), ttl: ttl(node) });
             let round = self.submit_revision(resource, self.quorum(), started, revision);
             if round.is_applied().await {
-                return Ok(round.with(|votes| votes.applied));
+                let applied = round.with(|votes| votes.applied);
+                if applied.len() < round.quorum.total() && !record.is_released() {
+                    let lock =
+                        Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() };
+                    tokio::spawn(async move {
+                        round.complete().await;
+                        lock.repair(round.with(|votes| votes.rejected), None);
+                    });
+                }
+                return Ok(Some(applied));
+            }
+            if std::mem::take(&mut is_first) && round.with(|votes| votes.applied.is_empty()) {
+                round.complete().await;
+                if round.with(|votes| votes.rejected.len()) == round.quorum.total() {
+                    return Ok(None);
+                }
             }
             let reason = self.explain_revision(&round);
             if !(reason.is_transient() && membership_backoff.pause().await) {
@@ -235,7 +290,9 @@ impl Coordinator {
     ) -> Result<Proposed, NoQuorum> {
         let (verdict, round) = self.release_round(resource, &latest.promising(ballot).token()).await;
         if verdict != ReleaseVerdict::Released {
-            return Err(self.explain(round.report()));
+            round.complete().await;
+            let had_no_effect = round.with(|it| it.deleted().is_empty() && it.answered().len() == round.quorum.total());
+            return if had_no_effect { Ok(Proposed::Lost) } else { Err(self.explain(round.report())) };
         }
         // The others may have missed the promise.
         let deleted = round.with(ReleaseTally::deleted);

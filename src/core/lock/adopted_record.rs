@@ -27,6 +27,10 @@ use crate::limits::TOKEN_HEX_DIGITS;
 /// ballots. Records written by versions 0.2 and 0.3 have none.
 pub const FORMAT: &str = "BA110";
 
+/// A [blocker](AdoptedRecord::blocker) for every holder of a key, adopted or not. A refill writes it if its sources keep
+/// showing different holders.
+pub const KEY_BLOCKER: &str = "blocked:FFFFFFFFFFFFFFBA110FFFFFFF0000000FFFFFFF";
+
 const BALLOT_DIGITS: usize = 7;
 
 /// Number of hex digits at the end of a record that hold its Paxos state: the format tag, the version, and the accepted
@@ -178,6 +182,13 @@ impl AdoptedRecord {
     #[must_use]
     pub fn blocker(&self) -> Self {
         self.with_ballots(RELEASED, 0, RELEASED)
+    }
+
+    /// Whether `stored` is a blocker that may stand in place of `record`, which may be of any kind of lock.
+    pub fn blocks_for(stored: &Bytes, record: &[u8]) -> bool {
+        let is_of_grant =
+            |stored: Self| stored.is_blocker() && Token::grant_in(&stored.bytes) == Token::grant_in(record);
+        stored == KEY_BLOCKER || Self::parse(stored).is_some_and(is_of_grant)
     }
 
     pub const fn is_blocker(&self) -> bool {

@@ -23,8 +23,8 @@ pub enum ExtendVote {
     Extended,
     /// There is no record with this token.
     Lacking,
-    /// The primary is quarantined and has no record with this token. The vote does not count, as the primary may have
-    /// lost the record.
+    /// The primary has no record with this token, but is quarantined or has a blocker. The vote does not count, as the
+    /// primary may have lost the record.
     LackingInQuarantine,
     /// No reply, an error, or the request was never sent. The record may still exist.
     Unknown,
@@ -88,6 +88,16 @@ impl ExtendTally {
     /// this token.
     pub fn forgot(&self) -> NodeSet {
         self.voters(|vote| vote == ExtendVote::LackingInQuarantine)
+    }
+
+    /// Whether a primary has failed to vote, which a second round may change.
+    pub fn has_failure(&self) -> bool {
+        self.votes.iter().flatten().any(|vote| matches!(vote, ExtendVote::Unknown | ExtendVote::LackingInQuarantine))
+    }
+
+    /// Whether [`poll`](Self::poll) has returned a verdict.
+    pub fn is_decided(&self) -> bool {
+        self.verdict.is_some()
     }
 
     /// Returns the name of this primary's current vote, for logs.

@@ -9,6 +9,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::acquire::Holder;
+use super::adopted_record::AdoptedRecord;
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::PRIMARIES;
 
@@ -79,7 +80,7 @@ impl InspectTally {
     pub fn is_settled(&self) -> bool {
         let nodes = || self.quorum.nodes().map(|node| &self.votes[node.index()]);
         let missing = nodes().filter(|vote| vote.is_none()).count();
-        let may_hold = |value: &[u8]| self.held_by(value).count() + missing >= self.quorum.needed();
+        let may_hold = |value: &[u8]| self.held_or_blocked(value) + missing >= self.quorum.needed();
         let is_open = nodes().flatten().any(|vote| match vote {
             InspectVote::Held(Holder::Value(value), _) => may_hold(value),
             // Shared and unknown holders are resolved by a follow-up query.
@@ -143,6 +144,22 @@ impl InspectTally {
             self.held_by(self.holder()?).map(|remaining| remaining.unwrap_or(Duration::MAX)).collect();
         remaining.sort_unstable_by(|one, other| other.cmp(one));
         remaining.get(self.quorum.needed() - 1).copied().filter(|remaining| *remaining < Duration::MAX)
+    }
+
+    /// Returns the records that are on a quorum only if blockers count for them, with their longest remaining time. Such
+    /// a lock may be held, but can be neither renewed nor taken.
+    pub fn blocked(&self) -> Vec<(Bytes, Option<Duration>)> {
+        let mut values = self.values();
+        values.retain(|value| {
+            !AdoptedRecord::blocks_for(value, value) && self.held_or_blocked(value) >= self.quorum.needed()
+        });
+        values.sort_unstable();
+        values.dedup();
+        values.iter().map(|value| (value.clone(), self.held_by(value).flatten().max())).collect()
+    }
+
+    fn held_or_blocked(&self, value: &[u8]) -> usize {
+        self.values().iter().filter(|other| *other == value || AdoptedRecord::blocks_for(other, value)).count()
     }
 
     /// Returns the remaining lifetime on each primary that stores `value` under the lock's key. `None` means no expiry.

@@ -15,7 +15,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::acquire::Holder;
-use super::adopted_record::AdoptedRecord;
+use super::adopted_record::{AdoptedRecord, KEY_BLOCKER};
 use super::inspect::{InspectTally, InspectVote};
 use super::tally::{NodeId, Quorum};
 
@@ -77,7 +77,8 @@ impl KeyState {
             return Some(Self::Foreign(left_on_quorum(foreign, quorum)));
         }
         let most_tokens = tokens.iter().map(|one| tokens.iter().filter(|other| *other == one).count()).max();
-        let missing = quorum.total() - inspect.answered().len();
+        let blocked = replicas.iter().filter(|one| one.record.as_bytes() == KEY_BLOCKER.as_bytes()).count();
+        let missing = quorum.total() - inspect.answered().len() + blocked;
         let is_free = most_tokens.unwrap_or(0).max(foreign.len()) + missing < quorum.needed()
             && replicas.iter().all(|one| Self::rules_out(inspect, quorum, &one.record));
         is_free.then_some(Self::Free)
@@ -90,6 +91,7 @@ impl KeyState {
     pub fn rules_out(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> bool {
         let may_be_same = |other: AdoptedRecord| {
             other.grant() == record.grant()
+                || other.as_bytes() == KEY_BLOCKER.as_bytes()
                 || other.value() == record.value() && (other.is_legacy() || record.is_legacy())
         };
         let lacks = |node: &NodeId| match inspect.vote(*node) {
@@ -180,6 +182,11 @@ impl GrantState {
     pub fn expected_on(&self, node: NodeId) -> &AdoptedRecord {
         let replica = self.replicas.iter().find(|replica| replica.node == node).filter(|_| !self.is_idle());
         replica.map_or(&self.latest, |replica| &replica.record)
+    }
+
+    /// Whether `node` has the latest version's value and expiry.
+    pub fn is_current_on(&self, node: NodeId) -> bool {
+        self.expected_on(node).version() == self.latest.version()
     }
 
     fn latest_count(&self) -> usize {

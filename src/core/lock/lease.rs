@@ -1,5 +1,4 @@
-//! The state machine of a lease, a lock that the proxy renews: when to renew it, when it is lost, and where its record
-//! may be restored.
+//! The state machine of a lease, a lock that the proxy renews: when to renew it, and when it is lost.
 //!
 //! A renewal is an extension that the proxy starts itself. [`renewal`] has the rules for when it is due, and for
 //! retrying an inconclusive one while validity remains. A lease is lost when a renewal
@@ -8,19 +7,6 @@
 //!
 //! Renewal pauses while the client has been silent for too long, and stops at the maximum lifetime. Neither ends the
 //! lease: the lock stays valid for the time already confirmed, and is lost after that.
-//!
-//! **Restoring records.** After a successful renewal, the record may be set again on a primary that reported it *absent
-//! in that same round*, in two cases. Either the primary is quarantined, so its votes do not count until everything
-//! that it holds has expired. Or it has certainly never executed a `SET` of this token, because none was sent or all
-//! were refused. This is safe because a release that returned 1 deleted the record on a quorum of primaries that had
-//! all executed the `SET`: none of them gets the record back, and the rest are too few for a quorum. If a `SET` got no
-//! reply, the record may have been set *and released*, and restoring it would keep a released lock forever
-//! (the search in `lease/tests/search.rs` finds that history).
-//!
-//! A record also goes missing without any release: it expires on a primary that the proxy cannot reach for a ttl, or on
-//! a new server that another proxy has refilled. Left alone, each such outage would cost the lock one record for good.
-//! So a primary also qualifies once it has lacked the record for longer than a release can take
-//! ([`Lease::note_lacking`]).
 //!
 //! **Take-overs.** A grant by take-over depends on records whose token it replaced, and another grant of the same owner
 //! may depend on them too: its request may have been sent later but answered first, while this one was delayed in a
@@ -107,14 +93,6 @@ pub struct Lease {
     latest: Moment,
     /// Whether a renewal is in flight.
     renewing: bool,
-    /// The primaries on which a renewal may write the lock's missing record, because that cannot undo a release: they
-    /// certainly never stored this lock's token, or have lacked it for longer than a release can take.
-    unset: NodeSet,
-    /// The primaries on which renewals find the lock's record missing, but where it may not be rewritten yet, because a
-    /// release may have deleted it. `None` if there are none.
-    absence: Option<Absence>,
-    /// When the lock's record was last sent to primaries that lacked it.
-    restored_at: Moment,
     /// The primaries on which this grant replaced a previous token of the same `OWNER`. Other grants of that owner may
     /// depend on the record there.
     taken_over: NodeSet,
@@ -123,24 +101,10 @@ pub struct Lease {
     taken_over_until: Moment,
 }
 
-/// Voting primaries that lack a lock's record although they may once have stored it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Absence {
-    nodes: NodeSet,
-    /// The time by which any release that could have deleted the lock's record on these primaries has ended. If a
-    /// renewal that starts later still succeeds, the record may be rewritten on them.
-    conclusive_at: Moment,
-    /// The number of the period (view) in which the primaries `nodes` were found to lack the lock's record. The finding
-    /// holds only while that number is current: it changes if one of them loses its data, after which the record may be
-    /// copied back to it from the other primaries.
-    view: u32,
-}
-
 impl Lease {
-    /// Creates the lease for a newly acquired lock whose grant the client has not received yet. `unset` are the
-    /// primaries known so far never to have stored its token, and `taken_over` those that were asked to replace the
-    /// same owner's previous token with it.
-    pub fn offered(won: Confirmed, unset: NodeSet, taken_over: NodeSet, rules: &LeaseRules) -> Self {
+    /// Creates the lease for a newly acquired lock whose grant the client has not received yet. `taken_over` are
+    /// the primaries that were asked to replace the same owner's previous token.
+    pub fn offered(won: Confirmed, taken_over: NodeSet, rules: &LeaseRules) -> Self {
         Self {
             state: LeaseState::Offered,
             ttl: won.ttl,
@@ -148,9 +112,6 @@ impl Lease {
             due: won.started.after(renewal::interval(won.ttl.as_duration())),
             latest: Moment::END,
             renewing: false,
-            unset: unset.without(taken_over),
-            absence: None,
-            restored_at: won.started,
             taken_over,
             taken_over_until: Moment::END,
         }
@@ -239,6 +200,16 @@ impl Lease {
         is_lost
     }
 
+    /// Doubles the interval before the next renewal, which halves the load at the cost of the margin for failures.
+    pub fn postpone(&mut self) {
+        self.due = self.due.after(renewal::interval(self.ttl.as_duration()));
+    }
+
+    /// Returns the ttl that renewals request.
+    pub fn ttl(&self) -> Ttl {
+        self.ttl
+    }
+
     /// Makes a renewal due immediately, to verify a report that the lock was forcibly released.
     pub fn renew_now(&mut self, now: Moment) {
         self.due = self.due.min(now);
@@ -288,56 +259,6 @@ impl Lease {
     /// may depend on the record or on a copy of it on a primary that was restored after a data loss.
     pub fn spared(&self, now: Moment) -> NodeSet {
         if self.taken_over_until <= now || self.taken_over.is_empty() { NodeSet::EMPTY } else { NodeSet::ALL }
-    }
-
-    /// Records that these primaries did not execute the `SET` of the lock's token that they were sent, so that a later
-    /// renewal may write the record there.
-    pub fn refused_at(&mut self, nodes: NodeSet) {
-        self.unset = self.unset.union(nodes).without(self.taken_over);
-    }
-
-    /// Records that the voting primaries `lacking` reported the record absent in a successful renewal, which began at
-    /// `started` and ran entirely within `view` (a numbered period in which no primary stopped voting). A release that
-    /// has deleted one of these records stops counting votes by `conclusive_at`.
-    ///
-    /// If a renewal that begins after that time succeeds too, no such release has succeeded, since it would have left
-    /// too few records for a quorum. [`put_back`](Self::put_back) may then restore the record on those primaries.
-    pub fn note_lacking(&mut self, lacking: NodeSet, view: u32, started: Moment, conclusive_at: Moment) {
-        if started < self.restored_at {
-            return;
-        }
-        let still_lacking = |earlier: Absence| Absence { nodes: earlier.nodes.intersection(lacking), ..earlier };
-        let mut absence = self.absence.map(still_lacking).filter(|it| it.view == view && !it.nodes.is_empty());
-        if let Some(conclusive) = absence.take_if(|it| started >= it.conclusive_at) {
-            self.unset = self.unset.union(conclusive.nodes);
-        }
-        let nodes = lacking.without(self.unset);
-        self.absence = absence.or((!nodes.is_empty()).then_some(Absence { nodes, conclusive_at, view }));
-    }
-
-    /// After a successful renewal, returns the primaries on which to restore the lock's missing record, and the ttl to
-    /// use. Returns `None` if there is nothing to restore.
-    ///
-    /// `lacking` are the voting primaries that reported the record absent in that renewal, and `forgot` the quarantined
-    /// ones that did. A primary in `lacking` qualifies only if no release can have deleted its record: it has certainly
-    /// never stored this token, or has [lacked it for long enough](Self::note_lacking). Once the record has been sent
-    /// to a primary, a release could delete it there, so each primary is tried only once, unless it refuses the `SET`.
-    pub fn put_back(
-        &mut self,
-        lacking: NodeSet,
-        forgot: NodeSet,
-        extension: Confirmed,
-        now: Moment,
-    ) -> Option<(NodeSet, Ttl)> {
-        let nodes = lacking.intersection(self.unset).union(forgot);
-        let elapsed_ms = u64::try_from(now.since(extension.started).as_millis()).unwrap_or(u64::MAX);
-        let left = Ttl::from_millis(extension.ttl.as_millis().saturating_sub(elapsed_ms))?;
-        if self.state != LeaseState::Active || nodes.is_empty() {
-            return None;
-        }
-        self.unset = self.unset.without(nodes);
-        self.restored_at = now;
-        Some((nodes, left))
     }
 
     /// Applies a confirmed extension, which never shortens the validity. Returns true if the validity expired before

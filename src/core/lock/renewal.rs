@@ -11,15 +11,25 @@ use crate::backoff::Backoff;
 use crate::limits::{RENEWAL_FRACTION, RENEWAL_LAST_RETRY_FRACTION, RENEWAL_RETRY_FRACTION};
 
 /// Returns the usual interval from the start of one renewal to the start of the next.
-pub(super) fn interval(ttl: Duration) -> Duration {
+pub fn interval(ttl: Duration) -> Duration {
     ttl / RENEWAL_FRACTION
 }
 
 /// Returns the jittered delay before a retry at `now`. It shrinks as the deadline approaches.
-pub(super) fn retry_delay(ttl: Duration, now: Moment, deadline: Moment, random: u64) -> Duration {
+pub fn retry_delay(ttl: Duration, now: Moment, deadline: Moment, random: u64) -> Duration {
     let longest = ttl / RENEWAL_RETRY_FRACTION;
     let bound = if now < deadline { (deadline.since(now) / 2).max(shortest_retry(ttl)).min(longest) } else { longest };
     Backoff::new(bound).next_with_equal_jitter(random)
+}
+
+/// Returns how long to wait for the remaining votes of a round, after a primary has failed, before a second round starts.
+pub fn hedge_delay(ttl: Duration, now: Moment, deadline: Moment) -> Duration {
+    (deadline.since(now) / 2).clamp(shortest_retry(ttl), 2 * ttl / RENEWAL_RETRY_FRACTION)
+}
+
+/// Whether a renewal that ends with this much of the previous validity `left` is late: it was due with two thirds left.
+pub fn is_late(ttl: Duration, left: Duration) -> bool {
+    left < ttl / 2
 }
 
 /// Returns the bound on the delay of the last retries before the deadline.

@@ -37,7 +37,7 @@ fn info_redlock_has_its_fields_in_their_order() {
          wait_granted:0\nwait_expired:0\nwait_abandoned:0\nlines:0\nwaiters:2\nwaiters_peak:5\n\
          busy_waiting:0\nbusy_refused:0\n\
          notices_sent:0\nnotices_received:0\n\
-         session_locks:0\nsession_renewals:0\nsession_renewal_failures:0\nsession_lost:0\nsession_released_on_close:0\n\
+         session_locks:0\nsession_renewals:0\nsession_renewal_failures:0\nsession_renewals_late:0\nsession_lost:0\nsession_released_on_close:0\n\
          fences_issued:0\nfences_second_round:0\n\
          withdrawals_sent:0\nwithdrawals_pending:0\nlate_grants_undone:0\nquarantines:0\nrefills:0\nincarnation_changes:0\n\
          relay_connections:0\nrelay_connect_failures:0\nrelay_commands:0\nrelay_fences:0\n\

@@ -8,11 +8,13 @@
 //! | the time from [`Connection::poll_timeout`] has come | [`Connection::handle_timeout`] |
 //! | after either, and when [`Link::notified`] completes | [`Connection::poll_transmit`], if all earlier output is written |
 //! | the socket does not accept all output | [`Connection::handle_blocked`] |
+//! | the connection [is suspended](Connection::is_suspended), but a new one is answered | [`Connection::close`] |
 //! | a call has failed, or the socket has | [`Connection::close`] |
 //!
 //! The output buffer belongs to the driver, so requests are encoded directly into the buffer that is written.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
@@ -34,9 +36,13 @@ use crate::primary::{NoVoteReason, Operation, QuarantineReason, shared_members};
 use crate::protocol::{Answer, encode_request};
 use crate::telemetry::text;
 
+/// Stands in for a timer that is not needed.
+const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+
 /// The state machine, without I/O, of one connection to a primary: it builds pipelined batches of lock operations,
 /// turns replies into votes, and enforces deadlines.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Connection {
     link: Arc<Link>,
     peer: Peer,
@@ -54,6 +60,8 @@ pub struct Connection {
     refused: Vec<Operation>,
     /// Whether the socket has not yet accepted all of the last batch.
     is_blocked: bool,
+    /// Whether the connection only waits for a silent server's replies.
+    is_suspended: bool,
     /// Start of the silence timeout: when data last arrived, or when a batch was written to an idle connection.
     last_activity: Instant,
     next_probe: Instant,
@@ -94,6 +102,7 @@ impl Connection {
             resend: Vec::new(),
             refused: Vec::new(),
             is_blocked: false,
+            is_suspended: false,
             last_activity: now,
             next_probe: now,
             votes: Err(NoVoteReason::NotConnected),
@@ -119,6 +128,9 @@ impl Connection {
     pub fn poll_transmit(&mut self, now: Instant, output: &mut BytesMut) -> bool {
         debug_assert!(output.is_empty(), "a batch is built only after the previous one is written");
         self.is_blocked = false;
+        if self.is_suspended {
+            return false;
+        }
         let was_idle = self.pipeline.is_empty();
         for queued in std::mem::take(&mut self.resend) {
             self.encode(queued, ScriptCall::Source, output);
@@ -149,7 +161,7 @@ impl Connection {
         }
         self.publish_load();
         let waiting = self.backlog.len() + usize::from(self.link.inbox.has_capacity_for_pending());
-        self.window.allowed(waiting, self.pipeline.len(), now) > 0
+        self.window.allowed(waiting, self.link.inbox.windowed(self.pipeline.len()), now) > 0
     }
 
     /// Handles a full socket send buffer: moves newly submitted operations to this connection's backlog, where they can
@@ -168,6 +180,10 @@ impl Connection {
         mut next: impl FnMut() -> Result<Option<Answer>, NoVoteReason>,
     ) -> Result<(), NoVoteReason> {
         self.last_activity = now;
+        if std::mem::take(&mut self.is_suspended) {
+            self.link.inbox.open();
+            self.report_status();
+        }
         clock::read_once(|| {
             while let Some(answer) = next()? {
                 match self.pipeline.answered(answer) {
@@ -182,23 +198,46 @@ impl Connection {
         Ok(())
     }
 
-    /// Casts a failure vote for each operation whose deadline has passed. Fails if the server has sent nothing for the
-    /// silence timeout, and the connection must then be closed.
-    pub fn handle_timeout(&mut self, now: Instant) -> Result<(), NoVoteReason> {
-        let (inbox, silence_timeout) = (&self.link.inbox, self.link.settings.silence_timeout);
+    /// Casts a failure vote for each operation whose deadline has passed. [Suspends](Self::is_suspended) the connection
+    /// if the server has sent nothing for the silence timeout.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        let inbox = &self.link.inbox;
         inbox.status.unknown.add(self.pipeline.sweep(now));
-        if !self.pipeline.is_empty() && now.duration_since(self.last_activity) >= silence_timeout {
-            return Err(NoVoteReason::TimedOut(silence_timeout));
-        }
         // Operations whose deadline passed in the backlog were never sent.
         self.backlog.take_due(now).into_iter().for_each(|queued| inbox.timed_out(queued));
+        if self.silence_deadline().is_some_and(|deadline| deadline <= now) {
+            self.suspend();
+        }
         self.publish_load();
-        Ok(())
+    }
+
+    /// Whether the server is silent. The primary then counts as down and gets no new operations, but replies to those in
+    /// flight still count, and the first ends the suspension. The driver closes the connection if a new one works.
+    pub fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    fn suspend(&mut self) {
+        let Link { settings, inbox, .. } = &*self.link;
+        let reason = settings.locator.report_failure(NoVoteReason::TimedOut(settings.silence_timeout));
+        self.link.disconnect(&reason);
+        // Pending releases are sent first afterwards, so no operation that they could overtake may stay queued.
+        std::mem::take(&mut self.backlog).into_iter().for_each(|queued| inbox.unsent(queued, reason.clone()));
+        self.votes = Err(reason);
+        self.is_suspended = true;
+    }
+
+    fn silence_deadline(&self) -> Option<Instant> {
+        let is_waiting = !self.pipeline.is_empty() && !self.is_suspended;
+        is_waiting.then(|| self.last_activity + self.link.settings.silence_timeout)
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next. An earlier call is harmless.
     pub fn poll_timeout(&self) -> Instant {
-        let silence = (!self.pipeline.is_empty()).then(|| self.last_activity + self.link.settings.silence_timeout);
+        if self.is_suspended {
+            return self.pipeline.earliest_deadline().unwrap_or(self.last_activity + NEVER);
+        }
+        let silence = self.silence_deadline();
         // While the socket is full, the probe cannot be written, but queued operations can still time out.
         let probe = (!self.is_blocked).then_some(self.next_probe);
         let marker_task = self.marker_task_at.filter(|_| !self.is_blocked && self.votes.is_err());
@@ -220,7 +259,6 @@ impl Connection {
             stale.add(peer.client_id, process_of(&peer.run));
         }
         link.disconnect(reason);
-        // These operations date from the last `node_timeout_ms`, so they are few.
         let mut silent = pipeline.lose(reason);
         for queued in backlog.take_awaited() {
             link.inbox.unsent(queued, reason.clone());
@@ -253,7 +291,7 @@ impl Connection {
             self.window.record_timeout(shortest);
         }
         let waiting = self.backlog.len();
-        let allowed = self.window.allowed(waiting, self.pipeline.len(), now);
+        let allowed = self.window.allowed(waiting, inbox.windowed(self.pipeline.len()), now);
         // Under congestion, shed new work that would miss its deadline, rather than spend the primary's time on it.
         let mut answered = now;
         if allowed < waiting {

@@ -84,6 +84,7 @@ impl Survey {
         // Only Dragonfly reports this; the other servers use one thread.
         let threads = info.get("thread_count").unwrap_or(1);
         let scripts = match (read_form, u16::try_from(threads)) {
+            _ if is_cross_slot => ScriptForm::CrossSlot,
             (ReadForm::Get, _) => ScriptForm::Alone,
             // All keys of a hash slot are on one thread.
             (_, Ok(threads @ 2..)) if settings.locator.address.slot().is_none() => ScriptForm::GroupedByThread(threads),
@@ -253,6 +254,8 @@ pub(crate) enum ScriptForm {
     GroupedByThread(u16),
     /// Each lock operation gets its own script call, because the proxy's user may not run `MGET`.
     Alone,
+    /// Like `Alone`, on a cluster of one shard, which refuses a call whose declared keys are in several slots.
+    CrossSlot,
 }
 
 /// How to delete a lock record only if it holds the given token.

@@ -3,19 +3,23 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::io::Interest;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::Connection;
 use super::handshake::{Admitted, StaleConnections, admit};
 use super::wire::Wire;
-use super::{Link, Peer, RECONNECT_BACKOFF};
+use super::{Link, Peer, RECONNECT_BACKOFF, Settings};
 use crate::backoff::Backoff;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::BATCHES_PER_YIELD;
+use crate::limits::{BATCHES_PER_YIELD, HANDSHAKE_ROUND_TRIPS, RECONNECT_FIRST, RECONNECT_MAX};
+use crate::lock::SafetyBounds;
 use crate::primary::NoVoteReason;
 
 /// The I/O side of one link to a primary: connects, moves bytes between the socket and the connection's state machine,
@@ -24,11 +28,13 @@ pub(crate) struct Driver {
     link: Arc<Link>,
     stale: StaleConnections,
     has_connected: bool,
+    /// Whether the last handshake timed out, so that the next one allows for the measured round trip.
+    is_slow: bool,
 }
 
 impl Driver {
     pub(crate) fn new(link: Arc<Link>) -> Self {
-        Self { link, stale: StaleConnections::default(), has_connected: false }
+        Self { link, stale: StaleConnections::default(), has_connected: false, is_slow: false }
     }
 
     /// Keeps one connection to a primary open, reconnecting forever. `index` numbers it among that primary's
@@ -58,9 +64,13 @@ impl Driver {
     /// Opens one connection and serves it until it is lost. Returns the reason for the loss or the failure to connect.
     async fn connect_and_serve(&mut self, backoff: &mut Backoff) -> NoVoteReason {
         let Link { settings, inbox, .. } = &*self.link;
-        let limit = settings.connect_timeout;
-        let admitted = timeout(limit, admit(settings, inbox.clock, &mut self.stale)).await;
-        match admitted.unwrap_or(Err(NoVoteReason::TimedOut(limit))) {
+        let round_trip = if self.is_slow { await_answer(settings).await } else { Duration::ZERO };
+        let limit = settings.connect_timeout + round_trip * HANDSHAKE_ROUND_TRIPS;
+        let patient = Settings { connect_timeout: limit, ..settings.clone() };
+        let admitted = timeout(limit, admit(&patient, inbox.clock, &mut self.stale)).await;
+        let admitted = admitted.unwrap_or(Err(NoVoteReason::TimedOut(limit)));
+        self.is_slow = matches!(admitted, Err(NoVoteReason::TimedOut(_)));
+        match admitted {
             Ok(admitted) => {
                 if std::mem::replace(&mut self.has_connected, true) {
                     inbox.status.reconnects.increment();
@@ -74,6 +84,7 @@ impl Driver {
                 self.serve(admitted).await
             }
             Err(reason) => {
+                let reason = if self.is_slow { NoVoteReason::TimedOut(settings.connect_timeout) } else { reason };
                 let reason = settings.locator.report_failure(reason);
                 self.link.disconnect(&reason);
                 reason
@@ -111,11 +122,53 @@ fn internal_error() -> NoVoteReason {
     NoVoteReason::Other("internal error".into())
 }
 
+/// Opens a connection every `connect_timeout_ms`, until one is answered or refused. Returns the time that its PING took.
+///
+/// The attempts overlap, so that both a slow server and the end of a partition are noticed. Each ends after a few of the
+/// longest round trips with which a primary could still vote.
+async fn await_answer(settings: &Settings) -> Duration {
+    let patient =
+        Settings { connect_timeout: settings.connect_timeout.max(3 * SafetyBounds::ROUND), ..settings.clone() };
+    let ping = async || {
+        let mut wire = Wire::connect(&patient).await?;
+        let asked = Instant::now();
+        wire.ask(&[b"PING"]).await.map(|_| asked.elapsed().min(SafetyBounds::ROUND))
+    };
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(timeout(patient.connect_timeout, ping()));
+        let answered = async {
+            loop {
+                match attempts.next().await? {
+                    Err(_) | Ok(Err(NoVoteReason::TimedOut(_))) => {}
+                    Ok(outcome) => return Some(outcome.unwrap_or_default()),
+                }
+            }
+        };
+        if let Ok(Some(round_trip)) = timeout(settings.connect_timeout.max(RECONNECT_MAX), answered).await {
+            return round_trip;
+        }
+        // Sentinel or the cluster may have another server by now.
+        settings.locator.report_failure(NoVoteReason::TimedOut(settings.connect_timeout));
+    }
+}
+
+/// Completes when a suspended connection should be replaced.
+async fn await_replacement(settings: &Settings) {
+    await_answer(settings).await;
+    // A server that wakes up may serve the new connection just before the suspended one.
+    sleep(RECONNECT_FIRST).await;
+}
+
 /// The event loop of one connection. Returns why it ended.
 async fn exchange(link: &Link, connection: &mut Connection, mut wire: Wire) -> NoVoteReason {
     let timer = sleep_until(connection.poll_timeout());
     tokio::pin!(timer);
+    let mut replacement = None;
     loop {
+        if connection.is_suspended() != replacement.is_some() {
+            replacement = connection.is_suspended().then(|| Box::pin(await_replacement(&link.settings)));
+        }
         let more = match write(connection, &mut wire) {
             Ok(more) => more,
             Err(reason) => return reason,
@@ -138,6 +191,9 @@ async fn exchange(link: &Link, connection: &mut Connection, mut wire: Wire) -> N
                 Ok(())
             }
             () = &mut timer => on_timer(connection, &mut wire).await,
+            _ = OptionFuture::from(replacement.as_mut()), if connection.is_suspended() => {
+                Err(NoVoteReason::TimedOut(link.settings.silence_timeout))
+            }
             // Yield to other tasks before further batches.
             () = yield_now(), if more => Ok(()),
         };
@@ -178,5 +234,6 @@ async fn on_timer(connection: &mut Connection, wire: &mut Wire) -> Result<(), No
     // polls the sockets when a task yields, but not before it fires timers.
     yield_now().await;
     while read(connection, wire)? {}
-    connection.handle_timeout(Instant::now())
+    connection.handle_timeout(Instant::now());
+    Ok(())
 }

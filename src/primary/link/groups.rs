@@ -106,7 +106,8 @@ impl Groups {
     }
 
     fn script_of(&self, operation: &Operation, dialect: Dialect, now: Instant) -> Option<&'static GroupScript> {
-        let is_allowed = dialect.scripts != ScriptForm::Alone && self.cooldown_until.is_none_or(|until| until <= now);
+        let is_allowed = !matches!(dialect.scripts, ScriptForm::Alone | ScriptForm::CrossSlot)
+            && self.cooldown_until.is_none_or(|until| until <= now);
         is_allowed.then(|| operation.exchange().group_script(dialect)).flatten()
     }
 

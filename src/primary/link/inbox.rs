@@ -34,6 +34,8 @@ pub(crate) struct Inbox {
     /// The congestion window of the connection to the primary: how many operations may be in flight before further ones
     /// are delayed.
     window: AtomicUsize,
+    /// Number of operations in flight that do not count against the window.
+    extra: AtomicUsize,
     /// Whether a caller found the congestion window full and must be notified when a slot is free.
     is_awaited: AtomicBool,
     /// Since when the link has been waiting for data from the server, or `None` if nothing is in flight.
@@ -69,6 +71,7 @@ impl Inbox {
             unanswered: AtomicUsize::new(0),
             capacity,
             window: AtomicUsize::new(capacity),
+            extra: AtomicUsize::new(0),
             is_awaited: AtomicBool::new(false),
             waits_since: Mutex::default(),
             capacity_watchers: Mutex::default(),
@@ -274,6 +277,21 @@ impl Inbox {
         self.is_awaited.load(Ordering::SeqCst) && self.len() < window && self.notify_watchers()
     }
 
+    pub(crate) fn window(&self) -> usize {
+        self.window.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn widen_window(&self, extra: usize) {
+        if self.extra.swap(extra, Ordering::Relaxed) < extra {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Returns how many of the operations `in_flight` count against the congestion window.
+    pub(crate) fn windowed(&self, in_flight: usize) -> usize {
+        in_flight.saturating_sub(self.extra.load(Ordering::Relaxed))
+    }
+
     /// Returns the number of free slots in the link's congestion window, which is negative if the window is exceeded,
     /// or `None` while disconnected.
     pub(crate) fn free_slots(&self) -> Option<isize> {
@@ -381,7 +399,7 @@ impl Backlog {
     pub(crate) fn fill(&mut self, take: impl FnOnce(&mut VecDeque<Queued>)) -> Option<Duration> {
         let mut queue = std::mem::take(&mut self.others.spare);
         take(&mut queue);
-        let shortest = queue.iter().filter(|queued| queued.deadline.is_some()).map(|queued| queued.timeout).min();
+        let shortest = queue.iter().filter(|queued| queued.deadline.is_some()).map(Queued::urgency).min();
         if self.keys.is_some() {
             queue.drain(..).for_each(|queued| self.put(queued));
         }

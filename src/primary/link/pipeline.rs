@@ -34,6 +34,15 @@ impl Queued {
         Self { operation, deadline: None, timeout: Duration::ZERO }
     }
 
+    /// Returns how soon the operation should be answered. An extension may wait for much longer than that.
+    pub(crate) fn urgency(&self) -> Duration {
+        if let Operation::Extend(extend) = &self.operation {
+            extend.ttl.node_timeout(self.timeout)
+        } else {
+            self.timeout
+        }
+    }
+
     /// Returns whether the deadline has passed.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now)

@@ -128,9 +128,6 @@ impl Exchange for Acquire {
         }
         let vote = if is_shared { shared::taken(set) } else { read(set, get) };
         let is_grant = vote == Ok(AcquireVote::Granted);
-        if is_grant {
-            self.ticket.report_set();
-        }
         let was_awaited = replies.cast(&mut self.ticket, vote);
         if is_grant && !was_awaited && !self.ticket.may_send() { Completion::LateGrant } else { Completion::Done }
     }

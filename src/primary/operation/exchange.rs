@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use super::{CHANNEL, PendingRelease, shared};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{FENCE_PREFIX, PERMIT_PREFIX, Resource, Token};
-use crate::primary::link::control::Dialect;
+use crate::primary::link::control::{Dialect, ScriptForm};
 use crate::primary::reason::{classify, is_no_script, is_wrong_type, unexpected};
 use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Ticket, Vote};
@@ -255,6 +255,14 @@ impl Encoder<'_> {
         write_header(b'*', 4 + arguments, self.output);
         self.name_script(script, call);
         self.literal(b"$1\r\n1\r\n");
+    }
+
+    /// Writes the start of a script call with several keys. A cluster of one shard would refuse them, so there they
+    /// become the first arguments.
+    pub(super) fn multi_key_script(&mut self, script: &Script, keys: u64, arguments: u64) {
+        write_header(b'*', 3 + keys + arguments, self.output);
+        self.name_script(script, self.call);
+        self.integer(if self.dialect.scripts == ScriptForm::CrossSlot { 0 } else { keys });
     }
 
     /// Writes the start of a script call for this many operations. The caller writes their keys and arguments.

@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 
 use super::{GroupScript, Script};
 use crate::limits::HOLDER_BYTES;
-use crate::lock::{AcquireVote, Holder};
+use crate::lock::{AcquireVote, Holder, KEY_BLOCKER};
 use crate::primary::NoVoteReason;
 use crate::primary::reason::{classify, is_forbidden_in_script, is_wrong_type, unexpected};
 use crate::protocol::Answer;
@@ -62,24 +62,28 @@ const TAKING: &str = concat!(
 );
 
 /// Extends one holder of a shared lock. KEYS: the record. ARGV: the token, the TTL. Returns 1 if the token holds the
-/// lock, otherwise 0.
+/// lock, -1 if the key holds a blocker, otherwise 0.
 ///
 /// Other holders may keep the key alive after this one has expired. An expired holder is not extended.
 ///
 /// A server that is out of memory refuses `ZADD`, but Redis and Valkey allow it after a write that frees memory. So the
 /// script first removes expired holders, even if there are none. Dragonfly refuses the `ZADD` regardless.
-pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(concat!(
-        now!(),
-        "local ends = redis.call('zscore', KEYS[1], ARGV[1]) \
+pub(super) static EXTEND: LazyLock<Script> = LazyLock::new(|| Script::new(&[now!(), &extending()].concat()));
+
+/// The multi-key form of [`EXTEND`].
+pub(super) static EXTEND_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each(now!(), &extending(), 2));
+
+fn extending() -> String {
+    format!(
+        "local ends = redis.pcall('zscore', KEYS[1], ARGV[1]) \
+         if type(ends) == 'table' then return redis.pcall('get', KEYS[1]) == '{KEY_BLOCKER}' and -1 or ends end \
          if not ends or ends - now < 0 then return 0 end \
          if ends - now < tonumber(ARGV[2]) then \
          redis.call('zremrangebyscore', KEYS[1], '-inf', '(' .. now) \
-         redis.call('zadd', KEYS[1], now + ARGV[2], ARGV[1]) ",
-        set_end!(),
-        "end return 1"
-    ))
-});
+         redis.call('zadd', KEYS[1], now + ARGV[2], ARGV[1]) {} end return 1",
+        set_end!()
+    )
+}
 
 /// Removes one holder from a shared lock. KEYS: the record. ARGV: the token. Returns 1 if the token held the lock,
 /// otherwise 0.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{Stored, owner};
 use crate::limits::REFILL_DISPUTED_READERS;
-use crate::lock::AdoptedRecord;
+use crate::lock::{AdoptedRecord, KEY_BLOCKER};
 
 /// A key on which the sources of a refill (the primaries whose locks are copied to one that lost data) disagree. Holds,
 /// for each source, the lock values that every read so far has shown.
@@ -60,6 +60,17 @@ pub(super) fn as_blockers(found: &[Stored]) -> Option<Vec<Stored>> {
     Some(found.iter().filter(|stored| **stored != Stored::Nothing).map(replace).collect())
 }
 
+/// Settles any disagreement: returns a [`KEY_BLOCKER`] that outlasts everything that was `found`. Returns `None` if a key
+/// could not be read, and so may be a healthy shared lock with very many readers.
+pub(super) fn as_key_blocker(found: &[Stored]) -> Option<Stored> {
+    let longest_ms = found.iter().try_fold(0, |longest_ms: u64, stored| match stored {
+        Stored::Text(_, left_ms) | Stored::Set(_, left_ms) => Some(longest_ms.max(*left_ms)),
+        Stored::Nothing | Stored::Data => Some(longest_ms),
+        Stored::Other(_) => None,
+    })?;
+    Some(Stored::Text(KEY_BLOCKER.into(), longest_ms))
+}
+
 /// Compares two reads of one key on the same primary. Returns the lock, or the shared holders, in `current` that may
 /// have been there ever since `earlier` was read; `Nothing` if there are none.
 fn persistent(earlier: &Stored, current: Stored) -> Stored {
@@ -84,6 +95,8 @@ fn persistent(earlier: &Stored, current: Stored) -> Stored {
 /// key.
 pub(super) fn may_succeed(before: &Bytes, value: &Bytes) -> bool {
     match (AdoptedRecord::parse(before), AdoptedRecord::parse(value)) {
+        // A repair replaces it with the holder's record.
+        _ if before == KEY_BLOCKER => true,
         (Some(before), Some(value)) => before.grant() == value.grant(),
         _ => owner(before) == owner(value),
     }

@@ -46,7 +46,10 @@ use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 /// The name of this version's connections to primaries in `CLIENT LIST`. It tells a proxy that is restoring a primary's
 /// lost locks that this one limits the duration of its lock attempts, and discards votes that a primary cast before it
 /// lost its data.
-pub(crate) const CLIENT_NAME: &str = "redlock-proxy/3";
+pub(crate) const CLIENT_NAME: &str = "redlock-proxy/4";
+
+/// The connection name of version 0.4, which knows no key blockers.
+const CLIENT_NAME_0_4: &str = "redlock-proxy/3";
 /// The name of version 0.3's connections in `CLIENT LIST`. That version limits the duration of its lock attempts, but
 /// may count a vote that a primary cast before it lost its data.
 const CLIENT_NAME_0_3: &str = "redlock-proxy/2";
@@ -371,6 +374,17 @@ impl RefillWire {
         Ok(elements(self.request(node, "EVAL", &call).await?))
     }
 
+    /// Returns a function that tells whether `member` has a connection of a given name.
+    async fn client_names(&self, member: NodeId) -> Refilled<impl Fn(&str) -> bool + use<>> {
+        let list = match self.request(member, "CLIENT", b"*2\r\n$6\r\nCLIENT\r\n$4\r\nLIST\r\n").await {
+            Err(RefillError::Failed(_, NoVoteReason::Other(_))) => return Err(RefillError::UnknownClients),
+            list => bulk(list?).unwrap_or_default(),
+        };
+        Ok(move |name: &str| {
+            list.split(u8::is_ascii_whitespace).any(|field| field.strip_prefix(b"name=") == Some(name.as_bytes()))
+        })
+    }
+
     /// Uses `CLIENT LIST` to find out whether proxies of version 0.3 are connected to `member`. Fails if one may be of
     /// version 0.2 or older.
     async fn peers_of(&self, member: NodeId) -> Refilled<Peers> {
@@ -378,13 +392,7 @@ impl RefillWire {
             // No earlier version can use a cluster, whose list of clients may be very long.
             return Ok(Peers::Current);
         }
-        let list = match self.request(member, "CLIENT", b"*2\r\n$6\r\nCLIENT\r\n$4\r\nLIST\r\n").await {
-            Err(RefillError::Failed(_, NoVoteReason::Other(_))) => return Err(RefillError::UnknownClients),
-            list => bulk(list?).unwrap_or_default(),
-        };
-        let shows = |name: &str| {
-            list.split(u8::is_ascii_whitespace).any(|field| field.strip_prefix(b"name=") == Some(name.as_bytes()))
-        };
+        let shows = self.client_names(member).await?;
         if shows(CLIENT_NAME_0_2) {
             Err(RefillError::OldVersion)
         } else if !shows(CLIENT_NAME) {
@@ -532,6 +540,12 @@ impl RefillSet for RefillWire {
             }
         }
         Ok(peers)
+    }
+
+    async fn knows_key_blockers(&self, members: &[NodeId]) -> bool {
+        let older = [CLIENT_NAME_0_2, CLIENT_NAME_0_3, CLIENT_NAME_0_4];
+        let lists = join_all(members.iter().map(|member| self.client_names(*member))).await;
+        lists.into_iter().all(|list| list.is_ok_and(|shows| shows(CLIENT_NAME) && !older.into_iter().any(shows)))
     }
 
     async fn scan(&self, node: NodeId, cursor: u64) -> Refilled<(u64, Vec<Bytes>)> {

@@ -153,6 +153,10 @@ impl Checker {
         self.tokens.get(token).is_some_and(|book| !book.signed_on.is_empty())
     }
 
+    pub(super) fn is_released_through(&self, proxy: usize, token: &Token) -> bool {
+        self.tokens.get(token).is_some_and(|book| book.released_through & (1 << proxy) != 0)
+    }
+
     pub(super) fn acquire_asked(
         &mut self,
         now: Micros,

@@ -355,7 +355,7 @@ impl Client {
         });
         let reply_delay = self.reply_delay();
         let _guard = Guard::new(world);
-        let outcome = around.proxies.get(proxy).extend(resource_of(key), token.clone(), ttl).await;
+        let outcome = around.proxies.get(proxy).extend(resource_of(key), token.clone(), ttl, None).await;
         let validity = match outcome {
             Extended::Extended(extension) => {
                 wait(reply_delay).await;

@@ -105,20 +105,26 @@ async fn sleep(milliseconds: u64) {
 /// renewal succeeds, and finds the record missing on the first primary.
 pub(super) fn restore_after_a_release(canary: Option<Canary>) -> Option<Claim> {
     on_a_paused_clock(async {
-        let mut stage = Stage::set(canary).await;
-        let (answered, renewed, healed) = (stage.at(100), stage.at(212), stage.at(5_000));
+        let quorum = Quorum::majority(3).expect("a small set");
+        let pace = Pace { fenced: 0, node_timeout_ms: 110, ..ORDINARY };
+        let mut stage =
+            Stage::of(Plan { total: 3, quorum, proxies: 2, keys: 1, pace, memory_loss: None, ..Plan::new(0, canary) })
+                .await;
+        let (answered, healed) = (stage.at(80), stage.at(5_000));
         stage.with(|state| stop(state, link(0, 0), 1, answered));
         let bound = stage.client.take_through(0, 0, TTL_MS, 0).await.expect("two have granted it");
-        sleep(185).await;
+        // The repair begins 100 ms after the first primary has timed out.
+        let repaired = stage.at(210);
+        sleep(125).await;
         stage.with(|state| {
-            // The release reaches the second primary after the renewal, and never reaches the third.
-            stop(state, link(1, 1), 0, renewed);
+            // The release reaches the second primary after a repair that does not wait, and never reaches the third.
+            stop(state, link(1, 1), 0, repaired);
             stop(state, link(1, 2), 0, healed);
             state.health[2].unreachable_until = healed;
         });
         stage.client.release_elsewhere(&bound).await;
         let restored = stage.with(|state| state.sessions.restored_records);
-        assert_eq!(restored, u64::from(canary.is_some()), "the renewal was won, and found the record absent");
+        assert_eq!(restored, u64::from(canary.is_some()), "the lock was on a quorum, and the record absent");
         stage.end()
     })
 }

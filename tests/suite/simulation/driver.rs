@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use redlock_proxy::limits::PRIMARY_REPLY_BYTES;
+use redlock_proxy::limits::{PRIMARY_REPLY_BYTES, RECONNECT_FIRST};
 use redlock_proxy::lock::NodeId;
 use redlock_proxy::primary::{self as production, NoVoteReason, Peer, StaleConnections};
 use redlock_proxy::protocol::AnswerReader;
@@ -153,11 +153,32 @@ impl State {
             return;
         }
         up.timer = Micros::MAX;
-        let handled = if self.now < self.timeouts_from { Ok(()) } else { up.machine.handle_timeout(now) };
-        match handled {
-            Ok(()) => self.flush(link),
-            Err(reason) => self.close(link, &reason),
+        let was_suspended = up.machine.is_suspended();
+        if self.now >= self.timeouts_from {
+            up.machine.handle_timeout(now);
         }
+        if up.machine.is_suspended() && !was_suspended {
+            self.ping(link);
+        }
+        self.flush(link);
+    }
+
+    /// Tries a new connection beside a suspended one.
+    fn ping(&mut self, link: usize) {
+        let slowness = self.slow[link].filter(|(until, _)| *until > self.now).map_or(0, |(_, by)| by);
+        let delay = 4 * (self.distance[link] + slowness) + self.random.between(0, self.plan.silence_timeout / 4);
+        self.schedule(self.now + delay, Event::Ping { link });
+    }
+
+    pub(super) fn on_ping(&mut self, link: usize) {
+        let this = &self.links[link];
+        if !matches!(&this.phase, Phase::Up(up) if up.machine.is_suspended()) {
+            return;
+        }
+        if self.health[this.primary].stalled_until + micros(RECONNECT_FIRST) > self.now {
+            return self.ping(link);
+        }
+        self.close(link, &NoVoteReason::TimedOut(Duration::from_micros(self.plan.silence_timeout)));
     }
 
     /// Handles a message from a server.

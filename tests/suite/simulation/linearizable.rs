@@ -35,6 +35,8 @@ const KEY: &str = "lock-0";
 const MAX_TTL_MS: u64 = 1_000;
 /// How many seeds are simulated unless `REDLOCK_SEEDS` is set: about half a minute on two cores.
 const SEEDS: u64 = 300;
+/// The number of records that repairs have written in all worlds.
+static REPAIRED: AtomicU64 = AtomicU64::new(0);
 /// Total number of workload steps in one simulation run, divided among its clients.
 const STEPS: usize = 120;
 /// Simulated time by which all clients must have finished, whatever faults occur.
@@ -84,6 +86,9 @@ impl Conditions {
         Plan {
             proxies: random.pick(&[1, 2, 2, 3]),
             keys: 1,
+            repairs_adopted: true,
+            // Bare majorities, which repairs then race to complete.
+            lost_acquires: if self.has_faults() && canary.is_none() && seed % 8 >= 4 { 25 } else { 0 },
             clients: random.pick(&[2, 3, 4, 5]),
             permit_clients: 0,
             impatience: if self == Self::FaultFree { 0 } else { random.pick(&[0, 3, 10]) },
@@ -291,6 +296,7 @@ async fn world(seed: u64, profile: Option<Profile>, canary: Option<Canary>) -> R
         }
     }
     let summary = workload.summary();
+    REPAIRED.fetch_add(counters.rextend_records_restored.value(), Ordering::Relaxed);
 
     world.with(State::heal);
     workload.wait_for_expiry().await;
@@ -343,6 +349,9 @@ fn adopted_locks_are_linearizable_in_every_world() {
     if let Some((seed, what)) = failures.into_inner().expect("the mutex is not poisoned").into_iter().min() {
         panic!("{what}\nagain: REDLOCK_SEED={seed} cargo test --test suite simulation::linearizable::adopted");
     }
+    let repaired = REPAIRED.load(Ordering::Relaxed);
+    println!("{repaired} records were repaired");
+    assert!(repaired >= seeds / 4, "too few repairs raced with the programs");
     for (conditions, total) in Conditions::ALL.into_iter().zip(totals.into_inner().expect("the mutex is not poisoned"))
     {
         println!("{conditions:?}: {total:?}");

@@ -175,7 +175,8 @@ impl Worker {
 /// with a description.
 async fn world(seed: u64, canary: Option<Canary>) -> Result<u64, (Claim, String)> {
     let pace = Pace { late_messages: 10 * (seed % 2), ..ORDINARY };
-    let plan = Plan { keys: 1, permit_clients: 0, memory_loss: None, pace, ..Plan::new(seed, canary) };
+    let plan =
+        Plan { keys: 1, permit_clients: 0, memory_loss: None, pace, repairs_adopted: true, ..Plan::new(seed, canary) };
     let (mut random, referee) = (Random::stream(seed, 3), Arc::<Referee>::default());
     let (around, _driver) = begin(&plan, &mut random, &Arc::default());
     let worker = |number| Worker { number, seed, around: Arc::clone(&around), referee: Arc::clone(&referee) }.live();

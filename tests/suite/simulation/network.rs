@@ -77,6 +77,10 @@ pub(super) enum Event {
     Timer {
         link: usize,
     },
+    /// A new connection beside a suspended one may have been answered.
+    Ping {
+        link: usize,
+    },
     HandshakeTimeout {
         link: usize,
     },
@@ -339,6 +343,7 @@ impl State {
                 Event::Reply { connection, reply } => self.on_reply(connection, reply),
                 Event::Promote { primary, master } => self.promote(primary, master),
                 Event::Flush { link } => self.flush(link),
+                Event::Ping { link } => self.on_ping(link),
                 Event::Timer { link } => self.on_timer(link),
                 Event::HandshakeTimeout { link } => self.on_handshake_timeout(link),
                 Event::Open { link } => self.open(link),

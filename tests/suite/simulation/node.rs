@@ -71,6 +71,18 @@ impl LockNode for Node {
         self.production.free_capacity()
     }
 
+    fn window(&self) -> Option<usize> {
+        self.production.window()
+    }
+
+    fn widen_window(&self, extra: usize) {
+        self.production.widen_window(extra);
+    }
+
+    fn takes_repairs(&self) -> bool {
+        self.production.takes_repairs()
+    }
+
     fn silent_for(&self) -> Duration {
         self.production.silent_for()
     }
@@ -92,6 +104,9 @@ impl Node {
         let loss = state.plan.lost_acquires;
         if loss > 0 && matches!(operation, Operation::Acquire(_)) && state.random.percent(loss) {
             return None;
+        }
+        if matches!(&operation, Operation::Repair(repair) if Token::value_in(repair.token.as_bytes()).is_some()) {
+            state.plan.repairs_adopted.then_some(())?;
         }
         let Some(canary) = state.plan.canary else { return Some(operation) };
         Some(match (canary, operation) {
@@ -236,10 +251,6 @@ impl<V: Vote, F: Fn(V, Option<NoVoteReason>) -> Cast<V> + Send + Sync> Ballot<V>
 
     fn report_ttl(&self, _node: NodeId, left: Option<Duration>) {
         lock(&self.ticket).report_ttl(left);
-    }
-
-    fn report_set(&self, _node: NodeId) {
-        lock(&self.ticket).report_set();
     }
 }
 

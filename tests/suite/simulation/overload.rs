@@ -59,7 +59,7 @@ struct Load {
 
 /// A deterministic entropy source for the coordinators.
 #[derive(Debug, Default)]
-struct SeededEntropy(AtomicU64);
+pub(super) struct SeededEntropy(pub(super) AtomicU64);
 
 impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) {

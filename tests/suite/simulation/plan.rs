@@ -132,6 +132,8 @@ pub(super) struct Plan {
     pub(super) service_time: Micros,
     /// Percentage of acquire requests to individual primaries that are dropped before they are sent.
     pub(super) lost_acquires: u64,
+    /// Whether adopted locks are repaired. That changes their records, which the clients of `values` use as tokens.
+    pub(super) repairs_adopted: bool,
 }
 
 impl Plan {
@@ -167,6 +169,7 @@ impl Plan {
             servers: Random::stream(seed, 10).pick(&SERVERS),
             service_time: 0,
             lost_acquires: 0,
+            repairs_adopted: false,
         };
         match (canary.and_then(Canary::best_caught_in), random.between(0, 99)) {
             (Some(Scenario::Haste), _) | (None, 0..=9) => plan = Self { pace: HASTY, keys: 1, clients: 2, ..plan },

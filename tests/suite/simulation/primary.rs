@@ -15,6 +15,7 @@ use redlock_proxy::protocol::Answer;
 use super::canaries::Canary;
 use super::failover::Successor;
 use super::record::Slot;
+use super::repair::{Guards, RepairCall};
 use super::resp::{digits, error};
 
 /// Microseconds since the simulation began, on the clock that the proxies read.
@@ -51,6 +52,7 @@ pub(super) enum Work {
         ttl_ms: u64,
     },
     Revise(Revision),
+    Repair(RepairCall),
     Extend {
         token: Token,
         ttl_ms: u64,
@@ -73,6 +75,7 @@ impl Work {
             | Self::TakeShared { token, .. }
             | Self::TakeOver { token, .. }
             | Self::Extend { token, .. }
+            | Self::Repair(RepairCall { token, .. })
             | Self::Release { token } => Some(token),
             Self::Get | Self::Ttl | Self::GetCounter | Self::Revise(_) | Self::Raise { .. } => None,
         }
@@ -127,11 +130,17 @@ struct Memory {
     /// The fencing counters of the keys.
     counters: Vec<Option<FenceNumber>>,
     marks: Marks,
+    guards: Guards,
 }
 
 impl Memory {
     fn empty(keys: usize) -> Self {
-        Self { records: vec![Slot::default(); keys], counters: vec![None; keys], marks: Marks::default() }
+        Self {
+            records: vec![Slot::default(); keys],
+            counters: vec![None; keys],
+            marks: Marks::default(),
+            guards: Guards::new(),
+        }
     }
 }
 
@@ -216,6 +225,12 @@ impl Primary {
                 Done::new(Answer::Integer(left_ms.map_or(-2, u64::cast_signed)), "PTTL")
             }
             Work::TakeOver { found, token, ttl_ms } => self.take_over(key, found, token, *ttl_ms, clock_ms),
+            Work::Repair(call) => {
+                let Memory { records, guards, marks, .. } = &mut self.memory;
+                records[key].sweep(clock_ms);
+                let (reply, what) = call.run(&mut records[key], guards, marks.marker.as_ref(), clock_ms);
+                Done::new(Answer::Integer(reply), what)
+            }
             Work::Revise(revision) => self.revise(key, revision, clock_ms),
             Work::Extend { token, ttl_ms } => {
                 let shortens = self.canary == Some(Canary::ExtendWithoutGreaterThan);

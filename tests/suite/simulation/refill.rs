@@ -550,7 +550,8 @@ fn an_extension_that_one_source_has_is_copied() {
             let short = AcquireRequest { ttl: Ttl::from_millis(12_000).unwrap(), ..plain() };
             let grant = stage.ask(0, short).await.unwrap().unwrap();
             sleep(100).await;
-            let extending = stage.around.proxies.get(0).extend(resource_of(0), grant.token().clone(), plain().ttl);
+            let extending =
+                stage.around.proxies.get(0).extend(resource_of(0), grant.token().clone(), plain().ttl, None);
             assert!(matches!(stage.without(missed, extending).await, Extended::Extended(_)));
             stage.lose_data(P).await;
             stage.is_refilled(P).await;
@@ -592,7 +593,7 @@ fn readers_keep_a_writer_out_across_a_refill() {
 }
 
 #[test]
-fn without_agreement_or_sources_the_quarantine_runs_out() {
+fn without_sources_the_quarantine_runs_out() {
     let by_time = async |stage: &Stage| {
         stage.lose_data(P).await;
         let took = until(|| stage.votes(P)).await;
@@ -600,12 +601,19 @@ fn without_agreement_or_sources_the_quarantine_runs_out() {
         assert!((LONGEST_MS..LONGEST_MS + 2_000).contains(&took) && stage.refills() == 0, "after {took} ms");
     };
     play(async |stage| stage.without(B, by_time(stage)).await);
+}
+
+#[test]
+fn a_key_that_stays_disputed_is_blocked_for_its_holder() {
     play(async |stage| {
-        for primary in [A, B] {
-            let rival = Token::sign(None, SystemEntropy.token_bytes());
-            stage.with(|state| state.primaries[primary].edit(state.now, 0, &put(rival.as_bytes())));
-        }
-        by_time(stage).await;
+        stage.take_without(B, plain()).await.unwrap();
+        let rival = Token::sign(None, SystemEntropy.token_bytes());
+        stage.with(|state| state.primaries[B].edit(state.now, 0, &put(rival.as_bytes())));
+        stage.lose_data(P).await;
+        until(|| stage.votes(P)).await;
+        assert_eq!(stage.refills(), 1);
+        stage.with(|state| state.primaries[B].vacate(0));
+        stage.assert_rival_is_refused().await;
     });
 }
 

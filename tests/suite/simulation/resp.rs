@@ -6,12 +6,13 @@
 use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
-use redlock_proxy::lock::{AdoptedRecord, FENCE_PREFIX, FenceNumber, Revision, Token, Ttl};
+use redlock_proxy::lock::{AdoptedRecord, FENCE_PREFIX, FenceNumber, RepairStep, Revision, Token, Ttl};
 use redlock_proxy::primary::members::Marks;
 use redlock_proxy::primary::script_sources;
 use redlock_proxy::protocol::{Answer, write_bulk, write_header};
 
 use super::primary::Work;
+use super::repair::RepairCall;
 
 const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 
@@ -53,7 +54,7 @@ enum Script {
 
 /// Source fragments that identify the proxy's Lua scripts. The first entry whose fragment occurs in a script decides
 /// how it is simulated.
-const FRAGMENTS: [(&str, Script); 8] = [
+const FRAGMENTS: [(&str, Script); 9] = [
     ("'zadd', KEYS[1], 'nx'", Script::TakeShared),
     ("ballots", Script::Accept),
     ("'set', KEYS[1], ARGV[2], 'px'", Script::TakeOver),
@@ -61,6 +62,7 @@ const FRAGMENTS: [(&str, Script); 8] = [
     ("'del'", Script::Release),
     ("'zrem'", Script::Release),
     ("'pexpire', KEYS[1], ARGV[2]", Script::Extend),
+    ("ARGV[2 * i], 'gt'", Script::Extend),
     ("now + ARGV[2], ARGV[1]", Script::Extend),
 ];
 
@@ -153,6 +155,19 @@ fn command<'a>(words: &[&'a [u8]]) -> Command<'a> {
         [b"EVAL", _, b"4", MARKER_KEY, _, _, _, ref values @ ..] => {
             let (found, written) = values.split_at(3);
             Command::SetMarks { found: marks(found), written: marks(written) }
+        }
+        [b"EVAL" | b"EVALSHA", _, b"3", key, guard, MARKER_KEY, step, value, _, id, millis] => {
+            let millis = String::from_utf8_lossy(millis).parse().expect("a number");
+            let step = match step {
+                b"read" => RepairStep::Read,
+                b"claim" => RepairStep::Claim { guard_ms: millis },
+                b"write" => RepairStep::Write { after_guard_ms: millis },
+                _ => RepairStep::Abandon,
+            };
+            Command::One(
+                key,
+                Work::Repair(RepairCall { token: token(value), guard: guard.to_vec(), id: number(id), step }),
+            )
         }
         [b"EVAL" | b"EVALSHA", name, b"1", key, ref arguments @ ..] => {
             let (key, work) = call(script(name), key, arguments);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use redlock_proxy::command::Binding;
 use redlock_proxy::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, Grant, LockSession, Released};
-use redlock_proxy::lock::{LockKind, Token, Ttl};
+use redlock_proxy::lock::{LockKind, RepairStep, Token, Ttl};
 use redlock_proxy::primary::Operation;
 
 use super::checker::Claim;
@@ -55,16 +55,20 @@ impl State {
     /// abandoned or lost.
     pub(super) fn check_session_operation(&mut self, proxy: usize, operation: &Operation) {
         let (resource, token) = match operation {
-            Operation::Acquire(acquire) => (&acquire.resource, &acquire.token),
+            Operation::Repair(repair) if matches!(repair.step, RepairStep::Write { .. }) => {
+                (&repair.resource, &repair.token)
+            }
             Operation::Extend(extend) => (&extend.resource, &extend.token),
             _ => return,
         };
         let Some(tracked) = self.sessions.of_tokens.get(token) else { return };
-        if tracked.is_over && tracked.proxy == proxy {
+        // A lock that is left to expire may still be in use, and its repair does not prolong it.
+        let is_forbidden = matches!(operation, Operation::Extend(_)) || self.checker.is_released_through(proxy, token);
+        if tracked.is_over && tracked.proxy == proxy && is_forbidden {
             let what = "a lock was renewed or restored after its release".to_owned();
             self.checker.violate(Claim::ReleasedIsGone, key_of(resource), what);
         }
-        self.sessions.restored_records += u64::from(matches!(operation, Operation::Acquire(_)));
+        self.sessions.restored_records += u64::from(matches!(operation, Operation::Repair(_)));
     }
 }
 

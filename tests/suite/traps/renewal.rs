@@ -60,7 +60,7 @@ async fn release_all(locks: Vec<(String, String)>, proxies: [&Proxy; 2], seed: u
     let mut clients: [ByteClient; 2] = [proxies[0].connect().await, proxies[1].connect().await];
     let mut held = [0, 0];
     for (key, token) in locks {
-        random.pause(50).await;
+        random.pause(100).await;
         let through = random.below(2);
         let reply = clients[through].call(&["RUNLOCK", &key, &token]).await;
         held[through] += usize::from(reply == Value::Integer(1));
@@ -70,13 +70,13 @@ async fn release_all(locks: Vec<(String, String)>, proxies: [&Proxy; 2], seed: u
 
 /// Regression test for a bug in another lock library: a renewal raced with the release and left the key behind.
 ///
-/// In this test, one primary is unreachable during the acquisition, so its key is created by a renewal.
+/// In this test, one primary is unreachable during the acquisition, so its key is created by a repair.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_unlocks_during_renewals_leave_no_key() {
     const CLIENTS: u64 = 10;
     const LOCKS: usize = 60;
-    let rig = Rig::relayed(Kind::any(), 3, &[("connect_timeout_ms", 1_000)]).await;
-    let other = start(patient(rig.fleet.addresses())).await;
+    let rig = Rig::relayed(Kind::any(), 3, &[("connect_timeout_ms", 1_000), ("node_timeout_ms", 500)]).await;
+    let other = start(patient(rig.fleet.addresses()).set("node_timeout_ms", 500)).await;
     let (mut held, mut keys) = ([0, 0], Vec::new());
     for round in 0..5 {
         lose(&rig.relays[2..]);

@@ -34,6 +34,7 @@ pub mod proxy;
 pub mod relay;
 pub mod wall_clock;
 pub mod scripted;
+pub mod excuses;
 pub mod history;
 pub mod linearizable;
 pub mod programs;

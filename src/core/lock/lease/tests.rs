@@ -1,5 +1,3 @@
-mod search;
-
 use std::collections::HashSet;
 
 use proptest::prelude::*;
@@ -29,7 +27,7 @@ fn nodes(indexes: &[usize]) -> NodeSet {
 
 /// Returns a 30-second lease whose grant the client received at time 0. Its validity ends at 29,698 ms.
 fn lease(rules: &LeaseRules) -> Lease {
-    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, NodeSet::EMPTY, rules);
+    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, rules);
     assert!(lease.hand_over(ms(0), rules));
     lease
 }
@@ -135,7 +133,7 @@ fn each_break_notice_triggers_another_renewal() {
 #[test]
 fn renewal_stops_at_max_lifetime() {
     let rules = LeaseRules { max_lifetime: Some(Duration::from_secs(15)), ..FOR_EVER };
-    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, NodeSet::EMPTY, &rules);
+    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, &rules);
     lease.hand_over(ms(100), &rules);
     let at = |lease: &mut Lease, now| lease.poll(ms(now), ms(now), &rules);
     assert_eq!(at(&mut lease, 10_000), LeaseStep::Renew);
@@ -160,7 +158,7 @@ fn renewal_pauses_while_the_client_is_silent() {
 
 #[test]
 fn lease_is_not_renewed_before_hand_over() {
-    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, NodeSet::EMPTY, &FOR_EVER);
+    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, &FOR_EVER);
     assert_eq!(poll(&mut lease, 20_000), LeaseStep::Sleep(ms(29_698)));
     assert_eq!(poll(&mut lease, 40_000), LeaseStep::Sleep(ms(29_698)));
     // The client released the lock before the proxy recorded the hand-over.
@@ -171,73 +169,11 @@ fn lease_is_not_renewed_before_hand_over() {
     assert_eq!(poll(&mut lease, 20_001), LeaseStep::Renew);
 }
 
-#[test]
-fn a_record_is_put_back_where_it_was_absent_and_never_set() {
-    let mut lease = Lease::offered(confirmed(0, 30_000), nodes(&[3, 4]), nodes(&[4]), &FOR_EVER);
-    let asked = confirmed(10_000, 30_000);
-    assert_eq!(lease.put_back(nodes(&[3]), NodeSet::EMPTY, asked, ms(10_001)), None, "the grant was not delivered");
-    lease.hand_over(ms(0), &FOR_EVER);
-    assert_eq!(lease.put_back(nodes(&[0, 1, 4]), NodeSet::EMPTY, asked, ms(10_001)), None);
-    // The record is restored for the remaining ttl only, with no margin.
-    assert_eq!(
-        lease.put_back(nodes(&[0, 3, 4]), NodeSet::EMPTY, asked, Moment::from_micros(10_020_999)),
-        Some((nodes(&[3]), ttl(29_980)))
-    );
-    assert_eq!(
-        lease.put_back(nodes(&[3]), NodeSet::EMPTY, asked, ms(10_021)),
-        None,
-        "the previous restore may have been executed"
-    );
-    lease.refused_at(nodes(&[3, 4]));
-    assert_eq!(lease.put_back(nodes(&[3]), NodeSet::EMPTY, asked, ms(40_000)), None, "the ttl has run out");
-    assert_eq!(lease.put_back(nodes(&[3, 4]), NodeSet::EMPTY, asked, ms(39_999)), Some((nodes(&[3]), ttl(1))));
-    lease.refused_at(nodes(&[3]));
-    lease.end();
-    assert_eq!(lease.put_back(nodes(&[3]), NodeSet::EMPTY, asked, ms(10_022)), None, "a released lock is not restored");
-}
-
-#[test]
-fn a_missing_record_is_restored_once_releases_have_ended() {
-    // Each renewal: its start, its view, the primaries that lack the record, and those on which it is restored.
-    type Renewal = (u64, u32, &'static [usize], &'static [usize]);
-    let histories: [&[Renewal]; 5] = [
-        &[(10, 1, &[0], &[]), (109, 1, &[0], &[]), (110, 1, &[0], &[0]), (900, 1, &[0], &[]), (1_000, 1, &[0], &[0])],
-        &[(10, 1, &[0], &[]), (200, 1, &[0, 1], &[0]), (400, 1, &[1], &[1])],
-        // A refill may have written the record in between, and a release deleted it.
-        &[(10, 1, &[0], &[]), (200, 2, &[0], &[]), (400, 2, &[0], &[0])],
-        &[(10, 1, &[0], &[]), (200, 1, &[], &[]), (400, 1, &[0], &[])],
-        // The third renewal began before the restore, so it says nothing about the restored record.
-        &[(10, 1, &[0], &[]), (200, 1, &[0], &[0]), (199, 1, &[0], &[]), (400, 1, &[0], &[])],
-    ];
-    for history in histories {
-        let mut lease = lease(&FOR_EVER);
-        for &(started, view, lacking, expected) in history {
-            lease.note_lacking(nodes(lacking), view, ms(started), ms(started + 100));
-            let restored = lease.put_back(nodes(lacking), NodeSet::EMPTY, confirmed(started, 30_000), ms(started));
-            assert_eq!(restored.map_or(NodeSet::EMPTY, |(on, _)| on), nodes(expected), "{started} of {history:?}");
-        }
-    }
-}
-
-#[test]
-fn forgotten_record_is_restored_each_time() {
-    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, nodes(&[4]), &FOR_EVER);
-    let asked = confirmed(10_000, 30_000);
-    assert_eq!(lease.put_back(NodeSet::EMPTY, nodes(&[1]), asked, ms(10_001)), None, "the grant was not delivered");
-    lease.hand_over(ms(0), &FOR_EVER);
-    for _ in 0..2 {
-        let put_back = lease.put_back(nodes(&[0]), nodes(&[1, 4]), asked, ms(10_021));
-        assert_eq!(put_back, Some((nodes(&[1, 4]), ttl(29_979))));
-    }
-    lease.end();
-    assert_eq!(lease.put_back(NodeSet::EMPTY, nodes(&[1]), asked, ms(10_022)), None, "a released lock is not restored");
-}
-
 /// A grant that replaced its owner's previous token must not delete its records while the owner may still rely on that
 /// previous grant: until the holder is known to have received the new grant, or all earlier grants have expired.
 #[test]
 fn taken_over_record_is_spared_while_a_grant_may_need_it() {
-    let mut lease = Lease::offered(confirmed(0, 30_000), NodeSet::EMPTY, nodes(&[0, 1]), &FOR_EVER);
+    let mut lease = Lease::offered(confirmed(0, 30_000), nodes(&[0, 1]), &FOR_EVER);
     assert_eq!(lease.spared(ms(500_000)), NodeSet::ALL, "the grant was not delivered");
     lease.hand_over(ms(100), &FOR_EVER);
     assert_eq!(lease.spared(ms(60_099)), NodeSet::ALL);
@@ -256,14 +192,13 @@ enum Event {
     },
     Verdict(ExtendVerdict),
     Extended(u64),
-    Refused(usize),
-    PutBack(usize),
+    Postponed,
     RenewedEarly,
     End,
     Lose,
 }
 
-const EVENTS: [Event; 14] = [
+const EVENTS: [Event; 12] = [
     Event::HandOver,
     Event::Poll { last_activity: true },
     Event::Poll { last_activity: false },
@@ -272,9 +207,7 @@ const EVENTS: [Event; 14] = [
     Event::Verdict(ExtendVerdict::NoQuorum),
     Event::Extended(90),
     Event::Extended(300),
-    Event::Refused(0),
-    Event::PutBack(0),
-    Event::PutBack(2),
+    Event::Postponed,
     Event::RenewedEarly,
     Event::End,
     Event::Lose,
@@ -289,8 +222,6 @@ struct TrackedLease {
     /// The start time and ttl of the renewal in flight, or `None` if there is none.
     asked: Option<Confirmed>,
     over: bool,
-    put_back_at_first: u8,
-    refused_by_first: u8,
 }
 
 impl TrackedLease {
@@ -302,9 +233,9 @@ impl TrackedLease {
     };
 
     fn new() -> Self {
-        let lease = Lease::offered(confirmed(0, 100), nodes(&[0, 2]), nodes(&[2]), &Self::RULES);
+        let lease = Lease::offered(confirmed(0, 100), nodes(&[2]), &Self::RULES);
         let (delivered, over) = (false, false);
-        Self { lease, now: ms(0), delivered, asked: None, over, put_back_at_first: 0, refused_by_first: 0 }
+        Self { lease, now: ms(0), delivered, asked: None, over }
     }
 
     /// Applies `event` to the lease and checks its invariants: for example, it is lost at most once, never comes back
@@ -343,18 +274,7 @@ impl TrackedLease {
                 just_lost =
                     self.lease.extended(Confirmed { started: self.now, ttl: ttl(ttl_ms) }, self.now, &Self::RULES);
             }
-            Event::Refused(index) => {
-                self.refused_by_first += 1;
-                self.lease.refused_at(nodes(&[index]));
-            }
-            Event::PutBack(index) => {
-                let asked = Confirmed { started: self.now, ttl: ttl(100) };
-                if let Some((at, _)) = self.lease.put_back(nodes(&[index]), NodeSet::EMPTY, asked, self.now) {
-                    assert!(self.delivered && !self.over, "a record was restored for an inactive lease");
-                    assert_eq!(at, nodes(&[0]), "a taken-over record is not restored");
-                    self.put_back_at_first += 1;
-                }
-            }
+            Event::Postponed => self.lease.postpone(),
             Event::RenewedEarly => self.lease.renew_now(self.now),
             Event::End => self.over |= self.lease.end(),
             Event::Lose => just_lost = self.lease.lose(),
@@ -364,8 +284,6 @@ impl TrackedLease {
         assert_eq!(self.over, !self.lease.is_alive());
         assert!(was_alive || !self.lease.is_alive(), "an ended lease became active again");
         assert!(self.lease.until() >= before.until(), "the granted validity is shortened");
-        // A restore is sent to the same primary again only after a refusal.
-        assert!(self.put_back_at_first <= 1 + self.refused_by_first);
     }
 }
 

@@ -1,0 +1,272 @@
+//! Repairs a held lock: writes its record on the primaries that lack it, so that the lock survives any one failure.
+//!
+//! A grant or renewal that misses a primary starts a background task, which follows the core's [rules](RepairStep). The
+//! last thing that the task does is to read the lock again, and to delete its copies if a release through another proxy
+//! has overtaken them. A release through this proxy cancels the repair, or is queued after its write.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh64::xxh64;
+
+use super::release::WakeWaiters;
+use super::{ClientPresence, Coordinator};
+use crate::limits::{DRIFT_MARGIN_MS, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS};
+use crate::lock::{
+    AdoptedRecord, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairTally, RepairVote, Resource, SafetyBounds, Token,
+};
+use crate::primary::{Count, SingleRound, operation};
+
+/// The locks that this proxy is repairing.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// The number of each lock's repair.
+    running: Mutex<HashMap<Name, u64>>,
+    /// The size of `running`, so that a release rarely needs the mutex.
+    count: AtomicUsize,
+    numbers: AtomicU64,
+    released: Released,
+    /// All repairs share the primaries with the clients as if they were one more client.
+    presence: ClientPresence,
+}
+
+/// A direct-mapped cache of recently released locks. A release can precede the last vote on its lock, and so find no
+/// repair to cancel yet. A miss only costs a read.
+#[derive(Debug)]
+struct Released(Box<[AtomicU64]>);
+
+impl Default for Released {
+    fn default() -> Self {
+        Self((0..REPAIR_RELEASES).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl Released {
+    /// Returns a lock's slot, and the hash that marks it as released.
+    fn entry(&self, resource: &Resource, token: &Token) -> (&AtomicU64, u64) {
+        // The locks of one RMLOCK share their token.
+        let seed = Token::grant_in(token.as_bytes()).last_chunk().copied().map_or(0, u64::from_le_bytes);
+        let hash = xxh64(resource.as_bytes(), seed);
+        (&self.0[(hash >> 32) as usize % REPAIR_RELEASES], hash)
+    }
+}
+
+/// A lock's key, and the part of its record that never changes.
+type Name = (Resource, Box<[u8]>);
+
+fn name(resource: &Resource, token: &Token) -> Name {
+    (resource.clone(), Token::grant_in(token.as_bytes()).into())
+}
+
+impl Repairs {
+    /// Must be called before a release is submitted.
+    pub(super) fn cancel(&self, resource: &Resource, token: &Token) {
+        let (slot, hash) = self.released.entry(resource, token);
+        slot.store(hash, Ordering::Relaxed);
+        if self.count.load(Ordering::SeqCst) > 0 {
+            self.with(|running| running.remove(&name(resource, token)));
+        }
+    }
+
+    fn with<R>(&self, change: impl FnOnce(&mut HashMap<Name, u64>) -> R) -> R {
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut running);
+        self.count.store(running.len(), Ordering::SeqCst);
+        result
+    }
+}
+
+/// A lock that a round may find in need of repair.
+pub(super) struct Repairable {
+    pub(super) coordinator: Arc<Coordinator>,
+    pub(super) resource: Resource,
+    pub(super) token: Token,
+}
+
+/// What only the proxy that granted a lock knows about it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) started: Moment,
+    pub(super) quorum: Quorum,
+    /// The voting primaries that refused the attempt.
+    pub(super) refused: NodeSet,
+}
+
+impl Repairable {
+    /// Starts a repair, unless one is running or none of the primaries on which the record is `missing` could take it.
+    pub(super) fn repair(self, missing: NodeSet, origin: Option<Origin>) {
+        let Coordinator { nodes, repairs, .. } = &*self.coordinator;
+        let (slot, hash) = repairs.released.entry(&self.resource, &self.token);
+        let is_released = origin.is_some() && slot.load(Ordering::Relaxed) == hash;
+        if is_released || !missing.iter().any(|node| nodes[node.index()].takes_repairs()) {
+            return;
+        }
+        let name = name(&self.resource, &self.token);
+        let number = repairs.with(|running| match (running.len() < REPAIRS, running.entry(name.clone())) {
+            (true, Entry::Vacant(entry)) => Some(*entry.insert(repairs.numbers.fetch_add(1, Ordering::Relaxed))),
+            _ => None,
+        });
+        let repair = number.map(|number| Repair { lock: self, name, number, origin });
+        // Votes are also cast while the runtime is dropped.
+        if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(repair.run());
+        }
+    }
+}
+
+impl Count for RepairTally {
+    type Vote = RepairVote;
+
+    fn count(&mut self, node: NodeId, vote: RepairVote, _quorum: Quorum) -> bool {
+        self.handle_vote(node, vote);
+        self.held_for().is_some()
+    }
+}
+
+/// One lock's repair, which is registered until it is cancelled or dropped.
+struct Repair {
+    lock: Repairable,
+    name: Name,
+    number: u64,
+    origin: Option<Origin>,
+}
+
+impl Repair {
+    async fn run(self) {
+        if self.origin.is_some() {
+            sleep(REPAIR_DELAY).await;
+        }
+        if self.unless_cancelled(|| ()).is_some() {
+            // Boxed, since most locks are released by now.
+            Box::pin(self.restore_everywhere()).await;
+        }
+    }
+
+    async fn restore_everywhere(self) {
+        let Repairable { coordinator, resource, .. } = &self.lock;
+        let mut written = NodeSet::EMPTY;
+        loop {
+            let deadline = Instant::now() + SafetyBounds::ROUND;
+            let admitted =
+                coordinator.admit_until(&coordinator.repairs.presence, std::slice::from_ref(resource), deadline);
+            if admitted.await.is_err() || self.unless_cancelled(|| ()).is_none() {
+                break;
+            }
+            let found = self.ask(NodeSet::ALL, RepairStep::Read, 0).await;
+            let vacant = found.vacant().without(written);
+            if found.held_for().is_some() && !vacant.is_empty() {
+                written = written.union(self.restore(vacant).await);
+            }
+            // After a renewal, the next renewal is the retry.
+            let is_new = self.origin.is_some_and(|it| coordinator.clock.now() < it.started.after(REPAIR_RETRY_TIME));
+            if !is_new || found.is_gone() || !found.is_obstructed() && vacant.without(written).is_empty() {
+                break;
+            }
+            sleep(REPAIR_DELAY).await;
+        }
+        if !written.is_empty() {
+            self.sweep(written).await;
+        }
+    }
+
+    /// Claims `nodes`, and writes the record there if the lock is still held. Returns those that were sent the write.
+    async fn restore(&self, nodes: NodeSet) -> NodeSet {
+        let coordinator = &self.lock.coordinator;
+        let wait = coordinator.bounds().remote_release();
+        let guard = wait + SafetyBounds::ROUND;
+        let id = coordinator.rules.sender.wrapping_add(coordinator.entropy.jitter());
+        let claimed = self.ask(nodes, RepairStep::Claim { guard_ms: millis(guard) }, id).await.vacant();
+        let claimed_at = coordinator.clock.now();
+
+        let verified = if claimed.is_empty() { None } else { self.verify(claimed, wait).await };
+        let write = verified.and_then(|(record, until)| {
+            // The copy must not outlive the quorum, or it could revive a lock that has expired.
+            let life = until.since(claimed_at);
+            let margin = coordinator.rules.drift.during(life.min(guard)) + Duration::from_millis(DRIFT_MARGIN_MS);
+            let step = RepairStep::Write { after_guard_ms: millis(life) - millis(guard + margin) };
+            self.unless_cancelled(|| self.submit(claimed, &record, step, id))
+        });
+        let written = if write.is_some() { claimed } else { NodeSet::EMPTY };
+        self.submit(nodes.without(written), &self.lock.token, RepairStep::Abandon, id);
+        if let Some(write) = write {
+            write.complete().await;
+            coordinator.counters.rextend_records_restored.add(write.with(RepairTally::vacant).len() as u64);
+        }
+        written
+    }
+
+    /// Returns the record to write and its expiry, unless a release may have deleted it on the primaries just `claimed`.
+    async fn verify(&self, claimed: NodeSet, wait: Duration) -> Option<(Token, Moment)> {
+        let Repairable { coordinator, resource, token } = &self.lock;
+        let record = if let Some(record) = AdoptedRecord::of_token(token) {
+            Box::pin(coordinator.confirm_for_repair(resource, &record)).await?.token()
+        } else {
+            // A primary that refused the attempt has had no record to delete, unless it was refilled or another proxy
+            // has had the time for a repair.
+            let never_had_it = self.origin.is_some_and(|Origin { started, quorum, refused }| {
+                let is_early =
+                    coordinator.clock.now().after(2 * coordinator.rules.drift.during(wait)) < started.after(wait);
+                claimed.without(refused).is_empty() && quorum == coordinator.quorum() && is_early
+            });
+            if !never_had_it {
+                sleep(wait).await;
+            }
+            token.clone()
+        };
+        let asked = coordinator.clock.now();
+        let left = self.submit(NodeSet::ALL, token, RepairStep::Read, 0).answer(|found| found.held_for()).await?;
+        Some((record, asked.after(left)))
+    }
+
+    /// Deletes the copies on `written` if the lock has been released meanwhile.
+    async fn sweep(&self, written: NodeSet) {
+        let Repairable { coordinator, resource, token } = &self.lock;
+        sleep(coordinator.bounds().remote_release()).await;
+        if self.unless_cancelled(|| ()).is_some() && self.ask(NodeSet::ALL, RepairStep::Read, 0).await.is_gone() {
+            let token = AdoptedRecord::of_token(token).map_or_else(|| token.clone(), |it| it.released(0).token());
+            coordinator.submit_releases(written.iter(), resource, &token, WakeWaiters::No);
+        }
+    }
+
+    async fn ask(&self, nodes: NodeSet, step: RepairStep, id: u64) -> RepairTally {
+        let round = self.submit(nodes, &self.lock.token, step, id);
+        round.complete().await;
+        round.with(RepairTally::clone)
+    }
+
+    fn submit(&self, nodes: NodeSet, token: &Token, step: RepairStep, id: u64) -> Arc<SingleRound<RepairTally>> {
+        let Repairable { coordinator, resource, .. } = &self.lock;
+        let quorum = coordinator.quorum();
+        let nodes = nodes.intersection(quorum.nodes().collect());
+        let round = SingleRound::awaiting(nodes, RepairTally::new(quorum), quorum);
+        for node in nodes.iter() {
+            let ticket = round.ticket(node);
+            let repair = operation::Repair { resource: resource.clone(), token: token.clone(), step, id, ticket };
+            coordinator.nodes[node.index()].submit(repair.into(), coordinator.bounds().absence());
+        }
+        round
+    }
+
+    /// Runs `action` under the registry's mutex, so that a release is queued after whatever it submits.
+    fn unless_cancelled<R>(&self, action: impl FnOnce() -> R) -> Option<R> {
+        self.lock.coordinator.repairs.with(|running| (running.get(&self.name) == Some(&self.number)).then(action))
+    }
+}
+
+impl Drop for Repair {
+    fn drop(&mut self) {
+        self.lock.coordinator.repairs.with(|running| {
+            if running.get(&self.name) == Some(&self.number) {
+                running.remove(&self.name);
+            }
+        });
+    }
+}
+
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,73 @@
+//! Tells overload from latency, by watching a proxy's renewals.
+//!
+//! Both make renewals queue, but need opposite remedies. Overloaded primaries keep replying promptly, because the
+//! congestion window keeps their queues short, and must get no further locks. A jump in latency shows as a gap in the
+//! replies. It needs more renewals in flight, sooner than the window could learn that at one step per round trip.
+
+use core::time::Duration;
+
+use super::bounds::SafetyBounds;
+use super::time::Moment;
+use crate::limits::{RENEWAL_GAP, RENEWAL_LOAD_WINDOW};
+
+/// The recent history of a proxy's renewals.
+#[derive(Debug, Clone)]
+pub struct RenewalLoad {
+    updated: Moment,
+    has_backlog: bool,
+    /// For how much of the last `RENEWAL_LOAD_WINDOW` renewals were queued, as a moving average.
+    backlogged: Duration,
+    /// Since when renewals have been in flight without a success.
+    waiting_since: Option<Moment>,
+    /// The latency that gaps have revealed. Queueing cannot raise it, and any faster reply lowers it.
+    delay: Duration,
+    latency: Duration,
+}
+
+impl RenewalLoad {
+    pub fn new(now: Moment) -> Self {
+        let zero = Duration::ZERO;
+        Self { updated: now, has_backlog: false, backlogged: zero, waiting_since: None, delay: zero, latency: zero }
+    }
+
+    /// Records how many renewals are in flight and queued from now on.
+    pub fn update(&mut self, now: Moment, in_flight: usize, queued: usize) {
+        let weight = now.since(self.updated).div_duration_f64(RENEWAL_LOAD_WINDOW).min(1.0);
+        let sample = if self.has_backlog { RENEWAL_LOAD_WINDOW } else { Duration::ZERO };
+        self.backlogged = self.backlogged.mul_f64(1.0 - weight) + sample.mul_f64(weight);
+        self.updated = now;
+        self.has_backlog = queued > 0;
+        self.waiting_since = (in_flight > 0).then(|| self.waiting_since.unwrap_or(now));
+    }
+
+    pub fn handle_success(&mut self, started: Moment, now: Moment) {
+        self.latency = now.since(started);
+        let delay = self.delay(now).min(self.latency);
+        // Latency that no gap explains is queueing, which more renewals in flight would only add to.
+        self.delay = if self.latency > 2 * delay { Duration::ZERO } else { delay };
+        self.waiting_since = Some(now);
+    }
+
+    /// Returns the latency for which renewals must be sent beyond the congestion window.
+    pub fn delay(&self, now: Moment) -> Duration {
+        let gap = self.waiting_since.map(|since| now.since(since));
+        let significant = gap.into_iter().chain([self.delay]).filter(|delay| *delay >= RENEWAL_GAP);
+        significant.max().unwrap_or_default().min(SafetyBounds::ROUND)
+    }
+
+    /// Whether further session locks must be refused. Half of the time is left for other commands and for failures.
+    pub fn is_full(&self) -> bool {
+        self.backlogged > RENEWAL_LOAD_WINDOW / 2
+    }
+
+    /// Whether the locks that are already held cannot all be renewed at the usual interval.
+    pub fn is_overloaded(&self) -> bool {
+        self.backlogged > RENEWAL_LOAD_WINDOW * 3 / 4
+    }
+
+    /// Whether to skip a lock with this much validity `left`. Earliest-first scheduling would otherwise spend all
+    /// capacity on renewals that end too late, and lose every lock.
+    pub fn is_hopeless(&self, left: Duration) -> bool {
+        self.has_backlog && self.is_full() && left < self.latency * 3 / 2
+    }
+}

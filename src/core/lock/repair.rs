@@ -1,0 +1,95 @@
+//! The rules of a repair, which writes a held lock's record on the primaries that lack it.
+//!
+//! A record may be missing because a release has just deleted it, and writing it back could revive the lock. So a repair
+//! has four steps:
+//!
+//! 1. *Claim* the primary: if it lacks the record, create a guard key that only one repair can hold.
+//! 2. *Wait* until any release that deleted the record before the claim has ended.
+//! 3. *Read* the lock. If a quorum still has it, no such release has succeeded.
+//! 4. *Write* the record, if the guard is still there, and delete the guard.
+//!
+//! No other repair can write the record between the claim and the write, so no release can delete it in between. The
+//! tests search all interleavings, and show that each step is needed.
+
+use core::time::Duration;
+
+use super::tally::{NodeId, NodeSet, Quorum};
+use crate::limits::PRIMARIES;
+
+/// What a repair asks of one primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairStep {
+    Read,
+    /// Creates the guard, which expires after this long.
+    Claim {
+        guard_ms: i64,
+    },
+    /// Replaces the guard with the record. The expiry is relative to the guard's, so a delay does not prolong the lock.
+    Write {
+        after_guard_ms: i64,
+    },
+    /// Deletes the guard.
+    Abandon,
+}
+
+/// What a primary stored before it ran a [`RepairStep`]. A claim or write has succeeded if the key was vacant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairVote {
+    /// The record, which lives this much longer.
+    Present(Duration),
+    /// Nothing that is in the record's way.
+    Vacant,
+    /// Likewise, but that proves nothing about the lock: the primary is quarantined, or has a blocker.
+    VacantAfterLoss,
+    /// Another holder's record.
+    Occupied,
+    /// A record on which the holder may depend, such as another token of its owner. Or another repair's guard.
+    Related,
+    Unknown,
+}
+
+/// The votes on one [`RepairStep`].
+#[derive(Debug, Clone)]
+pub struct RepairTally {
+    quorum: Quorum,
+    votes: [RepairVote; PRIMARIES],
+}
+
+impl RepairTally {
+    pub fn new(quorum: Quorum) -> Self {
+        Self { quorum, votes: [RepairVote::Unknown; PRIMARIES] }
+    }
+
+    pub fn handle_vote(&mut self, node: NodeId, vote: RepairVote) {
+        self.votes[node.index()] = vote;
+    }
+
+    /// Returns how long a quorum keeps the record, or `None` if no quorum is known to have it.
+    pub fn held_for(&self) -> Option<Duration> {
+        let mut times = self.votes.map(|vote| if let RepairVote::Present(left) = vote { Some(left) } else { None });
+        times.sort_unstable();
+        times[PRIMARIES - self.quorum.needed()]
+    }
+
+    /// Whether the lock has certainly ended, so that no holder depends on its remaining records.
+    pub fn is_gone(&self) -> bool {
+        self.voters([RepairVote::Vacant, RepairVote::Occupied]).len() >= self.quorum.blocking()
+    }
+
+    /// The primaries on which the record can be written.
+    pub fn vacant(&self) -> NodeSet {
+        self.voters([RepairVote::Vacant, RepairVote::VacantAfterLoss])
+    }
+
+    /// Whether another record is in the way on some primary.
+    pub fn is_obstructed(&self) -> bool {
+        !self.voters([RepairVote::Occupied, RepairVote::Related]).is_empty()
+    }
+
+    fn voters(&self, votes: [RepairVote; 2]) -> NodeSet {
+        self.quorum.nodes().filter(|node| votes.contains(&self.votes[node.index()])).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

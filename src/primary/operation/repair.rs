@@ -1,0 +1,144 @@
+//! *Repair*: one [`RepairStep`] for a record of any kind.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use xxhash_rust::xxh64::xxh64;
+
+use super::exchange::is_script_missing;
+use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
+use crate::lock::{FORMAT, KEY_BLOCKER, RepairStep, RepairVote, Resource, Token};
+use crate::primary::link::control::Dialect;
+use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY};
+use crate::primary::reason::{classify, unexpected};
+use crate::primary::{NoVoteReason, Ticket};
+use crate::protocol::{Answer, write_bulk};
+
+/// KEYS: the record, the guard, the marker; on a cluster of one shard they precede the arguments instead. ARGV: the step,
+/// the token, its kind, the repair's id, the step's time. Returns the record's ttl, or the code of a [`RepairVote`].
+///
+/// The guard includes the marker, because a refill may also write the record, and changes the marker afterwards. A
+/// record that replaces a blocker keeps its expiry, on which the holder may rely. A shared lock replaces none, since
+/// the blocker may stand for other readers.
+static REPAIR: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(&format!(
+        "local key, guard, marker = unpack(KEYS[1] and KEYS or ARGV)
+         local step, token, kind, id, ms = unpack(ARGV, #ARGV - 4)
+         local VACANT, BLOCKED, OCCUPIED, RELATED = -1, -2, -3, -4
+         local time = kind == 'shared' and redis.call('time')
+         local now = time and time[1] * 1000 + math.floor(time[2] / 1000)
+         local function read()
+           local found = redis.pcall('get', key)
+           if not found then return VACANT end
+           if found == '{KEY_BLOCKER}' then return now and RELATED or BLOCKED end
+           if now then
+             local ends = redis.pcall('zscore', key, token)
+             if type(ends) == 'table' then return OCCUPIED end
+             return ends and math.max(VACANT, math.floor(ends - now)) or VACANT
+           end
+           if type(found) == 'table' then return OCCUPIED end
+           if kind == 'adopted' and found:sub(-26, -22) == '{FORMAT}' then
+             if found:sub(-40, -27) ~= token:sub(-40, -27) then return OCCUPIED end
+             if found:sub(-7) == 'FFFFFFF' then return BLOCKED end
+           elseif found ~= token then
+             return #token > 40 and found:sub(1, -41) == token:sub(1, -41) and RELATED or OCCUPIED
+           end
+           return math.max(0, redis.call('pttl', key))
+         end
+         local state = read()
+         if step == 'read' then return state end
+         local is_vacant, claim = state == VACANT or state == BLOCKED, id .. ' ' .. (redis.call('get', marker) or '')
+         if step == 'claim' then return is_vacant and redis.call('set', guard, claim, 'nx', 'px', ms) and state or RELATED end
+         local held = redis.call('get', guard) or ''
+         if held:sub(1, #id + 1) ~= id .. ' ' then return RELATED end
+         local life = math.floor(redis.call('pttl', guard) + ms)
+         redis.call('del', guard)
+         if step ~= 'write' or held ~= claim or not is_vacant or life < 1 then return RELATED end
+         local longest = math.max(life, redis.call('pttl', key))
+         if now then
+           redis.call('zadd', key, now + life, token)
+           redis.call('pexpire', key, longest)
+         else
+           redis.call('set', key, token, 'px', longest)
+         end
+         return state"
+    ))
+});
+
+/// The operation that runs one step of a repair.
+#[derive(Debug)]
+pub struct Repair {
+    pub resource: Resource,
+    pub token: Token,
+    pub step: RepairStep,
+    /// Distinguishes this claim from all others.
+    pub id: u64,
+    pub ticket: Ticket<RepairVote>,
+}
+
+impl Exchange for Repair {
+    fn scripts() -> Vec<&'static Script> {
+        vec![&REPAIR]
+    }
+
+    fn resource(&self) -> &Resource {
+        &self.resource
+    }
+
+    fn encode(&self, out: &mut Encoder<'_>) {
+        let token = self.token.as_bytes();
+        let (step, millis) = match self.step {
+            RepairStep::Read => ("read", 0),
+            RepairStep::Claim { guard_ms } => ("claim", guard_ms),
+            RepairStep::Write { after_guard_ms } => ("write", after_guard_ms),
+            RepairStep::Abandon => ("abandon", 0),
+        };
+        let kind = match Token::value_in(token) {
+            Some(_) => "adopted",
+            None if self.token.is_shared() => "shared",
+            None => "exclusive",
+        };
+        // A collision only makes two repairs take turns.
+        let guard = format!("{:016x}", xxh64(Token::grant_in(token), xxh64(self.resource.as_bytes(), 0)));
+        out.multi_key_script(&REPAIR, 3, 5);
+        out.key(&self.resource);
+        write_bulk([out.prefix, GUARD_PREFIX, guard.as_bytes()], out.output);
+        write_bulk([out.prefix, MARKER_KEY], out.output);
+        for word in [step.as_bytes(), token, kind.as_bytes()] {
+            out.bulk(word);
+        }
+        out.integer(self.id);
+        out.bulk(itoa::Buffer::new().format(millis).as_bytes());
+    }
+
+    fn reply_count(&self, _dialect: Dialect) -> usize {
+        1
+    }
+
+    fn has_priority(&self) -> bool {
+        true
+    }
+
+    fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
+        let reply = replies.next();
+        // A write that is sent again could follow the lock's release.
+        if is_script_missing(&reply) && !matches!(self.step, RepairStep::Write { .. }) {
+            return Completion::SendSource;
+        }
+        let vote = match reply {
+            Answer::Integer(millis @ 0..) => Ok(RepairVote::Present(Duration::from_millis(millis.unsigned_abs()))),
+            Answer::Integer(-1) => Ok(RepairVote::Vacant),
+            Answer::Integer(-2) => Ok(RepairVote::VacantAfterLoss),
+            Answer::Integer(-3) => Ok(RepairVote::Occupied),
+            Answer::Integer(-4) => Ok(RepairVote::Related),
+            Answer::Error(error) => Err(classify(&error)),
+            _ => Err(unexpected()),
+        };
+        replies.cast(&mut self.ticket, vote);
+        Completion::Done
+    }
+
+    fn cancel(&mut self, cancelled: Cancelled, reason: NoVoteReason) -> bool {
+        self.ticket.cancel(cancelled, reason)
+    }
+}

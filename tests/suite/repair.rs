@@ -1,0 +1,182 @@
+//! A held lock is written to the primaries that lack it, so that it survives any one failure.
+
+use futures_util::future::join_all;
+use redlock_proxy::entropy::{Entropy as _, SystemEntropy};
+use redlock_proxy::lock::{KEY_BLOCKER, Token};
+use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually};
+
+use crate::common::{counted, granted, no_primary_holds, occupy, settled, start, voters};
+
+const TTL: &str = "50000";
+/// Each kind of lock: its name, and the options of its RLOCK. The last is adopted.
+const LOCKS: [(&str, &[&str]); 6] = [
+    ("plain", &[]),
+    ("owned", &["OWNER", "me", "FENCE"]),
+    ("read", &["SHARED"]),
+    ("session", &["SESSION"]),
+    ("pool", &["PERMITS", "1"]),
+    ("lock:adopted", &[]),
+];
+
+/// Three primaries and two proxies, with default timeouts.
+struct Set {
+    fleet: Fleet,
+    proxies: Vec<Proxy>,
+    _upstream: Server,
+}
+
+impl Set {
+    async fn start(kind: Kind) -> Self {
+        let fleet = Fleet::start(kind, 3).await;
+        let upstream = Server::start(kind, ServerOptions::default()).await;
+        let options =
+            || ProxyOptions::new(fleet.addresses()).set("upstream", upstream.address()).set("adopt", "lock:*");
+        Self { proxies: vec![start(options()).await, start(options()).await], fleet, _upstream: upstream }
+    }
+
+    async fn lose_data(&mut self, primary: usize) {
+        self.fleet[primary].flushall().await;
+        for proxy in &self.proxies {
+            counted(proxy, "quarantines", 1).await;
+            voters(proxy, 3).await;
+        }
+    }
+
+    /// Returns the digests of the holders that RLOCKS lists.
+    async fn holders(&self) -> Vec<String> {
+        let listing = self.proxies[0].command(&["RLOCKS"]).await;
+        listing.items().iter().map(|lock| lock.field("holder").expect("a holder").text()).collect()
+    }
+}
+
+struct Held {
+    name: &'static str,
+    /// `None` for an adopted lock.
+    token: Option<String>,
+    _client: ByteClient,
+}
+
+fn key_of(name: &str) -> &str {
+    if name == "pool" { "redlock-proxy:permit:0:pool" } else { name }
+}
+
+impl Held {
+    async fn take(proxy: &Proxy, (name, options): (&'static str, &[&str])) -> Self {
+        let mut client = proxy.connect().await;
+        let token = if name.starts_with("lock:") {
+            assert_eq!(client.call(&["SET", name, "me", "NX", "PX", TTL]).await, Value::ok());
+            None
+        } else {
+            Some(client.call(&[&["RLOCK", name, TTL], options].concat()).await.items()[0].text())
+        };
+        settled(proxy).await;
+        Self { name, token, _client: client }
+    }
+
+    async fn renew(&self, proxy: &Proxy) {
+        let reply = match &self.token {
+            Some(token) => proxy.command(&["REXTEND", self.name, token, TTL]).await,
+            None => proxy.command(&["PEXPIRE", self.name, TTL]).await,
+        };
+        assert!(matches!(reply, Value::Integer(1..)), "{}: {reply:?}", self.name);
+    }
+
+    async fn release(&self, proxy: &Proxy) {
+        let reply = match &self.token {
+            Some(token) => proxy.command(&["RUNLOCK", self.name, token]).await,
+            None => proxy.command(&["DEL", self.name]).await,
+        };
+        assert_eq!(reply, Value::Integer(1), "{}", self.name);
+    }
+
+    async fn is_everywhere(&self, fleet: &Fleet) {
+        eventually(async || fleet.holding(key_of(self.name)).await == 3, format_args!("the repair of {}", self.name))
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_lock_granted_by_a_bare_majority_survives_a_failure() {
+    for kind in Kind::all() {
+        let mut set = Set::start(*kind).await;
+        let mut locks = Vec::new();
+        for lock in LOCKS {
+            occupy(&set.fleet[2], key_of(lock.0), "rival").await;
+            locks.push(Held::take(&set.proxies[0], lock).await);
+            set.fleet[2].del(key_of(lock.0)).await;
+        }
+        join_all(locks.iter().map(|lock| lock.is_everywhere(&set.fleet))).await;
+        set.fleet[0].kill();
+        for lock in locks {
+            let copy = set.fleet[2].pttl(key_of(lock.name)).await;
+            assert!((10_000..51_000).contains(&copy), "{kind}, {}: {copy}", lock.name);
+            lock.renew(&set.proxies[1]).await;
+            lock.release(&set.proxies[1]).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn one_renewal_through_any_proxy_repairs_a_lock() {
+    let set = Set::start(Kind::any()).await;
+    let repaired = async |lock| {
+        let lock = Held::take(&set.proxies[0], lock).await;
+        for (primary, proxy) in [(2, 1), (1, 0)] {
+            assert!(set.fleet[primary].del(key_of(lock.name)).await);
+            lock.renew(&set.proxies[proxy]).await;
+            lock.is_everywhere(&set.fleet).await;
+        }
+        lock.release(&set.proxies[1]).await;
+        no_primary_holds(&set.fleet, key_of(lock.name)).await;
+    };
+    join_all(LOCKS.map(repaired)).await;
+}
+
+#[tokio::test]
+async fn a_release_during_a_repair_leaves_nothing_behind() {
+    let set = Set::start(Kind::any()).await;
+    let guards = async || set.fleet[2].command(&["KEYS", "redlock-proxy:repair:*"]).await.items().len();
+    for releasing in &set.proxies {
+        let lock = Held::take(&set.proxies[0], LOCKS[0]).await;
+        set.fleet[2].del(lock.name).await;
+        lock.renew(&set.proxies[0]).await;
+        eventually(async || guards().await == 1, "the claim").await;
+        lock.release(releasing).await;
+        eventually(async || guards().await == 0, "the repair to end").await;
+        no_primary_holds(&set.fleet, lock.name).await;
+    }
+}
+
+#[tokio::test]
+async fn a_blocked_adopted_lock_is_listed_and_can_be_broken() {
+    let mut set = Set::start(Kind::any()).await;
+    let lock = Held::take(&set.proxies[0], LOCKS[5]).await;
+    set.fleet[2].del(lock.name).await;
+    set.lose_data(0).await;
+    let [holder] = &set.holders().await[..] else { panic!("one holder") };
+    assert_eq!(set.proxies[1].command(&["RBREAK", lock.name, holder]).await, Value::Integer(1));
+    assert_eq!(set.fleet.holding(lock.name).await, 0);
+}
+
+#[tokio::test]
+async fn one_disputed_key_blocks_only_itself() {
+    let mut set = Set::start(Kind::any()).await;
+    let tokens = [1, 2].map(|_| Token::sign(None, SystemEntropy.token_bytes()));
+    for (server, token) in set.fleet[1..].iter().zip(&tokens) {
+        server.command(&[b"SET", &b"job"[..], token.as_bytes(), b"PX", TTL.as_bytes()]).await;
+    }
+    set.lose_data(0).await;
+    assert_eq!(set.fleet[0].get("job").await.as_deref(), Some(KEY_BLOCKER));
+    let proxy = &set.proxies[0];
+    let extension = proxy.command(&[b"REXTEND", &b"job"[..], tokens[0].as_bytes(), b"1000"]).await;
+    assert!(extension.is_error_with("NOQUORUM"), "either may be the holder: {extension:?}");
+
+    let holders = set.holders().await;
+    assert_eq!(holders.len(), 2);
+    for holder in holders {
+        assert!(proxy.command(&["RLOCK", "job", TTL]).await.is_null());
+        assert_eq!(proxy.command(&["RBREAK", "job", &holder]).await, Value::Integer(1));
+    }
+    let next = Some(granted(&proxy.command(&["RLOCK", "job", TTL]).await).token);
+    eventually(async || set.fleet[0].get("job").await == next, "the next holder to replace the blocker").await;
+}

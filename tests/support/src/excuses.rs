@@ -1,0 +1,88 @@
+//! The oracle for lost locks: decides from the schedule of faults alone whether a lock could have been kept.
+//!
+//! Times are measured from the start of a run.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// A period in which one member answers late or not at all.
+#[derive(Debug, Clone)]
+pub struct Impairment {
+    /// The member's index.
+    pub member: usize,
+    /// From the fault until the member is back.
+    pub during: Range<Duration>,
+    /// The added round-trip time. `None` if the member cannot vote.
+    pub delay: Option<Duration>,
+}
+
+/// The faults of a run.
+#[derive(Debug, Clone)]
+pub struct Schedule {
+    /// The size of the set.
+    pub members: usize,
+    /// The time that a renewal may take on healthy members, with retries and reconnects.
+    pub margin: Duration,
+    /// They may overlap.
+    pub impairments: Vec<Impairment>,
+}
+
+/// A lock that was lost although its holder renewed it every third of the ttl.
+#[derive(Debug, Clone, Copy)]
+pub struct Loss {
+    /// When its last successful renewal began.
+    pub confirmed: Duration,
+    /// When the next had to be complete.
+    pub deadline: Duration,
+    /// The ttl of its renewals.
+    pub ttl: Duration,
+    /// The longest delay with which a reply still counts for this kind of holder.
+    pub patience: Duration,
+}
+
+/// The time that a repair may take with default timeouts.
+const REPAIR: Duration = Duration::from_millis(1_500);
+
+impl Impairment {
+    /// Replies are in order, so a delay also holds up the requests that follow it.
+    fn end(&self) -> Duration {
+        self.during.end + self.delay.unwrap_or_default()
+    }
+}
+
+impl Schedule {
+    /// Returns a time at which a renewal would have succeeded, or `None` if the loss is excused.
+    pub fn chance(&self, loss: &Loss) -> Option<Duration> {
+        let period = loss.confirmed + loss.ttl / 3..loss.deadline;
+        let recoveries = self.impairments.iter().map(Impairment::end).filter(|end| period.contains(end));
+        [period.start].into_iter().chain(recoveries).find(|start| {
+            let answers =
+                |member: &usize| self.answered_at(*member, *start, loss.patience).is_some_and(|at| at <= period.end);
+            (0..self.members).filter(|member| !self.may_lack_record(*member, loss)).filter(answers).count()
+                > self.members / 2
+        })
+    }
+
+    /// Whether the member missed so many renewals that its record expired, and was not back in time for a repair.
+    fn may_lack_record(&self, member: usize, Loss { confirmed, ttl, .. }: &Loss) -> bool {
+        let interval = *ttl / 3;
+        self.impairments.iter().filter(|it| it.member == member).any(|it| {
+            let is_long = it.during.start + interval <= it.end() + self.margin;
+            is_long && (it.during.start..it.end() + interval + REPAIR).contains(&(*confirmed + *ttl / 50))
+        })
+    }
+
+    fn answered_at(&self, member: usize, asked: Duration, patience: Duration) -> Option<Duration> {
+        let mut own: Vec<_> = self.impairments.iter().filter(|it| it.member == member).collect();
+        own.sort_by_key(|it| it.during.start);
+        own.into_iter().try_fold(asked + self.margin, |answered, it| {
+            if answered <= it.during.start || it.end() <= asked {
+                return Some(answered);
+            }
+            it.delay.filter(|delay| *delay <= patience).map(|delay| answered + delay)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;
