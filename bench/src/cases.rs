@@ -20,6 +20,7 @@ pub mod options;
 pub mod overload;
 pub mod peers;
 pub mod relay;
+pub mod renewals;
 pub mod trouble;
 
 /// The options for running one benchmark case: how often, how long, and over which connections.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bench::cases::{
     Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, memory, options,
-    overload, peers, relay, trouble,
+    overload, peers, relay, renewals, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -75,6 +75,8 @@ enum Case {
     Contended,
     /// Locks with FENCE, SHARED and PERMITS
     Options,
+    /// The CPU time of REXTEND, and of renewing SESSION locks
+    Renewals,
     /// SET … NX and a script that releases, on adopted keys
     Adopted,
     /// Members on a Redis Cluster, against standalone servers
@@ -158,6 +160,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Aims => vec![aims::measure(parts, plan, arguments.former.as_deref())],
         Case::Contended => vec![contended::measure(&stand(), plan, &waiters)],
         Case::Options => vec![options::measure(&stand(), plan)],
+        Case::Renewals => vec![renewals::measure(&stand(), plan)],
         Case::Adopted => vec![adopted::measure(parts, plan, arguments.former.as_deref())],
         Case::Cluster => vec![cluster::measure(parts, &arguments.plan(&["1", "64", "1x64"]))],
         Case::Dead => vec![dead::measure(parts, plan)],
