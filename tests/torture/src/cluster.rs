@@ -13,7 +13,7 @@ use support::{Cluster, ClusterOptions, Fault, ProxyOptions, Relay, Value, tag_fo
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::holders::{FEW_LOCKS, Holders, longest_stall_during};
+use crate::holders::{FEW_LOCKS, Holders};
 use crate::plan::{Kind, PlannedFault};
 use crate::record::Record;
 use crate::rig::Rig;
@@ -75,8 +75,8 @@ pub(crate) async fn inject_all(rig: &Rig, record: &Record, cluster: &mut Cluster
             }
         }
     };
-    let stall = longest_stall_during(all).await;
-    holders.release_and_require_all(record, stall, "shards failed and slots moved").await;
+    all.await;
+    holders.release_and_judge(record, "shards failed and slots moved").await;
     data::check(cluster, record).await;
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::holders::{Holders, MANY_LOCKS, longest_stall_during};
+use crate::holders::{Holders, MANY_LOCKS};
 use crate::inspectors;
 use crate::plan::{Kind, PRIMARIES, PlannedFault, Target};
 use crate::record::Record;
@@ -80,10 +80,10 @@ async fn inject_one(rig: &Rig, record: &Arc<Record>, fault: PlannedFault) {
             clocks.step(record, &fault, &servers, &proxies, &known).await;
         }
         Target::Links if fault.kind == Kind::SlowForMinutes => {
-            let holders = Holders::gather(rig, record, MANY_LOCKS).await;
+            let holders = Holders::take(rig, record, MANY_LOCKS).await;
             fault_index = record.fault_started(fault.clone());
-            let longest_stall = longest_stall_during(fault_links(rig, &fault)).await;
-            holders.release_and_judge(record, longest_stall, "one primary was slow").await;
+            fault_links(rig, &fault).await;
+            holders.release_and_judge(record, "one primary was slow").await;
         }
         Target::Links => {
             fault_index = record.fault_started(fault.clone());

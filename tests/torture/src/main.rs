@@ -25,7 +25,10 @@ mod recorder;
 mod clocks;
 mod clients;
 mod cluster;
+mod crowd;
 mod holders;
+mod keeping;
+mod stalls;
 mod line;
 mod replacement;
 mod sentinels;
@@ -69,6 +72,9 @@ struct Arguments {
     /// Nothing but these faults
     #[arg(long, value_enum)]
     only: Option<Only>,
+    /// What the members are, with `--only keeping`
+    #[arg(long, value_enum, default_value_t = keeping::Topology::Servers)]
+    topology: keeping::Topology,
     /// With --only sentinel: the number of failovers, which replaces --minutes
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     failovers: u64,
@@ -103,6 +109,10 @@ enum Only {
     Cluster,
     /// Random programs on twelve adopted keys, checked for linearizability, and few other clients
     Adopted,
+    /// Holders of every kind, with default settings. Every lost lock needs an excuse
+    Keeping,
+    /// A million session locks on one proxy, and then more than it can keep
+    Crowd,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
@@ -135,7 +145,7 @@ fn main() -> ExitCode {
         (_, Some(Only::Cluster)) => FaultMix::OnlyCluster,
         (true, None) => FaultMix::Alternately,
         (true, Some(Only::Clock)) => FaultMix::OnlyClocks,
-        (false, None) => FaultMix::Clockless,
+        (false, None) | (_, Some(Only::Keeping | Only::Crowd)) => FaultMix::Clockless,
         (false, Some(Only::Clock)) => Arguments::command()
             .error(ErrorKind::ArgumentConflict, format!("a {kind} server cannot be shown another time of day"))
             .exit(),
@@ -143,6 +153,8 @@ fn main() -> ExitCode {
     let only = arguments.only.and_then(|only| only.to_possible_value());
     let only = only.map(|only| format!(" ONLY={}", only.get_name())).unwrap_or_default();
     let only = if let FaultMix::OnlySentinels(count) = fault_mix { format!("{only} FAILOVERS={count}") } else { only };
+    let topology = arguments.topology.to_possible_value().filter(|_| matches!(arguments.only, Some(Only::Keeping)));
+    let only = only + &topology.map(|topology| format!(" TOPOLOGY={}", topology.get_name())).unwrap_or_default();
     let minutes = arguments.minutes;
     let settings: Vec<String> = arguments.settings.iter().map(|(key, value)| format!(" SET={key}={value}")).collect();
     let repeat = format!("make torture MINUTES={minutes} SEED={seed} SERVER={name}{only}{}", settings.concat());
@@ -161,16 +173,39 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
     let former_proxy = arguments.former_proxy;
     let run_options = RunOptions { minutes, seed, kind, proxy, former_proxy, fault_mix, settings: arguments.settings };
-    runtime.expect("a runtime can be made").block_on(run::run(&run_options, &mut report));
-
-    let text = report.markdown();
+    let run = run_and_report(arguments.only, arguments.topology, &run_options, &mut report);
+    let (text, has_passed) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
     let file = folder.join(format!("{}.md", report.setting.date.replace(' ', "-").replace(':', "")));
     let written = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text));
     written.unwrap_or_else(|error| panic!("{} cannot be written: {error}", file.display()));
     println!("written to {}", file.display());
-    if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Returns the report's text, and whether the run has passed.
+async fn run_and_report(
+    only: Option<Only>,
+    topology: keeping::Topology,
+    options: &RunOptions,
+    report: &mut Report,
+) -> (String, bool) {
+    let (findings, has_passed) = match only {
+        Some(Only::Keeping) => keeping::run(options, topology).await,
+        Some(Only::Crowd) => crowd::run(options).await,
+        _ => {
+            Box::pin(run::run(options, report)).await;
+            return (report.markdown(), report.violations.is_empty());
+        }
+    };
+    let Setting { date, commit, machine, repeat, .. } = &report.setting;
+    let verdict = if has_passed { "Passed" } else { "FAILED" };
+    let flags = std::env::var("REDLOCK_TEST_SERVER_ARGUMENTS")
+        .map(|flags| format!("- servers: `{flags}`\n"))
+        .unwrap_or_default();
+    let head = format!("# Keeping locks, {date} UTC\n\n**{verdict}.**\n\n- commit: {commit}\n- machine: {machine}\n");
+    (format!("{head}- again: `{repeat}`\n{flags}{findings}"), has_passed)
 }
 
 /// Runs the test that restarts the primaries one after another under load, with one proxy whose defaults are overridden

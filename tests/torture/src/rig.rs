@@ -106,7 +106,7 @@ impl Rig {
                 cluster::connect(cluster, proxy, options([], settings))
             } else if let Some(sentinels) = &sentinels {
                 let links = sentinels.relays(seed);
-                (options([], settings).set("primaries", sentinels::primaries(&links)), links)
+                (options([], settings).set("primaries", sentinels::primaries(&links, PRIMARIES)), links)
             } else {
                 let links: Vec<_> = servers.iter().map(|server| Relay::start_seeded(server.address(), seed)).collect();
                 (options(&links[..PRIMARIES], settings), links)

@@ -11,8 +11,8 @@ use support::{Fault, Relay, Sentinel, Server, ServerOptions, Value};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::holders::{FEW_LOCKS, Holders, longest_stall_during};
-use crate::plan::{Kind, PRIMARIES, PROXIES, PlannedFault};
+use crate::holders::{FEW_LOCKS, Holders};
+use crate::plan::{Kind, PROXIES, PlannedFault};
 use crate::record::Record;
 use crate::rig::Rig;
 
@@ -26,7 +26,7 @@ const EVERY: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Sentinels {
     all: Vec<Sentinel>,
-    replicas: Vec<Mutex<Server>>,
+    pub(crate) replicas: Vec<Mutex<Server>>,
 }
 
 impl Sentinels {
@@ -65,7 +65,7 @@ impl Sentinels {
     }
 
     /// Returns the master's address if all sentinels agree on it, know each other, and see a synchronized replica.
-    async fn stable_master(&self, primary: usize) -> Option<String> {
+    pub(crate) async fn stable_master(&self, primary: usize) -> Option<String> {
         let mut masters = Vec::new();
         for sentinel in &self.all {
             let master = sentinel.command(&["SENTINEL", "MASTER", &service(primary)]).await;
@@ -95,10 +95,10 @@ impl Sentinels {
 }
 
 /// Returns the value of the `primaries` setting for a proxy that reaches the sentinels through these TCP relays.
-pub(crate) fn primaries(relays: &[Relay]) -> String {
+pub(crate) fn primaries(relays: &[Relay], count: usize) -> String {
     let addresses: Vec<String> = relays.iter().map(Relay::address).collect();
     let entry = |primary| format!("{{sentinels: {addresses:?}, service: {}}}", service(primary));
-    format!("[{}]", (0..PRIMARIES).map(entry).collect::<Vec<_>>().join(", "))
+    format!("[{}]", (0..count).map(entry).collect::<Vec<_>>().join(", "))
 }
 
 fn service(primary: usize) -> String {
@@ -115,8 +115,8 @@ pub(crate) async fn fail_over_all(rig: &Rig, record: &Record, sentinels: &Sentin
             }
         }
     };
-    let stall = longest_stall_during(all).await;
-    holders.release_and_require_all(record, stall, "primaries failed over").await;
+    all.await;
+    holders.release_and_judge(record, "primaries failed over").await;
 }
 
 async fn fail_over(rig: &Rig, record: &Record, sentinels: &Sentinels, fault: PlannedFault) -> Result<(), String> {
