@@ -28,7 +28,7 @@ impl RefillScope {
     /// Given what different primaries store under `name`, returns the index of the first entry that stops a refill.
     ///
     /// A token of 0.3 or older has no checksum, and may as well be a digest. It stops nothing, because copying it to a
-    /// free key destroys nothing. But it is not [proven](Self::is_proven).
+    /// free key destroys nothing. But it is not proven to be a lock.
     pub fn first_foreign(self, name: &[u8], found: &[Stored], quarantine: Duration) -> Option<usize> {
         let is_possible = |stored: &Stored| match stored {
             Stored::Text(value, left_ms) => {

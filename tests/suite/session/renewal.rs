@@ -145,12 +145,23 @@ async fn hold_many(rig: &Rig) -> Vec<(ByteClient, Vec<String>)> {
     for number in 0..20 {
         let mut client = rig.proxy.connect().await;
         let keys: Vec<String> = (0..200).map(|index| format!("many:{number}:{index}")).collect();
-        for key in &keys {
-            client.send(&["RLOCK", key, "6000", "SESSION"]).await;
-        }
-        for reply in client.read_replies(keys.len()).await {
-            granted(&reply);
-        }
+        // Admission refuses session locks while renewals queue, which a pause of the machine can cause.
+        let mut pending: Vec<&String> = keys.iter().collect();
+        let all_granted = async || {
+            for key in &pending {
+                client.send(&["RLOCK", key, "6000", "SESSION"]).await;
+            }
+            let replies = client.read_replies(pending.len()).await;
+            for (key, reply) in std::mem::take(&mut pending).into_iter().zip(replies) {
+                if reply.is_error_with("NOQUORUM busy") {
+                    pending.push(key);
+                } else {
+                    granted(&reply);
+                }
+            }
+            pending.is_empty()
+        };
+        eventually(all_granted, "the locks to be admitted").await;
         clients.push((client, keys));
     }
     bound(&rig.proxy, 4_000).await;
