@@ -98,7 +98,8 @@ pub(super) struct Origin {
 
 impl Repairable {
     /// Starts a repair, unless one is running or none of the primaries on which the record is `missing` could take it.
-    pub(super) fn repair(self, missing: NodeSet, origin: Option<Origin>) {
+    /// `latency` is how long they took to report that, if the round counts late replies.
+    pub(super) fn repair(self, missing: NodeSet, origin: Option<Origin>, latency: Duration) {
         let Coordinator { nodes, repairs, .. } = &*self.coordinator;
         let (slot, hash) = repairs.released.entry(&self.resource, &self.token);
         let is_released = origin.is_some() && slot.load(Ordering::Relaxed) == hash;
@@ -110,7 +111,9 @@ impl Repairable {
             (true, Entry::Vacant(entry)) => Some(*entry.insert(repairs.numbers.fetch_add(1, Ordering::Relaxed))),
             _ => None,
         });
-        let repair = number.map(|number| Repair { lock: self, name, number, origin });
+        // Two round trips must fit into the guard's lifetime.
+        let timeout = (2 * latency).min(SafetyBounds::ROUND / 2).max(self.coordinator.bounds().node_timeout);
+        let repair = number.map(|number| Repair { lock: self, name, number, origin, timeout });
         // Votes are also cast while the runtime is dropped.
         if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {
             runtime.spawn(repair.run());
@@ -133,6 +136,8 @@ struct Repair {
     name: Name,
     number: u64,
     origin: Option<Origin>,
+    /// How long each step waits for a reply.
+    timeout: Duration,
 }
 
 impl Repair {
@@ -223,7 +228,9 @@ impl Repair {
     }
 
     /// Deletes the copies on `written` if the lock has been released meanwhile.
-    async fn sweep(&self, written: NodeSet) {
+    async fn sweep(mut self, written: NodeSet) {
+        // This is the only step that takes an absence for proof.
+        self.timeout = self.lock.coordinator.bounds().absence();
         let Repairable { coordinator, resource, token } = &self.lock;
         sleep(coordinator.bounds().remote_release()).await;
         if self.unless_cancelled(|| ()).is_some() && self.ask(NodeSet::ALL, RepairStep::Read, 0).await.is_gone() {
@@ -246,7 +253,7 @@ impl Repair {
         for node in nodes.iter() {
             let ticket = round.ticket(node);
             let repair = operation::Repair { resource: resource.clone(), token: token.clone(), step, id, ticket };
-            coordinator.nodes[node.index()].submit(repair.into(), coordinator.bounds().absence());
+            coordinator.nodes[node.index()].submit(repair.into(), self.timeout);
         }
         round
     }

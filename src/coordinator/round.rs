@@ -292,7 +292,8 @@ impl AcquireState {
             let is_plain = self.core.taken_over().is_empty();
             let refused =
                 if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
-            lock.repair(missing, Some(Origin { started: round.window.started, quorum: round.quorum, refused }));
+            let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
+            lock.repair(missing, Some(origin), Duration::ZERO);
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use support::resp::encode_command;
 use support::{Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value};
 
-use crate::common::{bind, counted, ended, granted, relays, start, voters};
+use crate::common::{bind, counted, ended, every_primary_holds, granted, relays, start, voters};
 
 async fn behind_relays(configure: impl FnOnce(ProxyOptions) -> ProxyOptions) -> (Fleet, Vec<Relay>, Proxy) {
     let fleet = Fleet::start(Kind::any(), 3).await;
@@ -97,4 +97,14 @@ async fn an_adopted_lock_stays_whole_behind_slower_commands() {
     let replies = client.read_replies(commands.len()).await;
     assert_eq!(replies[..4], [Value::bulk("me"), Value::Integer(1), Value::Integer(1), Value::ok()]);
     assert!((1..=30_000).contains(&replies[4].integer()), "{replies:?}");
+}
+
+#[tokio::test]
+async fn a_primary_that_is_slower_than_the_node_timeout_is_repaired() {
+    let (fleet, relays, proxy) = behind_relays(|options| options).await;
+    let mut client = proxy.connect().await;
+    let lock = bind(&mut client, &fleet, "job", "9000", &[]).await;
+    delay_replies(&relays[..1], 700);
+    assert_eq!(fleet[0].command(&["DEL", "job"]).await, Value::Integer(1));
+    every_primary_holds(&fleet, "job", &lock.token).await;
 }
