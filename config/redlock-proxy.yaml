@@ -104,7 +104,7 @@ key_prefix: "" # text, at most 256 bytes
 # Maximum ttl that a client may request. A primary that may have lost locks is also barred from voting for this long,
 # unless the proxy restores those locks from the other primaries. If set, it raises the value that the primaries store;
 # the default never does.
-#max_ttl_ms: 60000 # milliseconds, 1000 to 86400000
+# max_ttl_ms: 60000 # milliseconds, 1000 to 86400000
 
 # Maximum WAIT time that a client may request.
 max_wait_ms: 3600000 # milliseconds, 0 to 86400000

@@ -45,11 +45,12 @@ fn sample_config_lists_every_key_default_and_range() {
         }
         let indent = if section.is_empty() { "" } else { "  " };
         let prefix = format!("{indent}# ");
-        let comment = std::iter::from_fn(|| rest.next_if(|line| line.starts_with(&prefix))?.strip_prefix(&prefix));
+        let is_comment = |line: &&str| line.starts_with(&prefix) && !line.starts_with("# max_ttl_ms:");
+        let comment = std::iter::from_fn(|| rest.next_if(is_comment)?.strip_prefix(&prefix));
         assert_eq!(comment.collect::<Vec<_>>().join(" "), key.doc, "the comment of {}", key.path);
         let value = key.default().map(|default| format!(" {default}")).unwrap_or_default();
         // Writing this default would change its meaning.
-        let indent = if key.path == "max_ttl_ms" { "#" } else { indent };
+        let indent = if key.path == "max_ttl_ms" { "# " } else { indent };
         assert_eq!(rest.next(), Some(format!("{indent}{name}:{value} # {}", key.range()).as_str()));
         if matches!(key.kind, Kind::Primaries(_)) {
             for host in 1..=3 {
