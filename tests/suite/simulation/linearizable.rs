@@ -299,6 +299,7 @@ async fn world(seed: u64, profile: Option<Profile>, canary: Option<Canary>) -> R
     REPAIRED.fetch_add(counters.rextend_records_restored.value(), Ordering::Relaxed);
 
     world.with(State::heal);
+    world.with(|state| state.plan.lost_acquires = 0);
     workload.wait_for_expiry().await;
     if all_vote_again(&plan, &around).await {
         let mut last = workload.client(plan.clients, max_pause, Session::new(&around, seed, plan.clients, 0));
