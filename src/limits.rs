@@ -79,7 +79,7 @@ pub const RENEWALS_PER_YIELD: usize = 1_024;
 pub const LOSS_LOG_LINES: u64 = 100;
 pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of locks under repair. A lock beyond that is repaired after a later renewal.
-pub const REPAIRS: usize = 16_384;
+pub const REPAIRS: usize = 32_768;
 /// Number of recent releases that are remembered, to spare their locks a repair.
 pub const REPAIR_RELEASES: usize = 4_096;
 /// How long after its grant a lock is first repaired, by when most are released, and the pause between tries.

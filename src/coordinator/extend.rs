@@ -114,7 +114,7 @@ impl Count for Extending {
         let verdict = self.verdict();
         let needs_repair = !self.missing.is_empty() && verdict == Some(ExtendVerdict::Extended);
         if let Some(lock) = self.lock.take_if(|_| needs_repair) {
-            lock.repair(self.missing, None, self.clock.now().since(self.window.started));
+            lock.repair(self.missing, None);
         }
         verdict.is_some()
     }

@@ -98,8 +98,7 @@ pub(super) struct Origin {
 
 impl Repairable {
     /// Starts a repair, unless one is running or none of the primaries on which the record is `missing` could take it.
-    /// `latency` is how long they took to report that, if the round counts late replies.
-    pub(super) fn repair(self, missing: NodeSet, origin: Option<Origin>, latency: Duration) {
+    pub(super) fn repair(self, missing: NodeSet, origin: Option<Origin>) {
         let Coordinator { nodes, repairs, .. } = &*self.coordinator;
         let (slot, hash) = repairs.released.entry(&self.resource, &self.token);
         let is_released = origin.is_some() && slot.load(Ordering::Relaxed) == hash;
@@ -112,7 +111,7 @@ impl Repairable {
             _ => None,
         });
         // Two round trips must fit into the guard's lifetime.
-        let timeout = (2 * latency).min(SafetyBounds::ROUND / 2).max(self.coordinator.bounds().node_timeout);
+        let timeout = (SafetyBounds::ROUND / 2).max(self.coordinator.bounds().node_timeout);
         let repair = number.map(|number| Repair { lock: self, name, number, origin, timeout });
         // Votes are also cast while the runtime is dropped.
         if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {

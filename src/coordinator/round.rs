@@ -293,7 +293,7 @@ impl AcquireState {
             let refused =
                 if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
             let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
-            lock.repair(missing, Some(origin), Duration::ZERO);
+            lock.repair(missing, Some(origin));
         }
     }
 

@@ -7,7 +7,6 @@
 //!    proposer that fails here cannot know whether a later one will adopt its record, so it answers with an error.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
@@ -240,7 +239,7 @@ impl Coordinator {
                         Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() };
                     tokio::spawn(async move {
                         round.complete().await;
-                        lock.repair(round.with(|votes| votes.rejected), None, Duration::ZERO);
+                        lock.repair(round.with(|votes| votes.rejected), None);
                     });
                 }
                 return Ok(Some(applied));

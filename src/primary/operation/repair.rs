@@ -6,7 +6,7 @@ use std::time::Duration;
 use xxhash_rust::xxh64::xxh64;
 
 use super::exchange::is_script_missing;
-use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
+use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{FORMAT, KEY_BLOCKER, RepairStep, RepairVote, Resource, Token};
 use crate::primary::link::control::Dialect;
 use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY};
@@ -14,20 +14,13 @@ use crate::primary::reason::{classify, unexpected};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, write_bulk};
 
-/// KEYS: the record, the guard, the marker; on a cluster of one shard they precede the arguments instead. ARGV: the step,
-/// the token, its kind, the repair's id, the step's time. Returns the record's ttl, or the code of a [`RepairVote`].
-///
-/// The guard includes the marker, because a refill may also write the record, and changes the marker afterwards. A
-/// record that replaces a blocker keeps its expiry, on which the holder may rely. A shared lock replaces none, since
-/// the blocker may stand for other readers.
-static REPAIR: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(&format!(
-        "local key, guard, marker = unpack(KEYS[1] and KEYS or ARGV)
-         local step, token, kind, id, ms = unpack(ARGV, #ARGV - 4)
-         local VACANT, BLOCKED, OCCUPIED, RELATED = -1, -2, -3, -4
-         local time = kind == 'shared' and redis.call('time')
-         local now = time and time[1] * 1000 + math.floor(time[2] / 1000)
-         local function read()
+/// Lua that defines `read`, which returns a record's ttl, or the code of a [`RepairVote`].
+static PRELUDE: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "local VACANT, BLOCKED, OCCUPIED, RELATED, now = -1, -2, -3, -4
+         local function read(key, token, kind)
+           local time = kind == 'shared' and redis.call('time')
+           now = time and time[1] * 1000 + math.floor(time[2] / 1000)
            local found = redis.pcall('get', key)
            if not found then return VACANT end
            if found == '{KEY_BLOCKER}' then return now and RELATED or BLOCKED end
@@ -44,9 +37,26 @@ static REPAIR: LazyLock<Script> = LazyLock::new(|| {
              return #token > 40 and found:sub(1, -41) == token:sub(1, -41) and RELATED or OCCUPIED
            end
            return math.max(0, redis.call('pttl', key))
-         end
-         local state = read()
-         if step == 'read' then return state end
+         end "
+    )
+});
+
+/// Most steps are reads. They have a script with one key, since Dragonfly blocks a thread for each key of a script.
+const READ_ONE: &str = "return read(KEYS[1], ARGV[1], ARGV[2])";
+static READ: LazyLock<Script> = LazyLock::new(|| Script::new(&[&PRELUDE, READ_ONE].concat()));
+static READ_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each(&PRELUDE, READ_ONE, 2));
+
+/// KEYS: the record, the guard, the marker; on a cluster of one shard they precede the arguments instead. ARGV: the step,
+/// the token, its kind, the repair's id, the step's time. Returns what `read` does.
+///
+/// The guard includes the marker, because a refill may also write the record, and changes the marker afterwards. A
+/// record that replaces a blocker keeps its expiry, on which the holder may rely. A shared lock replaces none, since
+/// the blocker may stand for other readers.
+static REPAIR: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(&format!(
+        "{}local key, guard, marker = unpack(KEYS[1] and KEYS or ARGV)
+         local step, token, kind, id, ms = unpack(ARGV, #ARGV - 4)
+         local state = read(key, token, kind)
          local is_vacant, claim = state == VACANT or state == BLOCKED, id .. ' ' .. (redis.call('get', marker) or '')
          if step == 'claim' then return is_vacant and redis.call('set', guard, claim, 'nx', 'px', ms) and state or RELATED end
          local held = redis.call('get', guard) or ''
@@ -61,7 +71,8 @@ static REPAIR: LazyLock<Script> = LazyLock::new(|| {
          else
            redis.call('set', key, token, 'px', longest)
          end
-         return state"
+         return state",
+*PRELUDE
     ))
 });
 
@@ -78,7 +89,7 @@ pub struct Repair {
 
 impl Exchange for Repair {
     fn scripts() -> Vec<&'static Script> {
-        vec![&REPAIR]
+        vec![&READ, &REPAIR]
     }
 
     fn resource(&self) -> &Resource {
@@ -88,15 +99,14 @@ impl Exchange for Repair {
     fn encode(&self, out: &mut Encoder<'_>) {
         let token = self.token.as_bytes();
         let (step, millis) = match self.step {
-            RepairStep::Read => ("read", 0),
+            RepairStep::Read => {
+                out.script(&READ, 2);
+                self.encode_part(GroupPart::Key, out);
+                return self.encode_part(GroupPart::Arguments, out);
+            }
             RepairStep::Claim { guard_ms } => ("claim", guard_ms),
             RepairStep::Write { after_guard_ms } => ("write", after_guard_ms),
             RepairStep::Abandon => ("abandon", 0),
-        };
-        let kind = match Token::value_in(token) {
-            Some(_) => "adopted",
-            None if self.token.is_shared() => "shared",
-            None => "exclusive",
         };
         // A collision only makes two repairs take turns.
         let guard = format!("{:016x}", xxh64(Token::grant_in(token), xxh64(self.resource.as_bytes(), 0)));
@@ -104,11 +114,29 @@ impl Exchange for Repair {
         out.key(&self.resource);
         write_bulk([out.prefix, GUARD_PREFIX, guard.as_bytes()], out.output);
         write_bulk([out.prefix, MARKER_KEY], out.output);
-        for word in [step.as_bytes(), token, kind.as_bytes()] {
-            out.bulk(word);
-        }
+        out.bulk(step.as_bytes());
+        self.encode_part(GroupPart::Arguments, out);
         out.integer(self.id);
         out.bulk(itoa::Buffer::new().format(millis).as_bytes());
+    }
+
+    fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
+        (self.step == RepairStep::Read).then(|| &*READ_MANY)
+    }
+
+    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
+        match part {
+            GroupPart::Before => {}
+            GroupPart::Key => out.key(&self.resource),
+            GroupPart::Arguments => {
+                out.bulk(self.token.as_bytes());
+                out.bulk(match Token::value_in(self.token.as_bytes()) {
+                    Some(_) => b"adopted",
+                    None if self.token.is_shared() => b"shared",
+                    None => b"exclusive",
+                });
+            }
+        }
     }
 
     fn reply_count(&self, _dialect: Dialect) -> usize {

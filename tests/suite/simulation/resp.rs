@@ -44,6 +44,7 @@ pub(super) enum Mark {
 
 #[derive(Debug, Clone, Copy)]
 enum Script {
+    ReadForRepair,
     TakeShared,
     TakeOver,
     Accept,
@@ -54,7 +55,8 @@ enum Script {
 
 /// Source fragments that identify the proxy's Lua scripts. The first entry whose fragment occurs in a script decides
 /// how it is simulated.
-const FRAGMENTS: [(&str, Script); 9] = [
+const FRAGMENTS: [(&str, Script); 10] = [
+    ("return read(", Script::ReadForRepair),
     ("'zadd', KEYS[1], 'nx'", Script::TakeShared),
     ("ballots", Script::Accept),
     ("'set', KEYS[1], ARGV[2], 'px'", Script::TakeOver),
@@ -159,7 +161,6 @@ fn command<'a>(words: &[&'a [u8]]) -> Command<'a> {
         [b"EVAL" | b"EVALSHA", _, b"3", key, guard, MARKER_KEY, step, value, _, id, millis] => {
             let millis = String::from_utf8_lossy(millis).parse().expect("a number");
             let step = match step {
-                b"read" => RepairStep::Read,
                 b"claim" => RepairStep::Claim { guard_ms: millis },
                 b"write" => RepairStep::Write { after_guard_ms: millis },
                 _ => RepairStep::Abandon,
@@ -187,6 +188,9 @@ fn call<'a>(script: Script, key: &'a [u8], arguments: &[&[u8]]) -> (&'a [u8], Wo
     let record = |word: &[u8]| AdoptedRecord::parse(&Bytes::copy_from_slice(word));
     let proposal = |word, ttl| (record(word).expect("a record"), Ttl::from_millis(number(ttl)).expect("a ttl"));
     let work = match (script, arguments) {
+        (Script::ReadForRepair, [value, _]) => {
+            Work::Repair(RepairCall { token: token(value), guard: Vec::new(), id: 0, step: RepairStep::Read })
+        }
         (Script::TakeShared, [value, ttl]) => Work::TakeShared { token: token(value), ttl_ms: number(ttl) },
         (Script::TakeOver, [found, value, ttl]) => match (*ttl == b"1").then(|| record(found).zip(record(value))) {
             Some(Some((found, record))) => Work::Revise(Revision::Replace { found, record }),

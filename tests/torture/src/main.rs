@@ -177,7 +177,8 @@ fn main() -> ExitCode {
     let (text, has_passed) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
-    let file = folder.join(format!("{}.md", report.setting.date.replace(' ', "-").replace(':', "")));
+    let kind: Vec<&str> = only.split(' ').filter_map(|word| Some(word.split_once('=')?.1)).chain([name]).collect();
+    let file = folder.join(kind.join("-")).with_extension("md");
     let written = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text));
     written.unwrap_or_else(|error| panic!("{} cannot be written: {error}", file.display()));
     println!("written to {}", file.display());
