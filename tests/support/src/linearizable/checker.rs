@@ -183,6 +183,8 @@ impl Configuration {
         let last_chance = if operation.reply.is_some() { operation.end } else { spec.horizon(operation) };
         let clock_error = spec.clock_error(operation);
         let min = millis(self.earliest.saturating_sub(last_chance + clock_error)).saturating_sub(ROUNDING_MS);
+        // A repair's copy expires earlier by the drift allowance, so that it cannot outlive the lock.
+        let min = min.saturating_sub(min / 100 + 2);
         let max = millis((self.latest + clock_error).saturating_sub(operation.start)).max(min);
         let mut ttls = vec![max];
         // Programs read the ttl only in the first command of a request.
