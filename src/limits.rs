@@ -451,6 +451,10 @@ pub const UPSTREAM_SERVERS: usize = 16;
 /// Interval at which Redis Sentinel is asked for the current master of a primary, and at which a failed subscription to
 /// a sentinel is retried.
 pub const SENTINEL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a master votes after it was last confirmed. Several queries fit into it.
+pub const SENTINEL_CONFIRMATION: Duration = Duration::from_secs(5);
+/// Maximum number of servers that are remembered for one Sentinel service.
+pub const SENTINEL_SERVERS: usize = 256;
 /// Number of hash slots of a Redis Cluster.
 pub const HASH_SLOTS: u16 = 16_384;
 /// Maximum number of seed addresses in `cluster`.

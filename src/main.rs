@@ -103,7 +103,13 @@ async fn bind_and_run(config: Config, inherited: Inherited, reloader: Reloader, 
         server::next_distinct_signal(first, async || stop.next().await).await
     };
     tokio::select! {
-        () = server.run(async { _ = stop_receiver.await }) => tracing::info!("shut down"),
+        ended = server.run(async { _ = stop_receiver.await }) => {
+            if let Err(error) = ended {
+                tracing::error!("{error}");
+                return Exit::Configuration;
+            }
+            tracing::info!("shut down");
+        }
         second = signals => tracing::warn!("{second}: exiting immediately"),
     }
     Exit::Done

@@ -13,6 +13,7 @@ mod connect;
 pub mod discovery;
 mod encrypted;
 mod listener;
+mod own_address;
 pub mod sentinel;
 
 use std::future::poll_fn;
@@ -31,6 +32,7 @@ use tokio::net::{TcpStream, UnixStream};
 pub use self::connect::{Conversation, Transport, auth_command, connect, is_temporary, naming_command};
 pub use self::encrypted::EncryptedStream;
 pub use self::listener::{BindOptions, InheritError, Inherited, InheritedSocket, Listener};
+pub use self::own_address::is_own_address;
 use crate::config::Tcp;
 use crate::limits::READ_AHEAD_BYTES;
 use crate::tls::ServerTls;

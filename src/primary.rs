@@ -6,6 +6,7 @@
 
 mod apply;
 mod cluster;
+mod eviction;
 mod key_scan;
 mod link;
 mod listener;
@@ -15,6 +16,7 @@ pub mod operation;
 mod own_keys;
 mod reason;
 pub mod refill;
+mod sentinel;
 mod shared_members;
 mod slot;
 mod status;
@@ -31,6 +33,8 @@ use tokio::sync::{Notify, SetOnce, watch};
 use tokio::task::JoinSet;
 
 pub use self::apply::Applied;
+pub use self::cluster::search::OtherSlots;
+use self::cluster::search::Search;
 pub use self::key_scan::ScannedKeys;
 use self::link::Settings;
 pub use self::link::connection::{Connection, Leftovers};
@@ -78,6 +82,7 @@ pub struct Primaries {
     tried: Vec<Vec<watch::Receiver<bool>>>,
     max_ttl_limit: MaxTtl,
     node_timeout: Duration,
+    refusal: Arc<SetOnce<OtherSlots>>,
     /// The background tasks that run the connections to the primaries, and that copy locks to a primary that has lost
     /// data.
     tasks: JoinSet<()>,
@@ -187,10 +192,12 @@ impl Primaries {
             primaries.tasks.spawn(async move { while drivers.next().await.is_some() {} });
         }
         primaries.tasks.extend(primaries.all.iter().cloned().map(Primary::keep_refilled));
-        let follower = cluster::Follower::new(primaries.servers.iter().map(|settings| &settings.locator));
+        let search =
+            (config.quarantine == Quarantine::Auto).then(|| Search::new(config, Arc::clone(&primaries.refusal)));
+        let follower = cluster::Follower::new(primaries.servers.iter().map(|settings| &settings.locator), search);
         primaries.tasks.extend(follower.map(cluster::Follower::run));
         for settings in primaries.servers.iter() {
-            primaries.tasks.spawn(Arc::clone(&settings.locator).run());
+            primaries.tasks.spawn(sentinel::follow(Arc::clone(&settings.locator), clock));
             if let Some(members) = settings.members.clone().filter(|_| config.refill == Refill::Off) {
                 primaries.tasks.spawn(publish_off(settings.clone(), members));
             }
@@ -235,17 +242,17 @@ impl Primaries {
             .collect();
         let capacity = config.limits.operations_per_primary.div_ceil(config.links_per_primary.max(1));
         let (mut all, mut tried, mut links) = (Vec::new(), Vec::new(), Vec::new());
-        for settings in servers.iter() {
-            let (mut inboxes, mut tried_here, mut links_here) = (Vec::new(), Vec::new(), Vec::new());
-            for _ in 0..config.max_links() {
-                let status = Arc::new(Status::new(clock.now()));
-                let inbox = Arc::new(Inbox::new(capacity, status, clock, Arc::clone(counters)));
+        let inbox = |_| Arc::new(Inbox::new(capacity, Arc::new(Status::new(clock.now())), clock, Arc::clone(counters)));
+        let inboxes: Vec<Vec<_>> = servers.iter().map(|_| (0..config.max_links()).map(inbox).collect()).collect();
+        let first_inboxes: Vec<_> = inboxes.iter().map(|inboxes| Arc::clone(&inboxes[0])).collect();
+        for (settings, inboxes) in servers.iter().zip(inboxes) {
+            let (mut tried_here, mut links_here) = (Vec::new(), Vec::new());
+            for inbox in &inboxes {
                 if let Some(members) = &members {
                     members.wakes(inbox.wake());
                 }
                 let (sender, receiver) = watch::channel(false);
-                links_here.push(Arc::new(Link::new(settings.clone(), Arc::clone(&inbox), Arc::clone(entropy), sender)));
-                inboxes.push(inbox);
+                links_here.push(Arc::new(Link::new(settings.clone(), Arc::clone(inbox), Arc::clone(entropy), sender)));
                 tried_here.push(receiver);
             }
             tried.push(tried_here);
@@ -259,10 +266,23 @@ impl Primaries {
                 inboxes,
                 links: Arc::clone(&settings.links),
                 members: members.clone(),
-                refiller: members.clone().map(|members| refiller(config, node, members, clock, &servers)),
+                refiller: members
+                    .clone()
+                    .map(|members| refiller(config, node, members, clock, &servers, &first_inboxes)),
             }));
         }
-        (Self { all, servers, tried, max_ttl_limit, node_timeout: config.node_timeout, tasks: JoinSet::new() }, links)
+        (
+            Self {
+                all,
+                servers,
+                tried,
+                max_ttl_limit,
+                node_timeout: config.node_timeout,
+                refusal: Arc::default(),
+                tasks: JoinSet::new(),
+            },
+            links,
+        )
     }
 
     /// Returns a handle for submitting lock operations to each primary, in configuration order.
@@ -293,6 +313,11 @@ impl Primaries {
     /// How many primaries may vote now.
     pub fn voting(&self) -> usize {
         self.all.iter().filter(|primary| primary.state() == PrimaryState::Up).count()
+    }
+
+    /// Completes if the set turns out to be in other slots of the cluster. No primary is used then.
+    pub async fn refusal(&self) -> OtherSlots {
+        self.refusal.wait().await.clone()
     }
 
     /// Waits until every link has tried to connect once.

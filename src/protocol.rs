@@ -24,7 +24,7 @@ mod request;
 
 pub use redis_protocol::redis_keyslot as key_slot;
 
-pub use self::answer::{Answer, AnswerReader};
+pub use self::answer::{Answer, AnswerReader, info_field};
 pub use self::boundary::{ReplyError, ReplyScanner, Scan};
 pub use self::delimiter::{Advance, Extent, Head, NextWord, Peeked, RequestDelimiter, Word, Words};
 pub use self::integer::{parse_integer, write_bulk, write_header};

@@ -22,7 +22,7 @@ mod status;
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dashmap::DashMap;
@@ -43,7 +43,7 @@ use self::sharing::moves::Moves;
 use self::sharing::pools::Pools;
 use self::sharing::reserve::{Login, Logins};
 pub use self::status::UpstreamStatus;
-use crate::config::{Config, Endpoint, Limits, Tcp, Upstream, UpstreamDown, UpstreamSharing};
+use crate::config::{Address, Config, Endpoint, Limits, Tcp, Upstream, UpstreamDown, UpstreamSharing};
 use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::limits::{
@@ -84,6 +84,7 @@ pub struct Upstreams {
     /// Warns if the upstream is in cluster mode, where clients would take their `SET NX` locks on the nodes directly
     /// and bypass the proxy. `None` if `adopt` is not configured, so that the proxy serves no such locks.
     cluster_check: Option<ClusterCheck>,
+    own_addresses: OnceLock<Vec<Address>>,
     counters: Arc<Counters>,
 }
 
@@ -111,6 +112,7 @@ impl Upstreams {
             when_down: config.upstream_down,
             reply_nesting: config.limits.reply_nesting,
             health: UpstreamHealth::default(),
+            own_addresses: OnceLock::new(),
             cluster_check: config.adopt.clone().map(|adopt| ClusterCheck::new(adopt, Arc::clone(counters))),
             counters: Arc::clone(counters),
         })
@@ -244,6 +246,11 @@ impl Upstreams {
     /// serves no such locks.
     pub fn cluster_check(&self) -> Option<&ClusterCheck> {
         self.cluster_check.as_ref()
+    }
+
+    /// Sets the addresses on which the proxy listens, which are never its upstream.
+    pub fn set_own_addresses(&self, addresses: &[Address]) {
+        self.own_addresses.get_or_init(|| addresses.to_vec());
     }
 
     /// Maximum nesting depth of aggregates in a reply.

@@ -4,8 +4,6 @@
 //! primaries need not be reachable. The proxy accepts clients once each link has made one connection attempt, and
 //! replies `NOQUORUM` until a quorum is available.
 
-mod own_upstream;
-
 use std::future::pending;
 use std::io;
 use std::pin::pin;
@@ -28,8 +26,8 @@ use crate::entropy::{Entropy, SystemEntropy};
 use crate::files::reload_loop;
 use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS};
 use crate::local::Snapshot;
-use crate::net::{BindOptions, Inherited, Listener};
-use crate::primary::{NoticeListeners, Primaries, PrimaryState};
+use crate::net::{BindOptions, Inherited, Listener, is_own_address};
+use crate::primary::{NoticeListeners, OtherSlots, Primaries, PrimaryState};
 use crate::relay::Upstreams;
 use crate::session::{ServerInfo, Service};
 use crate::telemetry::Level;
@@ -56,8 +54,10 @@ impl Server {
         let admin = open_admin(&config, &mut inherited).await?;
         let listeners = open(&config, inherited).await?;
         let addresses: Vec<_> = listeners.iter().map(|bound| bound.address.clone()).collect();
-        if let Some(address) = own_upstream::find(&config, &addresses).await {
-            return Err(BindError::OwnUpstream(address));
+        for server in config.upstream.iter().flat_map(Upstream::endpoints) {
+            if is_own_address(&server.address, &addresses, config.connect_timeout).await {
+                return Err(BindError::OwnUpstream(server.address.clone()));
+            }
         }
         let run_id =
             SystemEntropy.token_bytes().iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}"));
@@ -99,7 +99,11 @@ impl Server {
 
     /// Serves until `shutdown` resolves, then drains for at most `shutdown_grace_ms`. Dropping the future stops the
     /// proxy immediately.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+    ///
+    /// # Errors
+    ///
+    /// A [service](Self::as_service) stops early if its set turns out to be in other slots of the cluster.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), OtherSlots> {
         let Self { config, listeners, admin, addresses, clock, run_id, descriptor_limit, renewal, mut reloads } = self;
         let counters = Arc::new(Counters::default());
         let drain = Drain::default();
@@ -111,10 +115,7 @@ impl Server {
             descriptor_limit,
         };
         let primaries = Arc::new(Primaries::connect(&config, clock, &counters));
-        let entropy = Arc::new(SystemEntropy);
-        let rules = rules(&config, SystemEntropy.jitter());
-        let coordinator = Coordinator::new(primaries.nodes(), rules, clock, entropy, Arc::clone(&counters));
-        coordinator.collect_stats(&config.lock_patterns);
+        let coordinator = coordinator(&config, &primaries, clock, &counters);
         let _listeners = NoticeListeners::start(&config, &primaries, &coordinator);
         let mut renewals = JoinSet::new();
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
@@ -136,13 +137,14 @@ impl Server {
         // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
         tokio::select! {
             _ = timeout(config.connect_timeout, primaries.settled().then(|()| primaries.max_ttl_stored())) => {}
-            () = &mut shutdown => return,
+            () = &mut shutdown => return Ok(()),
         }
         let mut tasks = JoinSet::new();
         let replicas =
             Upstreams::new(&config, &service.counters).filter(|_| config.listen.iter().any(|one| one.replicas));
         let replicas = replicas.map(|upstreams| Arc::new(upstreams.to_replicas()));
         for upstreams in service.upstreams.iter().chain(&replicas) {
+            upstreams.set_own_addresses(&addresses);
             tasks.spawn(Arc::clone(upstreams).run_health_checks(drain.clone()));
         }
         let services = Services::new(&service, replicas);
@@ -154,9 +156,10 @@ impl Server {
         if is_service {
             notify_ready();
         }
-        loop {
+        let outcome = loop {
             tokio::select! {
-                () = &mut shutdown => break,
+                () = &mut shutdown => break Ok(()),
+                refusal = primaries.refusal(), if is_service => break Err(refusal),
                 Reload { config, pending } = next(&mut reloads) => {
                     services.reconfigure(&config, max_clients(&config, descriptor_limit));
                     reload_max_ttl(&config, &service.coordinator, &primaries).await;
@@ -164,7 +167,7 @@ impl Server {
                     drop(pending);
                 }
             }
-        }
+        };
         // Close the channel, so that a reload requested during shutdown does not wait for this task.
         drop(reloads);
         if is_service {
@@ -173,6 +176,7 @@ impl Server {
 
         drain.begin();
         finish(&service, &primaries, tasks, config.shutdown_grace).await;
+        outcome
     }
 }
 
@@ -230,6 +234,13 @@ fn tcp_port(address: &Address) -> Option<u16> {
         Address::Tcp { port, .. } => Some(*port),
         Address::Unix(_) => None,
     }
+}
+
+fn coordinator(config: &Config, primaries: &Primaries, clock: Clock, counters: &Arc<Counters>) -> Arc<Coordinator> {
+    let rules = rules(config, SystemEntropy.jitter());
+    let coordinator = Coordinator::new(primaries.nodes(), rules, clock, Arc::new(SystemEntropy), Arc::clone(counters));
+    coordinator.collect_stats(&config.lock_patterns);
+    coordinator
 }
 
 fn rules(config: &Config, sender: u64) -> Rules {

@@ -169,7 +169,7 @@ async fn serve(
         shutdown.wait().await;
     };
     tokio::select! {
-        () = server.run(async { _ = stopped.await }) => {}
+        _ = server.run(async { _ = stopped.await }) => {}
         () = signals => {}
     }
     Ok(())

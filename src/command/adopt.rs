@@ -13,6 +13,7 @@
 //! This module does no I/O and reads no clock.
 
 mod deferred;
+mod hashes;
 mod lua;
 mod one_key;
 mod scripts;
@@ -141,6 +142,11 @@ impl Adopt {
         let digest = if has_text { Some(texts.load(script)) } else { ScriptDigest::parse(script) };
         let Some(digest) = digest else { return Ok(Instruction::UnknownScript) };
         let form = self.scripts.get(&digest);
+        let may_be_lock =
+            |index: Option<usize>| index.and_then(|index| keys.get(index)).is_none_or(|key| self.matches(key));
+        if form.is_some() && texts.uses_hash(digest, may_be_lock) {
+            return Err(digest.refused(key, "it uses a hash, which no declaration can describe".to_owned()));
+        }
         // A description covers the script's lock only, so its other keys are left alone.
         let keys: Vec<Bytes> = keys.iter().filter(|key| form.is_none() || self.matches(key)).cloned().collect();
         let text = match form {

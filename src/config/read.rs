@@ -41,9 +41,9 @@ pub(super) struct Values {
 }
 
 impl Values {
-    pub(super) fn new(settings: GivenValues, problems: Vec<Finding>) -> Self {
-        let mut values =
-            Self { settings, problems, warnings: Vec::new(), shown: Vec::new(), password_files: Vec::new() };
+    pub(super) fn new(mut settings: GivenValues, problems: Vec<Finding>) -> Self {
+        let warnings = std::mem::take(&mut settings.empty_variables);
+        let mut values = Self { settings, problems, warnings, shown: Vec::new(), password_files: Vec::new() };
         values.check_spelling();
         values
     }

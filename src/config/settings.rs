@@ -119,6 +119,8 @@ pub(super) struct GivenValues {
     unusual_whitespace: Option<(Location, &'static str)>,
     /// Whether a file was specified but could not be read or parsed.
     unreadable: bool,
+    /// A warning for each empty variable, which is often one that a template failed to fill in.
+    pub(super) empty_variables: Vec<Finding>,
 }
 
 impl GivenValues {
@@ -278,6 +280,14 @@ impl SourceReader<'_> {
             Raw::Text(text) => match substitute(text, |name| self.variable(name)) {
                 Ok(None) => true,
                 Ok(Some(filled)) => {
+                    let empty =
+                        self.environment.iter().filter(|(_, value)| value.as_encoded_bytes().trim_ascii().is_empty());
+                    for name in
+                        empty.map(|(name, _)| name.display()).filter(|name| text.contains(&format!("${{{name}}}")))
+                    {
+                        let text = format!("the variable {name} is empty; if that is intended, write `${{{name}:-}}`");
+                        self.settings.empty_variables.push(Finding::new(origin.place(part), named(key, part), text));
+                    }
                     *value = Raw::Loose { text: filled, quotable: std::mem::take(text) };
                     true
                 }
@@ -337,6 +347,12 @@ impl SourceReader<'_> {
             };
             match value.to_str() {
                 Some(text) => {
+                    if text.trim().is_empty() {
+                        let replaced =
+                            if self.settings.given.contains_key(key.path) { "the file's value" } else { "the default" };
+                        let text = format!("is empty, which replaces {replaced}; fill in or unset the variable");
+                        self.settings.empty_variables.push(Finding::new(place, key.path, text));
+                    }
                     let origin = Origin::Variable(name.into_owned());
                     self.settings.given.insert(key.path, Given { value: Raw::loose(text), origin });
                 }

@@ -205,7 +205,8 @@ impl Coordinator {
         let mut target = found
             .holders
             .into_iter()
-            .find(|holder| is_target(&holder.token))
+            // A key without an expiry is no lock.
+            .find(|holder| holder.remaining.is_some() && is_target(&holder.token))
             .map(|holder| (resource.clone(), holder.token));
         if target.is_none() && found.state != LockState::Unknown {
             let permits = match self.held_permits(&resource, client).await {

@@ -40,6 +40,7 @@ mod marker;
 mod peer;
 mod reason;
 mod record;
+mod server;
 mod wait;
 
 use alloc::collections::BTreeSet;
@@ -61,6 +62,7 @@ pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 use self::peer::KnownPrimary;
 pub use self::reason::{BEGIN, BEGIN_NOW, EvictionPolicy, NoVoteReason, QuarantineReason};
 pub use self::record::{Members, Name, is_member_name};
+pub use self::server::{ServerId, process_of};
 pub use self::wait::{SetWait, WaitCause, Waiver};
 use crate::limits::{MARKING_RETRY_DELAY, RECHECK_DELAY};
 use crate::lock::{Drift, Moment, NodeId, NodeSet, Quorum, SafetyBounds, Ttl};
@@ -85,6 +87,8 @@ pub struct MemberRules {
     /// Whether the primaries of a newly created set may vote immediately. Otherwise they are first quarantined, as if
     /// they had lost their data.
     pub at_once: bool,
+    /// How long a master that Sentinel has replaced may still vote. Zero without Sentinel.
+    pub confirmation: Duration,
 }
 
 /// The result of one probe of a primary: its clock, and the bookkeeping keys that the proxy stores on it.
@@ -268,7 +272,11 @@ impl Membership {
             "invariant 19: a superseded server does not vote"
         );
         match counts {
-            Ok(()) => peer.last_vote = Some(LastVote { incarnation: peer.incarnation, view: self.views.current }),
+            Ok(()) => {
+                peer.last_vote = Some(LastVote { incarnation: peer.incarnation, view: self.views.current });
+                // Every other server of this member is superseded.
+                peer.loss_elsewhere = None;
+            }
             Err(_) => self.end_view_of(node),
         }
         counts
@@ -317,10 +325,9 @@ impl Membership {
         }
     }
 
-    /// Records that the primary has lost data in a way that its marker (the key that normally detects data loss) does
-    /// not show, for example by being a replica. Its votes are ignored until it has gone through a quarantine.
-    pub fn record_loss(&mut self, node: NodeId, reason: QuarantineReason) {
-        self.peers[node.index()].record_loss(reason);
+    /// Records that `server`, reached as this primary, has lost data in a way that its marker does not show.
+    pub fn record_loss(&mut self, node: NodeId, server: ServerId, reason: QuarantineReason) {
+        self.peers[node.index()].record_loss_on(server, reason);
         self.has_changed = true;
     }
 
@@ -737,6 +744,11 @@ impl Membership {
         self.newest.as_ref().map(|newest| &newest.members)
     }
 
+    /// The `set_name` of this proxy.
+    pub fn set_name(&self) -> &Arc<str> {
+        &self.rules.set
+    }
+
     /// A different membership record with the same generation number as the newest one, if any. While one exists, no
     /// primary votes.
     pub fn rival(&self) -> Option<&Members> {
@@ -799,6 +811,7 @@ impl Membership {
     /// data loss was first seen. Copying the other primaries' locks to it ends the quarantine earlier.
     pub fn quarantine(&self) -> Duration {
         SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift }.quarantine(self.longest())
+            + self.rules.confirmation
     }
 
     /// Number of times a primary has been quarantined (barred from voting because it may have lost locks).

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use super::discovery::{Client, Error, address, error_reply};
 use crate::config::{Address, Endpoint};
 use crate::limits::CLUSTER_REPLY_BYTES;
-use crate::protocol::Answer;
+use crate::protocol::{Answer, info_field};
 
 /// What one node of a Redis Cluster knows about the cluster: whether it is up, and which shards own which hash slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub struct Node {
     pub id: String,
     /// The address that the cluster announces for the node, before `cluster_address_map` is applied.
     pub address: Address,
+    /// With TLS, its host name if that differs: a certificate is rarely issued for an IP address.
+    pub alias: Option<Address>,
 }
 
 impl Client {
@@ -89,11 +91,20 @@ impl Topology {
         self.shards.iter().enumerate().find(|(_, shard)| shard.slots.iter().any(|range| range.contains(&slot)))
     }
 
+    /// Returns all masters and replicas.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.master]))
+    }
+
+    /// Whether both describe the same cluster. A node belongs to only one, and its ID is random.
+    pub fn shares_a_node_with(&self, other: &Self) -> bool {
+        self.nodes().any(|node| other.nodes().any(|it| it.id == node.id))
+    }
+
     /// Parses the replies that a cluster node gave to `CLUSTER INFO` and `CLUSTER SLOTS`. `asked` is the node that was
     /// queried. Skips malformed slot ranges.
-    fn parse(info: &Answer, ranges: &[Answer], asked: &Endpoint) -> Self {
-        let info = if let Answer::Bulk(text) = info { str::from_utf8(text).unwrap_or_default() } else { "" };
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    pub fn parse(info: &Answer, ranges: &[Answer], asked: &Endpoint) -> Self {
+        let field = |name: &str| if let Answer::Bulk(info) = info { info_field(info, name) } else { None };
         let mut ranges: Vec<Shard> = ranges.iter().filter_map(|range| Shard::parse(range, asked)).collect();
         ranges.sort_by_key(|range| range.slots.first().map(|slots| *slots.start()));
         let mut shards: Vec<Shard> = Vec::new();
@@ -142,14 +153,15 @@ impl Node {
         let host = match (preferred, &asked.address) {
             // The cluster prefers host names, but this node has none.
             (Answer::Bulk(host), _) if host == "?" => other("ip")?,
-            // A certificate is issued for a name, and rarely for an IP address.
-            (Answer::Bulk(host), _) if !host.is_empty() => asked.tls.as_ref().and(other("hostname")).unwrap_or(host),
+            (Answer::Bulk(host), _) if !host.is_empty() => host,
             // The node does not know how clients reach it, so the host of this connection applies.
             (_, Address::Tcp { host, .. }) => host.as_bytes(),
             (_, Address::Unix(_)) => return None,
         };
         let id = str::from_utf8(id).ok().filter(|id| id.bytes().all(|byte| byte.is_ascii_graphic()))?;
-        Some(Self { id: id.to_owned(), address: address(host, port.to_string().as_bytes())? })
+        let at = |host| address(host, port.to_string().as_bytes());
+        let alias = asked.tls.as_ref().and(other("hostname")).filter(|name| *name != host).and_then(at);
+        Some(Self { id: id.to_owned(), address: at(host)?, alias })
     }
 }
 

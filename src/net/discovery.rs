@@ -9,6 +9,7 @@ use super::{Conversation, connect};
 use crate::command::printable;
 use crate::config::{Address, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
+use crate::protocol::{Answer, encode_request};
 
 /// A client for short queries to the servers that know where a master is: sentinels and cluster nodes.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +32,27 @@ pub struct Error {
     reason: String,
 }
 
+/// Keeps the reports of the deployment that most of them describe, since an address may have been given to a server of
+/// another one. On a tie, the highest `rank` wins, and then the first.
+pub fn retain_most_related<T: Clone, R: Ord>(
+    reports: &mut Vec<T>,
+    are_related: impl Fn(&T, &T) -> bool,
+    rank: impl Fn(&T) -> R,
+) {
+    let support = |report: &&T| (reports.iter().filter(|other| are_related(report, other)).count(), rank(report));
+    if let Some(best) = reports.iter().rev().max_by_key(support).cloned() {
+        reports.retain(|report| are_related(&best, report));
+    }
+}
+
 impl Client {
+    /// Reads `keys` from `server` with one pipeline, over a new connection.
+    pub async fn values(&self, server: &Endpoint, keys: &[Vec<u8>]) -> Result<Vec<Answer>, Error> {
+        let query =
+            async { pipeline(&mut self.connect(server).await?, keys.iter().map(|key| [b"GET", &key[..]])).await };
+        self.with_timeout(server, query).await
+    }
+
     pub(super) async fn connect(&self, server: &Endpoint) -> io::Result<Conversation> {
         let socket = connect(server, Some(&self.tcp), self.connect_timeout).await?;
         let mut conversation = Conversation::new(socket, PRIMARY_REPLY_BYTES, self.reply_nesting);
@@ -69,4 +90,20 @@ pub(super) fn address(host: &[u8], port: &[u8]) -> Option<Address> {
 
 pub(super) fn error_reply(text: &[u8]) -> io::Error {
     io::Error::other(printable(text, REASON_BYTES).trim().to_owned())
+}
+
+pub(super) async fn pipeline<'a, const WORDS: usize>(
+    conversation: &mut Conversation,
+    commands: impl Iterator<Item = [&'a [u8]; WORDS]>,
+) -> io::Result<Vec<Answer>> {
+    let mut count = 0;
+    for command in commands {
+        encode_request(&command, &mut conversation.output);
+        count += 1;
+    }
+    let mut answers = Vec::with_capacity(count);
+    while answers.len() < count {
+        answers.push(conversation.next_answer().await?);
+    }
+    Ok(answers)
 }

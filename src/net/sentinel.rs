@@ -6,11 +6,13 @@ use std::io;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::Conversation;
-use super::discovery::{Client, Error, address, error_reply};
-use crate::config::{Address, Endpoint};
+use super::discovery::{Client, Error, address, error_reply, pipeline, retain_most_related};
+use super::{Conversation, naming_command};
+use crate::clock::Clock;
+use crate::config::{Address, Endpoint, SentinelService};
 use crate::limits::SENTINEL_INTERVAL;
-use crate::protocol::Answer;
+use crate::lock::Moment;
+use crate::protocol::{Answer, info_field};
 
 /// The address and configuration epoch that one sentinel reports for a master or a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,12 +22,53 @@ pub struct Report {
     pub address: Address,
     /// The configuration epoch of the failover that promoted this master.
     pub epoch: u64,
+    /// The service's other servers, dead or alive. `None` if it has some, but the user may not list them.
+    pub others: Option<Vec<Address>>,
+    /// Whether the sentinel sees no reason for a failover.
+    pub is_healthy: bool,
+    /// Number of sentinels that monitor the service.
+    pub sentinels: usize,
 }
 
 impl Client {
     /// Queries `sentinel` for the master of `service`, over a new connection.
     pub async fn master(&self, sentinel: &Endpoint, service: &str) -> Result<Report, Error> {
         self.with_timeout(sentinel, async { query_master(&mut self.connect(sentinel).await?, service).await }).await
+    }
+
+    /// Like [`master`](Self::master), but keeps the `connection`, and also returns when the query was sent. If fewer
+    /// sentinels are configured than exist, they may all be cut off, so one that reaches no majority reports ill health.
+    pub async fn poll_master(
+        &self,
+        sentinel: &Endpoint,
+        service: &SentinelService,
+        connection: &mut Option<Conversation>,
+        clock: Clock,
+    ) -> Result<(Report, Moment), Error> {
+        let query = async {
+            let mut conversation = match connection.take() {
+                Some(open) => open,
+                None => self.connect(sentinel).await?,
+            };
+            let asked = clock.now();
+            let mut report = query_master(&mut conversation, &service.name).await?;
+            if report.sentinels > service.sentinels.len() {
+                let check = conversation.ask(&[b"SENTINEL", b"CKQUORUM", service.name.as_bytes()]).await?;
+                report.is_healthy &= !matches!(check, Answer::Error(error) if error.starts_with(b"NOQUORUM"));
+            }
+            *connection = Some(conversation);
+            Ok((report, asked))
+        };
+        self.with_timeout(sentinel, query).await
+    }
+
+    /// Returns whether `replica` says that it replicates `master`.
+    pub async fn follows(&self, replica: &Endpoint, master: &Address) -> bool {
+        let query = async { self.connect(replica).await?.ask(&[b"INFO", b"replication"]).await };
+        let Ok(Answer::Bulk(info)) = self.with_timeout(replica, query).await else { return false };
+        let followed =
+            || address(info_field(&info, "master_host")?.as_bytes(), info_field(&info, "master_port")?.as_bytes());
+        followed().as_ref() == Some(master)
     }
 
     /// Queries `sentinel` for the replicas of `service` that it does not consider down.
@@ -56,10 +99,32 @@ impl Client {
 }
 
 impl Report {
-    /// Returns the sentinel report with the highest configuration epoch; on a tie, the first one. Each failover starts
-    /// a new epoch, and a partitioned sentinel still reports an old one.
-    pub fn newest<'a>(reports: impl IntoIterator<Item = &'a Self>) -> Option<&'a Self> {
-        reports.into_iter().reduce(|best, report| if report.epoch > best.epoch { report } else { best })
+    /// Returns the report with the highest configuration epoch: each failover starts a new one, and a partitioned sentinel
+    /// still reports an old one. Epochs of different services cannot be compared, so reports that share no server with
+    /// most others are ignored. Ties go to the server that `is_current`.
+    pub fn newest<'a>(
+        reports: impl IntoIterator<Item = &'a Self>,
+        is_current: impl Fn(&Address) -> bool,
+    ) -> Option<&'a Self> {
+        let mut reports: Vec<&Self> = reports.into_iter().collect();
+        retain_most_related(
+            &mut reports,
+            |one, other| one.may_be_related(other),
+            |report| (report.servers().any(&is_current), report.epoch),
+        );
+        reports.into_iter().rev().max_by_key(|report| (report.epoch, is_current(&report.address)))
+    }
+
+    /// Whether both may describe the same service.
+    pub fn may_be_related(&self, other: &Self) -> bool {
+        self.others.is_none()
+            || other.others.is_none()
+            || self.servers().any(|server| other.servers().any(|it| it == server))
+    }
+
+    /// Returns the master and the other known servers.
+    pub fn servers(&self) -> impl Iterator<Item = &Address> {
+        std::iter::once(&self.address).chain(self.others.iter().flatten())
     }
 
     /// Parses a sentinel's description of a server, which alternates field names and values. Returns `None` if it has
@@ -72,25 +137,45 @@ impl Report {
             })
         };
         let epoch = field("config-epoch").and_then(|epoch| str::from_utf8(epoch).ok()?.parse().ok());
-        Some(Self { address: address(field("ip")?, field("port")?)?, epoch: epoch.unwrap_or(0) })
+        let peers = field("num-other-sentinels").and_then(|count| str::from_utf8(count).ok()?.parse::<u16>().ok());
+        let mut flags = field("flags").unwrap_or_default().split(|byte| *byte == b',');
+        Some(Self {
+            address: address(field("ip")?, field("port")?)?,
+            epoch: epoch.unwrap_or(0),
+            others: field("num-slaves").is_none_or(|count| count == b"0").then(Vec::new),
+            is_healthy: !flags.any(|flag| flag.ends_with(b"_down") || flag == b"failover_in_progress"),
+            sentinels: 1 + usize::from(peers.unwrap_or(0)),
+        })
     }
 }
 
 async fn query_master(conversation: &mut Conversation, service: &str) -> io::Result<Report> {
-    let mut report = match conversation.ask(&[b"SENTINEL", b"MASTER", service.as_bytes()]).await? {
-        Answer::Array(fields) => Report::parse(&fields).ok_or_else(|| io::Error::other("a reply without an address")),
-        Answer::Error(error) => Err(error_reply(&error)),
+    // Until the last replica is reconfigured, the failover's leader reports the old address with the new epoch in
+    // SENTINEL MASTER. So query the address separately, and second, so that it is never older than the epoch.
+    let commands =
+        ["MASTER", "GET-MASTER-ADDR-BY-NAME", "REPLICAS"].map(|name| ["SENTINEL", name, service].map(str::as_bytes));
+    let mut answers = pipeline(conversation, commands.into_iter()).await?.into_iter();
+    let mut report = match answers.next() {
+        Some(Answer::Array(fields)) => {
+            Report::parse(&fields).ok_or_else(|| io::Error::other("a reply without an address"))
+        }
+        Some(Answer::Error(error)) => Err(error_reply(&naming_command(&error, &commands[0]))),
         _ => Err(io::Error::other("not a sentinel's reply")),
     }?;
-    // Until the last replica is reconfigured, the failover's leader reports the old address with the new epoch in
-    // SENTINEL MASTER. So query the address separately, and second, so that it is never older than the epoch. If the
-    // user lacks permission for this command, keep the first address.
-    if let Answer::Array(parts) =
-        conversation.ask(&[b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", service.as_bytes()]).await?
+    let first = report.address.clone();
+    // The user may lack permission for the other two commands.
+    if let Some(Answer::Array(parts)) = answers.next()
         && let [Answer::Bulk(host), Answer::Bulk(port)] = parts.as_slice()
         && let Some(address) = address(host, port)
     {
         report.address = address;
+    }
+    if let Some(Answer::Array(replicas)) = answers.next() {
+        let replicas = replicas.iter().filter_map(|replica| match replica {
+            Answer::Array(fields) => Some(Report::parse(fields)?.address),
+            _ => None,
+        });
+        report.others = Some(replicas.chain([first]).filter(|server| *server != report.address).collect());
     }
     Ok(report)
 }

@@ -1,23 +1,25 @@
 //! Follows the masters of the hash slots that are the members on a Redis Cluster.
 //!
 //! One task serves all members. It reads the topology periodically, and promptly when a link fails, and points each
-//! member's [`Locator`] at the master that owns its slot. As with Sentinel, this affects only availability: the marker
-//! and the incarnations catch a wrong or outdated master.
+//! member's [`Locator`] at the master that owns its slot. The incarnations catch an outdated master, but
+//! not one of another cluster. So a report counts only if it shares a node with the last one, or comes from a seed.
 
 mod advice;
+pub(super) mod search;
 
 use std::sync::Arc;
 
 use futures_util::future::{join_all, select_all};
 use tokio::time::{sleep, timeout};
 
+use self::search::{Search, SearchError};
 use super::NoVoteReason;
 use super::locator::{Locator, SlotOwner};
 use super::reason::sanitized_text;
-use crate::config::{Cluster, Endpoint, PrimaryAddress};
+use crate::config::{Address, Cluster, Endpoint, PrimaryAddress};
 use crate::limits::{CLUSTER_REFRESH_GAP, CLUSTER_REFRESH_INTERVAL};
-use crate::net::cluster::Topology;
-use crate::net::discovery::Client;
+use crate::net::cluster::{Node, Shard, Topology};
+use crate::net::discovery::{Client, retain_most_related};
 
 /// The task that tracks the topology of a Redis Cluster in which each primary is one hash slot, and points each primary
 /// at the master that currently owns its slot.
@@ -36,9 +38,12 @@ pub(super) struct Follower {
     refreshes: usize,
     /// The warnings that currently apply, kept so that each is logged once.
     warnings: Vec<String>,
+    /// `None` if the members store no markers.
+    search: Option<Search>,
 }
 
 /// The topology that one node has reported.
+#[derive(Clone)]
 struct Report {
     from: Endpoint,
     topology: Topology,
@@ -47,13 +52,13 @@ struct Report {
 impl Follower {
     /// Creates the task that tracks which cluster master owns each primary's hash slot. Returns `None` if none of the
     /// `locators` is for a primary that is configured as a hash slot of a Redis Cluster.
-    pub(super) fn new<'a>(locators: impl Iterator<Item = &'a Arc<Locator>>) -> Option<Self> {
+    pub(super) fn new<'a>(locators: impl Iterator<Item = &'a Arc<Locator>>, search: Option<Search>) -> Option<Self> {
         let members: Vec<_> =
             locators.filter_map(|locator| Some((locator.address.slot()?, Arc::clone(locator)))).collect();
         let (_, first) = members.first()?;
         let PrimaryAddress::Slot { cluster, .. } = &first.address else { return None };
         let (cluster, client, topology) = (Arc::clone(cluster), first.discovery, Topology::default());
-        Some(Self { cluster, client, members, topology, needs_seeds: true, refreshes: 0, warnings: Vec::new() })
+        Some(Self { cluster, client, members, topology, needs_seeds: true, refreshes: 0, warnings: Vec::new(), search })
     }
 
     /// Refreshes the topology forever.
@@ -78,6 +83,7 @@ impl Follower {
                 Err(error) => errors.push(error.to_string()),
             }
         }
+        self.retain_own(&mut reports);
         retain_newest(&mut reports);
         self.needs_seeds = reports.first().is_none_or(|report| !report.topology.is_up);
         let Some(newest) = reports.first() else {
@@ -85,8 +91,17 @@ impl Follower {
             self.members.iter().for_each(|(_, locator)| fail_if_unknown(locator, &reason));
             return;
         };
-        for (slot, locator) in &self.members {
-            self.locate(*slot, locator, &reports);
+        match self.look_for_set(&newest.topology).await {
+            Ok(()) => {
+                _ = join_all(self.members.iter().map(|(slot, locator)| self.locate(*slot, locator, &reports))).await;
+            }
+            Err(SearchError::Unreachable(reason)) => {
+                self.members.iter().for_each(|(_, locator)| fail_if_unknown(locator, &reason));
+            }
+            Err(SearchError::Found(set)) => {
+                let reason = NoVoteReason::Other(set.to_string().into());
+                self.members.iter().for_each(|(_, locator)| locator.set(Err(reason.clone())));
+            }
         }
         // The advice changes with the shards, and would be misleading in the middle of a failover.
         if newest.topology.is_up && (!self.topology.is_up || self.topology.shards != newest.topology.shards) {
@@ -100,9 +115,8 @@ impl Follower {
     /// last resort, since one may have been given to another server since the proxy started.
     fn nodes_to_ask(&self) -> Vec<Endpoint> {
         let masters = self.members.iter().filter_map(|(_, locator)| locator.current().endpoint().ok().cloned());
-        let known = || self.topology.shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.master]));
-        let extra = known().nth(self.refreshes % known().count().max(1));
-        let extra = extra.map(|node| self.cluster.node(node.address.clone()));
+        let extra = self.topology.nodes().nth(self.refreshes % self.topology.nodes().count().max(1));
+        let extra = extra.into_iter().flat_map(|node| self.endpoints(node));
         let seeds = self.cluster.seeds.iter().filter(|_| self.needs_seeds).cloned();
         let mut nodes: Vec<Endpoint> = Vec::new();
         for node in masters.chain(extra).chain(seeds) {
@@ -113,19 +127,54 @@ impl Follower {
         nodes
     }
 
-    /// Points `locator` at the master of `slot`, according to the topologies that the cluster's nodes reported. The
-    /// `reports` have the same epoch, but may still differ while a change spreads. The report of the slot's previous
-    /// master then wins, so that a lagging node cannot move the primary back to an earlier master.
-    fn locate(&self, slot: u16, locator: &Locator, reports: &[Report]) {
+    /// Drops the reports of other clusters.
+    fn retain_own(&self, reports: &mut Vec<Report>) {
+        let is_own = |report: &Report| report.topology.shares_a_node_with(&self.topology);
+        if reports.iter().any(is_own) {
+            return reports.retain(is_own);
+        }
+        reports.retain(|report| {
+            self.needs_seeds && self.cluster.seeds.iter().any(|seed| seed.address == report.from.address)
+        });
+        retain_most_related(reports, |one, other| one.topology.shares_a_node_with(&other.topology), |_| ());
+    }
+
+    async fn look_for_set(&mut self, topology: &Topology) -> Result<(), SearchError> {
+        if self.search.as_ref().is_none_or(Search::is_over) {
+            return Ok(());
+        }
+        let masters = join_all(topology.shards.iter().map(|shard| self.endpoint(&shard.master, None))).await;
+        let Some(search) = &mut self.search else { return Ok(()) };
+        search.check(self.client, topology, &masters).await
+    }
+
+    async fn locate(&self, slot: u16, locator: &Locator, reports: &[Report]) {
         let current = locator.current();
-        let own = reports.iter().find(|report| Some(&report.from.address) == current.address());
-        match own.into_iter().chain(reports).find_map(|report| report.topology.owner(slot)) {
+        match owner(slot, current.address(), reports) {
             Some((index, shard)) => {
+                let endpoint = self.endpoint(&shard.master, current.endpoint().ok()).await;
                 locator.set_owner(SlotOwner { shard: index + 1, node: shard.master.id.clone() });
-                locator.set(Ok(self.cluster.node(shard.master.address.clone())));
+                locator.set(Ok(endpoint));
             }
             None => fail_if_unknown(locator, "no node of the cluster owns this slot"),
         }
+    }
+
+    /// Returns the first of a node's endpoints that works, beginning with the `current` one.
+    async fn endpoint(&self, node: &Node, current: Option<&Endpoint>) -> Endpoint {
+        let mut endpoints = self.endpoints(node);
+        endpoints.sort_by_key(|endpoint| Some(endpoint) != current);
+        if let [first, second] = &endpoints[..]
+            && self.client.topology(first).await.is_err()
+            && self.client.topology(second).await.is_ok()
+        {
+            return second.clone();
+        }
+        endpoints.swap_remove(0)
+    }
+
+    fn endpoints(&self, node: &Node) -> Vec<Endpoint> {
+        std::iter::once(&node.address).chain(&node.alias).map(|address| self.cluster.node(address.clone())).collect()
     }
 
     /// Logs each warning about the reported topology that did not apply to the previous one.
@@ -159,3 +208,18 @@ fn fail_if_unknown(locator: &Locator, reason: &str) {
         locator.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()))));
     }
 }
+
+/// Returns the shard that owns `slot`. The `reports` have the same epoch, but may differ while a change spreads.
+/// That of the slot's previous master then wins, so that a lagging node cannot move the primary back. Dragonfly's epoch
+/// is always 1, and a deposed master never learns better by itself, so there the majority wins.
+fn owner<'a>(slot: u16, current: Option<&Address>, reports: &'a [Report]) -> Option<(usize, &'a Shard)> {
+    let own = reports.iter().find(|report| Some(&report.from.address) == current);
+    let master = |report: &Report| report.topology.owner(slot).map(|(_, shard)| shard.master.id.clone());
+    let has_majority =
+        |report: &&Report| 2 * reports.iter().filter(|other| master(other) == master(report)).count() > reports.len();
+    let majority = reports.iter().filter(|report| report.topology.epoch <= 1).find(has_majority);
+    majority.into_iter().chain(own).chain(reports).find_map(|report| report.topology.owner(slot))
+}
+
+#[cfg(test)]
+mod tests;

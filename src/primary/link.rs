@@ -34,9 +34,10 @@ use tokio::sync::watch;
 use self::control::{AcquireForm, DeleteForm, Dialect, ReadForm, ScriptForm};
 use self::handshake::{RoleQuery, ServerRuns};
 use self::inbox::Inbox;
+use super::eviction::Evictions;
 use super::locator::Locator;
 use super::logged::Logged;
-use super::members::Membership;
+use super::members::{Membership, ServerId};
 use super::operation::{Script, scripts};
 use super::own_keys::OwnKeys;
 use super::shared_members::SharedMembers;
@@ -97,13 +98,7 @@ impl Link {
         self.inbox.disconnect(reason);
         self.log_no_vote(reason);
         self.tried.send_replace(true);
-        let Some(members) = &self.settings.members else { return };
-        members.change(|known| {
-            known.lost(self.settings.node);
-            if let Some(loss) = reason.data_loss() {
-                known.record_loss(self.settings.node, loss);
-            }
-        });
+        self.with_members(|known| known.lost(self.settings.node));
     }
 
     /// Records `reason`, why there is no connection to the primary, in the status that `INFO` shows. Logs a warning
@@ -139,8 +134,8 @@ pub struct Peer {
     time: u64,
     /// The server's name and version.
     server: String,
-    /// The server's eviction policy, if it may evict live locks.
-    eviction: Option<String>,
+    /// As of the handshake, except that the policy follows the probes.
+    evictions: Evictions,
     role_query: RoleQuery,
 }
 
@@ -167,10 +162,10 @@ impl Peer {
         Self {
             client_id,
             run: run.to_owned(),
-            dialect: Dialect { acquire, delete, read_form: ReadForm::Mget, scripts },
+            dialect: Dialect { acquire, delete, read_form: ReadForm::Mget, scripts, has_shard_channels_only: false },
             time,
             server: format!("{kind:?}"),
-            eviction: None,
+            evictions: Evictions::default(),
             role_query: RoleQuery::Role,
         }
     }
@@ -206,6 +201,15 @@ pub(crate) struct Settings {
     /// data.
     pub(crate) members: Option<Arc<SharedMembers>>,
     pub(crate) logged: Arc<Logged>,
+}
+
+impl Settings {
+    /// Records the data loss on `server` that `reason` shows, if any.
+    pub(crate) fn record_loss(&self, server: ServerId, reason: &NoVoteReason) {
+        if let Some((members, loss)) = self.members.as_ref().zip(reason.data_loss()) {
+            members.change(|known| known.record_loss(self.node, server, loss));
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,36 +1,30 @@
 //! Pub/Sub subscriptions, one per primary, that receive other proxies' notices about locks that clients wait for.
 //!
 //! Notices are published over the links, directly after the command that they describe. Receiving them takes a separate
-//! connection, made with the `redis` crate, because a subscribed connection cannot run other commands. Each notice is
+//! connection, because a subscribed connection cannot run other commands. Each notice is
 //! passed to a [`NoticeReceiver`], as is each change of the subscription's state: while it is down, waiters detect
 //! releases by retrying.
-//!
-//! The crate's queue of received messages is unbounded. That is acceptable because handling a notice never waits, and a
-//! client that can publish on the channel already has the primary's password.
 //!
 //! An idle subscription looks the same as a dead one, so the `SUBSCRIBE` is repeated at the links' probe interval.
 //! Unlike `PING`, that needs no further ACL permission.
 
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::StreamExt;
-use redis::aio::{PubSub, PubSubSink, PubSubStream};
-use redis::{Msg, RedisError};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::task::coop::consume_budget;
+use tokio::time::timeout;
 
-use super::link::RECONNECT_BACKOFF;
-use super::link::control::{identity, reason, reason_for};
 use super::link::handshake::NO_NOTICE;
-use super::locator::{Location, Locator};
+use super::link::wire::Wire;
+use super::link::{RECONNECT_BACKOFF, Settings};
 use super::operation::CHANNEL;
-use super::reason::is_authentication;
+use super::reason::{classify, is_authentication, needs_shard_channel};
 use super::{NoVoteReason, Notice, Primaries};
-use crate::config::{Config, Tcp};
+use crate::config::Config;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::lock::NodeId;
-use crate::net;
+use crate::protocol::{Answer, encode_request};
 
 /// Receives the notices (Pub/Sub messages about lock releases and waiters) that proxies publish. Implemented by the
 /// coordinator.
@@ -59,13 +53,8 @@ impl NoticeListeners {
         let mut tasks = JoinSet::new();
         for settings in primaries.servers.iter() {
             let listener = NoticeListener {
-                node: settings.node,
-                locator: Arc::clone(&settings.locator),
+                settings: settings.clone(),
                 channel: [&settings.keys.prefix[..], CHANNEL].concat(),
-                tcp: config.tcp,
-                connect_timeout: config.connect_timeout,
-                silence_timeout: config.silence_timeout,
-                probe_interval: config.probe_interval,
                 key_bytes: config.limits.key_bytes,
                 receiver: Arc::clone(receiver) as Arc<dyn NoticeReceiver>,
             };
@@ -77,13 +66,8 @@ impl NoticeListeners {
 
 /// The task that subscribes to one primary's Pub/Sub channel for lock releases and waiters.
 struct NoticeListener {
-    node: NodeId,
-    locator: Arc<Locator>,
+    settings: Settings,
     channel: Vec<u8>,
-    tcp: Tcp,
-    connect_timeout: Duration,
-    silence_timeout: Duration,
-    probe_interval: Duration,
     key_bytes: usize,
     receiver: Arc<dyn NoticeReceiver>,
 }
@@ -94,15 +78,15 @@ impl NoticeListener {
         let mut backoff = RECONNECT_BACKOFF;
         let mut is_logged = false;
         loop {
-            let location = self.locator.locate().await;
-            let reason = match location.unless_moved(self.subscribe(&location)).await.unwrap_or_else(Err) {
-                Ok((sink, stream)) => {
-                    tracing::debug!(primary = %self.locator, "subscribed to notices");
+            let location = self.settings.locator.locate().await;
+            let reason = match self.subscribe().await {
+                Ok((wire, command)) => {
+                    tracing::debug!(primary = %self.settings.locator, "subscribed to notices");
                     backoff = RECONNECT_BACKOFF;
                     is_logged = false;
-                    self.receiver.on_subscribed(self.node);
-                    let (Ok(reason) | Err(reason)) = location.unless_moved(self.listen(sink, stream)).await;
-                    self.receiver.on_unsubscribed(self.node);
+                    self.receiver.on_subscribed(self.settings.node);
+                    let Err(reason) = self.listen(wire, command).await;
+                    self.receiver.on_unsubscribed(self.settings.node);
                     reason
                 }
                 Err(reason) => reason,
@@ -117,7 +101,7 @@ impl NoticeListener {
     /// grant the permission; `is_logged` ensures that it is given only once. An unreachable server and a refused
     /// password are already reported by the link.
     fn log(&self, reason: &NoVoteReason, is_logged: &mut bool) {
-        let primary = &self.locator;
+        let primary = &self.settings.locator;
         if matches!(reason, NoVoteReason::Other(_)) && !is_authentication(reason) && !std::mem::replace(is_logged, true)
         {
             tracing::warn!(
@@ -130,51 +114,54 @@ impl NoticeListener {
         }
     }
 
-    async fn subscribe(&self, location: &Location) -> Result<(PubSubSink, PubSubStream), NoVoteReason> {
-        let endpoint = location.endpoint()?;
+    /// Returns a subscribed connection, and the command that the server has accepted.
+    async fn subscribe(&self) -> Result<(Wire, &'static [u8]), NoVoteReason> {
         let subscribe = async {
-            let socket = net::connect(endpoint, Some(&self.tcp), self.connect_timeout).await?;
-            let (mut sink, stream) = PubSub::new(&identity(endpoint), socket).await?.split();
-            sink.subscribe(&self.channel[..]).await?;
-            Ok::<_, RedisError>((sink, stream))
+            let mut wire = Wire::connect(&self.settings).await?;
+            match wire.ask(&[b"SUBSCRIBE", &self.channel]).await? {
+                Answer::Error(error) if needs_shard_channel(&error) => {
+                    wire.demand(&[b"SSUBSCRIBE", &self.channel]).await?;
+                    Ok((wire, &b"SSUBSCRIBE"[..]))
+                }
+                Answer::Error(error) => Err(classify(&error)),
+                _ => Ok((wire, &b"SUBSCRIBE"[..])),
+            }
         };
-        let subscribed = timeout(self.connect_timeout, subscribe).await;
-        subscribed
-            .map_err(|_| NoVoteReason::TimedOut(self.connect_timeout))?
-            .map_err(|error| reason_for("SUBSCRIBE", &error))
+        let limit = self.settings.connect_timeout;
+        timeout(limit, subscribe).await.map_err(|_| NoVoteReason::TimedOut(limit))?
     }
 
-    async fn listen(&self, mut sink: PubSubSink, mut stream: PubSubStream) -> NoVoteReason {
-        let messages = async {
-            while let Some(message) = stream.next().await {
-                self.on_message(&message);
-            }
-            NoVoteReason::ConnectionLost
-        };
-        let heartbeat = async {
-            loop {
-                sleep(self.probe_interval).await;
-                match timeout(self.silence_timeout, sink.subscribe(&self.channel[..])).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => return reason(&error),
-                    Err(_) => return NoVoteReason::TimedOut(self.silence_timeout),
+    async fn listen(&self, mut wire: Wire, command: &[u8]) -> Result<Infallible, NoVoteReason> {
+        let Settings { probe_interval, silence_timeout, .. } = self.settings;
+        loop {
+            let answer = if let Ok(answer) = timeout(probe_interval, wire.next()).await {
+                answer
+            } else {
+                encode_request(&[command, &self.channel], &mut wire.output);
+                timeout(silence_timeout, wire.next()).await.map_err(|_| NoVoteReason::TimedOut(silence_timeout))?
+            };
+            match answer? {
+                // A confirmation ends with a number instead.
+                Answer::Array(parts) => {
+                    if let [_, _, Answer::Bulk(payload)] = &parts[..] {
+                        self.on_message(payload);
+                    }
                 }
+                Answer::Error(error) => return Err(classify(&error)),
+                _ => {}
             }
-        };
-        tokio::select! {
-            reason = messages => reason,
-            reason = heartbeat => reason,
+            consume_budget().await;
         }
     }
 
-    fn on_message(&self, message: &Msg) {
-        if message.get_payload_bytes() == NO_NOTICE {
+    fn on_message(&self, payload: &[u8]) {
+        if payload == NO_NOTICE {
             return;
         }
-        if let Some(notice) = Notice::parse(message.get_payload_bytes(), self.key_bytes) {
-            self.receiver.on_notice(notice, self.node);
+        if let Some(notice) = Notice::parse(payload, self.key_bytes) {
+            self.receiver.on_notice(notice, self.settings.node);
         } else {
-            tracing::debug!(primary = %self.locator, "ignoring a notice of an unknown format");
+            tracing::debug!(primary = %self.settings.locator, "ignoring a notice of an unknown format");
         }
     }
 }

@@ -3,24 +3,22 @@
 //! Every connection to a primary gets its endpoint from the primary's [`Locator`], and ends when that [`Location`] is
 //! outdated. Waiting for the connection to fail would not do: a replaced master may be frozen, or keep answering.
 //!
-//! Discovery only affects availability. A wrong or outdated location is caught like any other replaced server, by the
-//! marker and the incarnations.
+//! One outdated location is caught like any other replaced server, by the incarnations. A majority of them is not, so a
+//! master under Sentinel also needs a recent confirmation.
 
 use std::fmt;
 use std::future::pending;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 
 use super::NoVoteReason;
-use super::reason::sanitized_text;
-use crate::config::{Address, Config, Endpoint, PrimaryAddress, SentinelService};
-use crate::limits::SENTINEL_INTERVAL;
+use crate::config::{Address, Config, Endpoint, PrimaryAddress};
+use crate::lock::Moment;
 use crate::net::discovery;
-use crate::net::sentinel::Report;
 
 /// Tracks which server currently acts as one primary, following failovers and moved hash slots. Displays as the primary's
 /// configured address, which never changes.
@@ -32,6 +30,7 @@ pub(crate) struct Locator {
     slot_owner: Mutex<Option<SlotOwner>>,
     /// Notified when a connection to the primary fails, which may mean that its hash slot has a new master.
     link_failed: Notify,
+    confirmed_until: AtomicU64,
 }
 
 /// The part of a Redis Cluster that owns a primary's hash slot.
@@ -67,7 +66,14 @@ impl Locator {
         let reply_nesting = config.limits.reply_nesting;
         let discovery = discovery::Client { tcp: config.tcp, connect_timeout: limit, timeout: limit, reply_nesting };
         let current = Mutex::new(Arc::new(location));
-        Self { address: address.clone(), discovery, current, slot_owner: Mutex::default(), link_failed: Notify::new() }
+        Self {
+            address: address.clone(),
+            discovery,
+            current,
+            slot_owner: Mutex::default(),
+            link_failed: Notify::new(),
+            confirmed_until: u64::MAX.into(),
+        }
     }
 
     /// Returns the primary's current server without waiting. It is still unknown if the first lookup has not
@@ -108,48 +114,13 @@ impl Locator {
         *locked(&self.slot_owner) = Some(owner);
     }
 
-    /// Follows the Sentinel failovers of this primary forever. Returns immediately for any other kind of primary: the
-    /// hash slots of a cluster are followed together, by `cluster::Follower`.
-    pub(crate) async fn run(self: Arc<Self>) {
-        match &self.address {
-            PrimaryAddress::Server(_) | PrimaryAddress::Slot { .. } => {}
-            PrimaryAddress::Service { service, .. } => self.follow_sentinels(service).await,
-        }
+    /// Lets the current server vote until this time.
+    pub(super) fn confirm_until(&self, until: Moment) {
+        self.confirmed_until.store(until.as_micros(), Ordering::Relaxed);
     }
 
-    /// Queries each sentinel periodically, and whenever it announces a failover. The sentinels are queried
-    /// independently, so that an unresponsive one does not delay a failover.
-    async fn follow_sentinels(&self, service: &SentinelService) {
-        let reports = &Mutex::new(Reports::new(service.sentinels.len()));
-        let follow = |(index, sentinel)| async move {
-            let announced = Notify::new();
-            let poll = async {
-                loop {
-                    let reply = self.discovery.master(sentinel, &service.name).await;
-                    self.record(service, &mut locked(reports), index, reply.map_err(|error| error.to_string()));
-                    let _ = timeout(SENTINEL_INTERVAL, announced.notified()).await;
-                }
-            };
-            tokio::join!(poll, self.discovery.watch(sentinel, &service.name, &announced));
-        };
-        join_all(service.sentinels.iter().enumerate().map(follow).collect::<Vec<_>>()).await;
-    }
-
-    fn record(&self, service: &SentinelService, reports: &mut Reports, index: usize, reply: Result<Report, String>) {
-        let was_failing = reports.errors().is_some();
-        reports.record(index, reply);
-        let errors = reports.errors();
-        if let Some(errors) = errors.as_ref().filter(|_| !was_failing) {
-            tracing::warn!(primary = %self, errors, "no sentinel reports this primary's master");
-        }
-        match (&reports.master, errors) {
-            (Some(master), _) => self.set(Ok(service.server(master.address.clone()))),
-            (None, Some(errors)) => {
-                let reason = format!("no sentinel reports its master: {errors}");
-                self.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()))));
-            }
-            (None, None) => {}
-        }
+    pub(crate) fn is_confirmed(&self, now: Moment) -> bool {
+        now.as_micros() < self.confirmed_until.load(Ordering::Relaxed)
     }
 
     /// Makes `server` the primary's current server (or lookup error). If that is a change, the connections to the
@@ -216,54 +187,6 @@ impl Location {
     }
 }
 
-/// The sentinels' latest replies, and the master that follows from them. No I/O.
-#[derive(Debug)]
-struct Reports {
-    /// Each sentinel's latest report or error; `None` until the first query to that sentinel has finished.
-    replies: Vec<Option<Result<Report, String>>>,
-    /// The master selected from the sentinels' reports; `None` until the first selection. It is kept while no sentinel
-    /// replies, because locks must not depend on the sentinels being available.
-    master: Option<Report>,
-}
-
-impl Reports {
-    fn new(sentinels: usize) -> Self {
-        Self { replies: vec![None; sentinels], master: None }
-    }
-
-    /// Records the reply of the sentinel at `index`, and selects the reported master with the highest configuration
-    /// epoch.
-    ///
-    /// A minority of the sentinels may be partitioned and out of date. So the selection goes back to an older epoch, as
-    /// is necessary after sentinels have lost their state, only if at least half of them have reported. The first
-    /// selection also waits for half of them, unless all the others have failed.
-    fn record(&mut self, index: usize, reply: Result<Report, String>) {
-        self.replies[index] = Some(reply);
-        let reports = || self.replies.iter().flatten().flatten();
-        // On a tie, the current master stays.
-        let current = reports().filter(|report| Some(&report.address) == self.master.as_ref().map(|at| &at.address));
-        let Some(newest) = Report::newest(current.chain(reports())) else { return };
-        let is_credible = match &self.master {
-            _ if 2 * reports().count() >= self.replies.len() => true,
-            Some(master) => newest.epoch >= master.epoch,
-            None => self.replies.iter().all(Option::is_some),
-        };
-        if is_credible {
-            self.master = Some(newest.clone());
-        }
-    }
-
-    /// Returns the sentinels' errors as one message if the latest query to every sentinel has failed, and `None`
-    /// otherwise.
-    fn errors(&self) -> Option<String> {
-        let errors = self.replies.iter().map(|reply| reply.as_ref()?.as_ref().err().map(String::as_str));
-        Some(errors.collect::<Option<Vec<_>>>()?.join(", "))
-    }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
-
-#[cfg(test)]
-mod tests;

@@ -11,6 +11,7 @@ mod inspect;
 mod inspect_permits;
 mod inspect_readers;
 mod negotiate;
+mod query;
 mod raise;
 mod read_watch;
 mod release;
@@ -23,13 +24,14 @@ pub use self::acquire::Acquire;
 pub(crate) use self::announce::CHANNEL;
 pub use self::announce::{Announce, Notice, NoticeKind};
 pub(crate) use self::exchange::{
-    Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, ScriptCall,
+    Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, ScriptCall, UNDECLARED_KEYS,
 };
 pub use self::extend::Extend;
 pub use self::inspect::Inspect;
 pub use self::inspect_permits::InspectPermits;
 pub use self::inspect_readers::InspectReaders;
 pub use self::negotiate::{Negotiate, PaxosStateVote};
+pub use self::query::Query;
 pub use self::raise::{CounterRaise, Raise};
 pub use self::read_watch::ReadWatch;
 pub(crate) use self::release::PendingRelease;
@@ -109,6 +111,8 @@ operations! {
     Announce,
     /// Updates, by compare-and-set, the primary's Paxos state for the next membership change.
     Negotiate,
+    /// Carries a request of a refill.
+    Query,
 }
 
 #[cfg(test)]

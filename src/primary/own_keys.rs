@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::{Bytes, BytesMut};
 
 use super::members::Marks;
-use super::operation::Script;
+use super::operation::{Script, UNDECLARED_KEYS};
 use super::slot;
 use crate::lock::Resource;
 use crate::protocol::{encode_request, write_bulk, write_header};
@@ -18,7 +18,7 @@ pub(crate) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 /// The prefix of the short-lived keys with which repairs claim a primary.
 pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
 /// The name, without the key prefix, of the membership record, which lists the members of the set.
-const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
+pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 /// The name, without the key prefix, of the crash vector, which records each member's latest incarnation (lifetime of
 /// its data).
 const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
@@ -62,10 +62,6 @@ pub(crate) struct OwnKeys {
     /// vector (which identifies the latest lifetime of each member's data), and a read of the marker (a key that is
     /// lost with the data).
     pub(crate) tail: Bytes,
-    /// A variant of [`tail`](Self::tail), the encoded commands that end a batch to detect data loss, which also detects
-    /// evicted keys and has the same number of replies. The two differ only on a Redis Cluster, where each primary is
-    /// one hash slot.
-    pub(crate) tail_with_evictions: Bytes,
     /// The encoded commands `TIME` and `GET members`, which are appended to a batch when the membership record must be
     /// read too.
     pub(crate) members_tail: Bytes,
@@ -91,15 +87,11 @@ impl OwnKeys {
             }
             tail.freeze()
         };
-        let [plain, with_evictions] = if slot.is_some() {
-            // While a slot migrates, its master refuses every command that names an absent key.
-            [vec![b"MGET", &incarnations[..], &trial], slot::read_with_evictions(&incarnations, &trial).to_vec()]
-        } else {
-            [(); 2].map(|()| vec![b"GET", &incarnations[..]])
-        };
+        // While a slot migrates, its master refuses every command that names an absent key.
+        let vector: &[&[u8]] =
+            if slot.is_some() { &[b"MGET", &incarnations, &trial] } else { &[b"GET", &incarnations] };
         Self {
-            tail: tail(&[&plain, &[b"GET", &marker]]),
-            tail_with_evictions: tail(&[&with_evictions, &[b"GET", &marker]]),
+            tail: tail(&[vector, &[b"GET", &marker]]),
             members_tail: tail(&[&[b"GET", &members]]),
             change: full(Resource::of_change().as_bytes()),
             is_cross_slot: AtomicBool::new(false),
@@ -126,7 +118,7 @@ impl OwnKeys {
         write_header(b'*', (3 + usize::from(is_cross_slot) + keys + arguments) as u64, out);
         write_bulk([b"EVAL".as_slice()], out);
         if is_cross_slot {
-            write_bulk([KEYS_FROM_ARGUMENTS, script.source().as_bytes()], out);
+            write_bulk([UNDECLARED_KEYS, KEYS_FROM_ARGUMENTS, script.source().as_bytes()], out);
             write_bulk([b"0".as_slice()], out);
         } else {
             write_bulk([script.source().as_bytes()], out);

@@ -19,6 +19,11 @@ pub(crate) fn is_no_script(error: &[u8]) -> bool {
     error.starts_with(b"NOSCRIPT")
 }
 
+/// Whether a Dragonfly cluster has refused `PUBLISH` or `SUBSCRIBE`. It has only their sharded forms.
+pub(crate) fn needs_shard_channel(error: &[u8]) -> bool {
+    contains(error, b"not supported in cluster mode")
+}
+
 /// Returns whether the error says that the ACL denied a command inside a script.
 pub(crate) fn is_forbidden_in_script(error: &[u8]) -> bool {
     // The second text is Dragonfly's.

@@ -16,6 +16,7 @@ use super::{NoVoteReason, Primaries};
 use crate::config::{Config, NewSet, PrimaryAddress};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
+use crate::limits::SENTINEL_CONFIRMATION;
 use crate::lock::{Moment, NodeId, Quorum, Ttl};
 use crate::protocol::Answer;
 use crate::telemetry::NOTICE;
@@ -113,6 +114,7 @@ pub(crate) struct SharedMembers {
 
 impl SharedMembers {
     pub(crate) fn new(config: &Config, counters: Arc<Counters>) -> Self {
+        let has_sentinels = config.primaries.iter().any(|primary| matches!(primary, PrimaryAddress::Service { .. }));
         let rules = MemberRules {
             set: config.set_name.as_str().into(),
             quorum: config.quorum,
@@ -124,6 +126,7 @@ impl SharedMembers {
             silence_timeout: config.silence_timeout,
             members_memory: config.members_memory,
             at_once: config.new_set == NewSet::AtOnce,
+            confirmation: if has_sentinels { SENTINEL_CONFIRMATION } else { Duration::ZERO },
         };
         let name = |primary: &PrimaryAddress| {
             let given = primary.name().and_then(Name::new);

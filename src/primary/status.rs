@@ -258,7 +258,7 @@ fn label_index(reason: &NoVoteReason) -> usize {
     match reason {
         NoVoteReason::TimedOut(_) => 1,
         NoVoteReason::ConnectionRefused => 2,
-        NoVoteReason::NotConnected => 3,
+        NoVoteReason::NotConnected | NoVoteReason::Unconfirmed => 3,
         NoVoteReason::ConnectionLost => 4,
         NoVoteReason::Replica => 5,
         NoVoteReason::DuplicateOf(_) => 6,

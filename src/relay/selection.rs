@@ -23,10 +23,10 @@ use tokio::time::timeout;
 use super::dial::{ConnectOptions, OpenError, sanitize};
 use super::sharing::restarts::UpstreamRun;
 use super::{AuthRequirement, Upstreams, dial};
-use crate::config::{Endpoint, SentinelService, Upstream};
-use crate::net::Conversation;
+use crate::config::{Address, Endpoint, SentinelService, Upstream};
 use crate::net::discovery;
 use crate::net::sentinel::Report;
+use crate::net::{Conversation, is_own_address};
 use crate::protocol::Answer;
 
 /// The currently selected upstream.
@@ -152,11 +152,33 @@ impl Upstreams {
     pub(crate) async fn query_sentinels(&self, service: &SentinelService) -> Result<Endpoint, OpenError> {
         let client = self.sentinel_client();
         let replies = join_all(service.sentinels.iter().map(|sentinel| client.master(sentinel, &service.name))).await;
-        let Some(report) = Report::newest(replies.iter().flatten()) else {
+        let current = self.chosen.borrow().server().cloned();
+        let is_current = |address: &Address| {
+            current.as_ref().is_some_and(|it| it.address == service.server(address.clone()).address)
+        };
+        let Some(report) = Report::newest(replies.iter().flatten(), is_current) else {
             let errors = replies.iter().filter_map(|reply| reply.as_ref().err()).map(ToString::to_string);
             return Err(OpenError::missing(&format!("service {}", service.name), errors));
         };
-        Ok(service.server(report.address.clone()))
+        let server = service.server(report.address.clone());
+        let is_unrelated = current.is_some() && report.others.is_some() && !report.servers().any(is_current);
+        if is_unrelated && 2 * replies.iter().flatten().filter(|it| it.may_be_related(report)).count() < replies.len() {
+            return Err(OpenError::missing(&server.address.to_string(), ["too few sentinels name it".to_owned()]));
+        }
+        self.reject_own(&server).await?;
+        Ok(server)
+    }
+
+    /// Fails if a discovered server is the proxy itself, which would relay in a loop.
+    async fn reject_own(&self, server: &Endpoint) -> Result<(), OpenError> {
+        if let Upstream::Service(_) = self.upstream
+            && let Some(own) = self.own_addresses.get()
+            && is_own_address(&server.address, own, self.connect_timeout).await
+        {
+            let reason = "Sentinel names the proxy's own address; correct `sentinel monitor`, or use address_map";
+            return Err(OpenError::missing(&server.address.to_string(), [reason.to_owned()]));
+        }
+        Ok(())
     }
 
     /// Notifies `announced` of each failover that a sentinel announces. Never returns.
@@ -184,6 +206,7 @@ impl Upstreams {
     /// role is.
     pub(crate) async fn check_server(&self, server: &Endpoint) -> Result<ServerHealth, OpenError> {
         let check = async {
+            self.reject_own(server).await?;
             let mut conversation = self.connect(server).await?;
             let auth = dial::auth_requirement(&mut conversation, server).await?;
             let role = match auth {

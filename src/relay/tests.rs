@@ -49,6 +49,7 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         reply_nesting: 16,
         health: UpstreamHealth::default(),
         cluster_check: None,
+        own_addresses: OnceLock::new(),
         counters: Arc::default(),
     })
 }

@@ -77,7 +77,7 @@ impl Mode {
 
     pub(super) fn state(&self) -> ConnectionState {
         match self.phase {
-            Phase::Monitoring | Phase::Raw => ConnectionState::Raw,
+            Phase::Monitoring | Phase::Syncing | Phase::Unknown | Phase::Raw => ConnectionState::Raw,
             Phase::Closing => ConnectionState::Closing,
             _ if self.replies != ReplySetting::On => ConnectionState::Muted,
             Phase::Transaction(_) => ConnectionState::Transaction,
@@ -170,6 +170,25 @@ impl Mode {
     /// From now on they are passed through as an opaque stream.
     pub(super) fn enter_raw_mode(&mut self) {
         self.phase = Phase::Raw;
+    }
+
+    pub(super) fn is_syncing(&self) -> bool {
+        self.phase == Phase::Syncing
+    }
+
+    /// Whether the upstream may have refused the command after which replies are no longer parsed.
+    pub(super) fn may_be_raw_in_vain(&self) -> bool {
+        self.phase == Phase::Unknown
+    }
+
+    /// Handles the first byte of the reply to `SYNC` or `PSYNC`.
+    pub(super) fn sync_answered(&mut self, kind: u8) {
+        if kind == b'-' {
+            self.phase = Phase::Normal;
+        } else {
+            self.expected.pop();
+            self.phase = Phase::Raw;
+        }
     }
 
     /// Records that the proxy has sent an `ECHO` as a barrier: its reply will show that all earlier commands have run.
@@ -383,6 +402,9 @@ impl Mode {
     /// will get a reply: nothing, waiting for the outstanding replies, or probing whether the upstream supports `CLIENT
     /// REPLY`.
     pub(super) fn needs(&self, effect: Effect) -> Needs {
+        if effect == Effect::Replicate && self.expects_reply() {
+            return Needs::Replies;
+        }
         let is_switch = match (effect, self.replies) {
             (Effect::RepliesOff | Effect::SkipNext | Effect::Unanswered, ReplySetting::On) => true,
             (_, ReplySetting::On | ReplySetting::Skip) | (Effect::None | Effect::Blocks | Effect::Authenticate, _) => {
@@ -446,8 +468,13 @@ impl Mode {
                 self.expected.push(ExpectedReply::Silence);
             }
             Effect::Unanswered if self.is_plain() => self.expected.push(ExpectedReply::Silence),
-            // Any → Raw: whatever follows cannot be parsed as replies.
-            Effect::Replicate => self.phase = Phase::Raw,
+            // Normal → Syncing, if the next byte can only be its reply.
+            Effect::Replicate if self.is_synchronized() && !self.is_subscribed() => {
+                self.phase = Phase::Syncing;
+                self.expected.push(ExpectedReply::Plain);
+            }
+            // Any → Unknown: whatever follows cannot be parsed as replies.
+            Effect::Replicate => self.phase = Phase::Unknown,
             effect => self.expected.push(ExpectedReply::from(effect)),
         }
     }
@@ -475,7 +502,7 @@ impl Mode {
             (Effect::Subscribe(..) | Effect::Unsubscribe(..), Phase::Transaction(transaction)) => {
                 transaction.has_extra_replies = true;
             }
-            (Effect::Monitor | Effect::Replicate, _) => self.phase = Phase::Raw,
+            (Effect::Monitor | Effect::Replicate, _) => self.phase = Phase::Unknown,
             (Effect::Quit, _) => self.phase = Phase::Closing,
             (Effect::Reset, _) => self.reset(),
             _ => {}
@@ -498,6 +525,10 @@ pub(super) enum Phase {
     Normal,
     Transaction(Transaction),
     Monitoring,
+    /// `SYNC` or `PSYNC` awaits its reply, which is an error or the start of a replication stream.
+    Syncing,
+    /// Like `Raw`, after a `SYNC` or `MONITOR` whose reply cannot be recognized.
+    Unknown,
     Raw,
     Closing,
 }

@@ -15,7 +15,7 @@ use super::upstream::Unblocker;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Idiom, RelayedLock, ScriptTexts, shown};
+use crate::command::adopt::{Adopt, Idiom, RelayedLock, ScriptDigest, ScriptTexts, shown};
 use crate::command::{CommandLimits, LockCommand};
 use crate::config::{Config, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
@@ -334,6 +334,10 @@ impl Service {
         let Some(remedy) = error.remedy() else { return };
         self.counters.adopted_refused.increment();
         let subject = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
+        let uses_hash =
+            ScriptDigest::parse(subject.as_bytes()).is_some_and(|digest| self.scripts.uses_hash(digest, |_| true));
+        let remedy =
+            if uses_hash { "a lock in a hash cannot be adopted, so leave the key out of `adopt`" } else { remedy };
         let mut refused = self.log_once.refused.lock().unwrap_or_else(PoisonError::into_inner);
         let subjects = refused.entry(remedy).or_default();
         if subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned()) {

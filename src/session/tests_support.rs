@@ -164,7 +164,11 @@ impl FakePrimaries {
             }
             Operation::InspectReaders(inspect) => inspect.ticket.answer(ReadersVote::Readers(0, Vec::new())),
             Operation::ReadWatch(read) => read.ticket.answer(WatchVote::Counters { watched: None, changed: None }),
-            Operation::Announce(_) | Operation::Negotiate(_) | Operation::Revise(_) | Operation::Repair(_) => {}
+            Operation::Announce(_)
+            | Operation::Query(_)
+            | Operation::Negotiate(_)
+            | Operation::Revise(_)
+            | Operation::Repair(_) => {}
             Operation::Raise(raise) => answer(raise.raise.ticket, || RaiseVote::Raised(None, RecordCheck::Kept)),
             Operation::Extend(Extend { resource, token, ticket, .. }) => {
                 answer(ticket, || {
@@ -213,6 +217,7 @@ fn describe(operation: &Operation) -> String {
         Operation::InspectReaders(_) => "inspect readers",
         Operation::Repair(_) => "repair",
         Operation::Negotiate(_) => "negotiate",
+        Operation::Query(_) => "query",
         Operation::Extend(_) => "extend",
         Operation::Release(Release { ticket: Some(_), .. }) => "release",
         Operation::Release(_) => "withdraw",

@@ -8,6 +8,7 @@ use crate::common::{PROXY, patient, voters};
 mod exclusion;
 mod expiry;
 mod faults;
+mod hashes;
 mod keys;
 mod linearizable;
 mod overwrites;

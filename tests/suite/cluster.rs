@@ -3,6 +3,8 @@
 //! `max_ttl_ms` is a day, so a member that votes again after a fault has been refilled.
 
 mod discovery;
+mod dragonfly;
+mod identity;
 mod losses;
 mod one_shard;
 

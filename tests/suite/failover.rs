@@ -2,7 +2,7 @@
 
 use support::{Fleet, Kind, Proxy, ProxyOptions, Relay, eventually, unique_key};
 
-use crate::common::{LONGEST_TTL, Lock, granted, patient, primary_field, start, voters};
+use crate::common::{LONGEST_TTL, Lock, counted, granted, patient, primary_field, start, voters};
 
 /// A set of three primaries, plus a fourth server to which the first primary can fail over.
 struct Failover {
@@ -100,4 +100,34 @@ async fn a_superseded_server_votes_again_only_after_a_refill() {
     assert_eq!(set.fleet[0].get("held").await, Some(held.token));
     other_route.redirect(set.fleet[0].address());
     set.is_used_by(0, &moved).await;
+}
+
+#[tokio::test]
+async fn a_late_proxy_does_not_blame_the_new_master_for_the_old_ones_role() {
+    let mut set = Failover::start(Kind::any()).await;
+    let early_route = Relay::start(set.fleet[0].address());
+    let late = start(set.options()).await;
+    let early = start(set.options_through(&early_route)).await;
+    early_route.redirect(set.fleet[3].address());
+    early_route.cut();
+    set.is_used_by(3, &early).await;
+    let [old, .., new] = &mut set.fleet[..] else { unreachable!("four servers") };
+    old.replicate(new).await;
+    eventually(async || primary_field(&late, 0, "state").await == "replica", "the role to be noticed").await;
+    let marker = set.fleet[3].get("redlock-proxy:marker").await;
+    set.address.redirect(set.fleet[3].address());
+    set.is_used_by(3, &late).await;
+    assert_eq!(set.fleet[3].get("redlock-proxy:marker").await, marker);
+}
+
+#[tokio::test]
+async fn a_server_that_only_open_connections_reach_is_a_source_for_a_refill() {
+    let mut set = Failover::start(Kind::any()).await;
+    let proxy = start(set.options()).await;
+    let held = granted(&proxy.command(&["RLOCK", "held", LONGEST_TTL]).await);
+    set.address.redirect(set.fleet[3].address());
+    set.fleet[1].restart().await;
+    counted(&proxy, "refills", 1).await;
+    assert_eq!(set.fleet[1].get("held").await, Some(held.token));
+    proxy.wait_for_log("its address now leads to another server").await;
 }

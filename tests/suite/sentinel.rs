@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 
 use support::{
-    Authority, Fleet, Kind, Proxy, ProxyOptions, Sentinel, Server, ServerOptions, TlsPort, Value, eventually,
-    run_program,
+    Authority, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Sentinel, Server, ServerOptions, TlsPort, Value,
+    eventually, free_port, run_program,
 };
 
 use crate::common::{PROXY, granted, patient, reasons, start, voters};
@@ -114,4 +114,57 @@ async fn proxy_leaves_a_frozen_master_and_keeps_the_members() {
     let expected = format!("no sentinel reports its master: {}: ERR No such master with that name", sentinel.address());
     assert_eq!(reasons(&proxy.command(&["RLOCK", "job", HOUR]).await).1, [("sentinel:typo".to_owned(), expected)]);
     assert_eq!(first(&proxy, "current_address").await, Value::NullBulk);
+}
+
+#[tokio::test]
+async fn without_sentinels_a_master_votes_only_while_its_replicas_follow_it() {
+    let (_master, replica, sentinel) = service(None, None).await;
+    let (to_sentinel, to_replica) = (Relay::start(sentinel.address()), Relay::start(replica.address()));
+    let map = format!("{{'{}': '{}'}}", replica.address(), to_replica.address());
+    let entry = format!("{{sentinels: ['{}'], service: locks, address_map: {map}}}", to_sentinel.address());
+    let proxy = start(options(vec![entry])).await;
+    let lock = granted(&proxy.command(&["RLOCK", "job", HOUR]).await);
+    let extend = async || proxy.command(&["REXTEND", "job", &lock.token, HOUR]).await;
+    let is_refused = async || matches!(extend().await, Value::Error(text) if text.contains("may have been replaced"));
+
+    to_sentinel.set_both(Fault::BlackHole);
+    eventually(async || extend().await.integer() > 0 && to_replica.accepted() > 3, "the replica to stand in").await;
+    // The partition now cuts off the master and the proxy.
+    to_replica.refuse();
+    eventually(&is_refused, "the master to stop voting").await;
+    to_replica.accept();
+    eventually(async || !extend().await.is_error(), "the master to vote again").await;
+
+    drop(sentinel);
+    assert_eq!(replica.command(&["REPLICAOF", "NO", "ONE"]).await, Value::ok());
+    eventually(&is_refused, "the promotion to be noticed").await;
+}
+
+#[tokio::test]
+async fn a_sentinel_of_another_deployment_moves_neither_primary_nor_upstream() {
+    let ((master, _replica, own), (_old, new, foreign)) = tokio::join!(service(None, None), service(None, None));
+    foreign.fail_over().await;
+    let port = async || foreign.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "locks"]).await.items()[1].text();
+    eventually(async || port().await == new.port().to_string(), "a higher epoch").await;
+    let second = Relay::start(own.address());
+    let entry = format!("{{sentinels: {:?}, service: locks}}", [foreign.address(), own.address(), second.address()]);
+    let proxy = start(options(vec![entry.clone()]).set("upstream", entry).set("key_prefix", "locks:")).await;
+    assert_eq!(proxy.command(&["SET", "data", "1"]).await, Value::ok());
+    granted(&proxy.command(&["RLOCK", "job", HOUR]).await);
+    assert!(master.exists("data").await && master.exists("locks:job").await);
+    assert_eq!(new.command(&["DBSIZE"]).await, Value::Integer(0));
+}
+
+#[tokio::test]
+async fn the_proxys_own_address_is_never_its_upstream() {
+    let server = Server::start(Kind::Redis, ServerOptions::default()).await;
+    let (sentinel, port) = (Sentinel::start("locks", &server, None).await, free_port());
+    assert_eq!(
+        sentinel.command(&["SENTINEL", "MONITOR", "loop", "127.0.0.1", &port.to_string(), "2"]).await,
+        Value::ok()
+    );
+    let upstream = format!("{{sentinels: ['{}'], service: loop}}", sentinel.address());
+    let options = patient([server.address()]).set("upstream", upstream).set("upstream_down", "error");
+    let reply = Proxy::start_at(PROXY, port, options).await.command(&["GET", "data"]).await;
+    assert!(matches!(&reply, Value::Error(text) if text.contains("the proxy's own address")), "{reply:?}");
 }

@@ -27,6 +27,7 @@ mod canaries;
 mod checker;
 mod client;
 mod directed;
+mod discovery;
 mod driver;
 mod entropy;
 mod failover;

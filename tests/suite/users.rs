@@ -12,6 +12,7 @@ mod escalation;
 mod operators;
 mod reload;
 mod table;
+mod upstream_identity;
 
 /// The password of every user, unless a test says otherwise.
 const PASSWORD: &str = "hidden";

@@ -15,9 +15,10 @@ use crate::stand::Stand;
 const LOCKS: usize = 200;
 /// Session locks with this ttl are renewed once a second.
 const SESSION_TTL: &str = "3000";
-const MAX_CONNECTIONS: usize = 100;
+/// Few enough for any build to reach, since the number of keys affects the cost.
+const MAX_CONNECTIONS: usize = 40;
 
-/// Extends locks at full speed, and then lets the proxy renew session locks at a quarter of that rate.
+/// Extends locks at full speed, and then lets the proxy renew session locks at up to a quarter of that rate.
 pub fn measure(stand: &Stand, plan: &Plan) -> Section {
     let span = (plan.span * u32::try_from(plan.rounds).expect("a few")).max(Duration::from_secs(2));
     let (mut client, locks) = stand.wait(take(stand, 0, &["60000"]));

@@ -49,7 +49,7 @@ impl Embedded {
         config.admin = None;
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
         let (stop, stopped) = oneshot::channel();
-        let server = tokio::spawn(server.run(async { _ = stopped.await }));
+        let server = tokio::spawn(async { _ = server.run(async { _ = stopped.await }).await });
         Ok(Self { _folder: folder, socket, stop, server })
     }
 

@@ -1,7 +1,7 @@
 //! Resolves script digests, from the cache of texts that clients have sent or from the `adopt_scripts` setting. Also
 //! detects lock code among relayed requests, so that operators can see which keys could be adopted.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt::{self, Write};
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 
+use super::hashes::hash_keys;
 use super::lua::{self, Access, Invocation, KeyTemplate, Lua, NAME_PART_BYTES};
 use super::one_key::{HeldKey, KeyChange, OneKey};
 use super::{Adopt, SHOWN_BYTES, shown};
@@ -114,6 +115,7 @@ struct CachedScript {
     /// The script's source, or `None` if it is too long to be evaluated.
     text: Option<Bytes>,
     is_lock_code: bool,
+    hash_keys: BTreeSet<Option<usize>>,
     /// How the script builds the names of keys that it does not declare in `KEYS`. Computed when a call of the script
     /// is first checked for such keys.
     undeclared_keys: OnceLock<Vec<KeyTemplate>>,
@@ -125,10 +127,12 @@ struct CachedScript {
 
 impl CachedScript {
     fn new(digest: ScriptDigest, text: &[u8]) -> Self {
+        let hash_keys = hash_keys(text).collect();
         let text = (text.len() <= SCRIPT_BYTES).then(|| Bytes::copy_from_slice(text));
         Self {
             is_lock_code: text.as_ref().is_some_and(|text| is_lock_code(digest, text)),
             text,
+            hash_keys,
             undeclared_keys: OnceLock::new(),
             relayed_calls: AtomicU64::new(0),
             is_search_over: AtomicBool::new(false),
@@ -199,6 +203,11 @@ impl ScriptTexts {
     /// `NOSCRIPT`.
     pub fn knows(&self, digest: ScriptDigest) -> bool {
         self.find(digest, |_| ()).is_some()
+    }
+
+    /// Whether the script is known to run a hash command on a key that `matters`, given its index in `KEYS` if known.
+    pub fn uses_hash(&self, digest: ScriptDigest, matters: impl Fn(Option<usize>) -> bool) -> bool {
+        self.find(digest, |script| script.hash_keys.iter().copied().any(&matters)) == Some(true)
     }
 
     /// Looks up a script by its digest. Returns `None` if it is unknown, `Some(Err(reason))` if it is known but was too

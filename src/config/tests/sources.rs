@@ -151,3 +151,18 @@ fn kubernetes_service_variables_are_ignored() {
         assert!(refusal.starts_with(name), "{refusal}");
     }
 }
+
+#[test]
+fn no_empty_variable_passes_in_silence() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "primaries: [a:1]\nusers: ${USERS}\n").expect("written");
+    let names = keys::KEYS.iter().map(|key| key.variable()).chain(["USERS".to_owned()]);
+    for name in names {
+        let mut environment = vec![(name.clone().into(), "".into())];
+        environment.extend((name != "USERS").then(|| ("USERS".into(), "[{name: a, password: secret}]".into())));
+        match Config::load(&Sources { file: Some(file.path().into()), environment, flags: Vec::new() }) {
+            Ok((_, warnings)) => assert!(warnings.iter().any(|warning| warning.to_string().contains(&name)), "{name}"),
+            Err(error) => assert!(!name.ends_with("USERS"), "{error}"),
+        }
+    }
+}

@@ -58,6 +58,11 @@ impl ClockWatch {
         Self { drift, ceiling: None, gaining: None }
     }
 
+    /// Forgets all readings.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::new(self.drift);
+    }
+
     /// Processes a reading of the primary's clock. If that clock has gained more than `CLOCK_STEP` on the proxy's,
     /// beyond the allowance for drift, returns a lower bound on the excess and starts measuring from zero again.
     /// Otherwise returns `None`.

@@ -9,7 +9,7 @@ use super::failover::{Announcement, LastVote, Superseded};
 use super::incarnations::Checkpoint;
 use super::marker::{Epoch, Marker, MarkerState};
 use super::reason::QuarantineReason;
-use super::{Incarnation, Incarnations, Members, Memory, Name, Observation};
+use super::{Incarnation, Incarnations, Members, Memory, Name, Observation, ServerId};
 use crate::lock::{Drift, Moment};
 
 /// What this proxy knows about one configured primary, whether or not that primary is a member of the set.
@@ -40,7 +40,9 @@ pub(super) struct KnownPrimary {
     /// Why the primary is quarantined (its votes are ignored because it may lack locks), for status messages. It is
     /// kept here because the primary itself does not store the reason.
     pub(super) reason: QuarantineReason,
-    clock: ClockWatch,
+    /// A loss on another server than the current one, to which the address may lead again.
+    pub(super) loss_elsewhere: Option<(ServerId, QuarantineReason)>,
+    pub(super) clock: ClockWatch,
     /// Send time of the latest probe that read the primary's clock.
     pub(super) clock_read: Option<Moment>,
     /// When the primary's clock was seen to jump forward, which may have expired locks early. It is `Some` only until
@@ -144,6 +146,7 @@ impl KnownPrimary {
             epoch: None,
             voted_at: None,
             loss: None,
+            loss_elsewhere: None,
             reason: QuarantineReason::Restarted,
             clock: ClockWatch::new(drift),
             clock_read: None,
@@ -162,15 +165,6 @@ impl KnownPrimary {
             last_vote: None,
             superseded: None,
             failbacks: 0,
-        }
-    }
-
-    /// Records that the server process with the run id `run` answers at this primary's address. If it is a different
-    /// process than before, what was read from the previous one is discarded.
-    pub(super) fn meet(&mut self, run: &str) {
-        if self.run.as_deref() != Some(run) {
-            (self.run, self.observation, self.reason) = (Some(run.into()), None, QuarantineReason::Restarted);
-            (self.superseded, self.failbacks) = (None, 0);
         }
     }
 

@@ -20,8 +20,7 @@ pub enum QuarantineReason {
     /// The primary is quarantined (its votes are ignored for a time) because it is stored in one hash slot of a Redis
     /// Cluster, and that slot was seen migrating to another shard.
     SlotMigrated,
-    /// The primary is quarantined (its votes are ignored for a time) because it is stored on a Redis Cluster, and its
-    /// shard has evicted keys under this `maxmemory-policy`.
+    /// The server has evicted keys.
     Evicted(EvictionPolicy),
     /// The primary is quarantined (its votes are ignored for a time) because its server was replaced by another in a
     /// failover, and has now been made the member again.
@@ -47,8 +46,11 @@ impl QuarantineReason {
 pub struct EvictionPolicy(u8);
 
 impl EvictionPolicy {
-    const NAMES: [&str; 11] = [
+    /// Dragonfly's `--cache_mode`.
+    pub const CACHE_MODE: Self = Self(1);
+    const NAMES: [&str; 12] = [
         "unknown",
+        "cache",
         "noeviction",
         "allkeys-lfu",
         "allkeys-lrm",
@@ -76,6 +78,7 @@ impl fmt::Display for EvictionPolicy {
 impl fmt::Display for QuarantineReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Evicted(EvictionPolicy::CACHE_MODE) => "evicted keys under --cache_mode",
             Self::Evicted(policy) => return write!(f, "evicted keys under maxmemory-policy {policy}"),
             Self::SlotMigrated => "slot migrated",
             Self::Restarted => "restarted",
@@ -109,9 +112,10 @@ pub enum NoVoteReason {
     /// The primary does not vote because the Redis Cluster hash slot that stores its keys is being migrated to another
     /// shard.
     Migrating,
-    /// The primary does not vote because the Redis Cluster shard that stores its keys has just evicted keys under this
-    /// `maxmemory-policy`.
+    /// The server has just evicted keys.
     Evicting(EvictionPolicy),
+    /// Sentinel may have replaced this master.
+    Unconfirmed,
     /// The server is the same as the configured primary with this address.
     DuplicateOf(Arc<str>),
     /// The server does not vote because its marker key (which proxies keep on each primary) shows that it belongs to
@@ -184,6 +188,10 @@ impl fmt::Display for NoVoteReason {
             Self::ClusterNode => f.write_str("a node of a cluster: name it with --cluster"),
             Self::ClusterDown => f.write_str("the cluster is down"),
             Self::Migrating => f.write_str("its slot is migrating"),
+            Self::Unconfirmed => f.write_str(
+                "may have been replaced: neither a majority of its sentinels nor all of its replicas confirm it",
+            ),
+            Self::Evicting(EvictionPolicy::CACHE_MODE) => f.write_str("evicts keys: start it without --cache_mode"),
             Self::Evicting(policy) => write!(f, "evicts keys under maxmemory-policy {policy}: set noeviction"),
             Self::DuplicateOf(address) => write!(f, "duplicate of {address}"),
             Self::OfAnotherSet(set) => write!(f, "of another set: {set}"),

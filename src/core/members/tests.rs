@@ -27,6 +27,7 @@ fn rules(total: usize) -> MemberRules {
         silence_timeout: Duration::from_secs(1),
         members_memory: Duration::from_secs(600),
         at_once: false,
+        confirmation: Duration::ZERO,
     }
 }
 
@@ -404,7 +405,7 @@ fn a_member_is_not_foreign_while_its_set_changes() {
 #[test]
 fn former_replica_is_quarantined_despite_its_own_marker() {
     let mut world = World::sound(3);
-    world.known.record_loss(node(0), QuarantineReason::RoleChanged);
+    world.known.record_loss(node(0), ServerId::Unknown, QuarantineReason::RoleChanged);
     world.known.lost(node(0));
     assert_eq!(world.admit(0), Err(Quarantined(QuarantineReason::RoleChanged, QUARANTINE)));
     let _ = world.batch(0);
@@ -470,7 +471,7 @@ fn marker_from_before_a_role_change_is_not_trusted() {
     // Another proxy marks it. Then it is briefly a replica of a server that has the same marker.
     let marker = Marker { epoch: Epoch(u128::MAX), ..world.marker(0) };
     world.markers[0] = Some(marker.encode());
-    world.known.record_loss(node(0), QuarantineReason::RoleChanged);
+    world.known.record_loss(node(0), ServerId::Unknown, QuarantineReason::RoleChanged);
     assert_eq!(world.admit(0), Err(Quarantined(QuarantineReason::RoleChanged, QUARANTINE)));
     let _ = world.batch(0);
     assert_eq!(world.marker(0).state, MarkerState::Forgot);

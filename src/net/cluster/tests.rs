@@ -32,7 +32,7 @@ fn shards_are_merged_and_ordered_by_their_lowest_slot() {
 fn a_node_is_reached_at_its_announced_endpoint() {
     for (seed, preferred, others, expected) in [
         ("seed:1", bulk("10.0.0.1"), &["hostname", "a.internal"][..], Some("10.0.0.1:7000")),
-        ("rediss://seed:1", bulk("10.0.0.1"), &["hostname", "a.internal"], Some("a.internal:7000")),
+        ("rediss://seed:1", bulk("10.0.0.1"), &["hostname", "a.internal"], Some("10.0.0.1:7000")),
         ("rediss://seed:1", bulk("10.0.0.1"), &["hostname", ""], Some("10.0.0.1:7000")),
         ("seed:1", bulk("a.internal"), &["ip", "10.0.0.1"], Some("a.internal:7000")),
         ("seed:1", bulk("?"), &["ip", "::1"], Some("[::1]:7000")),

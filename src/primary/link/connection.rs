@@ -27,10 +27,10 @@ use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
 use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST};
-use crate::primary::members::MarkerTask;
+use crate::primary::eviction::{READ_COUNT, READ_POLICY};
+use crate::primary::members::{MarkerTask, ServerId, process_of};
 use crate::primary::operation::{Cancelled, Encoder, ScriptCall};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
-use crate::primary::slot::{Evictions, process_of};
 use crate::primary::status::PrimaryState;
 use crate::primary::{NoVoteReason, Operation, QuarantineReason, shared_members};
 use crate::protocol::{Answer, encode_request};
@@ -42,7 +42,6 @@ const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The state machine, without I/O, of one connection to a primary: it builds pipelined batches of lock operations,
 /// turns replies into votes, and enforces deadlines.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Connection {
     link: Arc<Link>,
     peer: Peer,
@@ -78,10 +77,6 @@ pub struct Connection {
     /// Whether the batch being built writes the primary's marker key (which detects data loss) or membership record,
     /// which the same batch must then read back.
     has_marked: bool,
-    /// Whether the server's `maxmemory` policy allowed it to evict keys when the policy was last read. If so, and the
-    /// primary is on a Redis Cluster, every batch checks whether keys were evicted; otherwise only the periodic health
-    /// probe does.
-    may_evict: bool,
 }
 
 impl Connection {
@@ -91,7 +86,7 @@ impl Connection {
         let (inbox, moment) = (&link.inbox, link.inbox.clock.now());
         inbox.status.read_clock(peer.time, moment, moment);
         inbox.status.set_server(peer.server.clone());
-        if let Some(policy) = &peer.eviction {
+        if let Some(policy) = peer.evictions.policy {
             inbox.status.set_error(format!("may evict keys, and drops live locks when it does: {policy}"));
         }
         let mut connection = Self {
@@ -110,7 +105,7 @@ impl Connection {
             marker_error: None,
             revision: 0,
             has_marked: false,
-            may_evict: peer.eviction.is_some(),
+
             link,
             peer,
         };
@@ -258,6 +253,7 @@ impl Connection {
         if !pipeline.is_empty() {
             stale.add(peer.client_id, process_of(&peer.run));
         }
+        link.settings.record_loss(ServerId::Run(peer.run.into()), reason);
         link.disconnect(reason);
         let mut silent = pipeline.lose(reason);
         for queued in backlog.take_awaited() {
@@ -329,7 +325,7 @@ impl Connection {
     /// contains the periodic health probe.
     fn run_marker_task(&mut self, probes: bool, now: Instant, output: &mut BytesMut) {
         let Some(revision) = self.link.settings.members.as_ref().map(|members| members.revision()) else { return };
-        if matches!(self.votes, Err(NoVoteReason::ClusterDown)) {
+        if matches!(self.votes, Err(NoVoteReason::ClusterDown | NoVoteReason::Unconfirmed)) {
             self.marker_task_at = None;
             return;
         }
@@ -375,7 +371,14 @@ impl Connection {
         let asked = self.link.inbox.clock.now();
         let Settings { node, keys, members, .. } = &self.link.settings;
         if let Some(members) = members {
-            output.extend_from_slice(if probes || self.may_evict { &keys.tail_with_evictions } else { &keys.tail });
+            if (probes || self.peer.evictions.policy.is_some()) && self.peer.evictions.count.is_some() {
+                let reads: &[_] = if probes { &[READ_POLICY, READ_COUNT] } else { &[READ_COUNT] };
+                for read in reads {
+                    encode_request(read, output);
+                }
+                self.pipeline.push_infos(reads.len());
+            }
+            output.extend_from_slice(&keys.tail);
             self.pipeline.push_clock(asked);
             self.pipeline.push_marker();
             // A marker or record that was just written is read back in the same batch.
@@ -459,13 +462,11 @@ impl Connection {
         let answers = self.pipeline.tail();
         debug_assert!(answers.is_some(), "invariant 16: every batch ends by reading the clock and the marker");
         let Some(answers) = answers else { return Err(unexpected()) };
-        if let Some(evictions) = Evictions::parse(answers.incarnations) {
-            evictions.check(&self.peer.run)?;
-            self.may_evict = evictions.are_possible;
-        }
+        self.pipeline.infos().try_for_each(|info| self.peer.evictions.check(info))?;
         let observation = match shared_members::parse_observation(&answers, inbox.clock.now()) {
-            Ok(observation) => observation,
-            Err(NoVoteReason::ClusterDown) => return Ok(Some(self.await_cluster())),
+            Ok(observation) if settings.locator.is_confirmed(observation.clock.answered) => observation,
+            Ok(_) => return Ok(Some(self.stand_by(NoVoteReason::Unconfirmed))),
+            Err(NoVoteReason::ClusterDown) => return Ok(Some(self.stand_by(NoVoteReason::ClusterDown))),
             Err(reason) => return Err(reason),
         };
         let discard_reason = members.change(|known| known.end_batch(settings.node, &self.peer.run, &observation)).err();
@@ -483,11 +484,10 @@ impl Connection {
         Ok(discard_reason)
     }
 
-    /// Handles a `CLUSTERDOWN` error, and returns it as the reason why the primary does not vote. During a failover
-    /// every shard may return that error for a moment, so the connection stays open, and the primary's votes count
-    /// again from the first batch that succeeds.
-    fn await_cluster(&mut self) -> NoVoteReason {
-        let reason = self.link.settings.locator.report_failure(NoVoteReason::ClusterDown);
+    /// Counts the primary as unreachable, for a `reason` that may last only a moment. The connection stays open, and votes
+    /// count again from the first batch that succeeds.
+    fn stand_by(&mut self, reason: NoVoteReason) -> NoVoteReason {
+        let reason = self.link.settings.locator.report_failure(reason);
         self.link.with_members(|known| known.lost(self.link.settings.node));
         self.link.log_no_vote(&reason);
         self.link.tried.send_replace(true);

@@ -15,7 +15,7 @@ use crate::config::{Endpoint, Tcp};
 use crate::net;
 use crate::primary::NoVoteReason;
 use crate::primary::operation::scripts;
-use crate::primary::reason::{classify, sanitized_text};
+use crate::primary::reason::{classify, needs_shard_channel, sanitized_text};
 
 /// A server's identity and capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +25,6 @@ pub(crate) struct Survey {
     pub(crate) dialect: Dialect,
     /// The server's name and version, such as `redis 7.0.15`.
     pub(crate) server: String,
-    /// The server's eviction policy if it may evict live locks, and `None` if it never evicts.
-    pub(crate) eviction: Option<String>,
     /// The number of threads on which the server executes commands.
     pub(crate) threads: usize,
 }
@@ -90,8 +88,10 @@ impl Survey {
             (_, Ok(threads @ 2..)) if settings.locator.address.slot().is_none() => ScriptForm::GroupedByThread(threads),
             _ => ScriptForm::Grouped,
         };
-        let dialect = Dialect { acquire: acquire_form(set)?, delete, read_form, scripts };
-        Ok(Self { run: run_of(&info)?, dialect, server: server(&info), eviction: eviction(&info), threads })
+        let has_shard_channels_only =
+            rights.iter().any(|reply| reply.as_ref().is_err_and(|error| needs_shard_channel(text(error).as_bytes())));
+        let dialect = Dialect { acquire: acquire_form(set)?, delete, read_form, scripts, has_shard_channels_only };
+        Ok(Self { run: run_of(&info)?, dialect, server: server(&info), threads })
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) async fn connect_multiplexed(
 }
 
 /// Returns the credentials and database number with which the proxy connects to `endpoint`.
-pub(crate) fn identity(endpoint: &Endpoint) -> RedisConnectionInfo {
+fn identity(endpoint: &Endpoint) -> RedisConnectionInfo {
     let mut identity = RedisConnectionInfo::default().set_db(i64::from(endpoint.database)).set_skip_set_lib_name();
     if let Some(user) = &endpoint.user {
         identity = identity.set_username(user);
@@ -173,17 +173,6 @@ fn server(info: &InfoDict) -> String {
     sanitized_text(format!("{name} {version}").as_bytes()).to_string()
 }
 
-/// The eviction policy that stands for Dragonfly's `--cache_mode`.
-pub(crate) const CACHE_MODE: &str = "cache";
-
-/// Returns the policy by which the server may evict unexpired keys, or `None` if it never does.
-fn eviction(info: &InfoDict) -> Option<String> {
-    let limited = info.get::<u64>("maxmemory").is_some_and(|limit| limit > 0);
-    let policy = info.get::<String>("maxmemory_policy").filter(|policy| policy != "noeviction");
-    let cache = info.get::<String>("cache_mode").filter(|mode| mode == CACHE_MODE);
-    cache.or(policy).filter(|_| limited)
-}
-
 fn text(error: &RedisError) -> String {
     error.to_string().to_lowercase()
 }
@@ -223,6 +212,7 @@ pub(crate) struct Dialect {
     pub(crate) delete: DeleteForm,
     pub(crate) read_form: ReadForm,
     pub(crate) scripts: ScriptForm,
+    pub(crate) has_shard_channels_only: bool,
 }
 
 /// How to set a lock record if it is absent, and read its holder otherwise.

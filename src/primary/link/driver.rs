@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::Connection;
-use super::handshake::{Admitted, StaleConnections, admit};
+use super::handshake::{StaleConnections, admit};
 use super::wire::Wire;
 use super::{Link, Peer, RECONNECT_BACKOFF, Settings};
 use crate::backoff::Backoff;
@@ -71,17 +71,17 @@ impl Driver {
         let admitted = admitted.unwrap_or(Err(NoVoteReason::TimedOut(limit)));
         self.is_slow = matches!(admitted, Err(NoVoteReason::TimedOut(_)));
         match admitted {
-            Ok(admitted) => {
+            Ok((wire, peer)) => {
                 if std::mem::replace(&mut self.has_connected, true) {
                     inbox.status.reconnects.increment();
                 }
                 if settings.logged.is_new_finding("connected") {
                     // Whatever state follows is news, even the one that was logged before this connection.
                     settings.logged.is_new_state("connected");
-                    tracing::info!(primary = %settings.locator, server = admitted.server, "connected");
+                    tracing::info!(primary = %settings.locator, server = peer.server, "connected");
                 }
                 *backoff = RECONNECT_BACKOFF;
-                self.serve(admitted).await
+                self.serve(wire, peer).await
             }
             Err(reason) => {
                 let reason = if self.is_slow { NoVoteReason::TimedOut(settings.connect_timeout) } else { reason };
@@ -94,9 +94,7 @@ impl Driver {
 
     /// Serves one connection until it is lost, then fails its unfinished operations and keeps the releases among them
     /// for a retry. Returns why the connection was lost.
-    async fn serve(&mut self, admitted: Admitted) -> NoVoteReason {
-        let Admitted { wire, client_id, run, dialect, time, server, eviction, role_query } = admitted;
-        let peer = Peer { client_id, run, dialect, time, server, eviction, role_query };
+    async fn serve(&mut self, wire: Wire, peer: Peer) -> NoVoteReason {
         let mut connection = Connection::new(Arc::clone(&self.link), peer, Instant::now());
         // The unfinished operations must be settled even after a panic.
         let ended = AssertUnwindSafe(exchange(&self.link, &mut connection, wire)).catch_unwind().await;

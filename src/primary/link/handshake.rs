@@ -8,42 +8,27 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use bytes::Bytes;
 use redis::{InfoDict, Pipeline, RedisResult, Value};
 
-use super::Settings;
-use super::control::{CACHE_MODE, Dialect, Survey, reason_for};
+use super::control::{Survey, reason_for};
 use super::pipeline::TailAnswers;
 use super::wire::Wire;
+use super::{Peer, Settings};
 use crate::clock::Clock;
+use crate::limits::{CLUSTER_REPLY_BYTES, PRIMARY_REPLY_BYTES};
 use crate::lock::NodeId;
+use crate::net::cluster::Topology;
+use crate::primary::eviction::Evictions;
+use crate::primary::members::{ServerId, process_of};
 use crate::primary::operation::{CHANNEL, Script};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
-use crate::primary::slot::{self, Evictions, process_of};
 use crate::primary::{EvictionPolicy, NoVoteReason, shared_members};
-use crate::protocol::{Answer, parse_integer};
+use crate::protocol::{Answer, info_field, parse_integer};
 
 /// Maximum number of `CLIENT KILL` commands that one handshake sends to close the link's previous connections. If any
 /// remain after that, the handshake fails.
 const MAX_KILLS: usize = 1_000;
-
-/// A connection to a primary that has passed the handshake, and what the handshake learned about the server.
-#[derive(Debug)]
-pub(crate) struct Admitted {
-    pub(crate) wire: Wire,
-    /// The server's `CLIENT ID` for this connection.
-    pub(crate) client_id: i64,
-    /// The run id of the server process.
-    pub(crate) run: String,
-    pub(crate) dialect: Dialect,
-    /// The server's last clock reading, in microseconds of Unix time.
-    pub(crate) time: u64,
-    /// The server's name and version.
-    pub(crate) server: String,
-    /// The server's eviction policy, if it may evict live locks.
-    pub(crate) eviction: Option<String>,
-    /// The command that reports the server's role.
-    pub(crate) role_query: RoleQuery,
-}
 
 /// The command used to check whether a server is a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,39 +53,43 @@ pub(crate) async fn admit(
     settings: &Settings,
     clock: Clock,
     stale: &mut StaleConnections,
-) -> Result<Admitted, NoVoteReason> {
+) -> Result<(Wire, Peer), NoVoteReason> {
     let location = settings.locator.locate().await;
     // Boxed, or `unless_moved` would reserve space for this large future twice.
     let both = Box::pin(async { tokio::join!(identify(settings), Survey::take(settings)) });
     let (identified, survey) = location.unless_moved(both).await?;
     // Report the link's error first: a replica also refuses some of the survey's commands.
-    let (mut wire, client_id, run, role_query) = identified?;
+    let (mut wire, client_id, role_query, (run, evictions)) = identified?;
     let survey = survey?;
     if survey.run != process_of(&run) {
         // The server was replaced between the two connections.
         return Err(NoVoteReason::ConnectionLost);
     }
     let previous = settings.server_runs.snapshot().swap_remove(settings.node.index());
-    match (settings.server_runs.claim(settings.node, &run), &survey.eviction) {
-        (Claim::Same, _) => {}
+    let record_loss = |reason: &NoVoteReason| settings.record_loss(ServerId::Run(run.as_str().into()), reason);
+    match settings.server_runs.claim(settings.node, &run) {
+        Claim::Same => {}
         // The same process has a new run id only after an eviction. Wait for an attempt that sees no further one.
-        (Claim::Changed, policy) if previous.is_some_and(|previous| process_of(&previous) == survey.run) => {
-            return Err(NoVoteReason::Evicting(EvictionPolicy::named(
-                policy.as_deref().unwrap_or("noeviction").as_bytes(),
-            )));
+        Claim::Changed if previous.is_some_and(|previous| process_of(&previous) == survey.run) => {
+            record_loss(&evictions.reason());
+            return Err(evictions.reason());
         }
-        (Claim::Changed, _) => settings.counters.incarnation_changes.increment(),
-        (Claim::DuplicateOf(other), _) => {
+        Claim::Changed => settings.counters.incarnation_changes.increment(),
+        Claim::DuplicateOf(other) => {
             return Err(NoVoteReason::DuplicateOf(settings.addresses[other.index()].clone()));
         }
     }
-    if let Some(policy) = survey.eviction.as_deref().filter(|policy| settings.logged.is_new_finding(*policy)) {
-        let effect = if settings.locator.address.slot().is_some() { "stops voting" } else { "drops live locks" };
-        let remedy =
-            if policy == CACHE_MODE { "start it without --cache_mode" } else { "set its policy to noeviction" };
-        tracing::warn!(primary = %settings.locator, policy, "this primary may evict keys, and {effect} when it does: {remedy}");
+    if let Some(policy) = evictions.policy.filter(|policy| settings.logged.is_new_finding(policy.to_string())) {
+        let effect = if settings.members.is_some() { "stops voting" } else { "drops live locks" };
+        let remedy = if policy == EvictionPolicy::CACHE_MODE {
+            "start it without --cache_mode"
+        } else {
+            "set its policy to noeviction"
+        };
+        tracing::warn!(primary = %settings.locator, policy = policy.to_string(), "this primary may evict keys, and {effect} when it does: {remedy}");
     }
     settings.links.settle(survey.threads);
+    evictions.record(&mut wire, settings, &run).await.inspect_err(record_loss)?;
     kill_stale_connections(&mut wire, stale, &survey.run).await?;
     let asked = clock.now();
     let time = wire.demand(&[b"TIME"]).await?;
@@ -119,46 +108,73 @@ pub(crate) async fn admit(
         }
     }
     let time = unix_micros(&time).ok_or_else(unexpected)?;
-    Ok(Admitted {
-        wire,
-        client_id,
-        run,
-        dialect: survey.dialect,
-        time,
-        server: survey.server,
-        eviction: survey.eviction,
-        role_query,
-    })
+    Ok((wire, Peer { client_id, run, dialect: survey.dialect, time, server: survey.server, evictions, role_query }))
 }
 
-/// Connects to a primary and identifies the connection and the server. Returns the connection, its `CLIENT ID`, the
-/// server's run id, and the command with which to query the server's role.
-async fn identify(settings: &Settings) -> Result<(Wire, i64, String, RoleQuery), NoVoteReason> {
+/// Connects, and returns the connection, its id, how to query the server's role, and the result of [`read_run`].
+async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String, Evictions)), NoVoteReason> {
     let mut wire = Wire::connect(settings).await?;
     set_client_name(&mut wire).await?;
-    let Answer::Integer(client_id) = wire.demand(&[b"CLIENT", b"ID"]).await? else {
-        return Err(NoVoteReason::Other("CLIENT ID was not answered by a number".into()));
+    let client_id = match wire.demand(&[b"CLIENT", b"ID"]).await {
+        Ok(Answer::Integer(id)) => id,
+        Ok(_) => return Err(NoVoteReason::Other("CLIENT ID was not answered by a number".into())),
+        Err(NoVoteReason::Other(text)) if text.contains("unknown command") => {
+            return Err(NoVoteReason::Other(
+                "not supported: it blocks CLIENT, which is needed to end a lost connection".into(),
+            ));
+        }
+        Err(reason) => return Err(reason),
     };
-    let role_query = require_primary(&mut wire).await?;
+    let role_query = match require_primary(&mut wire).await {
+        Err(NoVoteReason::Replica) => {
+            let server = info(&mut wire).await.ok().and_then(|info| replica_id(&info));
+            settings.record_loss(server.unwrap_or(ServerId::Unknown), &NoVoteReason::Replica);
+            return Err(NoVoteReason::Replica);
+        }
+        other => other?,
+    };
     let run = read_run(&mut wire, settings).await?;
-    Ok((wire, client_id, run, role_query))
+    Ok((wire, client_id, role_query, run))
 }
 
-/// Returns the primary's run id, which changes whenever the primary may have lost data in a way that leaves the proxy's
-/// loss-detection key (the marker) intact. It is the id of the server process. If the primary is a hash slot of a Redis
-/// Cluster, the slot and the shard's count of evicted keys are appended; see [`slot`].
-pub(crate) async fn read_run(wire: &mut Wire, settings: &Settings) -> Result<String, NoVoteReason> {
-    let process = run_of(&info(wire).await?)?;
-    let (Some(slot), keys) = (settings.locator.address.slot(), &settings.keys) else { return Ok(process) };
-    match wire.demand(&slot::read_with_evictions(&keys.incarnations, &keys.trial)).await {
-        Ok(reply) => Ok(Evictions::parse(&reply).ok_or_else(unexpected)?.run(&process, slot)),
-        Err(NoVoteReason::Migrating) => {
+fn replica_id(info: &[u8]) -> Option<ServerId> {
+    if let Some(run) = info_field(info, "run_id") {
+        return Some(ServerId::Run(run.into()));
+    }
+    let master = info_field(info, "master_replid").filter(|_| info_field(info, "master_link_status") == Some("up"))?;
+    Some(ServerId::ReplicaOf(master.into()))
+}
+
+/// Returns the primary's run id, and its evictions so far. On a cluster, the id includes their count. It also names the
+/// slot, so that two primaries on one shard are not taken for one server under two addresses.
+pub(crate) async fn read_run(wire: &mut Wire, settings: &Settings) -> Result<(String, Evictions), NoVoteReason> {
+    let info = info(wire).await?;
+    let process = run_of(&InfoDict::new(&String::from_utf8_lossy(&info)))?;
+    let evictions = Evictions::parse(&info);
+    let (Some(slot), keys) = (settings.locator.address.slot(), &settings.keys) else { return Ok((process, evictions)) };
+    require_own_cluster(wire, settings, slot).await?;
+    if let Err(reason) = wire.demand(&[b"GET", &keys.trial]).await {
+        settings.record_loss(ServerId::Run(process.into()), &reason);
+        if reason == NoVoteReason::Migrating {
             // If the migration is abandoned, the missing marker shows the loss to proxies that did not see it. The
             // reply does not matter: a marker that cannot be deleted here has already been moved away.
             let _ = wire.ask(&[b"DEL", &keys.marker]).await;
-            Err(NoVoteReason::Migrating)
         }
-        Err(reason) => Err(reason),
+        return Err(reason);
+    }
+    let count = evictions.count.map(|count| count.to_string()).unwrap_or_default();
+    Ok((format!("{process}/{slot}/{count}"), evictions))
+}
+
+/// Fails unless the server names the expected node as the slot's master. Another cluster may have got its address.
+async fn require_own_cluster(wire: &mut Wire, settings: &Settings, slot: u16) -> Result<(), NoVoteReason> {
+    wire.limit_answers(CLUSTER_REPLY_BYTES);
+    let Answer::Array(ranges) = wire.demand(&[b"CLUSTER", b"SLOTS"]).await? else { return Err(unexpected()) };
+    wire.limit_answers(PRIMARY_REPLY_BYTES);
+    let topology = Topology::parse(&Answer::Null, &ranges, settings.locator.current().endpoint()?);
+    match topology.owner(slot).zip(settings.locator.slot_owner()) {
+        Some(((_, shard), owner)) if shard.master.id == owner.node => Ok(()),
+        _ => Err(NoVoteReason::Replaced),
     }
 }
 
@@ -218,9 +234,9 @@ pub(crate) fn unix_micros(answer: &Answer) -> Option<u64> {
     number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)?)
 }
 
-async fn info(wire: &mut Wire) -> Result<InfoDict, NoVoteReason> {
+async fn info(wire: &mut Wire) -> Result<Bytes, NoVoteReason> {
     match wire.demand(&[b"INFO"]).await? {
-        Answer::Bulk(text) => Ok(InfoDict::new(&String::from_utf8_lossy(&text))),
+        Answer::Bulk(text) => Ok(text),
         _ => Err(NoVoteReason::Other("INFO was not answered by a text".into())),
     }
 }

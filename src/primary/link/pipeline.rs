@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::iter;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Drain;
@@ -63,6 +64,8 @@ enum Written {
     Probe(Instant),
     /// A write of the marker key, by which the proxy detects data loss on the primary.
     Marking,
+    /// A section of `INFO`, just before the reads that end the batch.
+    Info,
     /// The request is a `TIME` command, which reads the primary's clock. Holds the time when it was sent.
     Clock(Moment),
     /// The request reads the two keys that detect data loss, and gets two replies. They are the crash vector, which
@@ -87,6 +90,9 @@ struct Batch {
     /// A lower bound on the deadlines of this batch's operations that have not timed out yet, or `None` if none has a
     /// deadline.
     earliest: Option<Instant>,
+    /// The positions of the replies to `INFO`.
+    infos: Range<usize>,
+    has_query: bool,
 }
 
 /// The replies to the reads of the clock and the marker key that end a batch. They reveal data loss on the primary, and
@@ -184,6 +190,7 @@ impl Pipeline {
     #[inline]
     pub(crate) fn push(&mut self, queued: Queued) {
         self.note_operations(1, queued.operation.exchange().reply_count(self.dialect), queued.deadline);
+        self.open.has_query |= matches!(queued.operation, Operation::Query(_));
         self.open.written.push_back(Written::Operation(queued));
     }
 
@@ -214,6 +221,17 @@ impl Pipeline {
     /// Records that the current batch contains a write of the primary's marker key (which detects data loss).
     pub(crate) fn push_marking(&mut self) {
         self.put(Written::Marking, 1);
+    }
+
+    /// Records that the current batch continues with this many `INFO` commands.
+    pub(crate) fn push_infos(&mut self, count: usize) {
+        self.open.infos = self.open.replies..self.open.replies + count;
+        (0..count).for_each(|_| self.put(Written::Info, 1));
+    }
+
+    /// Returns the replies to `INFO` in the oldest batch, which must be fully answered.
+    pub(crate) fn infos(&self) -> impl Iterator<Item = &Answer> {
+        self.batches.front().map_or(0..0, |batch| batch.infos.clone()).filter_map(|index| self.answers.get(index))
     }
 
     /// Records that the current batch contains a `TIME` command, sent at `moment`.
@@ -262,7 +280,9 @@ impl Pipeline {
     pub(crate) fn answered(&mut self, answer: Answer) -> Result<bool, Answer> {
         let Some(batch) = self.batches.front() else { return Err(answer) };
         // A value this long cannot be a holder's token, so do not keep it in memory until the batch is settled.
-        let is_long = matches!(&answer, Answer::Bulk(value) if value.len() > HOLDER_BYTES);
+        let is_long = matches!(&answer, Answer::Bulk(value) if value.len() > HOLDER_BYTES)
+            && !batch.has_query
+            && !batch.infos.contains(&self.answers.len());
         self.answers.push_back(if is_long { Answer::Oversized } else { answer });
         Ok(self.answers.len() == batch.replies)
     }
@@ -320,6 +340,10 @@ impl Pipeline {
                 Answer::Error(error) => Event::NotMarked(error),
                 _ => Event::Noted,
             },
+            Written::Info => {
+                answer();
+                Event::Noted
+            }
             Written::Marker | Written::Members => {
                 answer();
                 answer();

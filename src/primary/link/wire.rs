@@ -112,13 +112,18 @@ impl Wire {
         self.0.ask(command).await.map_err(|error| lost(&error))
     }
 
+    /// Waits for the next reply. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<Answer, NoVoteReason> {
+        self.0.next_answer().await.map_err(|error| lost(&error))
+    }
+
     /// Sends the commands in the connection's output buffer, and waits for `count` replies.
     pub(crate) async fn answers(&mut self, count: usize) -> Result<Vec<Answer>, NoVoteReason> {
         let mut answers = Vec::with_capacity(count);
         while answers.len() < count {
             answers.push(match self.answer()? {
                 Some(answer) => answer,
-                None => self.0.next_answer().await.map_err(|error| lost(&error))?,
+                None => self.next().await?,
             });
         }
         Ok(answers)

@@ -261,8 +261,14 @@ impl Encoder<'_> {
     /// become the first arguments.
     pub(super) fn multi_key_script(&mut self, script: &Script, keys: u64, arguments: u64) {
         write_header(b'*', 3 + keys + arguments, self.output);
-        self.name_script(script, self.call);
-        self.integer(if self.dialect.scripts == ScriptForm::CrossSlot { 0 } else { keys });
+        if self.dialect.scripts == ScriptForm::CrossSlot {
+            self.bulk(b"EVAL");
+            write_bulk([UNDECLARED_KEYS, script.source().as_bytes()], self.output);
+            self.integer(0);
+        } else {
+            self.name_script(script, self.call);
+            self.integer(keys);
+        }
     }
 
     /// Writes the start of a script call for this many operations. The caller writes their keys and arguments.
@@ -311,7 +317,11 @@ impl Encoder<'_> {
     }
 
     pub(super) fn publish(&mut self, notice: &[u8]) {
-        self.literal(b"*3\r\n$7\r\nPUBLISH\r\n");
+        self.literal(if self.dialect.has_shard_channels_only {
+            b"*3\r\n$8\r\nSPUBLISH\r\n"
+        } else {
+            b"*3\r\n$7\r\nPUBLISH\r\n"
+        });
         write_bulk([self.prefix, CHANNEL], self.output);
         self.bulk(notice);
     }
@@ -323,6 +333,8 @@ impl Encoder<'_> {
 /// clients could then write in the middle of a script: an extend could find its own record and then set the expiry of
 /// the next holder's. A script that declares its own flags overrides that default and runs atomically.
 const NO_FLAGS: &str = "--!df flags=\n";
+/// The line that lets a script on Dragonfly use keys that it gets as arguments. It overrides later flags.
+pub(crate) const UNDECLARED_KEYS: &[u8] = b"--!df flags=allow-undeclared-keys\n";
 
 /// A Lua script and its SHA-1 digest.
 #[derive(Debug)]

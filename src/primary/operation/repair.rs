@@ -6,6 +6,7 @@ use std::time::Duration;
 use xxhash_rust::xxh64::xxh64;
 
 use super::exchange::is_script_missing;
+use super::shared::IS_FOREIGN;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{FORMAT, KEY_BLOCKER, RepairStep, RepairVote, Resource, Token};
 use crate::primary::link::control::Dialect;
@@ -17,7 +18,7 @@ use crate::protocol::{Answer, write_bulk};
 /// Lua that defines `read`, which returns a record's ttl, or the code of a [`RepairVote`].
 static PRELUDE: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "local VACANT, BLOCKED, OCCUPIED, RELATED, now = -1, -2, -3, -4
+        "{IS_FOREIGN}local VACANT, BLOCKED, OCCUPIED, RELATED, now = -1, -2, -3, -4
          local function read(key, token, kind)
            local time = kind == 'shared' and redis.call('time')
            now = time and time[1] * 1000 + math.floor(time[2] / 1000)
@@ -26,7 +27,7 @@ static PRELUDE: LazyLock<String> = LazyLock::new(|| {
            if found == '{KEY_BLOCKER}' then return now and RELATED or BLOCKED end
            if now then
              local ends = redis.pcall('zscore', key, token)
-             if type(ends) == 'table' then return OCCUPIED end
+             if type(ends) == 'table' or is_foreign(key) then return OCCUPIED end
              return ends and math.max(VACANT, math.floor(ends - now)) or VACANT
            end
            if type(found) == 'table' then return OCCUPIED end

@@ -35,6 +35,16 @@ macro_rules! set_end {
     };
 }
 
+/// Lua fragment that defines `is_foreign`, which tells an application's sorted set from a shared lock.
+macro_rules! is_foreign {
+    () => {
+        "local function is_foreign(key) \
+         local first = redis.call('zrange', key, 0, 0)[1] \
+         return first and not (#first >= 47 and first:sub(-47):find('^%x+%.shared$')) end "
+    };
+}
+pub(super) const IS_FOREIGN: &str = is_foreign!();
+
 /// Acquires a shared lock by adding the token to its sorted set of holders. KEYS: the record. ARGV: the token, the TTL.
 /// Returns 1, or the record's value if the lock is held exclusively.
 ///
@@ -46,7 +56,7 @@ pub(super) static TAKE_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScrip
 
 /// The Lua prelude for acquiring shared locks: reads the clock, and declares variables that cache the formatted expiry
 /// time for the next key with the same TTL. Formatting a number is a tenth of the script's work.
-const BEFORE_TAKING: &str = concat!(now!(), "local ttl, ends ");
+const BEFORE_TAKING: &str = concat!(now!(), is_foreign!(), "local ttl, ends ");
 
 const TAKING: &str = concat!(
     "local found = redis.pcall('get', KEYS[1]) \
@@ -55,6 +65,7 @@ const TAKING: &str = concat!(
      if not found then \
      redis.call('zadd', KEYS[1], ends, ARGV[1]) \
      return redis.call('pexpire', KEYS[1], ttl) end \
+     if is_foreign(KEYS[1]) then return {err = 'WRONGTYPE not a shared lock'} end \
      redis.call('zremrangebyscore', KEYS[1], '-inf', '(' .. now) \
      redis.call('zadd', KEYS[1], 'nx', ends, ARGV[1]) ",
     set_end!(),
@@ -114,7 +125,9 @@ const RELEASING: &str = concat!(
 pub(super) static NAME: LazyLock<Script> = LazyLock::new(|| {
     Script::new(concat!(
         now!(),
-        "local answer = {redis.call('zcount', KEYS[1], now, '+inf')} \
+        is_foreign!(),
+        "if is_foreign(KEYS[1]) then return {0} end \
+         local answer = {redis.call('zcount', KEYS[1], now, '+inf')} \
          local found = redis.call('zrange', KEYS[1], -ARGV[1], -1, 'withscores') \
          for i = 1, #found, 2 do \
          if found[i + 1] - now >= 0 then \

@@ -26,18 +26,21 @@ const MODERN: Dialect = Dialect {
     delete: DeleteForm::DelexIfeq,
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Alone,
+    has_shard_channels_only: false,
 };
 const VALKEY: Dialect = Dialect {
     acquire: AcquireForm::SetNxGet,
     delete: DeleteForm::Delifeq,
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Alone,
+    has_shard_channels_only: false,
 };
 const PLAIN: Dialect = Dialect {
     acquire: AcquireForm::SetNxThenGet,
     delete: DeleteForm::Script,
     read_form: ReadForm::Get,
     scripts: ScriptForm::Alone,
+    has_shard_channels_only: false,
 };
 
 /// Completes the operation with these replies, which are on time and count as votes.

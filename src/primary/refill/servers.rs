@@ -1,7 +1,7 @@
 //! The network side of a refill: its commands and scripts, sent over dedicated connections that are open only while it
 //! runs.
 //!
-//! The links are not used, because lock operations would queue behind the refill's large replies. Like a link's batch,
+//! The links are a last resort, because lock operations would queue behind the large replies. Like a link's batch,
 //! every request ends by reading the clock and the marker, and is validated by the same rules. Apart from `SCAN`, a
 //! refill needs no ACL permissions beyond those for locks. It uses `STRLEN`, if allowed, to avoid reading large values.
 
@@ -24,22 +24,25 @@ use crate::clock::Clock;
 use crate::config::{Config, Refill, Upstream};
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
-    HOLDER_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_POLL, REFILL_READERS,
-    REFILL_READERS_PER_READ, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH, REFILL_UPSTREAM_CACHE,
-    REFILL_VETO_MS,
+    HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_POLL,
+    REFILL_READERS, REFILL_READERS_PER_READ, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH,
+    REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
-use crate::lock::{NodeId, RESERVED_PREFIX, Resource};
+use crate::lock::{NodeId, NodeSet, RESERVED_PREFIX, Resource};
 use crate::net::naming_command;
+use crate::primary::eviction::{Evictions, READ_COUNT};
 use crate::primary::key_scan::escaped;
 use crate::primary::link::Settings;
 use crate::primary::link::handshake::read_run;
+use crate::primary::link::inbox::Inbox;
 use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::link::wire::Wire;
-use crate::primary::operation::Script;
+use crate::primary::members::ServerId;
+use crate::primary::operation::{Query, Script};
 use crate::primary::own_keys::OwnKeys;
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::shared_members::{SharedMembers, parse_observation};
-use crate::primary::slot::{self, Evictions};
+use crate::primary::slot;
 use crate::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 
@@ -70,6 +73,10 @@ pub(crate) struct RefillWire {
     upstream: Option<Upstream>,
     upstream_check: Mutex<Option<UpstreamCheck>>,
     servers: Arc<[Settings]>,
+    /// One link to each primary.
+    inboxes: Vec<Arc<Inbox>>,
+    /// The primaries whose servers only the links reach.
+    over_links: Mutex<NodeSet>,
     /// For each primary, the key names that the current scan has yet to return, if the primary is one hash slot of a
     /// Redis Cluster and its keys were listed with a single command. An entry is `None` if the scan uses `SCAN`.
     listed: Vec<Mutex<Option<Vec<Bytes>>>>,
@@ -82,7 +89,7 @@ pub(crate) struct RefillWire {
     claimant: u64,
     /// Idle connections, each with its primary and the server's run id. A connection is closed if its request fails or
     /// is cancelled.
-    connections: Mutex<Vec<(NodeId, Wire, String)>>,
+    connections: Mutex<Vec<(NodeId, Dedicated)>>,
     /// The limits on requests in flight, for each primary.
     in_flight: Vec<InFlight>,
     pacer: Pacer,
@@ -113,6 +120,14 @@ struct InFlight {
     read_scripts: Semaphore,
 }
 
+/// A connection of the refill.
+#[derive(Debug)]
+struct Dedicated {
+    wire: Wire,
+    run: String,
+    evictions: Evictions,
+}
+
 /// The cached result of checking whether the upstream (the server for ordinary commands) is also one of the primaries.
 #[derive(Debug, Clone)]
 struct UpstreamCheck {
@@ -140,6 +155,7 @@ pub(crate) fn refiller(
     members: Arc<SharedMembers>,
     clock: Clock,
     servers: &Arc<[Settings]>,
+    inboxes: &[Arc<Inbox>],
 ) -> Refiller<RefillWire> {
     let members_changed = Arc::new(Notify::new());
     members.wakes(Arc::clone(&members_changed));
@@ -149,6 +165,8 @@ pub(crate) fn refiller(
         upstream: config.upstream.clone(),
         upstream_check: Mutex::default(),
         servers: Arc::clone(servers),
+        inboxes: inboxes.to_vec(),
+        over_links: Mutex::new(NodeSet::EMPTY),
         listed: servers.iter().map(|_| Mutex::default()).collect(),
         members,
         members_changed,
@@ -182,33 +200,53 @@ impl RefillWire {
         let _permit = self.in_flight[node.index()].requests.acquire().await;
         let _turn = self.pacer.wait().await;
         let exchange = async {
-            let (mut wire, run) = self.connection(node).await?;
-            wire.limit_answers(longest);
-            wire.output.extend_from_slice(commands);
-            wire.output.extend_from_slice(&self.keys(node).tail_with_evictions);
-            let (asked, limit) = (self.clock.now(), self.servers[node.index()].silence_timeout);
-            let mut answers =
-                timeout(limit, wire.answers(count + 3)).await.map_err(|_| NoVoteReason::TimedOut(limit))??;
-            let [clock, incarnations, marker] = &answers.split_off(count)[..] else { return Err(unexpected()) };
-            Evictions::parse(incarnations).map_or(Ok(()), |evictions| evictions.check(&run))?;
-            let observation = parse_observation(
-                &TailAnswers { clock, asked, incarnations, marker, members: None },
-                self.clock.now(),
-            )?;
-            let counts = self.members.change(|known| known.end_batch(node, &run, &observation)).is_ok();
-            locked(&self.connections).push((node, wire, run));
-            Ok((counts || node == self.node).then_some(answers))
+            let Some(mut connection) = self.connection(node).await? else {
+                let (query, outcome) = Query::new(commands, count);
+                self.inboxes[node.index()].submit(query.into(), self.servers[node.index()].silence_timeout);
+                return outcome.await.unwrap_or(Err(NoVoteReason::ConnectionLost));
+            };
+            connection.wire.limit_answers(longest.max(PRIMARY_REPLY_BYTES));
+            connection.wire.output.extend_from_slice(commands);
+            let outcome = self.finish_request(node, &mut connection, count).await;
+            match &outcome {
+                Ok(_) => locked(&self.connections).push((node, connection)),
+                Err(reason) => self.servers[node.index()].record_loss(ServerId::Run(connection.run.into()), reason),
+            }
+            outcome
         };
         match exchange.await {
-            Ok(Some(answers)) => Ok(answers),
+            Ok((answers, counts)) if counts || node == self.node => Ok(answers),
             failed => {
-                if let Some(loss) = failed.as_ref().err().and_then(NoVoteReason::data_loss) {
-                    self.members.change(|known| known.record_loss(node, loss));
-                }
-                locked(&self.connections).retain(|(other, ..)| *other != node);
+                locked(&self.connections).retain(|(other, _)| *other != node);
                 Err(failed.err().map_or(RefillError::Changed, |reason| self.failed(node, reason)))
             }
         }
+    }
+
+    /// Appends the checks for data loss to `count` commands. Returns their replies, and whether those count as votes.
+    async fn finish_request(
+        &self,
+        node: NodeId,
+        Dedicated { wire, run, evictions }: &mut Dedicated,
+        count: usize,
+    ) -> Result<(Vec<Answer>, bool), NoVoteReason> {
+        let may_evict = evictions.policy.and(evictions.count).is_some();
+        if may_evict {
+            encode_request(READ_COUNT, &mut wire.output);
+        }
+        wire.output.extend_from_slice(&self.keys(node).tail);
+        let asked = self.clock.now();
+        let limit = self.servers[node.index()].silence_timeout;
+        let answers = timeout(limit, wire.answers(count + usize::from(may_evict) + 3)).await;
+        let mut answers = answers.map_err(|_| NoVoteReason::TimedOut(limit))??;
+        let [info @ .., clock, incarnations, marker] = &answers.split_off(count)[..] else { return Err(unexpected()) };
+        info.iter().try_for_each(|info| evictions.check(info))?;
+        if !self.servers[node.index()].locator.is_confirmed(self.clock.now()) {
+            return Err(NoVoteReason::Unconfirmed);
+        }
+        let tail = TailAnswers { clock, asked, incarnations, marker, members: None };
+        let observation = parse_observation(&tail, self.clock.now())?;
+        Ok((answers, self.members.change(|known| known.end_batch(node, run, &observation)).is_ok()))
     }
 
     /// Sends one command and returns its reply. An error reply becomes an `Err`.
@@ -220,17 +258,38 @@ impl RefillWire {
         }
     }
 
-    async fn connection(&self, node: NodeId) -> Result<(Wire, String), NoVoteReason> {
-        if let Some((_, wire, run)) = locked(&self.connections).extract_if(.., |(other, ..)| *other == node).next() {
-            return Ok((wire, run));
+    /// Returns an idle or new connection, or `None` if the link must be used. Making the link reconnect instead would lose
+    /// a second member while the first is quarantined.
+    async fn connection(&self, node: NodeId) -> Result<Option<Dedicated>, NoVoteReason> {
+        let idle = locked(&self.connections).extract_if(.., |(other, _)| *other == node).next();
+        if idle.is_some() || locked(&self.over_links).contains(node) {
+            return Ok(idle.map(|(_, connection)| connection));
         }
         let settings = &self.servers[node.index()];
         let open = async {
             let mut wire = Wire::connect(settings).await?;
-            let run = read_run(&mut wire, settings).await?;
-            Ok((wire, run))
+            let (run, evictions) = read_run(&mut wire, settings).await?;
+            if settings.server_runs.snapshot()[node.index()].as_ref() != Some(&run) {
+                return Err(NoVoteReason::Other("its address now leads to another server".into()));
+            }
+            evictions.record(&mut wire, settings, &run).await?;
+            Ok(Dedicated { wire, run, evictions })
         };
-        timeout(settings.connect_timeout, open).await.map_err(|_| NoVoteReason::TimedOut(settings.connect_timeout))?
+        match timeout(settings.connect_timeout, open)
+            .await
+            .map_err(|_| NoVoteReason::TimedOut(settings.connect_timeout))?
+        {
+            Err(
+                reason @ (NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed | NoVoteReason::TooManyClients),
+            ) => {
+                if settings.logged.is_new_finding(format!("refill: {reason}")) {
+                    tracing::warn!(primary = %settings.locator, %reason, "only open connections reach this primary; the refill uses them");
+                }
+                locked(&self.over_links).insert(node);
+                Ok(None)
+            }
+            opened => opened.map(Some),
+        }
     }
 
     fn failed(&self, node: NodeId, reason: NoVoteReason) -> RefillError {
@@ -668,6 +727,7 @@ impl RefillSet for RefillWire {
         match &status {
             None => {
                 locked(&self.connections).clear();
+                *locked(&self.over_links) = NodeSet::EMPTY;
                 self.listed.iter().for_each(|names| *locked(names) = None);
                 self.needs_scripts.store(false, Ordering::Relaxed);
                 self.lacks_strlen.store(false, Ordering::Relaxed);
@@ -749,6 +809,8 @@ fn stored(left: &Answer, found: Answer) -> Option<Stored> {
     match found {
         Answer::Integer(0) => Some(Stored::Nothing),
         Answer::Integer(1) => Some(Stored::Other(millis(left)?)),
+        // No lock lacks an expiry.
+        Answer::Integer(2) if *left == Answer::Integer(-1) => Some(Stored::Nothing),
         Answer::Integer(2) => Some(Stored::Data),
         Answer::Bulk(value) => Some(Stored::Text(value, millis(left)?)),
         Answer::Array(members) => {

@@ -23,6 +23,8 @@ pub(super) enum Flavour {
 struct ModelServer {
     /// Whether to simulate Dragonfly, on which HELLO without a version reverts to RESP2, and `CLIENT REPLY` is unknown.
     is_dragonfly: bool,
+    /// Whether `RESET` has replaced the configured user with the default one.
+    is_default_user: bool,
     resp3: bool,
     transaction: Option<Vec<Effect>>,
     channels: Vec<u64>,
@@ -47,7 +49,9 @@ impl ModelServer {
             && self.total() > 0
             && !matches!(effect, Effect::Subscribe(..) | Effect::Unsubscribe(..) | Effect::Reset | Effect::None);
         match (effect, &mut self.transaction) {
-            (Effect::Reset, _) => *self = Self { is_dragonfly: self.is_dragonfly, ..Self::default() },
+            (Effect::Reset, _) => {
+                *self = Self { is_dragonfly: self.is_dragonfly, is_default_user: true, ..Self::default() }
+            }
             _ if forbidden => {}
             (Effect::Multi, transaction @ None) => *transaction = Some(Vec::new()),
             (Effect::Exec | Effect::Discard, transaction @ Some(_)) => {
@@ -75,6 +79,7 @@ impl ModelServer {
                 emitted.push(UNKNOWN_SWITCH.to_vec());
             }
             (Effect::Unanswered, None) => return,
+            (Effect::Replicate, None) => emitted.push(b"-NOPERM\r\n".to_vec()),
             (Effect::RepliesOff, None) => {
                 self.replies = ReplySetting::Off;
                 return;
@@ -225,6 +230,9 @@ impl SimulatedConnection {
         }
         let is_subscription = matches!(effect, Effect::Subscribe(..) | Effect::Unsubscribe(..));
         let is_countable = match (&self.server.transaction, self.server.replies) {
+            _ if effect == Effect::Replicate => {
+                self.mode.is_synchronized() && !self.mode.is_subscribed() && self.out.is_empty()
+            }
             (Some(_), ReplySetting::Off) => !is_subscription && effect != Effect::RepliesOn,
             (Some(_), _) => !is_subscription && effect != Effect::Unanswered,
             (None, _) => true,
@@ -235,6 +243,10 @@ impl SimulatedConnection {
             self.server.run(effect, &mut emitted);
             self.out.extend(emitted.into_iter().map(ModelReply::Reply));
         }
+        if self.mode.is_syncing() {
+            self.mode.sync_answered(b'-');
+        }
+        assert_ne!(self.mode.state(), ConnectionState::Raw, "the server has accepted no SYNC");
     }
 
     /// Makes the server send an unsolicited message, if the connection can receive one.
@@ -289,8 +301,13 @@ impl SimulatedConnection {
 
     /// If no reply is in flight, asserts that the proxy's state tracker expects none, and matches the simulated
     /// server's state and protocol version.
-    fn check(&self) {
+    fn check(&mut self) {
         if self.out.is_empty() {
+            assert_eq!(
+                self.mode.take_reset(),
+                std::mem::take(&mut self.server.is_default_user),
+                "a change of user is reported"
+            );
             assert!(!self.mode.expects_reply(), "{:?}", self.mode);
             assert_eq!(self.mode.state(), self.server.state(), "{:?}: {:?}", self.mode, self.server);
             assert_eq!(self.mode.version() == Version::Resp3, self.server.resp3, "{:?}", self.mode);
@@ -384,7 +401,7 @@ fn follow_arbitrary_replies(script: &[u8]) {
             b'z' => mode.discarded(),
             b'q' => mode.sent(Effect::Quit),
             b'M' => mode.sent(Effect::Monitor),
-            b'Y' => mode.sent(Effect::Replicate),
+
             letter => {
                 if let Some(effect) = effect(*letter, names) {
                     mode.sent(effect);
@@ -422,6 +439,7 @@ fn effect(letter: u8, names: u64) -> Option<Effect> {
         b'f' => Effect::RepliesOff,
         b'k' => Effect::SkipNext,
         b'o' => Effect::RepliesOn,
+        b'Y' => Effect::Replicate,
         _ => return None,
     })
 }

@@ -119,6 +119,11 @@ impl UpstreamRelay {
     pub(in crate::session) fn next_event(&mut self, session: &SessionView<'_>) -> Option<RelayEvent> {
         loop {
             if self.mode.state() == ConnectionState::Raw {
+                if self.mode.is_syncing() {
+                    self.mode.sync_answered(*self.replies.unfinished().first()?);
+                    self.recheck_gate = true;
+                    continue;
+                }
                 self.deliver_raw();
                 return None;
             }

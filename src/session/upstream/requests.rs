@@ -46,7 +46,7 @@ impl UpstreamRelay {
                 RequestGate::Reading(purpose) => self.read_local(client, session, purpose),
                 RequestGate::Holding(_) => self.hold(session),
                 RequestGate::AwaitingReply(_) => RelayStep::Wait,
-                RequestGate::Resetting => self.await_reset(),
+                RequestGate::Resetting => self.await_reset(session),
                 RequestGate::Skipping => self.skip(client),
                 RequestGate::Refusing => self.refuse_when_settled(),
                 RequestGate::TimedOut => RelayStep::Event(self.lose()),
@@ -74,8 +74,7 @@ impl UpstreamRelay {
             self.mode.enter_raw_mode();
         }
         if self.mode.state() == ConnectionState::Raw {
-            self.send_len = client.input.len();
-            return RelayStep::ReadMore;
+            return self.next_raw_request(client, session);
         }
         if !self.delimiter.is_between_requests() {
             return self.pass_on(client, session);
@@ -103,6 +102,7 @@ impl UpstreamRelay {
                 self.send_len += length;
                 RelayStep::Continue
             }
+            Peeked::Malformed if self.is_guarded(session) => self.read_when_settled(session, ReadFor::Authentication),
             Peeked::Malformed => {
                 self.clear_fail_fast_error();
                 match self.choose_line(client, session, None).or_else(|| self.reach(session, Probe::Skip)) {
@@ -113,6 +113,40 @@ impl UpstreamRelay {
                 }
             }
             Peeked::Request(head) => self.direct(client, session, &head),
+        }
+    }
+
+    /// Whether the proxy must see every request: one could change the upstream's user, or bypass an adopted lock.
+    fn is_guarded(&self, session: &SessionView<'_>) -> bool {
+        let logs_in = |words: &Vec<Vec<u8>>| words.first().is_some_and(|name| name == b"AUTH");
+        session.connection.is_authenticated_by_proxy()
+            || (session.service.adopt.is_some() && self.mode.may_be_raw_in_vain())
+            || self.upstreams.setup_commands().iter().any(logs_in)
+    }
+
+    /// Handles input once replies are no longer parsed. A guarded connection may send only what replicas and monitors need.
+    #[cold]
+    fn next_raw_request(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
+        if !self.mode.is_syncing() && !self.is_guarded(session) {
+            self.send_len = client.input.len();
+            return RelayStep::ReadMore;
+        }
+        if !self.delimiter.is_between_requests() {
+            return self.pass_on(client, session);
+        }
+        if self.mode.is_syncing() || self.send_len > 0 {
+            return RelayStep::Wait;
+        }
+        match RequestDelimiter::peek(&client.input, router::needs_another_word) {
+            Peeked::Incomplete => RelayStep::ReadMore,
+            Peeked::Blank(length) => {
+                self.send_len = length;
+                RelayStep::Continue
+            }
+            Peeked::Request(head) if matches!(head.word(0), b"replconf" | b"ping" | b"echo" | b"quit") => {
+                self.pass_on(client, session)
+            }
+            Peeked::Request(_) | Peeked::Malformed => RelayStep::Event(RelayEvent::Close),
         }
     }
 
@@ -300,8 +334,8 @@ impl UpstreamRelay {
                 }
                 RelayStep::Continue
             }
-            Advance::Malformed => self.go_raw(session),
-            Advance::TooLong => {
+            Advance::Malformed if !self.is_guarded(session) => self.go_raw(session),
+            Advance::Malformed | Advance::TooLong => {
                 self.gate = RequestGate::Refusing;
                 self.mode.retract();
                 RelayStep::Continue
@@ -337,15 +371,18 @@ impl UpstreamRelay {
 
     /// Holds back the requests after a RESET until its reply arrives, because their handling depends on whether it
     /// succeeded.
-    fn await_reset(&mut self) -> RelayStep {
-        let was_reset = self.mode.take_reset();
-        if self.send_len > 0 || (self.expects_replies() && !was_reset) {
+    fn await_reset(&mut self, session: &SessionView<'_>) -> RelayStep {
+        // Under `CLIENT REPLY SKIP` the reset counts as done before it is even written.
+        let was_reset = self.send_len == 0 && self.mode.take_reset();
+        let is_pending = self.expects_replies() && self.mode.state() != ConnectionState::Raw;
+        if self.send_len > 0 || (is_pending && !was_reset) {
             self.arm_reply_deadline();
             return RelayStep::Wait;
         }
         self.gate = RequestGate::Open;
         if !was_reset {
-            return RelayStep::Continue;
+            // The error may be the unexpected reply to an earlier command, and the connection now the default user's.
+            return if self.is_guarded(session) { RelayStep::Event(RelayEvent::Close) } else { RelayStep::Continue };
         }
         self.client_state.reset();
         self.resend_credentials();

@@ -163,5 +163,6 @@ followed! {
     the_page_of_the_protocol_can_be_followed = "docs/protocol.md",
     the_page_of_recipes_can_be_followed = "docs/recipes.md",
     the_page_of_run_can_be_followed = "docs/run.md",
+    the_page_of_upgrading_can_be_followed = "docs/upgrading.md",
     the_page_of_users_can_be_followed = "docs/users.md",
 }

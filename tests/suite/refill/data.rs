@@ -36,7 +36,7 @@ async fn create(server: &Server, commands: &str) {
 }
 
 #[tokio::test]
-async fn any_data_stops_a_refill_before_its_first_write() {
+async fn expiring_data_stops_a_refill_before_its_first_write() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let founder = start(options(fleet.addresses())).await;
     granted(&founder.command(&["RLOCK", "job", HOUR]).await);
@@ -45,6 +45,7 @@ async fn any_data_stops_a_refill_before_its_first_write() {
     for (commands, index) in kinds_of_data().iter().flat_map(|commands| [(commands, 0), (commands, 2)]) {
         fleet[0].flushall().await;
         create(&fleet[index], commands).await;
+        fleet[index].command(&["PEXPIRE", "data", DAY, "NX"]).await;
         let proxy = Proxy::start(PROXY, options(fleet.addresses())).await;
         wait_for_status(&proxy, &format!("{} {UNPROVEN}", fleet[index].address())).await;
         proxy.wait_for_log("set refill: on if all keys are locks key=data").await;

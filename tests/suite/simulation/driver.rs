@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use redlock_proxy::limits::{PRIMARY_REPLY_BYTES, RECONNECT_FIRST};
 use redlock_proxy::lock::NodeId;
-use redlock_proxy::primary::{self as production, NoVoteReason, Peer, StaleConnections};
+use redlock_proxy::primary::members::ServerId;
+use redlock_proxy::primary::{self as production, NoVoteReason, Peer, QuarantineReason, StaleConnections};
 use redlock_proxy::protocol::AnswerReader;
 use tokio::time::Instant;
 
@@ -246,6 +247,10 @@ impl State {
     /// hands the new connection to the production state machine.
     fn continue_handshake(&mut self, link: usize, connection: usize, asked: Micros, seen: &Seen) {
         if seen.is_replica {
+            let Link { production, node, .. } = &self.links[link];
+            production.with_members(|known| {
+                known.record_loss(*node, ServerId::Run(Arc::clone(&seen.run)), QuarantineReason::RoleChanged);
+            });
             return self.close(link, &NoVoteReason::Replica);
         }
         if let Some(id) = self.links[link].stale.next_to_kill(&seen.run) {

@@ -33,6 +33,7 @@ fn rules(plan: &Plan) -> MemberRules {
         silence_timeout: Duration::from_micros(plan.silence_timeout),
         members_memory: Duration::from_secs(600),
         at_once: false,
+        confirmation: Duration::ZERO,
     }
 }
 

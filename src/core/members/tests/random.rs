@@ -233,7 +233,7 @@ impl Faults {
                 self.servers[index].pair = self.servers[(index + 1) % PRIMARIES].pair.clone();
                 let node = NodeId::new(index).expect("a small set");
                 for proxy in self.proxies.iter_mut().filter(|proxy| proxy.links[index].is_some()) {
-                    proxy.state.record_loss(node, QuarantineReason::RoleChanged);
+                    proxy.state.record_loss(node, ServerId::Unknown, QuarantineReason::RoleChanged);
                     proxy.state.lost(node);
                     proxy.links[index] = None;
                 }

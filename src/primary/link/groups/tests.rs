@@ -20,6 +20,7 @@ const DIALECT: Dialect = Dialect {
     delete: DeleteForm::Script,
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Grouped,
+    has_shard_channels_only: false,
 };
 const BY_THREAD: Dialect = Dialect { scripts: ScriptForm::GroupedByThread(4), ..DIALECT };
 

@@ -15,6 +15,7 @@ const DIALECT: Dialect = Dialect {
     delete: DeleteForm::DelexIfeq,
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Alone,
+    has_shard_channels_only: false,
 };
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 

@@ -17,6 +17,7 @@ fn effects() -> impl Strategy<Value = Effect> {
         2 => Just(Effect::Exec),
         1 => Just(Effect::Discard),
         1 => Just(Effect::Reset),
+        1 => Just(Effect::Replicate),
         1 => Just(Effect::Unanswered),
         1 => Just(Effect::RepliesOff),
         1 => Just(Effect::SkipNext),

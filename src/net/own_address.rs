@@ -5,23 +5,17 @@
 //! loop through a load balancer or NAT is not detected.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::config::{Address, Config, Upstream};
+use crate::config::Address;
 
-/// Returns the address of the upstream, or of one of its sentinels, that leads to one of the `bound` addresses.
-pub(super) async fn find(config: &Config, bound: &[Address]) -> Option<Address> {
-    for server in config.upstream.iter().flat_map(Upstream::endpoints) {
-        let address = &server.address;
-        if bound.iter().any(|listener| address.leads_to(listener))
-            || timeout(config.connect_timeout, resolves_to(address, bound)).await == Ok(true)
-        {
-            return Some(address.clone());
-        }
-    }
-    None
+/// Returns whether `address` leads to one of the `bound` addresses. A lookup that exceeds `limit` proves nothing.
+pub async fn is_own_address(address: &Address, bound: &[Address], limit: Duration) -> bool {
+    bound.iter().any(|listener| address.leads_to(listener))
+        || timeout(limit, resolves_to(address, bound)).await == Ok(true)
 }
 
 /// Returns whether `address` resolves only to addresses on which one of the `bound` sockets listens. A name that also

@@ -5,7 +5,7 @@ use super::*;
 fn ports(replies: &[(usize, Option<(u16, u64)>)]) -> Vec<u16> {
     let mut reports = Reports::new(3);
     let record = |&(index, reply): &(usize, Option<(u16, u64)>)| {
-        let report = reply.map(|(port, epoch)| Report { address: Address::Tcp { host: "a".into(), port }, epoch });
+        let report = reply.map(|(port, epoch)| (report(port, epoch), Moment::from_micros(0)));
         reports.record(index, report.ok_or_else(|| "refused".to_owned()));
         match &reports.master {
             Some(Report { address: Address::Tcp { port, .. }, .. }) => *port,
@@ -36,4 +36,35 @@ fn master_stays_on_a_tie_and_without_sentinels() {
 fn older_epoch_takes_half_of_the_sentinels() {
     let replies = [(0, Some((2, 5))), (1, Some((2, 5))), (0, None), (1, None), (2, Some((1, 0))), (1, Some((1, 0)))];
     assert_eq!(ports(&replies), [0, 2, 2, 2, 2, 1]);
+}
+
+/// Ports 1 and 2 are the servers of one service, and 11 and 12 those of another.
+fn report(port: u16, epoch: u64) -> Report {
+    let at = |port| Address::Tcp { host: "a".into(), port };
+    let other = if port % 2 == 1 { port + 1 } else { port - 1 };
+    Report { address: at(port), epoch, others: Some(vec![at(other)]), is_healthy: true, sentinels: 3 }
+}
+
+#[test]
+fn a_sentinel_of_another_deployment_moves_nothing() {
+    let foreign = (2, Some((11, 9)));
+    assert_eq!(
+        ports(&[foreign, (0, Some((1, 4))), (1, Some((1, 4))), (0, None), (1, None), foreign]),
+        [0, 0, 1, 1, 1, 1]
+    );
+}
+
+#[test]
+fn only_a_healthy_majority_confirms_and_only_its_own_master() {
+    let mut reports = Reports::new(3);
+    let mut record = |index, report, micros| {
+        reports.record(index, Ok((report, Moment::from_micros(micros))));
+        reports.confirmed_at.map(Moment::as_micros)
+    };
+    assert_eq!(record(0, report(1, 4), 10), None);
+    assert_eq!(record(1, report(1, 4), 20), Some(10));
+    assert_eq!(record(1, report(1, 4), 30), Some(10));
+    assert_eq!(record(2, Report { is_healthy: false, ..report(1, 4) }, 40), Some(10));
+    assert_eq!(record(2, report(2, 5), 50), None);
+    assert_eq!(record(0, report(2, 5), 60), Some(50));
 }

@@ -1,0 +1,65 @@
+//! Keeps what a proxy has learned about one server apart from the other servers to which an address may lead.
+
+use alloc::sync::Arc;
+
+use super::QuarantineReason;
+use super::peer::KnownPrimary;
+
+/// The server on which something was seen.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum ServerId {
+    /// The server with this run id.
+    Run(Arc<str>),
+    /// Any server but the one with this run id. A Dragonfly replica shows only its master's.
+    ReplicaOf(Arc<str>),
+    /// It may have been any server.
+    Unknown,
+}
+
+impl ServerId {
+    fn may_be(&self, run: &str) -> bool {
+        match self {
+            Self::Run(own) => process_of(own) == process_of(run),
+            Self::ReplicaOf(master) => **master != *process_of(run),
+            Self::Unknown => true,
+        }
+    }
+}
+
+/// Returns a run id without the hash slot and eviction count that it has on a cluster.
+pub fn process_of(run: &str) -> &str {
+    run.split_once('/').map_or(run, |(process, _)| process)
+}
+
+impl KnownPrimary {
+    /// Records that the server with this run id answers at the primary's address.
+    pub(super) fn meet(&mut self, run: &str) {
+        if self.run.as_deref() == Some(run) {
+            return;
+        }
+        let previous = self.run.replace(run.into());
+        self.observation = None;
+        self.reason = QuarantineReason::Restarted;
+        self.superseded = None;
+        self.failbacks = 0;
+        let own_loss = self.loss_elsewhere.take_if(|(server, _)| server.may_be(run));
+        if let Some(previous) = previous.filter(|previous| process_of(previous) != process_of(run)) {
+            self.clock.reset();
+            if let Some((reason, _)) = self.loss.take_if(|(reason, _)| reason.taints_marker()) {
+                self.reason = reason;
+                self.loss_elsewhere = Some((ServerId::Run(previous), reason));
+            }
+        }
+        if let Some((_, reason)) = own_loss {
+            self.record_loss(reason);
+        }
+    }
+
+    pub(super) fn record_loss_on(&mut self, server: ServerId, reason: QuarantineReason) {
+        if self.run.as_ref().is_some_and(|run| server.may_be(run)) {
+            self.record_loss(reason);
+        } else if reason.taints_marker() {
+            self.loss_elsewhere = Some((server, reason));
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! What differs on a Dragonfly cluster. On other servers, the same tests use their own kind of cluster.
+
+use std::any::Any;
+
+use serde_json::json;
+use support::{Fleet, Kind, ServerOptions, Value, eventually};
+
+use super::{DAY, masters, options};
+use crate::common::{granted, patient, start};
+
+/// Returns the address of a node, and what keeps the cluster running.
+async fn cluster(shards: usize) -> (String, Box<dyn Any>) {
+    if Kind::any() != Kind::Dragonfly {
+        let cluster = masters(Kind::any(), shards).await;
+        return (cluster.address(0), Box::new(cluster));
+    }
+    let options = ServerOptions { arguments: vec!["--cluster_mode=yes".to_owned()], ..ServerOptions::default() };
+    let nodes = Fleet::start_with(Kind::Dragonfly, shards, options).await;
+    let mut layout = Vec::new();
+    for (index, node) in nodes.iter().enumerate() {
+        let range = json!({"start": 16_384 * index / shards, "end": 16_384 * (index + 1) / shards - 1});
+        let id = node.command(&["CLUSTER", "MYID"]).await.text();
+        let master = json!({"id": id, "ip": "127.0.0.1", "port": node.port()});
+        layout.push(json!({"slot_ranges": [range], "master": master, "replicas": []}));
+    }
+    for node in nodes.iter() {
+        assert_eq!(node.command(&["DFLYCLUSTER", "CONFIG", &json!(layout).to_string()]).await, Value::ok());
+    }
+    (nodes[0].address(), Box::new(nodes))
+}
+
+#[tokio::test]
+async fn notices_pass_between_proxies() {
+    let (seed, _cluster) = cluster(3).await;
+    let (holder, waiter) = (start(options([seed.clone()])).await, start(options([seed])).await);
+    granted(&holder.command(&["RLOCK", "job", DAY]).await);
+    let is_announced = async || {
+        waiter.command(&["RLOCK", "job", DAY, "WAIT", "200"]).await.is_null()
+            && holder.counter("notices_received").await > 0
+    };
+    eventually(is_announced, "the waiter to be announced").await;
+}
+
+#[tokio::test]
+async fn a_cluster_of_one_shard_votes_without_a_hash_tag() {
+    let (node, _cluster) = cluster(1).await;
+    granted(&start(patient([node])).await.command(&["RLOCK", "job", "60000"]).await);
+}
