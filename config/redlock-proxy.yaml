@@ -151,6 +151,9 @@ refill: auto # auto or on or off
 # Raise the value if a Redlock library uses the same primaries and one of its attempts may take longer than this wait.
 refill_wait_ms: 500 # milliseconds, 500 to 60000
 
+# Whether holders keep their locks when a majority of the primaries loses its data.
+reclaim: true # true or false
+
 # Sets when voting starts on primaries that no proxy has used before. `wait` delays voting by max_ttl_ms, in case the
 # primaries have just lost their locks; `at_once` does not delay voting.
 new_set: wait # wait or at_once

@@ -136,6 +136,9 @@ impl Admin {
             "/live" => answer(StatusCode::OK, TEXT, "alive\n"),
             "/ready" => match self.why_not_ready(now) {
                 None => answer(StatusCode::OK, TEXT, format!("ready\n{}", self.non_members(now))),
+                Some(reason) if self.serves_holders(now) => {
+                    answer(StatusCode::OK, TEXT, format!("ready for holders only: {reason}\n{}", self.non_members(now)))
+                }
                 Some(reason) => {
                     answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n{}", self.non_members(now)))
                 }
@@ -169,6 +172,13 @@ impl Admin {
         let view = self.service.server_view(now);
         let snapshot = (view.primaries)();
         (!snapshot.ready).then(|| snapshot.without_quorum()).or_else(|| view.waits_for_upstream(&snapshot))
+    }
+
+    /// Whether a load balancer must keep this proxy although it grants nothing.
+    fn serves_holders(&self, now: Moment) -> bool {
+        let view = self.service.server_view(now);
+        let snapshot = (view.primaries)();
+        snapshot.keeps_locks && view.waits_for_upstream(&snapshot).is_none()
     }
 }
 

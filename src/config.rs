@@ -128,6 +128,8 @@ pub struct Config {
     pub session: SessionConfig,
     /// `rbreak`: whether clients may forcibly release other clients' locks with `RBREAK`.
     pub rbreak: bool,
+    /// `reclaim`: whether holders keep their locks when a majority loses its data.
+    pub reclaim: bool,
     /// `tcp.*`: the keep-alive and timeout settings that detect dead peers.
     pub tcp: Tcp,
     /// `limits.*`: the limits on clients, requests, buffers and locks.
@@ -498,6 +500,7 @@ fn config(values: &mut Values) -> Option<Config> {
         quarantine: values.choice(&keys::QUARANTINE),
         refill: values.choice(&keys::REFILL),
         refill_wait: duration(values, &keys::REFILL_WAIT_MS),
+        reclaim: values.boolean(&keys::RECLAIM),
         new_set: values.choice(&keys::NEW_SET),
         shutdown_grace: duration(values, &keys::SHUTDOWN_GRACE_MS),
         worker_threads: size(values, &keys::WORKER_THREADS),

@@ -30,6 +30,7 @@ mod repair;
 mod retry;
 mod round;
 mod waiting;
+mod reclaim;
 mod release;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

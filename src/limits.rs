@@ -78,6 +78,8 @@ pub const RENEWALS_PER_YIELD: usize = 1_024;
 /// Number of lost session locks that are logged individually within `LOSS_LOG_INTERVAL`. One line counts the rest.
 pub const LOSS_LOG_LINES: u64 = 100;
 pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the count of reclaimed locks is read in a grace period.
+pub const GRACE_COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of locks under repair. A lock beyond that is repaired after a later renewal.
 pub const REPAIRS: usize = 32_768;
 /// Number of recent releases that are remembered, to spare their locks a repair.

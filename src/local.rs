@@ -25,7 +25,7 @@ use crate::config::Limits;
 use crate::counters::{Counters, ErrorKind};
 use crate::latency::Latency;
 use crate::lock::{Moment, Quorum};
-use crate::primary::members::{SetWait, WaitCause};
+use crate::primary::members::SetWait;
 use crate::primary::{PrimarySnapshot, PrimaryState};
 use crate::protocol::Reply;
 use crate::relay::{UpstreamState, Upstreams};
@@ -156,6 +156,8 @@ pub struct Snapshot {
     pub quorum: Quorum,
     /// Whether the primaries let the proxy be ready: it is not draining, and a quorum may vote or no primaries are configured.
     pub ready: bool,
+    /// Whether no lock can be granted, but holders need this proxy to reclaim theirs.
+    pub keeps_locks: bool,
     /// Why and for how long the whole set of primaries is quarantined, or `None` if it is not.
     pub wait: Option<SetWait>,
 }
@@ -171,7 +173,7 @@ impl Snapshot {
     /// in one sentence instead.
     pub fn without_quorum(&self) -> String {
         let Self { primaries, voting, quorum, wait, .. } = self;
-        if let Some(wait) = wait.filter(|wait| wait.cause != WaitCause::DataLoss) {
+        if let Some(wait) = wait.filter(|wait| !wait.follows_loss()) {
             return wait.to_string();
         }
         let mut reason = format!("{voting} of {} primaries vote, {} needed", primaries.len(), quorum.needed());

@@ -21,6 +21,7 @@ mod shared_members;
 mod slot;
 mod status;
 mod vote;
+mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,7 @@ use self::link::driver::Driver;
 use self::link::handshake::ServerRuns;
 pub use self::link::handshake::StaleConnections;
 use self::link::inbox::Inbox;
+use self::link::pipeline::Queued;
 use self::link::shard::shard_of;
 pub use self::link::{Link, Peer, ServerKind, script_sources};
 pub use self::listener::{NoticeListeners, NoticeReceiver};
@@ -50,6 +52,7 @@ pub use self::locator::SlotOwner;
 pub use self::members::{
     ClockReading, Epoch, EvictionPolicy, Marker, MarkerState, NoVoteReason, Observation, QuarantineReason, RefillOrder,
 };
+use self::members::{Grace, SetWait};
 pub use self::operation::{Notice, NoticeKind, Operation};
 use self::own_keys::OwnKeys;
 use self::refill::servers::{RefillWire, refiller};
@@ -128,6 +131,7 @@ pub struct PrimarySnapshot {
     /// The status of the refill (copying locks from the other primaries), which can let this primary vote again sooner
     /// after a data loss. `None` if there is nothing to refill.
     pub refill: Option<RefillStatus>,
+    pub is_in_grace: bool,
     /// The most recent error on the connection to this primary, if any.
     pub last_error: Option<String>,
     /// The maximum lock ttl recorded in the marker key (which detects data loss) on this primary; `None` if it has no
@@ -167,6 +171,7 @@ impl PrimarySnapshot {
             clock_offset_ms: None,
             quarantine: Duration::ZERO,
             refill: None,
+            is_in_grace: false,
             last_error: Some("a member of the set that this proxy is not configured with".to_owned()),
             max_ttl: None,
             round_trip: Duration::ZERO,
@@ -349,6 +354,16 @@ impl Primary {
         }
     }
 
+    /// Keeps attempts off a primary in its grace period, where they cannot succeed but would be in a reclaim's way.
+    #[cold]
+    fn submit_beside_grace(&self, operation: Operation, timeout: Duration) {
+        let inbox = self.inbox(operation.resource());
+        match matches!(operation, Operation::Acquire(_) | Operation::TakeOver(_)).then(|| self.grace()).flatten() {
+            Some(grace) => inbox.unsent(Queued::unawaited(operation), NoVoteReason::InGrace(grace.reason, grace.left)),
+            None => inbox.submit(operation, timeout),
+        }
+    }
+
     /// Returns the operation queue of each link to this primary that is in use.
     fn inboxes(&self) -> &[Arc<Inbox>] {
         self.inboxes.get(..self.links.in_use()).unwrap_or(&self.inboxes)
@@ -409,6 +424,7 @@ impl Primary {
                 .as_ref()
                 .filter(|_| state == PrimaryState::Quarantined)
                 .and_then(|refiller| refiller.set.status()),
+            is_in_grace: self.grace().is_some(),
             last_error: self.representative().last_error(),
             max_ttl: self.members.as_ref().and_then(|members| members.read(|known| known.max_ttl_of(self.node))),
             round_trip: statuses().map(|status| status.round_trip()).max().unwrap_or_default(),
@@ -436,7 +452,35 @@ impl LockNode for Primary {
     }
 
     fn submit(&self, operation: Operation, timeout: Duration) {
+        if self.has_grace() {
+            return self.submit_beside_grace(operation, timeout);
+        }
         self.inbox(operation.resource()).submit(operation, timeout);
+    }
+
+    fn grace(&self) -> Option<Grace> {
+        self.members
+            .as_ref()
+            .filter(|members| members.has_grace())?
+            .read(|known| known.grace(self.node, self.inboxes[0].clock.now()))
+    }
+
+    fn has_grace(&self) -> bool {
+        self.members.as_ref().is_some_and(|members| members.has_grace())
+    }
+
+    fn reclaims(&self) -> bool {
+        self.members.as_ref().is_some_and(|members| members.reclaims)
+    }
+
+    fn want_grace(&self) {
+        if let Some(members) = &self.members {
+            members.change(members::Membership::want_grace);
+        }
+    }
+
+    fn wait(&self) -> Option<SetWait> {
+        self.members.as_ref()?.wait(self.inboxes[0].clock.now())
     }
 
     /// Returns how many more operations fit into the congestion windows of all connections to this primary, or `None`
@@ -457,7 +501,8 @@ impl LockNode for Primary {
     }
 
     fn window(&self) -> Option<usize> {
-        (self.state() == PrimaryState::Up).then(|| self.inboxes().iter().map(|inbox| inbox.window()).sum())
+        (self.state() == PrimaryState::Up || self.grace().is_some())
+            .then(|| self.inboxes().iter().map(|inbox| inbox.window()).sum())
     }
 
     fn widen_window(&self, extra: usize) {
@@ -520,6 +565,29 @@ pub trait LockNode: Send + Sync + 'static {
     /// limit. `None` while the primary does not vote, since its operations then fail immediately or do not count.
     fn free_capacity(&self) -> Option<usize> {
         Some(usize::MAX)
+    }
+
+    /// The primary's grace period, if it votes for reclaims.
+    fn grace(&self) -> Option<Grace> {
+        None
+    }
+
+    /// Whether any primary of the set may be in its grace period.
+    fn has_grace(&self) -> bool {
+        false
+    }
+
+    /// Whether this proxy reclaims locks.
+    fn reclaims(&self) -> bool {
+        false
+    }
+
+    /// Reports that a renewal needs the set's quarantined primaries.
+    fn want_grace(&self) {}
+
+    /// The wait of the whole set, if it is new or has lost its data.
+    fn wait(&self) -> Option<SetWait> {
+        None
     }
 
     /// The size of the congestion window; `None` while the primary does not vote.

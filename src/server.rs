@@ -27,6 +27,7 @@ use crate::files::reload_loop;
 use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS};
 use crate::local::Snapshot;
 use crate::net::{BindOptions, Inherited, Listener, is_own_address};
+use crate::primary::members::SetWait;
 use crate::primary::{NoticeListeners, OtherSlots, Primaries, PrimaryState};
 use crate::relay::Upstreams;
 use crate::session::{ServerInfo, Service};
@@ -129,7 +130,7 @@ impl Server {
                 .with_primaries(Arc::clone(&primaries));
 
         let mut operators = JoinSet::new();
-        operators.spawn(Arc::clone(&primaries).log_waits());
+        operators.spawn(Arc::clone(&primaries).report_waits());
         if let Some(BoundListener { listener, .. }) = admin {
             operators.spawn(admin::serve(service.for_admin(&config), listener));
         }
@@ -266,13 +267,15 @@ fn snapshots(
     drain: &Drain,
 ) -> impl Fn() -> Snapshot + Send + Sync + use<> {
     let (primaries, drain, quorum) = (Arc::clone(primaries), drain.clone(), config.quorum);
+    let reclaims = config.reclaim;
     move || {
         let quorum = primaries.quorum().unwrap_or(quorum);
         let wait = primaries.wait();
         let primaries = primaries.snapshot();
         let voting = primaries.iter().filter(|primary| primary.state == PrimaryState::Up).count();
         let ready = (primaries.is_empty() || voting >= quorum.needed()) && !drain.has_begun();
-        Snapshot { primaries, voting, quorum, ready, wait }
+        let keeps_locks = reclaims && !drain.has_begun() && wait.is_some_and(SetWait::follows_loss);
+        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait }
     }
 }
 

@@ -345,6 +345,8 @@ keys! {
         "How long the proxy waits for lock attempts in flight before it copies locks back to a primary that lost its \
          data. Raise the value if a Redlock library uses the same primaries and one of its attempts may take longer \
          than this wait.";
+    RECLAIM: Boolean = "reclaim", "", Boolean(true),
+        "Whether holders keep their locks when a majority of the primaries loses its data.";
     NEW_SET: Choice<NewSet> = "new_set", "",
         Choice { words: &["wait", "at_once"], meanings: [NewSet::Wait, NewSet::AtOnce] },
         "Sets when voting starts on primaries that no proxy has used before. `wait` delays voting by max_ttl_ms, in \

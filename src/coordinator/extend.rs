@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
 use super::leases::BoundLock;
+use super::reclaim::Pass;
 use super::repair::Repairable;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, NoQuorum, ValidityWindow};
@@ -21,6 +22,7 @@ use crate::lock::{
     Confirmed, ExtendTally, ExtendVerdict, ExtendVote, Moment, NodeId, NodeSet, Quorum, Resource, SafetyBounds, Token,
     Ttl, Validity, renewal,
 };
+use crate::primary::operation::ReclaimStep;
 use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, operation};
 
 /// A client's `WITHIN` option.
@@ -92,13 +94,43 @@ pub(super) struct Extending {
     lock: Option<Repairable>,
     /// The primaries that have reported the record absent, whether or not that counted.
     missing: NodeSet,
+    /// Whether one of them has lost no data since it could have had the record.
+    is_denied: bool,
+    /// The end of the previous validity, if it is known.
+    deadline: Option<Moment>,
     clock: Clock,
 }
 
 impl Extending {
     fn verdict(&mut self) -> Option<ExtendVerdict> {
         let ValidityWindow { started, ttl, drift } = self.window;
-        self.votes.poll(self.clock.now(), started, ttl, drift)
+        let now = self.clock.now();
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.votes.void_reclaims();
+        }
+        self.votes.poll(now, started, ttl, drift)
+    }
+
+    /// Whether a failed round permits a reclaim.
+    fn permits_reclaim(&self) -> bool {
+        !self.is_denied
+            && self.deadline.is_some_and(|deadline| self.clock.now() < deadline)
+            && self.lock.as_ref().is_some_and(|lock| lock.coordinator.reclaims(&lock.token))
+    }
+
+    /// After a success, reclaims the lock on the primaries that the quorum did not need.
+    fn reclaim_remaining(&self) {
+        let Some(Repairable { coordinator, resource, token }) = &self.lock else { return };
+        for node in self.votes.reclaimable().iter() {
+            if let Some(grace) = coordinator.grace_of(node, token) {
+                coordinator.submit_reclaim(
+                    node,
+                    (resource, token),
+                    (grace, ReclaimStep::Create(self.window.ttl, None)),
+                    SafetyBounds::ROUND,
+                );
+            }
+        }
     }
 }
 
@@ -109,9 +141,14 @@ impl Count for Extending {
         if matches!(vote, ExtendVote::Lacking | ExtendVote::LackingInQuarantine) {
             self.missing.insert(node);
         }
+        self.is_denied |= vote == ExtendVote::Lacking;
+        let was_decided = self.votes.is_decided();
         let is_late = vote == ExtendVote::Lacking && self.clock.now() > self.late_at;
         self.votes.handle_vote(node, if is_late { ExtendVote::Unknown } else { vote });
         let verdict = self.verdict();
+        if verdict == Some(ExtendVerdict::Extended) && (!was_decided || vote == ExtendVote::Reclaimable) {
+            self.reclaim_remaining();
+        }
         let needs_repair = !self.missing.is_empty() && verdict == Some(ExtendVerdict::Extended);
         if let Some(lock) = self.lock.take_if(|_| needs_repair) {
             lock.repair(self.missing, None);
@@ -235,17 +272,17 @@ impl Coordinator {
         within: Option<Within>,
     ) -> (ExtendRound, ExtendVerdict) {
         let deadline = within.as_ref().map(|within| within.deadline);
-        let submit = || {
+        let submit = |pass| {
             // The command may have been parsed before the set's limit was known.
             let ttl = self.nodes.first().and_then(|node| node.max_ttl()).map_or(ttl, |max_ttl| max_ttl.min(ttl));
-            self.submit_extension((resource.clone(), token.clone()), ttl, deadline)
+            self.submit_extension((resource.clone(), token.clone()), ttl, deadline, pass)
         };
         let mut membership_backoff = MembershipBackoff::default();
         loop {
-            let round = submit();
+            let round = submit(Pass::First);
             let (round, verdict) = match &within {
                 Some(Within { deadline, client }) => {
-                    let hedge = || self.may_retry(client).then(submit);
+                    let hedge = |pass| self.may_retry(client).then(|| submit(pass));
                     Box::pin(self.decide_extension(round, *deadline, hedge)).await
                 }
                 None => decided(round).await,
@@ -279,11 +316,30 @@ impl Coordinator {
         !client.is_wait_cancelled() && !self.queues.is_closed()
     }
 
+    /// Waits for the verdict of `first`, and reclaims the lock if necessary. `next` starts a further round.
+    pub(super) async fn decide_extension(
+        &self,
+        first: ExtendRound,
+        deadline: Moment,
+        mut next: impl FnMut(Pass) -> Option<ExtendRound>,
+    ) -> (ExtendRound, ExtendVerdict) {
+        let (round, verdict) = self.decide_hedged(first, deadline, || next(Pass::First)).await;
+        if verdict == ExtendVerdict::NoQuorum && round.with(Extending::permits_reclaim) {
+            self.nodes[0].want_grace();
+            if round.with(|extending| !extending.votes.reclaimable().is_empty())
+                && let Some(second) = next(Pass::Reclaiming)
+            {
+                return decided(second).await;
+            }
+        }
+        (round, verdict)
+    }
+
     /// Waits for the verdict of `first`, or of a further round that `hedge` starts meanwhile.
     ///
     /// Links are ordered, so a second request to a slow primary is pointless. But a primary that has failed may be back
     /// while the round still waits for one that will never answer.
-    pub(super) async fn decide_extension(
+    async fn decide_hedged(
         &self,
         first: ExtendRound,
         deadline: Moment,
@@ -320,6 +376,7 @@ impl Coordinator {
         (resource, token): (Resource, Token),
         ttl: Ttl,
         deadline: Option<Moment>,
+        pass: Pass,
     ) -> ExtendRound {
         let now = self.clock.now();
         let timeout = match deadline {
@@ -332,14 +389,28 @@ impl Coordinator {
             late_at: now.after(self.bounds().absence()),
             lock: Some(Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: token.clone() }),
             missing: NodeSet::EMPTY,
+            is_denied: false,
+            deadline,
             clock: self.clock,
         };
-        self.submit_to_all(extending, timeout, |ticket| operation::Extend {
-            resource: resource.clone(),
-            token: token.clone(),
-            ttl,
-            ticket,
-        })
+        let extend = |ticket| operation::Extend { resource: resource.clone(), token: token.clone(), ttl, ticket };
+        if deadline.is_none() || !self.has_grace() || !self.reclaims(&token) {
+            return self.submit_to_all(extending, timeout, extend);
+        }
+        let quorum = self.quorum();
+        let round = SingleRound::new(extending(quorum), quorum);
+        for (id, node) in self.nodes(quorum) {
+            let Some(grace) = node.grace() else {
+                node.submit(extend(round.ticket(id)).into(), timeout);
+                continue;
+            };
+            let step = match pass {
+                Pass::First => ReclaimStep::Renew(ttl, round.ticket(id)),
+                Pass::Reclaiming => ReclaimStep::Create(ttl, Some(round.ticket(id))),
+            };
+            self.submit_reclaim(id, (&resource, &token), (grace, step), timeout);
+        }
+        round
     }
 }
 

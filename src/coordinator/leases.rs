@@ -538,7 +538,11 @@ impl Coordinator {
             self.counters.session_released_on_close.increment();
             let (resource, token) = held.name.unpack();
             self.note_release(&resource, token.as_bytes(), ReleaseVerdict::Released);
-            self.submit_releases(self.deletable(held).iter(), &resource, &token, WakeWaiters::Yes);
+            match self.deletable(held) {
+                // Only this kind of release bars a reclaim that is in flight.
+                targets if self.has_grace() && !targets.is_empty() => drop(self.submit_release(&resource, &token)),
+                targets => self.submit_releases(targets.iter(), &resource, &token, WakeWaiters::Yes),
+            }
         }
     }
 

@@ -199,7 +199,11 @@ impl Coordinator {
     }
 
     fn shortfall(&self, answered: NodeSet, shortfall: Shortfall, reasons: &[(String, String)]) -> NoQuorum {
-        NoQuorum::new(answered.len(), self.quorum(), shortfall, reasons)
+        let mut reasons = reasons.to_vec();
+        if self.has_grace() {
+            reasons.extend(self.nodes[0].wait().map(|wait| ("the set is in a".to_owned(), wait.to_string())));
+        }
+        NoQuorum::new(answered.len(), self.quorum(), shortfall, &reasons)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::lock::{
     AdoptedRecord, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
     ReleaseVerdict, ReleaseVote, Resource, Token,
 };
+use crate::primary::operation::ReclaimStep;
 use crate::primary::{Count, NoVoteReasons, SingleRound, operation};
 
 /// The result of [`Coordinator::release`].
@@ -129,9 +130,18 @@ impl Coordinator {
         // Retry until every record requested so far must have expired.
         let until = now.after(self.longest());
         let notice = self.release_notice(resource, now);
+        let has_grace = self.has_grace();
         for (id, node) in self.nodes(quorum) {
+            let mut ticket = Some(round.ticket(id));
+            if has_grace && let Some(grace) = self.grace_of(id, token) {
+                self.submit_reclaim(
+                    id,
+                    (resource, token),
+                    (grace, ReclaimStep::End(ticket.take())),
+                    self.bounds().release(),
+                );
+            }
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
-            let ticket = Some(round.ticket(id));
             let release = operation::Release { resource, token, until, notice, successor: None, ticket };
             node.submit(release.into(), self.bounds().release());
         }

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use super::Coordinator;
 use super::extend::{ExtendRound, Widening};
 use super::leases::{BoundLock, GONE, LAPSED};
+use super::reclaim::Pass;
 use crate::clock;
 use crate::limits::{RENEWAL_GAP, RENEWALS_IN_FLIGHT, RENEWALS_PER_YIELD};
 use crate::lock::{Confirmed, ExtendVerdict, LeaseStep, Moment, RenewalLoad, Ttl, renewal};
@@ -153,7 +154,7 @@ impl Coordinator {
                     state.lease.postpone();
                 }
                 // It needs no timer meanwhile, because the renewal ends with the validity at the latest.
-                return Some((self.submit_extension(held.name.unpack(), ttl, Some(until)), until));
+                return Some((self.submit_extension(held.name.unpack(), ttl, Some(until), Pass::First), until));
             }
             LeaseStep::Sleep(at) | LeaseStep::Pause(at) => self.leases.set_timer_at(held, &mut state, Some(at)),
             LeaseStep::Lose => {
@@ -171,9 +172,9 @@ impl Coordinator {
 
     async fn renew(self: &Arc<Self>, held: Arc<BoundLock>, round: ExtendRound, until: Moment) -> Renewed {
         let first = round.extension();
-        let hedge = || {
+        let hedge = |pass| {
             let state = held.lock();
-            state.lease.is_alive().then(|| self.submit_extension(held.name.unpack(), first.ttl, Some(until)))
+            state.lease.is_alive().then(|| self.submit_extension(held.name.unpack(), first.ttl, Some(until), pass))
         };
         let decided = AssertUnwindSafe(self.decide_extension(round, until, hedge)).catch_unwind().await;
         let (extension, verdict) =

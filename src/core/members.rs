@@ -12,7 +12,8 @@
 //! could grant them again. The loss shows in its [`Marker`] or its clock. The primary is marked `forgot` under a new
 //! epoch, and is *quarantined* until it has been [refilled](RefillOrder) or every lock that it may have lost has
 //! expired. If the loss was a failover, the old server may still be running; `failover` keeps it from voting. `wait`
-//! covers a set whose primaries are all quarantined, as those of a new set are.
+//! covers a set whose primaries are all quarantined, as those of a new set are, and `grace` lets holders keep their
+//! locks meanwhile.
 //!
 //! # Members
 //!
@@ -35,6 +36,7 @@
 mod change;
 mod clock_watch;
 mod failover;
+mod grace;
 mod incarnations;
 mod marker;
 mod peer;
@@ -57,6 +59,7 @@ pub use self::change::{BallotNumber, CandidateState, ChangeStep, MemberChange, O
 pub use self::clock_watch::ClockReading;
 pub use self::failover::sources_needed;
 use self::failover::{LastVote, Superseded, Views};
+pub use self::grace::Grace;
 pub use self::incarnations::{Incarnation, Incarnations};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 use self::peer::KnownPrimary;
@@ -272,7 +275,7 @@ impl Membership {
             "invariant 19: a superseded server does not vote"
         );
         match counts {
-            Ok(()) => {
+            Ok(()) | Err(NoVoteReason::InGrace(..)) => {
                 peer.last_vote = Some(LastVote { incarnation: peer.incarnation, view: self.views.current });
                 // Every other server of this member is superseded.
                 peer.loss_elsewhere = None;
@@ -294,11 +297,18 @@ impl Membership {
         if peer.superseded.is_some_and(|superseded| superseded.must_reconnect(answered)) {
             return Err(NoVoteReason::Replaced);
         }
-        self.votes(node, answered)?;
         let is_whole = peer
             .observation
             .as_ref()
             .is_some_and(|observation| observation.value == probe.marker && asked >= observation.first);
+        match self.votes(node, answered) {
+            Err(NoVoteReason::Quarantined(reason, left))
+                if is_whole && peer.epoch == epoch && self.grace(node, answered).is_some() =>
+            {
+                return Err(NoVoteReason::InGrace(reason, left));
+            }
+            votes => votes?,
+        }
         match before {
             Ok(()) if is_whole && peer.epoch == epoch => Ok(()),
             // The quarantine has just ended; the next batch counts.
@@ -376,7 +386,8 @@ impl Membership {
                 self.quarantines += u64::from(is_loss && !self.is_beginning(node));
                 self.stored_max_ttl = self.stored_max_ttl.max(Some(marker.max_ttl));
             }
-            self.has_seen_sound |= peer.memory(now) == Memory::Sound;
+            // A grace period also shows that the set was in use.
+            self.has_seen_sound |= peer.memory(now) == Memory::Sound || peer.marker().is_some_and(|it| it.is_in_grace);
             self.read_record(node);
             self.recompute(now);
         }
@@ -661,7 +672,8 @@ impl Membership {
     /// own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let (peer, newest) = (&self.peers[node.index()], self.newest.as_ref()?);
-        let marker = peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot)?.clone();
+        let marker =
+            peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot && !marker.is_in_grace)?.clone();
         let waits =
             peer.is_reachable_and_read() && peer.loss.is_none() && self.holds_newest(peer) && self.rival.is_none();
         if !waits || !self.has_current_incarnations(peer) || self.peers.iter().any(|peer| peer.distrusts_clock(now)) {
@@ -872,14 +884,26 @@ impl Membership {
         let incarnations = peer.stored_incarnations.clone();
         let found = Marks { marker: observation.value.clone(), members: kept.value.clone(), incarnations };
         let (set, run, state) = (Arc::clone(&self.rules.set), Arc::clone(run), MarkerState::Forgot);
-        let forgot = Marker { set, total: 0, max_ttl: self.longest(), run, epoch, state, needs_record: false };
+        let forgot = Marker {
+            set,
+            total: 0,
+            max_ttl: self.longest(),
+            run,
+            epoch,
+            state,
+            is_in_grace: false,
+            needs_record: false,
+        };
         let next = self.record_write(peer, &found, &forgot, now).map(|written| (written, now));
         let next = next.or_else(|| self.incarnations_write(peer, &found)).or_else(|| {
             let marking = self.marker_write(peer, forgot, now).map(|(marker, due)| {
                 let members = self.newest().map(|members| members.encode_for(&peer.name)).or(found.members.clone());
                 (Marks { marker: Some(self.encode_marker(marker)), members, ..found.clone() }, due)
             });
-            marking.into_iter().chain(self.checkpoint_write(peer, &found, now)).min_by_key(|(_, due)| *due)
+            [marking, self.grace_write(peer, &found, now), self.checkpoint_write(peer, &found, now)]
+                .into_iter()
+                .flatten()
+                .min_by_key(|(_, due)| *due)
         });
         let is_stale = self.wants_probes_since.is_some_and(|since| observation.asked < since);
         let judged = peer

@@ -13,6 +13,7 @@ use super::{PROXY_VERSION, REDIS_VERSION, ServerView, bulk};
 use crate::command::glob;
 use crate::counters::Counters;
 use crate::primary::PrimarySnapshot;
+use crate::primary::members::SetWait;
 use crate::protocol::Reply;
 
 /// `INFO [section …]`: returns the named sections in a fixed order, or all if none is named. Unknown names are ignored.
@@ -142,10 +143,10 @@ pub(super) fn config_get(patterns: &[Bytes], view: &ServerView<'_>) -> Reply {
 /// `RPRIMARIES`: returns this proxy's view of the primaries, one map for each, in configuration order.
 pub fn primaries(view: &ServerView<'_>) -> Reply {
     let snapshot = (view.primaries)();
-    Reply::Array(snapshot.primaries.iter().map(|primary| described(primary, view)).collect())
+    Reply::Array(snapshot.primaries.iter().map(|primary| described(primary, snapshot.wait, view)).collect())
 }
 
-fn described(primary: &PrimarySnapshot, view: &ServerView<'_>) -> Reply {
+fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView<'_>) -> Reply {
     let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
     let integer = |number: u128| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let known = |known: &Option<String>| known.as_deref().map_or(Reply::Null, text);
@@ -159,7 +160,15 @@ fn described(primary: &PrimarySnapshot, view: &ServerView<'_>) -> Reply {
         (bulk("quarantine_ms"), integer(primary.quarantine.as_millis())),
         (bulk("last_error"), known(&primary.last_error)),
         (bulk("max_ttl_ms"), primary.max_ttl.map_or(Reply::Null, |max_ttl| integer(max_ttl.as_millis().into()))),
-        (bulk("refill"), known(&primary.refill.as_ref().map(ToString::to_string))),
+        (
+            bulk("refill"),
+            known(
+                &wait
+                    .filter(|_| primary.is_in_grace)
+                    .map(|wait| wait.to_string())
+                    .or_else(|| primary.refill.as_ref().map(ToString::to_string)),
+            ),
+        ),
         (bulk("current_address"), known(&primary.current_address)),
         (bulk("slot"), primary.slot.map_or(Reply::Null, |slot| integer(slot.into()))),
         (bulk("shard"), primary.slot_owner.as_ref().map_or(Reply::Null, |owner| integer(owner.shard as u128))),

@@ -111,6 +111,7 @@ fn snapshot() -> Snapshot {
         clock_offset_ms: Some(0),
         quarantine: Duration::ZERO,
         refill: None,
+        is_in_grace: false,
         last_error: None,
         max_ttl: None,
         address: address.to_owned(),
@@ -131,6 +132,7 @@ fn snapshot() -> Snapshot {
         voting: 1,
         quorum: Quorum::majority(2).expect("1 to 9"),
         ready: true,
+        keeps_locks: false,
         wait: None,
     }
 }

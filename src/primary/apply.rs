@@ -9,6 +9,7 @@
 //! concurrent changes.
 
 use std::fmt::{self, Write as _};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,7 +51,8 @@ pub enum Applied {
     /// delay.
     Begun(Members, Duration),
     /// `RPRIMARIES BEGIN NOW` awaits confirmation of this plan for ending the quarantines.
-    PlannedNow(Waiver),
+    /// With the number of reclaimed locks.
+    PlannedNow(Waiver, u64),
     /// `RPRIMARIES BEGIN NOW` has ended the quarantines, and a quorum votes.
     BegunNow,
     /// `RPRIMARIES BEGIN NOW` has nothing to do, because a quorum votes already.
@@ -72,7 +74,7 @@ impl Applied {
     pub fn confirmation(&self) -> Option<String> {
         let (start, scope) = match self {
             Self::Planned(start, _) => (Some(start), String::new()),
-            Self::PlannedNow(Waiver { start, losses }) => (start.as_ref(), format!("now {losses:?}")),
+            Self::PlannedNow(Waiver { start, losses }, _) => (start.as_ref(), format!("now {losses:?}")),
             _ => return None,
         };
         let mut digest = Sha256::new_with_prefix(scope);
@@ -95,7 +97,7 @@ impl Applied {
         match self {
             Self::Done | Self::Granting => "done",
             Self::Changed { .. } => "changed",
-            Self::Planned(..) | Self::PlannedNow(_) => "planned",
+            Self::Planned(..) | Self::PlannedNow(..) => "planned",
             Self::Begun(..) | Self::BegunNow => "begun",
             Self::Raising(_) => "raising",
             Self::Waiting(..) | Self::Settling(_) => "waiting",
@@ -128,10 +130,13 @@ impl fmt::Display for Applied {
                 write!(f, "the set would begin again with the members {members}, and grant no lock for {pause} s. ")?;
                 write_restart_risk(f, start)
             }
-            Self::PlannedNow(Waiver { start, losses }) => {
+            Self::PlannedNow(Waiver { start, losses }, reclaimed) => {
                 f.write_str("the set would grant locks immediately. ")?;
                 if losses.is_some() {
-                    f.write_str("The set was in use, and may have lost locks. ")?;
+                    write!(
+                        f,
+                        "The set was in use, and may have lost locks. {reclaimed} have been seen being renewed since. "
+                    )?;
                 }
                 f.write_str("If a client still holds a lock from these primaries, it can get a second holder")?;
                 let Some(start) = start else { return Ok(()) };
@@ -232,7 +237,7 @@ impl Primaries {
                     Err(NoFreshStart::Needless) => return Ok(Applied::Granting),
                     Err(NoFreshStart::Unreached) => return Err(NO_PRIMARY.to_owned()),
                 };
-                let plan = Applied::PlannedNow(waiver.clone());
+                let plan = Applied::PlannedNow(waiver.clone(), shared.reclaimed.load(Ordering::Relaxed));
                 if !plan.is_confirmed(confirmation)? {
                     return Ok(plan);
                 }

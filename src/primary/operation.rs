@@ -14,6 +14,7 @@ mod negotiate;
 mod query;
 mod raise;
 mod read_watch;
+mod reclaim;
 mod release;
 mod repair;
 mod revise;
@@ -34,6 +35,8 @@ pub use self::negotiate::{Negotiate, PaxosStateVote};
 pub use self::query::Query;
 pub use self::raise::{CounterRaise, Raise};
 pub use self::read_watch::ReadWatch;
+pub(crate) use self::reclaim::count_key;
+pub use self::reclaim::{Reclaim, ReclaimStep};
 pub(crate) use self::release::PendingRelease;
 pub use self::release::{Release, Successor};
 pub use self::repair::Repair;
@@ -105,13 +108,15 @@ operations! {
     Extend,
     /// Reads a held lock's record, or writes it where it is missing.
     Repair,
+    /// Renews or releases a lock in a grace period.
+    Reclaim,
     /// Deletes the record if it holds the token.
     Release,
     /// Publishes a Pub/Sub message that tells other proxies about an event on the lock, such as a new waiter.
     Announce,
     /// Updates, by compare-and-set, the primary's Paxos state for the next membership change.
     Negotiate,
-    /// Carries a request of a refill.
+    /// Carries commands that are not a vote.
     Query,
 }
 

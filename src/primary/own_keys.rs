@@ -33,11 +33,14 @@ const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
 /// then the three new ones. An empty new value leaves the stored one unchanged.
 ///
 /// A crash vector or a Paxos state on a primary without a marker is left over from an earlier set, and is deleted.
+/// The marker of a grace period expires well after its end, in case only proxies that cannot read it are left.
 static MARK: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "for i = 1, 3 do if (redis.call('get', KEYS[i]) or '') ~= ARGV[i] then return 0 end end \
          for i = 1, 3 do if ARGV[3 + i] ~= '' then redis.call('set', KEYS[i], ARGV[3 + i]) end end \
          if ARGV[1] == '' then redis.call('del', KEYS[3]) redis.call('del', KEYS[4]) end \
+         local max_ttl = ARGV[4]:match('^%S+ %S+ %S+ (%d+) .* grace$') \
+         if max_ttl then redis.call('pexpire', KEYS[1], 2 * tonumber(max_ttl) + 120000) end \
          return 1",
     )
 });

@@ -37,7 +37,8 @@ use tokio::time::sleep;
 
 use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
 pub use self::scope::RefillScope;
-use self::scope::{are_readers, is_proxy_token, may_be_lock};
+pub(crate) use self::scope::is_proxy_token;
+use self::scope::{are_readers, may_be_lock};
 use self::veto::VETO_KEY;
 use super::members::{Members, Promise};
 use super::own_keys::{GUARD_PREFIX, MARKER_KEY};

@@ -1,7 +1,7 @@
 //! Shares [`Membership`] between a proxy's tasks: the state machine behind a mutex, lock-free copies of the results
 //! that every command needs, and the parsing of its probes.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::link::handshake::unix_micros;
 use super::link::pipeline::TailAnswers;
-use super::members::{ClockReading, Epoch, MarkerTask, MemberRules, Membership, Name, Observation, SetWait};
+use super::members::{ClockReading, Epoch, MarkerTask, MemberRules, Membership, Name, Observation, SetWait, WaitCause};
 use super::reason::{classify, is_wrong_type, unexpected};
 use super::{NoVoteReason, Primaries};
 use crate::config::{Config, NewSet, PrimaryAddress};
@@ -75,27 +75,6 @@ impl Primaries {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-
-    /// Returns why and for how long the whole set is quarantined, or `None` if it is not.
-    pub fn wait(&self) -> Option<SetWait> {
-        self.shared().ok()?.read(|known| known.wait(self.now()))
-    }
-
-    /// Logs each time that the whole set begins to wait. Runs for as long as membership is tracked.
-    pub async fn log_waits(self: Arc<Self>) {
-        let Ok(shared) = self.shared() else { return };
-        let changed = Arc::new(Notify::new());
-        shared.wakes(Arc::clone(&changed));
-        let mut logged = None;
-        loop {
-            let wait = self.wait();
-            if let Some(wait) = wait.filter(|wait| Some(wait.cause) != logged) {
-                tracing::warn!("{wait}");
-            }
-            logged = wait.map(|wait| wait.cause);
-            changed.notified().await;
-        }
-    }
 }
 
 /// The [`Membership`] that all links of a proxy share.
@@ -109,6 +88,12 @@ pub(crate) struct SharedMembers {
     quorum: AtomicU64,
     oldest_valid_view: AtomicU32,
     revision: AtomicU64,
+    /// Whether any marker shows a grace period.
+    has_grace: AtomicBool,
+    /// Number of locks that all proxies have reclaimed in it.
+    pub(super) reclaimed: AtomicU64,
+    /// The setting `reclaim`.
+    pub(super) reclaims: bool,
     counters: Arc<Counters>,
 }
 
@@ -139,6 +124,9 @@ impl SharedMembers {
             quorum: AtomicU64::new(known.quorum().to_bits()),
             oldest_valid_view: AtomicU32::new(known.oldest_valid_view()),
             revision: AtomicU64::new(1),
+            has_grace: false.into(),
+            reclaimed: 0.into(),
+            reclaims: config.reclaim,
             known: Mutex::new(known),
             wakes: Mutex::default(),
             counters,
@@ -174,6 +162,18 @@ impl SharedMembers {
         self.revision.load(Ordering::Acquire)
     }
 
+    pub(super) fn has_grace(&self) -> bool {
+        self.has_grace.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn wait(&self, now: Moment) -> Option<SetWait> {
+        let mut wait = self.read(|known| known.wait(now))?;
+        if let WaitCause::Grace(reclaimed) = &mut wait.cause {
+            *reclaimed = self.reclaimed.load(Ordering::Relaxed);
+        }
+        Some(wait)
+    }
+
     /// Returns what the link to `node` must do next about that primary's marker key (which detects data loss) and
     /// membership record: write them, read them, ask again later, or nothing.
     pub(crate) fn task(&self, node: NodeId, now: Moment, entropy: &dyn Entropy) -> MarkerTask {
@@ -202,6 +202,7 @@ impl SharedMembers {
             }
             self.quorum.store(known.quorum().to_bits(), Ordering::Release);
             self.oldest_valid_view.store(known.oldest_valid_view(), Ordering::Release);
+            self.has_grace.store(known.marked_for_grace().next().is_some(), Ordering::Relaxed);
             self.revision.fetch_add(1, Ordering::Release);
             drop(known);
             let wakes = self.wakes.lock().unwrap_or_else(PoisonError::into_inner);

@@ -263,7 +263,10 @@ fn label_index(reason: &NoVoteReason) -> usize {
         NoVoteReason::Replica => 5,
         NoVoteReason::DuplicateOf(_) => 6,
         NoVoteReason::OfAnotherSet(_) => 7,
-        NoVoteReason::Quarantined(..) | NoVoteReason::Migrating | NoVoteReason::Evicting(_) => 8,
+        NoVoteReason::Quarantined(..)
+        | NoVoteReason::InGrace(..)
+        | NoVoteReason::Migrating
+        | NoVoteReason::Evicting(_) => 8,
         NoVoteReason::OutOfMemory => 9,
         NoVoteReason::ReadOnly => 10,
         NoVoteReason::Loading => 11,

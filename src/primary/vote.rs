@@ -103,7 +103,7 @@ impl Vote for ExtendVote {
     }
 
     fn counts_late(&self) -> bool {
-        *self == Self::Extended
+        matches!(self, Self::Extended | Self::Reclaimed | Self::Reclaimable)
     }
 }
 

@@ -166,6 +166,7 @@ impl FakePrimaries {
             Operation::ReadWatch(read) => read.ticket.answer(WatchVote::Counters { watched: None, changed: None }),
             Operation::Announce(_)
             | Operation::Query(_)
+            | Operation::Reclaim(_)
             | Operation::Negotiate(_)
             | Operation::Revise(_)
             | Operation::Repair(_) => {}
@@ -218,6 +219,7 @@ fn describe(operation: &Operation) -> String {
         Operation::Repair(_) => "repair",
         Operation::Negotiate(_) => "negotiate",
         Operation::Query(_) => "query",
+        Operation::Reclaim(_) => "reclaim",
         Operation::Extend(_) => "extend",
         Operation::Release(Release { ticket: Some(_), .. }) => "release",
         Operation::Release(_) => "withdraw",
@@ -300,7 +302,8 @@ impl Proxy {
             descriptor_limit: 1_024,
         };
         let quorum = config.quorum;
-        let snapshot = move || Snapshot { primaries: Vec::new(), voting: 3, quorum, ready: true, wait: None };
+        let snapshot =
+            move || Snapshot { primaries: Vec::new(), voting: 3, quorum, ready: true, keeps_locks: false, wait: None };
         let service =
             Service::new(&config, coordinator, counters, Drain::default(), server_info, MaxTtl::new(&config), snapshot);
         let listener = Listener::bind(&config.listen[0].address).await.expect("a free port");

@@ -21,6 +21,7 @@ mod faults;
 mod fence;
 mod flood;
 mod foreign_keys;
+mod grace;
 mod groups;
 mod handover;
 mod handshake;

@@ -48,6 +48,7 @@ mod permits;
 mod plan;
 mod primary;
 mod proxy;
+mod reclaim;
 mod record;
 mod refill;
 mod repair;

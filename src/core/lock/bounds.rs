@@ -32,6 +32,11 @@ impl SafetyBounds {
         2 * self.release()
     }
 
+    /// How long after a loss a grace period may begin: until no [round](Self::ROUND) of any proxy counts a lost vote.
+    pub fn grace_delay(self) -> Duration {
+        Self::ROUND + 2 * self.drift.during(Self::ROUND)
+    }
+
     /// How long a primary that has lost data must not vote: until every lock that it may have lost has expired, and
     /// no [reply about its absence](Self::absence) counts any more.
     pub fn quarantine(self, max_ttl: Ttl) -> Duration {

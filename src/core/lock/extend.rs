@@ -3,6 +3,7 @@
 //! | class | when |
 //! |---|---|
 //! | E extended | not quarantined, and has the token: the expiry is now the later of the old one and the ttl |
+//! | | or in its grace period, and has reclaimed the lock, if the previous validity has not ended |
 //! | L lacking | not quarantined, and the key is absent or has another value or type |
 //! | U unknown | everything else: no reply, an error, **unsent**, quarantined |
 //!
@@ -26,6 +27,10 @@ pub enum ExtendVote {
     /// The primary has no record with this token, but is quarantined or has a blocker. The vote does not count, as the
     /// primary may have lost the record.
     LackingInQuarantine,
+    /// Like `Extended`, from a primary in its grace period.
+    Reclaimed,
+    /// The primary is in its grace period, and would store the record if it were asked to.
+    Reclaimable,
     /// No reply, an error, or the request was never sent. The record may still exist.
     Unknown,
 }
@@ -60,6 +65,18 @@ impl ExtendTally {
         self.votes[node.index()].get_or_insert(vote);
     }
 
+    /// Stops counting reclaims, because the previous validity has ended and a rival may have had the lock since.
+    pub fn void_reclaims(&mut self) {
+        for vote in self.votes.iter_mut().flatten().filter(|vote| **vote == ExtendVote::Reclaimed) {
+            *vote = ExtendVote::Unknown;
+        }
+    }
+
+    /// The primaries on which the lock has yet to be reclaimed.
+    pub fn reclaimable(&self) -> NodeSet {
+        self.voters(|vote| vote == ExtendVote::Reclaimable)
+    }
+
     /// Returns the verdict at `now` for an extension that began at `started`, or `None` if it is undecided. A verdict
     /// is final.
     pub fn poll(&mut self, now: Moment, started: Moment, ttl: Ttl, drift: Drift) -> Option<ExtendVerdict> {
@@ -71,12 +88,12 @@ impl ExtendTally {
 
     /// Returns the primaries that gave a usable reply, for error messages.
     pub fn answered(&self) -> NodeSet {
-        self.voters(|vote| matches!(vote, ExtendVote::Extended | ExtendVote::Lacking))
+        self.voters(|vote| matches!(vote, ExtendVote::Extended | ExtendVote::Reclaimed | ExtendVote::Lacking))
     }
 
     /// The primaries that had the lock's record and extended it.
     pub fn extended(&self) -> NodeSet {
-        self.voters(|vote| vote == ExtendVote::Extended)
+        self.voters(|vote| matches!(vote, ExtendVote::Extended | ExtendVote::Reclaimed))
     }
 
     /// The primaries that answered that they have no record with this token.
@@ -106,6 +123,8 @@ impl ExtendTally {
             Some(ExtendVote::Extended) => "extended",
             Some(ExtendVote::Lacking) => "absent",
             Some(ExtendVote::LackingInQuarantine) => "forgotten",
+            Some(ExtendVote::Reclaimed) => "reclaimed",
+            Some(ExtendVote::Reclaimable) => "reclaimable",
             Some(ExtendVote::Unknown) => "silent",
             None => "pending",
         }

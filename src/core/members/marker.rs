@@ -52,6 +52,9 @@ pub struct Marker {
     pub run: Arc<str>,
     pub epoch: Epoch,
     pub state: MarkerState,
+    /// Whether a primary in the state `Forgot` is in its grace period. The state is then written as `grace`, which
+    /// proxies up to 0.4 cannot parse, so they leave the primary alone.
+    pub is_in_grace: bool,
     /// Whether the set's membership has ever changed, so that a proxy must read the membership record instead of
     /// relying on its configured list of primaries.
     pub needs_record: bool,
@@ -71,9 +74,10 @@ impl Marker {
             epoch: epoch(next()?)?,
             state: match next()? {
                 "sound" => MarkerState::Sound,
-                "forgot" => MarkerState::Forgot,
+                "forgot" | "grace" => MarkerState::Forgot,
                 _ => return None,
             },
+            is_in_grace: value.ends_with(b" grace"),
             needs_record: version == VERSION_WITH_RECORD,
         };
         let is_known_version = [VERSION, VERSION_WITH_RECORD].contains(&version);
@@ -94,10 +98,11 @@ impl Marker {
 
 impl fmt::Display for Marker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { set, total, max_ttl, run, epoch: Epoch(epoch), state, needs_record } = self;
+        let Self { set, total, max_ttl, run, epoch: Epoch(epoch), state, is_in_grace, needs_record } = self;
         let version = if *needs_record { VERSION_WITH_RECORD } else { VERSION };
         let state = match state {
             MarkerState::Sound => "sound",
+            MarkerState::Forgot if *is_in_grace => "grace",
             MarkerState::Forgot => "forgot",
         };
         write!(f, "{version} {set} {total} {} {run} {epoch:032x} {state}", max_ttl.as_millis())

@@ -60,6 +60,8 @@ pub(super) struct KnownPrimary {
     pub(super) begins_with: Option<Epoch>,
     /// When an operator stated that no lock is held, until that statement has set `begins_with` or has lapsed.
     pub(super) waived_at: Option<Moment>,
+    /// The latest loss after which a renewal has failed.
+    pub(super) grace_wanted: Option<Epoch>,
     /// The latest checkpoint (the time that a quarantine has lasted) read from the primary, and when it was read.
     pub(super) checkpoint: Option<(Checkpoint, Moment)>,
     /// Whether the proxy has started a write or a read of this primary's marker key (which detects data loss) and is
@@ -155,6 +157,7 @@ impl KnownPrimary {
             was_blank: None,
             begins_with: None,
             waived_at: None,
+            grace_wanted: None,
             checkpoint: None,
             is_busy: false,
             next_write_at: None,

@@ -148,6 +148,8 @@ pub enum NoVoteReason {
     Disputed(Arc<str>),
     /// The server may have lost locks for the given reason, and does not vote for the given remaining time.
     Quarantined(QuarantineReason, Duration),
+    /// Likewise, but it votes for reclaims.
+    InGrace(QuarantineReason, Duration),
     OutOfMemory,
     ReadOnly,
     Loading,
@@ -216,6 +218,9 @@ impl fmt::Display for NoVoteReason {
             }
             Self::Disputed(sets) => write!(f, "two sets claim it: {sets}: if that lasts, run {BEGIN}"),
             Self::Quarantined(reason, left) => write!(f, "quarantined for {} ms: {reason}", left.as_millis()),
+            Self::InGrace(reason, left) => {
+                write!(f, "quarantined for {} ms: {reason}, in its grace period", left.as_millis())
+            }
             Self::OutOfMemory => f.write_str("out of memory"),
             Self::ReadOnly => f.write_str("read-only"),
             Self::Loading => f.write_str("loading"),

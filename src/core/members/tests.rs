@@ -130,7 +130,16 @@ impl World {
     fn sound_marker(&self, index: usize, max_ttl: u64) -> Marker {
         let max_ttl = Ttl::from_millis(max_ttl).expect("in range");
         let (set, run, epoch) = ("main".into(), self.runs[index].as_str().into(), Epoch(1 << 64 | index as u128));
-        Marker { set, total: self.runs.len(), max_ttl, run, epoch, state: MarkerState::Sound, needs_record: false }
+        Marker {
+            set,
+            total: self.runs.len(),
+            max_ttl,
+            run,
+            epoch,
+            state: MarkerState::Sound,
+            is_in_grace: false,
+            needs_record: false,
+        }
     }
 
     fn at(&self) -> Moment {

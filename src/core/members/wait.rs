@@ -26,6 +26,13 @@ pub struct SetWait {
     pub left: Duration,
 }
 
+impl SetWait {
+    /// Whether the set is known to have been in use.
+    pub fn follows_loss(self) -> bool {
+        matches!(self.cause, WaitCause::DataLoss | WaitCause::Grace(_))
+    }
+}
+
 /// Why no primary of a set votes yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitCause {
@@ -35,6 +42,8 @@ pub enum WaitCause {
     AtOnceTooLate,
     /// The set was in use, and its primaries may have lost locks.
     DataLoss,
+    /// After a data loss, holders have reclaimed this many locks.
+    Grace(u64),
 }
 
 /// Formats the wait as one sentence for logs, errors and health checks, which ends with the command that ends the wait.
@@ -42,6 +51,12 @@ impl fmt::Display for SetWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.left.as_millis().div_ceil(1_000);
         match self.cause {
+            WaitCause::Grace(reclaimed) => {
+                return write!(
+                    f,
+                    "grace period after a data loss: new locks wait for {seconds} s, and {reclaimed} held locks have been reclaimed"
+                );
+            }
             WaitCause::DataLoss => write!(f, "data loss: no lock is granted for {seconds} s, until lost locks expire")?,
             WaitCause::NewSet | WaitCause::AtOnceTooLate => write!(
                 f,
@@ -75,6 +90,7 @@ impl Membership {
         let mut lefts = Vec::new();
         for node in quorum.nodes().filter(|node| self.peers[node.index()].is_reachable_and_read()) {
             match self.votes(node, now) {
+                Ok(()) if self.has_lost_majority() => lefts.push(Duration::ZERO),
                 Ok(()) => return None,
                 Err(NoVoteReason::Quarantined(_, left)) if !self.is_beginning(node) => lefts.push(left),
                 Err(_) => {}
@@ -82,6 +98,7 @@ impl Membership {
         }
         lefts.sort_unstable();
         let cause = match (self.has_seen_sound, self.rules.at_once) {
+            (true, _) if self.marked_for_grace().next().is_some() => WaitCause::Grace(0),
             (true, _) => WaitCause::DataLoss,
             (false, true) => WaitCause::AtOnceTooLate,
             (false, false) => WaitCause::NewSet,

@@ -140,7 +140,9 @@ impl Replies<'_> {
             (Err(reason), ..) => (V::SILENT, reason),
             // With no quarantine time left, the quarantine may have ended before this reply, so an absent key proves
             // nothing.
-            (Ok(vote), Some(reason @ NoVoteReason::Quarantined(_, left)), _) if !left.is_zero() => {
+            (Ok(vote), Some(reason @ (NoVoteReason::Quarantined(_, left) | NoVoteReason::InGrace(_, left))), _)
+                if !left.is_zero() =>
+            {
                 (vote.quarantined(), reason.clone())
             }
             (Ok(_), Some(reason), _) => (V::SILENT, reason.clone()),

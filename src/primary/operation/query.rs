@@ -1,4 +1,4 @@
-//! *Query*: a refill's request, for a server that new connections do not reach.
+//! *Query*: any commands, such as a refill's for a server that new connections do not reach.
 
 use bytes::Bytes;
 use tokio::sync::oneshot;

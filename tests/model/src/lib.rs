@@ -74,6 +74,7 @@
 
 mod action;
 mod outcomes;
+pub mod grace;
 pub mod membership;
 mod properties;
 mod rounds;

@@ -146,7 +146,10 @@ fn next_reason(reason: &NoVoteReason) -> Option<NoVoteReason> {
         NoVoteReason::Quarantined(QuarantineReason::NewSet, _) => {
             NoVoteReason::Quarantined(QuarantineReason::NewMember, long)
         }
-        NoVoteReason::Quarantined(QuarantineReason::NewMember, _) => NoVoteReason::OutOfMemory,
+        NoVoteReason::Quarantined(QuarantineReason::NewMember, _) => {
+            NoVoteReason::InGrace(QuarantineReason::Restarted, long)
+        }
+        NoVoteReason::InGrace(..) => NoVoteReason::OutOfMemory,
         NoVoteReason::OutOfMemory => NoVoteReason::ReadOnly,
         NoVoteReason::ReadOnly => NoVoteReason::Loading,
         NoVoteReason::Loading => NoVoteReason::Busy,

@@ -135,3 +135,33 @@ fn random_history(seed: u64) -> History {
     }
     History { seed, ..History::new(holders, faults, start) }
 }
+
+#[test]
+fn locks_outlast_the_quarantine_of_a_majority() {
+    for lost in [&ALL[1..], &ALL] {
+        let faults = lost.iter().map(|primary| (*primary, 6_000..7_000, Fault::Restarted)).collect();
+        assert_kept_unless(Bug::NoGrace, &History::new(groups(&Kind::PATIENT, 15, 12_000), faults, 90_000));
+    }
+}
+
+#[test]
+fn repeated_losses_of_a_majority_lose_no_lock_that_could_be_reclaimed() {
+    let (mut kept, mut excused) = (0, 0);
+    for seed in 0..from_environment("REDLOCK_SEEDS").unwrap_or(6) {
+        let mut random = Random::stream(seed, 1);
+        let mut holders = groups(&Kind::ALL, 2, 6_000);
+        holders.extend([10_000, 15_000, 30_000].into_iter().flat_map(|ttl_ms| groups(&Kind::PATIENT, 5, ttl_ms)));
+        let (mut faults, mut start) = (Vec::new(), 12_000);
+        for _ in 0..3 {
+            let (spared, end) = (random.below(5), start + random.between(300, 3_000));
+            let lost = ALL.into_iter().filter(|primary| *primary != spared);
+            faults.extend(lost.map(|primary| (primary, start + random.between(0, 200)..end, Fault::Restarted)));
+            start = end + random.between(6_000, 20_000);
+        }
+        let outcome = History { seed, ..History::new(holders, faults, start + 70_000) }.run(None);
+        assert_eq!(outcome.lost, outcome.excused, "seed {seed}: {outcome:?}");
+        kept += outcome.held - outcome.lost;
+        excused += outcome.excused;
+    }
+    assert!(kept > excused && excused > 0, "{kept} kept, {excused} excused");
+}

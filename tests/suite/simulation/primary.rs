@@ -14,6 +14,7 @@ use redlock_proxy::protocol::Answer;
 
 use super::canaries::Canary;
 use super::failover::Successor;
+use super::reclaim::{Notes, ReclaimCall};
 use super::record::Slot;
 use super::repair::{Guards, RepairCall};
 use super::resp::{digits, error};
@@ -53,6 +54,7 @@ pub(super) enum Work {
     },
     Revise(Revision),
     Repair(RepairCall),
+    Reclaim(ReclaimCall),
     Extend {
         token: Token,
         ttl_ms: u64,
@@ -76,6 +78,7 @@ impl Work {
             | Self::TakeOver { token, .. }
             | Self::Extend { token, .. }
             | Self::Repair(RepairCall { token, .. })
+            | Self::Reclaim(ReclaimCall { token, .. })
             | Self::Release { token } => Some(token),
             Self::Get | Self::Ttl | Self::GetCounter | Self::Revise(_) | Self::Raise { .. } => None,
         }
@@ -131,6 +134,7 @@ struct Memory {
     counters: Vec<Option<FenceNumber>>,
     marks: Marks,
     guards: Guards,
+    notes: Notes,
 }
 
 impl Memory {
@@ -140,6 +144,7 @@ impl Memory {
             counters: vec![None; keys],
             marks: Marks::default(),
             guards: Guards::new(),
+            notes: Notes::new(),
         }
     }
 }
@@ -229,6 +234,12 @@ impl Primary {
                 let Memory { records, guards, marks, .. } = &mut self.memory;
                 records[key].sweep(clock_ms);
                 let (reply, what) = call.run(&mut records[key], guards, marks.marker.as_ref(), clock_ms);
+                Done::new(Answer::Integer(reply), what)
+            }
+            Work::Reclaim(call) => {
+                let Memory { records, notes, marks, .. } = &mut self.memory;
+                records[key].sweep(clock_ms);
+                let (reply, what) = call.run(&mut records[key], notes, marks.marker.as_ref(), clock_ms);
                 Done::new(Answer::Integer(reply), what)
             }
             Work::Revise(revision) => self.revise(key, revision, clock_ms),

@@ -46,7 +46,8 @@ fn names(total: usize) -> Vec<Name> {
 pub(super) fn mark_as_sound(plan: &Plan, number: usize, primary: &mut Primary) {
     let MemberRules { set, max_ttl, .. } = rules(plan);
     let (total, run, epoch) = (plan.total, primary.run(), Epoch(0));
-    let marker = Marker { set, total, max_ttl, run, epoch, state: MarkerState::Sound, needs_record: false };
+    let marker =
+        Marker { set, total, max_ttl, run, epoch, state: MarkerState::Sound, is_in_grace: false, needs_record: false };
     let members = Members::first(names(total)).map(|members| members.encode_for(&names(total)[number]));
     primary.set_marks(&Marks::default(), Marks { marker: Some(marker.encode()), members, incarnations: None });
 }

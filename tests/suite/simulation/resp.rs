@@ -12,6 +12,7 @@ use redlock_proxy::primary::script_sources;
 use redlock_proxy::protocol::{Answer, write_bulk, write_header};
 
 use super::primary::Work;
+use super::reclaim::ReclaimCall;
 use super::repair::RepairCall;
 
 const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
@@ -169,6 +170,17 @@ fn command<'a>(words: &[&'a [u8]]) -> Command<'a> {
                 key,
                 Work::Repair(RepairCall { token: token(value), guard: guard.to_vec(), id: number(id), step }),
             )
+        }
+        [b"EVAL" | b"EVALSHA", _, b"4", key, note, _, MARKER_KEY, marker, step, value, _, ttl, _] => {
+            let marker = Bytes::copy_from_slice(marker);
+            let call = ReclaimCall {
+                token: token(value),
+                note: note.to_vec(),
+                marker,
+                step: step.to_vec(),
+                ttl_ms: number(ttl),
+            };
+            Command::One(key, Work::Reclaim(call))
         }
         [b"EVAL" | b"EVALSHA", name, b"1", key, ref arguments @ ..] => {
             let (key, work) = call(script(name), key, arguments);

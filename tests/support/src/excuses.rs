@@ -25,6 +25,8 @@ pub struct Schedule {
     pub margin: Duration,
     /// They may overlap.
     pub impairments: Vec<Impairment>,
+    /// Whether the impairments end in grace periods, in which a renewal needs no record.
+    pub reclaims: bool,
 }
 
 /// A lock that was lost although its holder renewed it every third of the ttl.
@@ -58,7 +60,10 @@ impl Schedule {
         [period.start].into_iter().chain(recoveries).find(|start| {
             let answers =
                 |member: &usize| self.answered_at(*member, *start, loss.patience).is_some_and(|at| at <= period.end);
-            (0..self.members).filter(|member| !self.may_lack_record(*member, loss)).filter(answers).count()
+            (0..self.members)
+                .filter(|member| self.reclaims || !self.may_lack_record(*member, loss))
+                .filter(answers)
+                .count()
                 > self.members / 2
         })
     }

@@ -69,7 +69,7 @@ pub(crate) async fn run(options: &RunOptions, topology: Topology) -> (String, bo
 }
 
 fn judge(fates: &[(Way, Fate)], impairments: Vec<Impairment>) -> (String, bool) {
-    let mut schedule = Schedule { members: MEMBERS, margin: MARGIN, impairments };
+    let mut schedule = Schedule { reclaims: false, members: MEMBERS, margin: MARGIN, impairments };
     let mut table = "| holder | held | lost | excused |\n|---|---:|---:|---:|\n".to_owned();
     let mut has_passed = true;
     for way in Way::ALL {

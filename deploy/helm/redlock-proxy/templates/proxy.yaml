@@ -72,10 +72,12 @@ spec:
           # Never /ready: a restart does not help a proxy that waits for its primaries.
           livenessProbe:
             httpGet: {path: /live, port: admin}
-          # A proxy that cannot grant locks gets no clients, unless it also relays ordinary commands.
+          # A proxy that cannot grant locks gets no clients, unless it also relays ordinary commands, or holders need it
+          # after a data loss. It must return quickly after an outage, while their validity lasts.
           readinessProbe:
             httpGet: {path: {{ if .Values.config.upstream }}/live{{ else }}/ready{{ end }}, port: admin}
-            periodSeconds: 5
+            periodSeconds: 1
+            failureThreshold: 15
           lifecycle:
             preStop:
               # Clients keep arriving until every node has learned that this pod is terminating.

@@ -12,6 +12,7 @@ fn a_marker_is_one_line_of_seven_words() {
         run: "9f2c".into(),
         epoch: Epoch(42),
         state: MarkerState::Sound,
+        is_in_grace: false,
         needs_record: false,
     };
     assert_eq!(Marker::parse(text.as_bytes()), Some(marker.clone()));
@@ -57,7 +58,7 @@ proptest! {
     ) {
         let state = if sound { MarkerState::Sound } else { MarkerState::Forgot };
         let max_ttl = Ttl::from_millis(millis).expect("in range");
-        let marker = Marker { set: set.as_str().into(), total, max_ttl, run: run.as_str().into(), epoch: Epoch(epoch), state, needs_record };
+        let marker = Marker { set: set.as_str().into(), total, max_ttl, run: run.as_str().into(), epoch: Epoch(epoch), state, is_in_grace: state == MarkerState::Forgot && epoch % 2 == 0, needs_record };
         let encoded = marker.encode();
         prop_assert_eq!(Marker::parse(&encoded), Some(marker));
         let mut other = encoded.to_vec();

@@ -3,4 +3,5 @@
 
 mod canaries;
 mod exhaustive;
+mod grace;
 mod refill;

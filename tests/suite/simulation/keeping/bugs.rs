@@ -14,6 +14,8 @@ use crate::simulation::node::lock;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bug {
     NoRepair,
+    /// No lock is reclaimed, as behind every `Faulty` node.
+    NoGrace,
     /// Extensions time out after `node_timeout_ms`.
     LateRepliesIgnored,
     /// Failed extensions are retried with an exponential backoff that ignores the expiry.

@@ -44,7 +44,8 @@ pub(super) enum Fate {
 }
 
 impl Holder {
-    pub(super) async fn hold(mut self, end: Moment) -> Fate {
+    /// After each renewal, a rival asks for the lock through each of the proxies `rivals`.
+    pub(super) async fn hold(mut self, end: Moment, rivals: &[Arc<Coordinator>]) -> Fate {
         let Some((token, mut until)) = self.take().await else { return Fate::Refused };
         while until < end {
             // A session's client only looks whether the proxy has renewed the lock, often enough to see each validity.
@@ -56,6 +57,11 @@ impl Holder {
                 Some(renewed) if self.kind == Kind::Session || self.now() <= until => until = renewed,
                 _ if Kind::PATIENT.contains(&self.kind) || self.now() >= until => return Fate::Lost(until),
                 _ => {}
+            }
+            for proxy in rivals {
+                let attempt =
+                    Arc::clone(proxy).acquire(AcquireRequest::plain(self.resource.clone(), self.ttl), Arc::default());
+                assert!(!matches!(attempt.await, Acquired::Granted(_)) || self.now() > until, "a second holder");
             }
         }
         Fate::Kept

@@ -19,16 +19,22 @@ use crate::simulation::memory_loss::MemoryLoss;
 use crate::simulation::network::{Event, State, World, drive};
 use crate::simulation::overload::SeededEntropy;
 use crate::simulation::plan::{ORDINARY, Pace, Plan};
+use crate::simulation::primary::RestartFrom;
 use crate::simulation::{on_a_paused_clock, start_proxies};
 
 /// The oracle's allowance for a reconnect and a retry. A 24th of the ttl is added, since retries are spaced by ttl.
 const MARGIN: Duration = Duration::from_millis(400);
+/// From the return of the last empty member until reclaims count: its loss is announced, and earlier rounds end.
+const UNTIL_GRACE_MS: u64 = 5_400;
+const QUARANTINE_MS: u64 = 62_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Fault {
     /// Connections are reset and refused. The data stays.
     Dead,
     Stalled,
+    /// Dead, and then empty. No refill runs here, so this is for a majority.
+    Restarted,
     /// A round trip takes this many milliseconds longer.
     Slow(u64),
     /// From now on, every primary runs this many commands a second.
@@ -70,6 +76,10 @@ impl History {
         Self { seed: 0, groups, faults, end_ms, zone_us: 1_000, commands_per_second: None, is_raced: true }
     }
 
+    fn loses_data(&self) -> bool {
+        self.faults.iter().any(|(.., fault)| matches!(fault, Fault::Restarted))
+    }
+
     pub(super) fn run(&self, bug: Option<Bug>) -> Outcome {
         on_a_paused_clock(async {
             let (world, proxies) = self.start(bug).await;
@@ -99,7 +109,7 @@ impl History {
             quorum: Quorum::majority(3).expect("a small set"),
             proxies: if self.is_raced { 2 } else { 1 },
             pace: Pace { node_timeout_ms: 500, ttls_ms: [60_000; 4], ..ORDINARY },
-            // No data is lost, but the links check for that as they do by default.
+            // The links check for data loss, as they do by default.
             memory_loss: Some(MemoryLoss::Steps),
             probe_interval: 1_000_000,
             silence_timeout: 1_000_000,
@@ -147,9 +157,10 @@ impl History {
                 let ttl = Ttl::clamped(group.ttl_ms);
                 let holder =
                     Holder { proxy: Arc::clone(proxy), kind: group.kind, resource: resource.clone(), ttl, slot };
+                let rivals = if self.loses_data() { proxies.to_vec() } else { Vec::new() };
                 holders.spawn(async move {
                     sleep(delay).await;
-                    (holder.kind, ttl, holder.hold(end).await)
+                    (holder.kind, ttl, holder.hold(end, &rivals).await)
                 });
             }
         }
@@ -159,13 +170,17 @@ impl History {
     fn judge(&self, kind: Kind, ttl: Duration, until: Duration, outcome: &mut Outcome) {
         let impairments = self.faults.iter().filter_map(|(member, during, fault)| {
             let delay = match fault {
-                Fault::Dead | Fault::Stalled => None,
+                Fault::Dead | Fault::Stalled | Fault::Restarted => None,
                 Fault::Slow(millis) => Some(Duration::from_millis(*millis)),
                 Fault::AllThrottled(_) => return None,
             };
             Some(Impairment {
                 member: *member,
-                during: Duration::from_millis(during.start)..Duration::from_millis(during.end),
+                during: Duration::from_millis(during.start)..Duration::from_millis(match fault {
+                    Fault::Restarted if Kind::PATIENT.contains(&kind) => during.end + UNTIL_GRACE_MS,
+                    Fault::Restarted => during.end + QUARANTINE_MS,
+                    _ => during.end,
+                }),
                 delay,
             })
         });
@@ -177,7 +192,7 @@ impl History {
         };
         let loss = Loss { confirmed: until.saturating_sub(ttl), deadline: until, ttl, patience };
         outcome.lost += 1;
-        match (Schedule { members: 3, margin, impairments }).chance(&loss) {
+        match (Schedule { members: 3, margin, impairments, reclaims: self.loses_data() }).chance(&loss) {
             None => outcome.excused += 1,
             Some(at) => {
                 let text = || format!("{kind:?} of {ttl:?} until {until:?}, renewable at {at:?}: {:?}", self.faults);
@@ -190,6 +205,10 @@ impl History {
 fn inject(state: &mut State, primary: usize, until: u64, fault: Fault) {
     let links: Vec<usize> = (0..state.links.len()).filter(|link| state.links[*link].primary == primary).collect();
     match fault {
+        Fault::Restarted => {
+            state.primaries[primary].restart(state.now, RestartFrom::Empty);
+            inject(state, primary, until, Fault::Dead);
+        }
         Fault::Dead => {
             state.health[primary].unreachable_until = until;
             for link in links {

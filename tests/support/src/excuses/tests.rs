@@ -8,7 +8,7 @@ fn chance(faults: &[(usize, Range<u64>, Option<u64>)]) -> Option<u64> {
         during: seconds(during.start)..seconds(during.end),
         delay: delay.map(seconds),
     });
-    let schedule = Schedule { members: 3, margin: seconds(2), impairments: impairments.collect() };
+    let schedule = Schedule { reclaims: false, members: 3, margin: seconds(2), impairments: impairments.collect() };
     schedule
         .chance(&Loss { confirmed: seconds(0), deadline: seconds(30), ttl: seconds(30), patience: seconds(5) })
         .map(|at| at.as_secs())

@@ -1,0 +1,85 @@
+//! The grace period: the part of a quarantine in which a member lets holders *reclaim* their locks.
+//!
+//! When too many members lose their data for a refill, no lock can be granted until the quarantine ends. So a holder whose
+//! validity has not ended may safely go on, as in NFS (RFC 7530, section 9.6.2) and Chubby.
+//!
+//! Entering it changes the marker, which ends any refill in progress, but not the epoch, so the quarantine runs on.
+//! Another loss brings a new marker, and so ends it.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::peer::KnownPrimary;
+use super::{Epoch, Marker, MarkerState, Marks, Membership, QuarantineReason, sources_needed};
+use crate::lock::{Moment, NodeId, SafetyBounds};
+
+/// One member's grace period.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grace {
+    /// The marker under which alone a record may be reclaimed.
+    pub marker: Bytes,
+    pub epoch: Epoch,
+    pub reason: QuarantineReason,
+    pub left: Duration,
+}
+
+impl Membership {
+    /// Returns the primary's grace period, if it votes for reclaims.
+    pub fn grace(&self, node: NodeId, now: Moment) -> Option<Grace> {
+        let peer = &self.peers[node.index()];
+        let marker = peer.own_marker().filter(|marker| marker.is_in_grace)?;
+        (self.rival.is_none() && self.holds_newest(peer) && peer.loss.is_none() && !peer.distrusts_clock(now))
+            .then_some(())?;
+        Some(Grace {
+            marker: peer.observation.as_ref()?.value.clone()?,
+            epoch: marker.epoch,
+            reason: peer.reason,
+            left: self.quarantine_left(peer, now),
+        })
+    }
+
+    /// The primaries whose markers show a grace period, whether or not they can vote in it.
+    pub fn marked_for_grace(&self) -> impl Iterator<Item = NodeId> {
+        self.quorum()
+            .nodes()
+            .filter(|node| self.peers[node.index()].own_marker().is_some_and(|marker| marker.is_in_grace))
+    }
+
+    /// Records that a renewal which could reclaim its lock has found no quorum.
+    pub fn want_grace(&mut self) {
+        for peer in self.peers.iter_mut().filter(|peer| peer.is_marked(MarkerState::Forgot)) {
+            let epoch = peer.epoch.map(|(epoch, _)| epoch);
+            self.has_changed |= core::mem::replace(&mut peer.grace_wanted, epoch) != epoch;
+        }
+    }
+
+    /// Whether so many members have lost their data that the others can neither grant a lock nor refill them.
+    pub(super) fn has_lost_majority(&self) -> bool {
+        let lost = self.members().filter(|peer| peer.is_marked(MarkerState::Forgot)).count();
+        let needed = |members| self.quorum().needed().min(sources_needed(members));
+        self.newest().is_some_and(|members| members.names().len() - lost < needed(members))
+    }
+
+    /// Returns the write that begins the primary's grace period, and when it is due.
+    pub(super) fn grace_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
+        let marker = peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot && !marker.is_in_grace)?;
+        let newest = self.newest.as_ref().filter(|_| peer.grace_wanted == Some(marker.epoch))?;
+        // A member that knows of the losses can form no quorum with a replaced server.
+        let knows = |it: &&KnownPrimary| {
+            it.is_reachable_and_read()
+                && it.loss.is_none()
+                && self.holds_newest(it)
+                && self.has_current_incarnations(it)
+        };
+        let is_known = self.members().filter(knows).count() == newest.members.names().len();
+        // The previous members of the set must be unable to grant, too.
+        let is_only_set =
+            self.rival.is_none() && (newest.is_settled || self.previous_blocked_for(Duration::ZERO).is_some());
+        let bounds = SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift };
+        let due = now.after(bounds.grace_delay().saturating_sub(peer.waited(now)));
+        let written =
+            || Marks { marker: Some(Marker { is_in_grace: true, ..marker.clone() }.encode()), ..found.clone() };
+        (is_known && is_only_set && self.holds_newest(peer) && self.has_lost_majority()).then(|| (written(), due))
+    }
+}

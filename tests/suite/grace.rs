@@ -1,0 +1,130 @@
+//! Holders keep their locks when a majority of the primaries loses its data.
+
+mod balancer;
+mod crowd;
+mod upgrade;
+
+use support::{Fleet, Kind, Proxy, ProxyOptions, Value, eventually, run_program};
+
+use crate::common::{PROXY, admin_address, get, get_until, granted, no_primary_holds, patient, settled, start, voters};
+
+fn options(fleet: &Fleet) -> ProxyOptions {
+    patient(fleet.addresses()).set("admin.listen", "127.0.0.1:0")
+}
+
+/// Takes a lock for a minute, and returns its token.
+async fn take(proxy: &Proxy, key: &str, mode: &[&str]) -> String {
+    let token = proxy.command(&[&["RLOCK", key, "60000"], mode].concat()).await.items()[0].text();
+    settled(proxy).await;
+    token
+}
+
+async fn reclaim(proxy: &Proxy, key: &str, token: &str) -> Value {
+    proxy.command(&["REXTEND", key, token, "60000", "WITHIN", "25000"]).await
+}
+
+/// Restarts the first `count` servers together, empty.
+async fn lose(fleet: &mut Fleet, count: usize) {
+    fleet[..count].iter_mut().for_each(support::Server::kill);
+    for server in &mut fleet[..count] {
+        server.restart().await;
+    }
+}
+
+async fn grace_periods(proxy: &Proxy) -> usize {
+    format!("{:?}", proxy.command(&["RPRIMARIES"]).await).matches("grace period").count()
+}
+
+#[tokio::test]
+async fn every_kind_is_reclaimed_and_its_release_is_final() {
+    futures_util::future::join_all(
+        Kind::all().iter().flat_map(|kind| [2, 3].map(|lost| reclaims_and_releases(*kind, lost))),
+    )
+    .await;
+}
+
+async fn reclaims_and_releases(kind: Kind, lost: usize) {
+    let mut fleet = Fleet::start(kind, 3).await;
+    let (proxy, other) = (start(options(&fleet)).await, start(options(&fleet)).await);
+    let mut locks = Vec::new();
+    for (key, mode) in
+        [("job", &["OWNER", "me"][..]), ("read", &["SHARED"]), ("read", &["SHARED"]), ("pool", &["PERMITS", "2"])]
+    {
+        locks.push((key, take(&proxy, key, mode).await));
+    }
+    let pair = granted(&proxy.command(&["RMLOCK", "2", "a", "b", "60000"]).await).token;
+    let unclaimed = take(&proxy, "unclaimed", &[]).await;
+    lose(&mut fleet, lost).await;
+
+    for (key, token) in &locks {
+        assert!(reclaim(&proxy, key, token).await.integer() > 0);
+        assert!(
+            proxy.command(&["REXTEND", key, token, "60000"]).await.is_error_with("NOQUORUM"),
+            "it states no validity"
+        );
+    }
+    assert!(other.command(&["RMEXTEND", "2", "a", "b", &pair, "60000", "WITHIN", "20000"]).await.integer() > 0);
+    eventually(async || grace_periods(&other).await == lost, "every grace period").await;
+    assert!(other.command(&["REXTEND", "free", "mistyped", "60000", "WITHIN", "300"]).await.is_error());
+    assert_eq!(other.command(&["RMUNLOCK", "2", "a", "b", &pair]).await, Value::Integer(2));
+    for (key, token) in locks.iter().chain([&("unclaimed", unclaimed)]) {
+        assert_eq!(other.command(&["RUNLOCK", key, token]).await, Value::Integer(1), "{kind}: {key}");
+        assert!(reclaim(&proxy, key, token).await.is_null(), "{kind}: {key}");
+    }
+    for key in
+        ["job", "read", "a", "b", "unclaimed", "free", "redlock-proxy:permit:0:pool", "redlock-proxy:permit:1:pool"]
+    {
+        no_primary_holds(&fleet, key).await;
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_a_surviving_primary_knows_to_have_ended_is_not_reclaimed() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet)).await;
+    let broken = take(&proxy, "job", &[]).await;
+    let holder = proxy.command(&["RINSPECT", "job"]).await.field("holder").expect("it is held").text();
+    assert_eq!(proxy.command(&["RBREAK", "job", &holder]).await, Value::Integer(1));
+    let (next, other) = (take(&proxy, "job", &[]).await, take(&proxy, "other", &[]).await);
+    lose(&mut fleet, 2).await;
+    assert!(reclaim(&proxy, "other", &other).await.integer() > 0);
+    assert!(proxy.command(&["REXTEND", "job", &broken, "60000", "WITHIN", "1000"]).await.is_error());
+    assert!(reclaim(&proxy, "job", &next).await.integer() > 0);
+}
+
+#[tokio::test]
+async fn every_proxy_tells_operators_and_clients_what_is_happening() {
+    const NEWS: &str = "s, and 2 held locks have been reclaimed";
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let (proxy, idle) = (start(options(&fleet)).await, start(options(&fleet)).await);
+    let locks = [("a", take(&proxy, "a", &[]).await), ("b", take(&proxy, "b", &[]).await)];
+    lose(&mut fleet, 2).await;
+    for (key, token) in &locks {
+        reclaim(&proxy, key, token).await;
+    }
+    let admin = admin_address(&idle).await;
+    assert_eq!(get_until(&admin, "/ready", |page| page.body.contains(NEWS)).await.status, 200);
+    assert!(get(&admin, "/state").await.body.contains(NEWS));
+    assert_eq!(idle.counter("ready").await, 0, "the alert fires");
+    for command in [&["RPRIMARIES"][..], &["RLOCK", "new", "1000"]] {
+        let reply = format!("{:?}", idle.command(command).await);
+        assert!(reply.contains(NEWS), "{reply}");
+    }
+    idle.wait_for_log("grace period after a data loss: new locks wait for").await;
+
+    let output = run_program(PROXY, &["primaries", "begin", "--now", "--yes", "--via", &idle.address()], &[]).await;
+    assert!(output.status.success() && format!("{output:?}").contains("2 have been seen being renewed"), "{output:?}");
+    voters(&idle, 3).await;
+    assert_eq!(fleet[0].pttl("redlock-proxy:marker").await, -1);
+    assert!(idle.command(&["RLOCK", "a", "1000"]).await.is_null());
+}
+
+#[tokio::test]
+async fn reclaim_off_lets_the_lock_end() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet).set("reclaim", "off")).await;
+    let token = take(&proxy, "job", &[]).await;
+    lose(&mut fleet, 3).await;
+    assert!(proxy.command(&["REXTEND", "job", &token, "60000", "WITHIN", "7000"]).await.is_error_with("NOQUORUM"));
+    assert_eq!((grace_periods(&proxy).await, get(&admin_address(&proxy).await, "/ready").await.status), (0, 503));
+}

@@ -1,0 +1,29 @@
+//! An older proxy leaves a member in its grace period alone, and uses it again afterwards.
+
+use support::{Fleet, Kind, Proxy, Value, eventually};
+
+use super::{grace_periods, lose};
+use crate::common::{former, granted, patient, settled, start, voters};
+
+#[tokio::test]
+async fn an_older_proxy_neither_refills_a_member_in_its_grace_period_nor_ends_that() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let options = patient(fleet.addresses()).set("max_ttl_ms", 18_000).set("node_timeout_ms", 1_000);
+    let proxy = start(options.clone()).await;
+    let old = Proxy::start(former(), options.await_ready()).await;
+    let mut holder = proxy.connect().await;
+    let lock = granted(&holder.call(&["RLOCK", "job", "18000", "SESSION"]).await);
+    settled(&proxy).await;
+    lose(&mut fleet, 2).await;
+    eventually(async || grace_periods(&proxy).await == 2, "the grace periods").await;
+
+    // With two sound members, a refill would be possible.
+    let marker = fleet[0].get("redlock-proxy:marker").await.expect("it is marked");
+    eventually(async || fleet[0].exists("job").await, "the reclaim").await;
+    fleet[0].command(&["SET", "redlock-proxy:marker", &marker.replace("grace", "sound")]).await;
+    voters(&old, 3).await;
+    assert!(!old.log().contains("refilled from") && !proxy.log().contains("refilled from"));
+    assert!(old.command(&["RLOCK", "job", "1000"]).await.is_null());
+    voters(&proxy, 3).await;
+    assert_eq!(holder.call(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
+}
