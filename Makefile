@@ -62,6 +62,12 @@ interop: setup ## clients, Redlock libraries and examples in their languages, th
 	$(test_environment) RSLOCK_PROFILE=dev $(CARGO) run --locked --package interop -- $(ONLY)
 	$(if $(ONLY)$(NO_OUTAGE),,$(test_environment) $(CARGO) run --locked --package interop --bin outage)
 
+.PHONY: conformance
+conformance: setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (3 min)
+	@scripts/tools interop
+	$(CARGO) build --locked --bin redlock-proxy --example holder
+	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
+
 .PHONY: outage
 outage: setup ## job queues during Redis outages, directly and through the proxy; ONLY="sidekiq killed" selects some; SHARING=1 (3 min)
 	@scripts/tools sidekiq go

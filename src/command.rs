@@ -117,6 +117,14 @@ impl LockCommand {
         }
     }
 
+    /// Returns the command's `SESSION` option.
+    pub fn binding(&self) -> Option<Binding> {
+        match self {
+            Self::Rextend(command) => command.session,
+            _ => self.options()?.session,
+        }
+    }
+
     /// Returns whether the command may acquire a lock.
     pub fn takes(&self) -> bool {
         self.options().is_some() || matches!(self, Self::Adopted(command) if command.takes())

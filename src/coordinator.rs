@@ -27,6 +27,7 @@ mod wait_queues;
 mod loss_log;
 mod renewals;
 mod repair;
+mod resume;
 mod retry;
 mod round;
 mod waiting;

@@ -11,8 +11,8 @@ use bytes::Bytes;
 pub use self::rights::{Denied, Patterns, Rights};
 use crate::command::table::{self, Action, LocalCommand, LockVerb};
 use crate::command::{
-    CommandError, CommandLimits, Effect, LockCommand, Options, Rbreak, Relayed, Rextend, Rinspect, Rlock, Rlocks,
-    Rmextend, Rmlock, Rmunlock, Runlock,
+    CommandError, CommandLimits, Effect, LockCommand, Rbreak, Relayed, Rextend, Rinspect, Rlock, Rlocks, Rmextend,
+    Rmlock, Rmunlock, Runlock,
 };
 use crate::protocol::{Head, Request, Version};
 
@@ -127,7 +127,7 @@ fn checked(
     match entry.action {
         Action::Lock(verb) => {
             let command = lock_command(verb, words.get(name_words..).unwrap_or_default(), limits)?;
-            if version == Version::Resp2 && command.options().is_some_and(Options::notifies) {
+            if version == Version::Resp2 && command.binding().is_some_and(|binding| binding.notify) {
                 return Err(CommandError::NotifyWithoutPushes);
             }
             Ok(Route::Lock(command))

@@ -188,7 +188,7 @@ impl Session {
                 }
             }
             self.relay();
-            self.report_losses();
+            self.push_notices();
             self.write();
             self.maintain_upstream();
             if self.is_over() {
@@ -446,7 +446,7 @@ impl Session {
         }
         self.service.log_once.note(&command, self.connection.client());
         self.in_flight += 1;
-        if command.options().is_some_and(|options| options.session.is_some()) {
+        if command.binding().is_some() {
             self.begin_lock_session(now);
         }
         let reply = self.replies.reserve(self.connection.version());

@@ -12,7 +12,8 @@ import redis.clients.jedis.exceptions.JedisException;
 
 /**
  * A lock held through redlock-proxy, renewed until it is closed. Copy this file into your project;
- * it needs only Jedis. Call isHeld before each step that must not run twice.
+ * it needs only Jedis, and a proxy newer than 0.4. Call isHeld before each step that must not run
+ * twice.
  */
 public final class Lock implements AutoCloseable {
   private enum Command implements ProtocolCommand {
@@ -52,7 +53,7 @@ public final class Lock implements AutoCloseable {
     if (granted == null) return null;
     var lock = new Lock(redis, key, new String((byte[]) granted.get(0), UTF_8), ttlMs);
     lock.holdUntil(asked, (Long) granted.get(1));
-    lock.renewal.scheduleAtFixedRate(lock::renew, ttlMs / 3, ttlMs / 3, TimeUnit.MILLISECONDS);
+    lock.renewal.scheduleWithFixedDelay(lock::renewIfDue, 100, 100, TimeUnit.MILLISECONDS);
     return lock;
   }
 
@@ -68,12 +69,15 @@ public final class Lock implements AutoCloseable {
     return thread;
   }
 
-  private void renew() {
+  private void renewIfDue() {
     long asked = System.nanoTime();
+    long leftMs = (end - asked) / 1_000_000;
+    if (leftMs <= 0 || leftMs > ttlMs * 2 / 3) return;
     var command = new CommandArguments(Command.REXTEND).key(key).add(token).add(ttlMs);
+    command.add("WITHIN").add(Math.min(leftMs, 1_900)); // less than Jedis's timeout
     try {
       var validity = (Long) redis.executeCommand(command);
-      holdUntil(asked, validity == null ? 0 : validity); // null: it is lost
+      holdUntil(asked, validity != null && isHeld() ? validity : 0); // a loss is final
     } catch (JedisException noQuorumOrNoConnection) {
       // The previous validity still applies, and the next renewal may succeed.
     }

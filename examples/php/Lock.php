@@ -2,7 +2,10 @@
 
 declare(strict_types=1);
 
-/** A lock held through redlock-proxy. Copy this file into your project; it needs only phpredis. */
+/**
+ * A lock held through redlock-proxy. Copy this file into your project; it needs only phpredis.
+ * It does not renew by itself: extend it between steps, each shorter than the ttl.
+ */
 final class Lock
 {
     private function __construct(

@@ -9,13 +9,14 @@ import threading
 import time
 
 import redis
-from lock import Lock
+from redlock_proxy import Client, NotAcquired
 
 PREFIX = os.environ.get("KEY_PREFIX", "")
 JOBS = PREFIX + "jobs"
 
-# One connection per thread: a connection that waits for a lock serves no other command.
-proxy = redis.Redis(port=int(os.environ.get("PROXY_PORT", 6379)), decode_responses=True)
+url = f"redis://127.0.0.1:{os.environ.get('PROXY_PORT', 6379)}"
+proxy = redis.Redis.from_url(url, decode_responses=True)
+locks = Client(url)
 
 
 def work_for(customer, number, seconds):
@@ -29,11 +30,11 @@ def worker():
     own = f"{JOBS}:{threading.get_native_id()}"
     while (job := proxy.lmove(JOBS, own)) is not None:
         number, customer, seconds = job.split()
-        with Lock(proxy, PREFIX + customer, wait_ms=60_000) as lock:
-            if lock.held:
+        try:
+            with locks.lock(PREFIX + customer, ttl=6, wait=60):
                 work_for(PREFIX + customer, number, seconds)
-            else:
-                proxy.rpush(JOBS, job)  # the wait timed out: requeue the job for another worker
+        except NotAcquired:
+            proxy.rpush(JOBS, job)  # the wait timed out: requeue the job for another worker
         proxy.lrem(own, 1, job)
 
 

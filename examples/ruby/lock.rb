@@ -5,7 +5,7 @@ require 'securerandom'
 require 'socket'
 
 # A lock held through redlock-proxy, renewed while the block runs. Copy this file into your project; it needs only
-# redis-rb.
+# redis-rb, and a proxy newer than 0.4.
 class Lock
   class Lost < StandardError; end
 
@@ -45,17 +45,18 @@ class Lock
   end
 
   def keep
-    loop do
-      sleep(@ttl / 3000.0)
-      asked = Lock.now
-      begin
-        validity = @redis.call('REXTEND', @key, @token, @ttl)
-      rescue Redis::BaseError
-        next # The previous validity still applies, and the next renewal may succeed.
-      end
-      @end = validity ? asked + validity : 0
-      break unless validity
+    while (left = @end - Lock.now).positive?
+      renew(left) if left < @ttl * 2 / 3
+      sleep(0.1)
     end
+  end
+
+  def renew(left)
+    asked = Lock.now
+    validity = @redis.call('REXTEND', @key, @token, @ttl, 'WITHIN', [left.floor, 900].min) # less than the read timeout
+    @end = validity && Lock.now < @end ? asked + validity : 0 # a loss is final
+  rescue Redis::BaseError
+    # The previous validity still applies, and the next renewal may succeed.
   end
 
   # Call before each step that must not run twice. Raises Lost unless the lock is certainly still held.

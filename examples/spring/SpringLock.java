@@ -11,7 +11,7 @@ import org.springframework.data.redis.core.RedisTemplate;
 
 /**
  * A lock held through redlock-proxy, for programs that use a RedisTemplate over Lettuce. Copy this
- * file into your project.
+ * file into your project. It does not renew by itself: extend it between steps.
  *
  * <p>The template's own execute("RLOCK", …) expects a single string: it throws although the lock was
  * taken. So the command goes to Lettuce itself, with an output that takes any reply.

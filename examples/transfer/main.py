@@ -9,18 +9,18 @@ import random
 import time
 
 import redis
-from lock import Lock
+from redlock_proxy import Client
 
 PREFIX = os.environ.get("KEY_PREFIX", "")
 ACCOUNTS = [f"{PREFIX}account:{name}" for name in ("ann", "ben", "eve", "joe")]
 
-proxy = redis.Redis(port=int(os.environ.get("PROXY_PORT", 6379)), decode_responses=True)
+url = f"redis://127.0.0.1:{os.environ.get('PROXY_PORT', 6379)}"
+proxy = redis.Redis.from_url(url, decode_responses=True)
+locks = Client(url)
 
 
 def transfer(source, target, amount, seconds=0.0):
-    with Lock(proxy, source, target, wait_ms=60_000) as lock:
-        if not lock.held:
-            raise TimeoutError("in vain for a minute")
+    with locks.lock(source, target, ttl=6, wait=60) as lock:
         # A read-modify-write that no other transfer may interleave with.
         have, has = (int(proxy.get(account)) for account in (source, target))
         for account in (source, target):
@@ -40,7 +40,7 @@ transfer(*random.sample(ACCOUNTS, 2), 50, seconds=7)
 for _ in range(50):
     transfer(*random.sample(ACCOUNTS, 2), random.randint(1, 60))
 
-with Lock(proxy, *ACCOUNTS, wait_ms=60_000) as everything:
+with locks.lock(*ACCOUNTS, wait=60):
     balances = [int(proxy.get(account)) for account in ACCOUNTS]
-assert everything.held and sum(balances) == 100 * len(ACCOUNTS) and min(balances) >= 0, balances
+assert sum(balances) == 100 * len(ACCOUNTS) and min(balances) >= 0, balances
 print(f"not a penny is lost: {balances}")

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::rlock::SESSION;
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
-use super::{ArgumentCursor, CommandError, CommandLimits, integer};
+use super::{ArgumentCursor, Binding, CommandError, CommandLimits, integer};
 use crate::limits::MAX_TTL_MS;
 use crate::lock::{Resource, Token, Ttl, Validity};
 use crate::protocol::Reply;
 
-/// `REXTEND key token ttl [WITHIN ms]`
+/// `REXTEND key token ttl [WITHIN ms] [SESSION [NOTIFY]]`
 ///
 /// Sets the TTL of the lock that `token` holds on `key` to `ttl` milliseconds, unless its remaining TTL is longer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,18 +25,28 @@ pub struct Rextend {
     pub ttl: Ttl,
     /// How long the holder's present validity lasts, and so how long the proxy keeps trying.
     pub within: Option<Duration>,
+    /// Whether to bind the lock to this connection.
+    pub session: Option<Binding>,
 }
 
 impl Rextend {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(REXTEND.name, arguments);
-        let command = Self {
+        let mut command = Self {
             resource: arguments.resource(limits)?,
             token: arguments.token()?,
             ttl: arguments.ttl(limits)?,
             within: within(&mut arguments)?,
+            session: None,
         };
+        if arguments.next_is(b"SESSION") {
+            arguments.check_session_ttl(command.ttl, limits)?;
+            command.session = Some(Binding { notify: arguments.next_is(b"NOTIFY") });
+            if command.within.is_none() {
+                command.within = within(&mut arguments)?;
+            }
+        }
         arguments.finish()?;
         Ok(command)
     }
@@ -115,6 +126,7 @@ pub(super) static REXTEND: Entry = Entry {
         Argument::new("token", ArgumentKind::String),
         Argument::new("milliseconds", ArgumentKind::Integer),
         WITHIN,
+        SESSION,
     ],
     subcommands: &[],
 };

@@ -46,11 +46,19 @@ impl Rlock {
         Reply::Grant { token: token.clone(), validity, fence }
     }
 
-    /// Appends the RESP3 push that tells a NOTIFY client that it has lost a session lock: `rlock-lost`, the key and the
-    /// token.
+    /// Appends the push that tells a NOTIFY client that it has lost a session lock.
     pub fn encode_loss(resource: &Resource, token: &Token, out: &mut BytesMut) {
+        Self::encode_notice(b"rlock-lost", resource, token, out);
+    }
+
+    /// Appends the push that tells a NOTIFY client to resume a session lock through another proxy.
+    pub fn encode_shutdown(resource: &Resource, token: &Token, out: &mut BytesMut) {
+        Self::encode_notice(b"rlock-resume", resource, token, out);
+    }
+
+    fn encode_notice(kind: &[u8], resource: &Resource, token: &Token, out: &mut BytesMut) {
         let (name, token) = (resource.client_name(), resource.client_token(token));
-        let parts = [b"rlock-lost", name.as_bytes(), token.as_bytes()];
+        let parts = [kind, name.as_bytes(), token.as_bytes()];
         encode_push(&parts.map(|part| Reply::Bulk(Bytes::copy_from_slice(part))), out);
     }
 
@@ -156,11 +164,6 @@ impl Options {
     pub fn waits(&self) -> bool {
         !self.wait.is_zero()
     }
-
-    /// Returns whether the client asked with `NOTIFY` for a RESP3 push message if it loses the lock.
-    pub fn notifies(&self) -> bool {
-        self.session.is_some_and(|binding| binding.notify)
-    }
 }
 
 /// The command table entry for RLOCK.
@@ -220,7 +223,7 @@ const WAIT: Argument = Argument::new("milliseconds", ArgumentKind::Integer).toke
 const FENCE: Argument = Argument::pure_token("fence", "FENCE").optional();
 const SHARED: Argument = Argument::pure_token("shared", "SHARED").optional();
 const PERMITS: Argument = Argument::new("count", ArgumentKind::Integer).token("PERMITS").optional();
-const SESSION: Argument = Argument::block(
+pub(super) const SESSION: Argument = Argument::block(
     "session",
     &[Argument::pure_token("bind", "SESSION"), Argument::pure_token("notify", "NOTIFY").optional()],
 )

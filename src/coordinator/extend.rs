@@ -56,9 +56,9 @@ pub enum ExtendedSeveral {
 /// A successful extension of a lock's ttl. The remaining validity is computed only when the reply is written.
 pub struct Extension {
     coordinator: Arc<Coordinator>,
-    round: ExtendRound,
+    pub(super) round: ExtendRound,
     window: ValidityWindow,
-    lease: Option<Arc<BoundLock>>,
+    pub(super) lease: Option<Arc<BoundLock>>,
 }
 
 impl Extension {

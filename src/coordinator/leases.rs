@@ -11,7 +11,8 @@
 //! then stops, and the locks expire with their last confirmed validity, unless `session.release_on_close` declares that
 //! clients connect directly.
 //!
-//! A lock that is lost, or released for a client that may not know about it, is withdrawn from all primaries. The
+//! A lock that could not be renewed in time is left to expire: its holder may have resumed it through another proxy.
+//! A lock that is gone, or released for a client that may not know about it, is withdrawn from all primaries. The
 //! exception is a lock acquired by take-over, which is left to expire as long as another grant of the same owner may
 //! depend on its records. If a renewal finds a lock gone, a release through another proxy may be in progress. The
 //! withdrawal is delayed until that release has reached all records, or it would report that the lock was not held.
@@ -118,6 +119,8 @@ pub(super) struct Leases {
     timers: Mutex<BTreeMap<(Moment, u64), Arc<BoundLock>>>,
     /// Wakes the renewal task when a session lock's timer is set earlier than all others.
     first_timer_changed: Notify,
+    /// Held while a lock moves between connections.
+    pub(super) resuming: Mutex<()>,
 }
 
 impl Leases {
@@ -165,7 +168,7 @@ impl Leases {
 
     /// Removes a session lock from the proxy's registry, without touching its records on the primaries.
     pub(super) fn forget(&self, held: &Arc<BoundLock>) {
-        if self.bound.remove(&held.name).is_some() {
+        if self.bound.remove_if(&held.name, |bound| Arc::ptr_eq(&bound.0, held)).is_some() {
             self.count.fetch_sub(1, Ordering::SeqCst);
         }
     }
@@ -328,6 +331,11 @@ impl LockSession {
         std::mem::take(&mut self.lock().unreported)
     }
 
+    /// Returns the held locks that have NOTIFY.
+    pub fn notifying(&self) -> Vec<(Resource, Token)> {
+        self.bound().iter().filter(|held| held.notify).map(|held| held.name.unpack()).collect()
+    }
+
     /// Returns whether `predicate` accepts the name of every session lock of this connection.
     pub fn all_names(&self, predicate: impl Fn(&[u8]) -> bool) -> bool {
         self.bound().iter().all(|held| predicate(held.name.unpack().0.lock_name()))
@@ -417,6 +425,9 @@ pub enum ReserveError {
     Limit,
     /// The proxy could not renew another lock.
     Busy(NoQuorum),
+    ShuttingDown,
+    /// `session.release_on_close` forbids resuming a lock.
+    ReleaseOnClose,
 }
 
 /// Session locks: locks that the proxy renews for as long as their client's connection is open.
@@ -574,7 +585,6 @@ impl Coordinator {
         if is_lost {
             drop(state);
             self.report_loss(held, "an extension came too late");
-            self.withdraw_lost(held);
             return true;
         }
         if state.rate > 0 {
@@ -599,7 +609,7 @@ impl Coordinator {
     }
 
     /// Returns whether the session lock is lost. If this call finds that its validity has expired, it also reports the
-    /// loss and deletes the lock's records.
+    /// loss.
     pub(super) fn is_lost(&self, held: &Arc<BoundLock>) -> bool {
         let mut state = held.lock();
         let step = state.lease.poll(self.clock.now(), held.session.last_activity(), &self.lease_rules());
@@ -607,7 +617,6 @@ impl Coordinator {
         drop(state);
         if step == LeaseStep::Lose {
             self.report_loss(held, LAPSED);
-            self.withdraw_lost(held);
         }
         is_lost
     }
@@ -623,7 +632,7 @@ impl Coordinator {
         self.loss_log.record(held.name.resource(), held.session.client(), reason);
     }
 
-    /// Deletes the remaining records of a lost lock.
+    /// Deletes the remaining records of a lock that a majority lacks.
     pub(super) fn withdraw_lost(&self, held: &BoundLock) {
         let (resource, token) = held.name.unpack();
         self.withdraw(self.deletable(held), &resource, &token, WakeWaiters::Yes);

@@ -160,10 +160,6 @@ impl Coordinator {
             LeaseStep::Lose => {
                 drop(state);
                 self.report_loss(held, LAPSED);
-                // The records are about to expire, and deleting them would cost another lock its renewal.
-                if !load.is_full() {
-                    self.withdraw_lost(held);
-                }
             }
             LeaseStep::Over => {}
         }
@@ -208,8 +204,7 @@ impl Coordinator {
         }
         drop(state);
         if *verdict != ExtendVerdict::Lost {
-            self.report_loss(held, LAPSED);
-            return self.withdraw_lost(held);
+            return self.report_loss(held, LAPSED);
         }
         self.report_loss(held, GONE);
         let coordinator = Arc::clone(self);

@@ -221,6 +221,7 @@ impl Session {
 
     /// Sets the connection's idle timeout and final deadline for graceful shutdown.
     pub(super) fn start_drain(&mut self) {
+        self.locks.must_announce_shutdown = true;
         let quiet = self.service.drain_idle_timeout;
         let limit = self.idle.limit.map_or(quiet, |limit| limit.min(quiet));
         let now = Instant::now();

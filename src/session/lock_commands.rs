@@ -231,7 +231,7 @@ impl QueuedCommand {
                         presence,
                         lock_session,
                     )),
-                    LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence)),
+                    LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence, lock_session)),
                     LockCommand::Adopted(command) => {
                         Box::pin(run_adopted(*command, read_at, Arc::clone(service), presence, turn))
                     }
@@ -291,13 +291,21 @@ fn release(
 }
 
 async fn extend(
-    Rextend { resource, token, ttl, within }: Rextend,
+    Rextend { resource, token, ttl, within, session }: Rextend,
     coordinator: Arc<Coordinator>,
     client: Arc<ClientPresence>,
+    lock_session: Option<Arc<LockSession>>,
 ) -> Settled<LockReply> {
     let (resource, token) = record_of(resource, token);
     let within = within.map(|time| Within { deadline: coordinator.clock().now().after(time), client });
-    match coordinator.extend(resource, token, ttl, within).await {
+    let extended = match lock_session.zip(session) {
+        None => coordinator.extend(resource, token, ttl, within).await,
+        Some(target) => match Box::pin(coordinator.resume(resource, token, ttl, within, target)).await {
+            Ok(extended) => extended,
+            Err(error) => return unreserved(error),
+        },
+    };
+    match extended {
         Extended::Extended(extension) => Settled::Timed(LockReply::Extended(extension)),
         Extended::Lost => Settled::Reply(Rextend::lost()),
         Extended::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
@@ -320,7 +328,7 @@ async fn run(
             acquire((Resources::One(resource), ttl, options), read_at, coordinator, presence, lock_session).await
         }
         LockCommand::Runlock(command) => release(command, coordinator).await,
-        LockCommand::Rextend(command) => extend(command, coordinator, presence).await,
+        LockCommand::Rextend(command) => extend(command, coordinator, presence, lock_session).await,
         LockCommand::Rmlock(Rmlock { resources, ttl, options }) => {
             acquire((Resources::Several(resources), ttl, options), read_at, coordinator, presence, lock_session).await
         }
@@ -439,6 +447,8 @@ fn smallest(mut validities: impl Iterator<Item = Option<Validity>>) -> Option<Va
 fn unreserved(error: ReserveError) -> Settled<LockReply> {
     Settled::Reply(match error {
         ReserveError::Limit => Reply::Error("ERR max number of session locks reached".into()),
+        ReserveError::ShuttingDown => shutting_down(),
+        ReserveError::ReleaseOnClose => Reply::Error("ERR a lock cannot be resumed while session.release_on_close is set: take it again with RLOCK and its OWNER".into()),
         ReserveError::Busy(reason) => no_quorum_reply(reason),
     })
 }

@@ -30,6 +30,8 @@ pub(super) struct SessionLocks {
     /// a lock with `SESSION`.
     lock_session: Option<Arc<LockSession>>,
     end: ClientEnd,
+    /// Whether the client has yet to be told of a shutdown.
+    pub(super) must_announce_shutdown: bool,
 }
 
 /// How the client has ended its connection, if it has. This determines whether its automatically renewed locks are
@@ -46,7 +48,7 @@ enum ClientEnd {
 
 impl SessionLocks {
     pub(super) fn new(coordinator: Arc<Coordinator>) -> Self {
-        Self { coordinator, lock_session: None, end: ClientEnd::Open }
+        Self { coordinator, lock_session: None, end: ClientEnd::Open, must_announce_shutdown: false }
     }
 
     /// Moves the client's session locks out and leaves an empty set behind, so that they can outlive the rest of the
@@ -178,18 +180,19 @@ impl LockSlots {
 }
 
 impl Session {
-    /// Sends a RESP3 push for each lost session lock (a lock that the proxy renews for this connection) whose loss the
-    /// client asked to be notified of. Pushes are inserted only between complete replies.
-    pub(super) fn report_losses(&mut self) {
+    /// Tells a NOTIFY client of its lost locks and of a shutdown, between two complete replies.
+    pub(super) fn push_notices(&mut self) {
         let Some(lock_session) = &self.locks.lock_session else { return };
         let is_inside = self.relay.as_ref().is_some_and(|relay| relay.is_inside_reply());
         if is_inside || matches!(self.client.stage, ClientStage::Stopped | ClientStage::Broken) {
             return;
         }
         let losses = lock_session.take_losses();
+        let to_resume =
+            if std::mem::take(&mut self.locks.must_announce_shutdown) { lock_session.notifying() } else { Vec::new() };
         // Only RESP3 has pushes, and the client may have switched protocols since it took the lock.
         let version = self.replies.front_version().unwrap_or(self.connection.version());
-        if losses.is_empty() || version != Version::Resp3 {
+        if (losses.is_empty() && to_resume.is_empty()) || version != Version::Resp3 {
             return;
         }
         if self.replies.front_version().is_none() {
@@ -198,6 +201,9 @@ impl Session {
         let mut pushes = BytesMut::new();
         for Loss { resource, token } in losses {
             Rlock::encode_loss(&resource, &token, &mut pushes);
+        }
+        for (resource, token) in to_resume {
+            Rlock::encode_shutdown(&resource, &token, &mut pushes);
         }
         self.replies.interject(&pushes);
     }

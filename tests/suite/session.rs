@@ -11,4 +11,5 @@ mod network;
 mod notify;
 mod other_connections;
 mod renewal;
+mod resume;
 mod upstream;

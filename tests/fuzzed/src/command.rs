@@ -142,7 +142,7 @@ fn check_options(options: &Options, ttl: Ttl, version: Version) {
     assert!(options.wait <= Duration::from_millis(MAX_WAIT_MS));
     assert_eq!(options.waits(), !options.wait.is_zero());
     assert!(options.session.is_none() || ttl.as_millis() >= SESSION_TTL_MS);
-    assert!(!options.notifies() || version == Version::Resp3, "a push in RESP2");
+    assert!(options.session.is_none_or(|binding| !binding.notify) || version == Version::Resp3, "a push in RESP2");
 }
 
 /// Serializes a command to its arguments.
@@ -176,12 +176,17 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
         | LockCommand::Rprimaries
         | LockCommand::Adopted(_) => {}
     }
-    let Some(options) = command.options() else { return words };
     // Deliberately not in the documented order.
-    if let Some(binding) = options.session {
+    if let Some(binding) = command.binding() {
         words.push("SESSION".into());
         words.extend(binding.notify.then(|| "NOTIFY".into()));
     }
+    if let LockCommand::Rextend(Rextend { within: Some(time), .. })
+    | LockCommand::Rmextend(Rmextend { within: Some(time), .. }) = command
+    {
+        words.extend(["WITHIN".into(), time.as_millis().to_string().into()]);
+    }
+    let Some(options) = command.options() else { return words };
     words.extend(options.kind.is_fenced().then(|| "FENCE".into()));
     if options.waits() {
         words.extend(["WAIT".into(), number(u64::try_from(options.wait.as_millis()).expect("in range"))]);

@@ -3,13 +3,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"log"
 	"os/exec"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
-	"github.com/redis/go-redis/v9"
+	"redlock-proxy.invalid/redlock"
 )
 
 func report(ctx context.Context) error {
@@ -18,23 +17,26 @@ func report(ctx context.Context) error {
 
 func main() {
 	ctx := context.Background()
-	client := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379", ContextTimeoutEnabled: true})
+	locks, err := redlock.New("redis://127.0.0.1:6379")
+	if err != nil {
+		log.Fatal(err)
+	}
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
-		err := Hold(ctx, client, "scheduler", 30*time.Second, func(ctx context.Context, _ string) error {
+		err := locks.Hold(ctx, redlock.Lock{Keys: []string{"scheduler"}}, func(term *redlock.Term) error {
 			scheduler, err := gocron.NewScheduler()
 			if err != nil {
 				return err
 			}
 			defer scheduler.Shutdown()
 			when := gocron.CronJob("*/5 * * * * *", true)
-			if _, err := scheduler.NewJob(when, gocron.NewTask(report), gocron.WithContext(ctx)); err != nil {
+			if _, err := scheduler.NewJob(when, gocron.NewTask(report), gocron.WithContext(term)); err != nil {
 				return err
 			}
 			scheduler.Start()
-			<-ctx.Done()
+			<-term.Done()
 			return nil
 		})
-		if err != nil && !errors.Is(err, ErrHeld) {
+		if err != nil {
 			log.Print(err)
 		}
 	}

@@ -1,1 +1,0 @@
-../../../../examples/go/hold.go

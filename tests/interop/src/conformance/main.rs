@@ -1,0 +1,82 @@
+//! Runs every holder through every scenario, against a rival: `make conformance`. See tests/conformance/README.md.
+
+mod holder;
+mod scenario;
+mod site;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use futures_util::future::join_all;
+use support::{Fleet, Kind, Proxy, ProxyOptions};
+use tokio::sync::{Barrier, Mutex};
+
+use holder::{HOLDERS, Holder, shell};
+use scenario::SCENARIOS;
+
+/// What the scenarios share.
+struct Stage {
+    /// The packages are installed here, outside the checkout.
+    folder: PathBuf,
+    /// The directory of the built programs.
+    built: PathBuf,
+    holders: Vec<&'static Holder>,
+    /// Holders start one scenario at a time, and the faults wait for all, so that no start delays a renewal.
+    starting: Mutex<()>,
+    started: Barrier,
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let only: Vec<String> = std::env::args().skip(1).collect();
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage {
+        folder: folder.path().to_owned(),
+        built: std::env::current_exe().expect("a path").with_file_name(""),
+        holders: HOLDERS.iter().filter(|it| only.is_empty() || only.iter().any(|name| name == it.name)).collect(),
+        starting: Mutex::default(),
+        started: Barrier::new(SCENARIOS.len()),
+    };
+    assert!(!stage.holders.is_empty(), "the holders are {:?}", HOLDERS.map(|holder| holder.name));
+    assert!(
+        shell(&stage, r#""$HERE/prepare" ."#).status().await.expect("it starts").success(),
+        "the set-up has failed"
+    );
+    test_packages(&stage, &stage.built.join("redlock-proxy")).await;
+    if let Some(former) = std::env::var_os("REDLOCK_FORMER") {
+        test_packages(&stage, former.as_ref()).await;
+    }
+
+    let rows = join_all(SCENARIOS.map(|scenario| Box::pin(scenario.run(&stage)))).await;
+    let names: Vec<&str> = stage.holders.iter().map(|holder| holder.name).collect();
+    println!("| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
+    for (scenario, row) in SCENARIOS.iter().zip(&rows) {
+        let cells: Vec<&str> = row.iter().map(|cell| *cell.as_ref().unwrap_or(&"FAILED")).collect();
+        println!("| {scenario:?} | {} |", cells.join(" | "));
+    }
+    let failures: Vec<&String> = rows.iter().flatten().filter_map(|cell| cell.as_ref().err()).collect();
+    for failure in &failures {
+        println!("FAILED {failure}");
+    }
+    ExitCode::from(u8::from(!failures.is_empty()))
+}
+
+/// Runs the packages' own tests against this build of the proxy.
+async fn test_packages(stage: &Stage, program: &Path) {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = Proxy::start(program, ProxyOptions::new(fleet.addresses()).await_ready()).await;
+    let run = async |command| {
+        let output = shell(stage, command)
+            .env("PROXIES", format!("redis://{}", proxy.address()))
+            .output()
+            .await
+            .expect("it starts");
+        assert!(
+            output.status.success(),
+            "{command}:\n{}",
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+        );
+    };
+    join_all([r#""$HERE/.venv/bin/python" -m unittest test_client"#, "node --test test.js", "./test-go"].map(&run))
+        .await;
+}
