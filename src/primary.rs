@@ -371,6 +371,7 @@ impl Primary {
 
     /// Returns the operation queue of the link that carries this lock. A key always maps to the same link, which keeps
     /// its operations in order.
+    #[inline]
     fn inbox(&self, resource: &Resource) -> &Inbox {
         match self.inboxes() {
             [only] => only,

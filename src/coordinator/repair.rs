@@ -162,7 +162,7 @@ impl Repair {
             }
             let found = self.ask(NodeSet::ALL, RepairStep::Read, 0).await;
             let vacant = found.vacant().without(written);
-            if found.held_for().is_some() && !vacant.is_empty() {
+            if found.held_for().is_some() && !vacant.is_empty() && self.unless_cancelled(|| ()).is_some() {
                 written = written.union(self.restore(vacant).await);
             }
             // After a renewal, the next renewal is the retry.

@@ -217,9 +217,9 @@ fn take_text(buffer: &mut BytesMut, start: usize, end: usize) -> Bytes {
 
 /// Returns the value of a field in a reply to `INFO` or `CLUSTER INFO`.
 pub fn info_field<'a>(info: &'a [u8], name: &str) -> Option<&'a str> {
-    let value =
-        info.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))?;
-    str::from_utf8(value.trim_ascii_end()).ok()
+    let mut starts = memchr::memmem::find_iter(info, name).filter(|&at| at == 0 || info[at - 1] == b'\n');
+    let rest = starts.find_map(|at| info[at + name.len()..].strip_prefix(b":"))?;
+    str::from_utf8(rest.split(|byte| *byte == b'\n').next()?.trim_ascii_end()).ok()
 }
 
 #[cfg(test)]

@@ -284,10 +284,11 @@ async fn primary_that_does_not_read_delays_no_client() {
         rig.relays[0].heal();
         rig.settled().await;
         for server in rig.fleet.iter() {
+            let sample = server.command(&["RANDOMKEY"]).await.text();
             assert_eq!(
                 server.command(&["DBSIZE"]).await,
                 Value::Integer(2),
-                "its marker, and the record of the members"
+                "its marker, and the record of the members, but it has {sample:.60}"
             );
         }
     }

@@ -9,6 +9,7 @@ use xxhash_rust::xxh64::Xxh64;
 const SEED: u64 = 120_577_240_643;
 
 /// Returns the index of the thread that stores the key made of `parts`, on a server with that many `threads`.
+#[inline(never)] // keeps the common case of one link cheap
 pub(crate) fn shard_of(parts: &[&[u8]], threads: usize) -> usize {
     let mut hasher = Xxh64::new(SEED);
     for part in parts {

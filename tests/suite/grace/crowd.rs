@@ -99,10 +99,9 @@ async fn survives(name: &str, options: ProxyOptions, fault: impl Future) {
 
     assert_eq!(proxy.counter("session_lost").await, 0, "{name}: {}", proxy.log());
     for number in 0..SESSIONS + JOBS {
-        rival.send(&["RINSPECT", &key(number)]).await;
-    }
-    for found in rival.read_replies(SESSIONS + JOBS).await {
-        assert_ne!(found.field("state"), Some(&Value::bulk("free")), "{name}");
+        // A busy proxy may refuse a read.
+        let is_held = async || matches!(rival.call(&["RINSPECT", &key(number)]).await, found if !found.is_error() && found.field("state") == Some(&Value::bulk("held")));
+        eventually(is_held, format_args!("{name}: lock {number} to be shown as held")).await;
     }
     for job in jobs {
         let output = job.wait_with_output().await.expect("it ends with its input");

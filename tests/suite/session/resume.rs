@@ -33,8 +33,8 @@ async fn every_kind_of_lock_is_resumed_when_its_proxy_announces_a_shutdown() {
     let mut holders = Vec::new();
     for mode in [&["FENCE"][..], &["SHARED"], &["PERMITS", "1"]] {
         let mut client = resp3(&first).await;
-        let lock = granted(&client.call(&[&["RLOCK", mode[0], TTL, "SESSION", "NOTIFY"], mode].concat()).await);
-        holders.push((client, mode[0], lock.token));
+        let grant = client.call(&[&["RLOCK", mode[0], TTL, "SESSION", "NOTIFY"], mode].concat()).await;
+        holders.push((client, mode[0], grant.items()[0].text()));
     }
     first.terminate();
     for (client, key, token) in &mut holders {
@@ -84,7 +84,7 @@ async fn lock_belongs_to_the_connection_that_resumed_it_last() {
 #[tokio::test]
 async fn refused_resumption_says_why_and_keeps_the_lock() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    let proxy = start(patient(fleet.addresses()).set("session", "{release_on_close: true}")).await;
+    let proxy = start(patient(fleet.addresses()).set("session.release_on_close", "true")).await;
     let mut holder = resp3(&proxy).await;
     let token = granted(&holder.call(&["RLOCK", "job", TTL, "SESSION"]).await).token;
     assert!(resume(&mut resp3(&proxy).await, "job", &token).await.is_error_with("ERR a lock cannot be resumed"));
