@@ -632,7 +632,7 @@ impl Coordinator {
         self.loss_log.record(held.name.resource(), held.session.client(), reason);
     }
 
-    /// Deletes the remaining records of a lock that a majority lacks.
+    /// Deletes the remaining records of a lost lock. A majority must lack it, or its holder must have released it.
     pub(super) fn withdraw_lost(&self, held: &BoundLock) {
         let (resource, token) = held.name.unpack();
         self.withdraw(self.deletable(held), &resource, &token, WakeWaiters::Yes);

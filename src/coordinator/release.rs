@@ -67,6 +67,8 @@ impl Coordinator {
             && !self.end_lease(&lease)
             && self.is_lost(&lease)
         {
+            // Its records may have outlived its validity.
+            self.withdraw_lost(&lease);
             self.counters.runlock_not_held.increment();
             return Released::NotHeld;
         }
