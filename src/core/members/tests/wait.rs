@@ -30,7 +30,7 @@ impl World {
 }
 
 #[test]
-fn the_wait_is_reported_only_while_no_primary_votes() {
+fn the_wait_is_reported_for_a_new_set_and_after_a_majority_loss() {
     let mut world = waiting(11);
     let wait = world.known.wait(world.at()).expect("the set waits");
     assert_eq!((wait.cause, wait.left.as_secs()), (WaitCause::NewSet, 50));
@@ -38,7 +38,7 @@ fn the_wait_is_reported_only_while_no_primary_votes() {
     assert_eq!(world.cause(), Some(WaitCause::AtOnceTooLate));
     world.live(55);
     assert_eq!((&*world.standings(), world.cause()), ("vvv", None));
-    for (index, cause) in [None, None, Some(WaitCause::DataLoss)].into_iter().enumerate() {
+    for (index, cause) in [None, Some(WaitCause::DataLoss), Some(WaitCause::DataLoss)].into_iter().enumerate() {
         world.flush(index);
         world.live(1);
         assert_eq!(world.cause(), cause);
