@@ -39,7 +39,9 @@ async fn an_evicted_lock_is_not_granted_again_by_a_running_proxy_or_a_later_one(
             proxy = Proxy::start(PROXY, options).await;
         }
         let reply = proxy.command(&["RLOCK", "job", LONGEST_TTL]).await;
-        assert!(reply.is_error_with("NOQUORUM") && format!("{reply:?}").contains("evict"), "{reply:?}");
+        assert!(reply.is_error_with("NOQUORUM"), "{reply:?}");
+        // Dragonfly also evicts keys without an expiry, and a later proxy then finds an empty server.
+        assert!(reply.text().contains("evict") || (is_restarted && fleet[0].kind() == Kind::Dragonfly), "{reply:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::resp::encode_command;
 use support::{ByteClient, Proxy, Value, eventually, unique_key};
@@ -27,7 +27,7 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) async fn start(proxies: &[&Proxy]) -> Self {
-        let keys: Arc<Vec<_>> = Arc::new((0..LOCKS).map(|_| (unique_key("load"), AtomicBool::new(false))).collect());
+        let keys: Arc<Vec<_>> = Arc::new((0..LOCKS).map(|_| (unique_key("load"), Mutex::new(None))).collect());
         let grants = Arc::new(proxies.iter().map(|_| AtomicUsize::new(0)).collect());
         let errors = Arc::new(proxies.iter().map(|_| Mutex::default()).collect());
         let mut load = Self { stop: Arc::default(), grants, errors, clients: JoinSet::new() };
@@ -38,7 +38,8 @@ impl Load {
             let (grants, errors) = (Arc::clone(&load.grants), Arc::clone(&load.errors));
             load.clients.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    let (key, is_held) = &keys[lock];
+                    let (key, held_until) = &keys[lock];
+                    let asked = Instant::now();
                     let Some(reply) = ask(&mut client, &["RLOCK", key, LONGEST, "WAIT", WAIT]).await else { return };
                     if let Value::Error(text) = reply {
                         // Errors caused by a stalled machine say nothing about the membership.
@@ -49,10 +50,9 @@ impl Load {
                         continue;
                     }
                     let Some(lock) = Lock::of(&reply) else { continue };
-                    assert!(!is_held.swap(true, Ordering::SeqCst), "{key} has two holders");
+                    hold(key, held_until, asked + Duration::from_millis(lock.validity.unsigned_abs())).await;
                     grants[proxy].fetch_add(1, Ordering::Relaxed);
-                    tokio::task::yield_now().await;
-                    is_held.store(false, Ordering::SeqCst);
+
                     ask(&mut client, &["RUNLOCK", key, &lock.token]).await;
                 }
             });
@@ -81,6 +81,18 @@ impl Load {
             client.expect("no lock had two holders");
         }
         self.errors.iter().map(|errors| std::mem::take(&mut *errors.lock().expect("no client fails here"))).collect()
+    }
+}
+
+/// Checks that no other client is within its validity. A grant can have expired by the time it is read, since a stall
+/// of this thread need only last as long as the short ttl.
+async fn hold(key: &str, held_until: &Mutex<Option<Instant>>, until: Instant) {
+    let now = Instant::now();
+    if now < until {
+        let other = held_until.lock().expect("no client fails here").replace(until);
+        assert!(other.is_none_or(|other| other <= now), "{key} has two holders");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        held_until.lock().expect("no client fails here").take_if(|held| *held == until);
     }
 }
 
