@@ -55,7 +55,7 @@ class Lock
     asked = Lock.now
     validity = @redis.call('REXTEND', @key, @token, @ttl, 'WITHIN', [left.floor, 900].min) # less than the read timeout
     @end = validity && Lock.now < @end ? asked + validity : 0 # a loss is final
-  rescue Redis::BaseError
+  rescue Redis::BaseError, SystemCallError, IOError
     # The previous validity still applies, and the next renewal may succeed.
   end
 

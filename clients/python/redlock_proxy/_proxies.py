@@ -53,6 +53,8 @@ class Proxies:
                 reply = await clients[index % len(clients)].execute_command(*words)  # type: ignore[no-untyped-call]
         except TimeoutError:
             raise RedisTimeoutError(f"no reply from the proxy within {timeout:g} s") from None
+        except OSError as error:
+            raise RedisError(str(error)) from error
         self.current = index % len(clients)
         return reply
 
