@@ -251,6 +251,9 @@ impl Checker {
             self.violate(Claim::ReleasedIsGone, key, format!("{} was extended after it had ended", label(token)));
         } else if standing == Standing::Kept {
             self.hold(now, key, token, validity_ms);
+        } else if let Some(book) = self.tokens.get_mut(token).filter(|_| standing == Standing::Ended) {
+            // The lock has survived a release without a quorum, so a repair rightly restores what that has deleted.
+            book.released_through = 0;
         }
     }
 
