@@ -13,8 +13,9 @@ import (
 
 const (
 	// After this time, a proxy counts as silent.
-	timeout    = 2 * time.Second
-	retryDelay = 100 * time.Millisecond
+	timeout     = 2 * time.Second
+	retryDelay  = 100 * time.Millisecond
+	longestWait = 10 * time.Second
 	// A proxy's default limit. Connections are opened as needed.
 	poolSize = 10_000
 )

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	jitter "math/rand/v2"
 	"os"
 	"slices"
 	"sync"
@@ -112,9 +113,11 @@ func (t *Term) acquire(ctx context.Context) error {
 	for failures := 0; ctx.Err() == nil; {
 		sent := time.Now()
 		// Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
-		slice := max(0, min(wait-sent.Sub(began), t.lock.TTL/4, timeout))
+		slice := max(0, min(wait-sent.Sub(began), t.lock.TTL/4, longestWait))
 		words := t.command("LOCK", t.lock.TTL.Milliseconds(), "OWNER", t.Owner, "WAIT", slice.Milliseconds())
-		reply, err := t.client.send(t.client.waiting, first+failures, slice+timeout, append(words, t.lock.mode()...)...)
+		// Waiters back off, or their reconnects would keep a slow proxy too busy for renewals.
+		backoff := time.Duration(1) << min(failures/len(t.client.waiting), 3)
+		reply, err := t.client.send(t.client.waiting, first+failures, slice+timeout*backoff, append(words, t.lock.mode()...)...)
 		if grant, _ := reply.([]any); len(grant) >= 2 {
 			t.token = grant[0]
 			t.until = sent.Add(milliseconds(grant[1]))
@@ -131,7 +134,7 @@ func (t *Term) acquire(ctx context.Context) error {
 			if failures++; !isTransient(err) || isOver && failures > len(t.client.waiting) {
 				return err
 			}
-			sleep(ctx, retryDelay)
+			sleep(ctx, (retryDelay+jitter.N(retryDelay))*backoff)
 		}
 	}
 	return ctx.Err()

@@ -11,6 +11,8 @@ export class LockLostError extends Error {
   name = 'LockLostError';
 }
 
+const LONGEST_WAIT = 10_000;
+
 const now = () => performance.now();
 
 export class Term {
@@ -55,15 +57,17 @@ export class Term {
     for (let failures = 0; ; ) {
       const sent = now();
       // Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
-      const slice = Math.ceil(Math.max(0, Math.min(giveUp - sent, this.#ttl / 4, TIMEOUT)));
+      const slice = Math.ceil(Math.max(0, Math.min(giveUp - sent, this.#ttl / 4, LONGEST_WAIT)));
       const words = [...this.#command('LOCK'), this.#ttl, 'OWNER', this.owner, 'WAIT', slice, ...this.mode];
+      // Waiters back off, or their reconnects would keep a slow proxy too busy for renewals.
+      const backoff = 2 ** Math.min(Math.floor(failures / this.#proxies.count), 3);
       try {
-        const grant = await this.#proxies.send(first + failures, slice + TIMEOUT, words, signal);
+        const grant = await this.#proxies.send(first + failures, slice + TIMEOUT * backoff, words, signal);
         if (grant) [this.#token, this.#until, this.fence] = [grant[0], sent + grant[1], grant[2]];
       } catch (error) {
         const isOver = ++failures > this.#proxies.count && now() >= giveUp;
         if (isOver || !isTransient(error) || signal?.aborted || this.#proxies.isClosed) throw error;
-        await sleep(RETRY_DELAY);
+        await sleep(RETRY_DELAY * backoff * (1 + Math.random()));
         continue;
       }
       if (now() < this.#until) return void this.#keep();

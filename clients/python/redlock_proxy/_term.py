@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import random
 import secrets
 import time
 from concurrent.futures import Future
@@ -11,6 +12,8 @@ from dataclasses import dataclass
 from redis import RedisError, ResponseError
 
 from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
+
+LONGEST_WAIT = 10.0
 
 
 class NotAcquired(Exception):
@@ -100,17 +103,19 @@ class Term:
         while True:
             sent = now()
             # Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
-            wait = max(0, min(give_up - sent, request.ttl / 4, TIMEOUT))
+            wait = max(0, min(give_up - sent, request.ttl / 4, LONGEST_WAIT))
             words = (self._ttl_ms, "OWNER", self.owner, "WAIT", round(wait * 1000), *request.mode)
+            # Waiters back off, or their reconnects would keep a slow proxy too busy for renewals.
+            backoff = 2 ** min(failures // len(proxies.waiting), 3)
             try:
                 grant = await proxies.send(
-                    proxies.waiting, first + failures, wait + TIMEOUT, *request.command("LOCK"), *words
+                    proxies.waiting, first + failures, wait + TIMEOUT * backoff, *request.command("LOCK"), *words
                 )
             except RedisError as error:
                 failures += 1
                 if not is_transient(error) or (now() >= give_up and failures > len(proxies.waiting)):
                     raise
-                await asyncio.sleep(RETRY_DELAY)
+                await asyncio.sleep(RETRY_DELAY * backoff * random.uniform(1, 2))
                 continue
             if grant:
                 self._token = grant[0]
