@@ -52,7 +52,11 @@ pub(crate) const HOLDERS: [Holder; 12] = [
 
 pub(crate) fn shell(stage: &Stage, line: &str) -> Command {
     let mut command = Command::new("bash");
-    command.arg("-c").arg(format!("exec {line}")).current_dir(&stage.folder).stdin(Stdio::null());
+    command
+        .arg("-c")
+        .arg(format!("exec setpriv --pdeathsig TERM {line}"))
+        .current_dir(&stage.folder)
+        .stdin(Stdio::null());
     command.env("HERE", concat!(env!("CARGO_MANIFEST_DIR"), "/../conformance")).env("BUILT", &stage.built);
     command
 }

@@ -12,7 +12,7 @@ use support::{Fleet, Kind, Proxy, ProxyOptions};
 use tokio::sync::{Barrier, Mutex};
 
 use holder::{HOLDERS, Holder, shell};
-use scenario::SCENARIOS;
+use scenario::{SCENARIOS, Scenario};
 
 /// What the scenarios share.
 struct Stage {
@@ -35,19 +35,24 @@ async fn main() -> ExitCode {
         built: std::env::current_exe().expect("a path").with_file_name(""),
         holders: HOLDERS.iter().filter(|it| only.is_empty() || only.iter().any(|name| name == it.name)).collect(),
         starting: Mutex::default(),
-        started: Barrier::new(SCENARIOS.len()),
+        started: Barrier::new(SCENARIOS.len() - 1),
     };
     assert!(!stage.holders.is_empty(), "the holders are {:?}", HOLDERS.map(|holder| holder.name));
     assert!(
         shell(&stage, r#""$HERE/prepare" ."#).status().await.expect("it starts").success(),
         "the set-up has failed"
     );
-    test_packages(&stage, &stage.built.join("redlock-proxy")).await;
-    if let Some(former) = std::env::var_os("REDLOCK_FORMER") {
-        test_packages(&stage, former.as_ref()).await;
-    }
-
-    let rows = join_all(SCENARIOS.map(|scenario| Box::pin(scenario.run(&stage)))).await;
+    let packages = async {
+        test_packages(&stage, &stage.built.join("redlock-proxy")).await;
+        if let Some(former) = std::env::var_os("REDLOCK_FORMER") {
+            test_packages(&stage, former.as_ref()).await;
+        }
+    };
+    // For 440 waiters, an unoptimized proxy needs a tenth of a core, which the other scenarios' 300 processes do not leave.
+    let [crowded @ Scenario::ManyWaiters, others @ ..] = SCENARIOS else { unreachable!("it is the first") };
+    let (first, ()) = tokio::join!(Box::pin(crowded.run(&stage)), packages);
+    let mut rows = vec![first];
+    rows.extend(join_all(others.map(|scenario| Box::pin(scenario.run(&stage)))).await);
     let names: Vec<&str> = stage.holders.iter().map(|holder| holder.name).collect();
     println!("| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
     for (scenario, row) in SCENARIOS.iter().zip(&rows) {

@@ -48,6 +48,7 @@ pub(crate) enum Scenario {
 }
 
 pub(crate) const SCENARIOS: [Scenario; 18] = [
+    Scenario::ManyWaiters,
     Scenario::OnlyProxy(ProxyFault::Restarted),
     Scenario::OnlyProxy(ProxyFault::Killed),
     Scenario::OnlyProxy(ProxyFault::Frozen),
@@ -64,7 +65,6 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
     Scenario::BlockedLoop,
     Scenario::LostReplies,
     Scenario::LongWait,
-    Scenario::ManyWaiters,
     Scenario::BrokenLock,
 ];
 
@@ -82,7 +82,9 @@ impl Scenario {
         let mut rival = site.rival.connect().await;
         let taken = vec![OnceCell::new(); running.len()];
         let story = async {
-            stage.started.wait().await;
+            if self != Self::ManyWaiters {
+                stage.started.wait().await;
+            }
             self.inject(&mut site, &running).await;
             sleep(BEYOND_TTL).await;
         };
