@@ -16,6 +16,21 @@ groups:
         annotations:
           summary: "redlock-proxy at {{ $labels.instance }} does not respond"
 
+      - alert: RedlockProxyAbsent
+        expr: absent(up{job="redlock-proxy"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no redlock-proxy to scrape"
+
+      - alert: RedlockProxyRestartUnsafe
+        expr: redlock_proxy_restart_obstacle{cause=~"shared_host|no_access|no_refill"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The primaries of {{ $labels.instance }} are not prepared for a restart: {{ $labels.cause }}"
+          description: "`redlock-proxy primaries` shows the cause and the remedy."
+
       - alert: RedlockProxyNoLocks
         expr: redlock_proxy_ready == 0
         for: 1m

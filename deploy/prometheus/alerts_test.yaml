@@ -7,6 +7,7 @@ tests:
     interval: 30s
     input_series:
       - {series: 'up{job="redlock-proxy",instance="a"}', values: 1x60}
+      - {series: 'redlock_proxy_restart_obstacle{instance="a",cause="refill_off"}', values: 1x60}
       - {series: 'redlock_proxy_ready{instance="a"}', values: 1x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="up"}', values: 1x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="down"}', values: 0x60}
@@ -53,6 +54,7 @@ tests:
     interval: 30s
     input_series:
       - {series: 'up{job="redlock-proxy",instance="gone"}', values: 0x60}
+      - {series: 'redlock_proxy_restart_obstacle{instance="a",cause="no_refill"}', values: 1x60}
       - {series: 'redlock_proxy_ready{instance="a"}', values: 0x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="up"}', values: 0x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="outside"}', values: 1x60}
@@ -115,6 +117,16 @@ tests:
           - {labels: '{alertname="RedlockProxyPrimaryIsNoMember"}', value: 1}
           - {labels: '{alertname="RedlockProxyReleasesPending"}', value: 1}
           - {labels: '{alertname="RedlockProxyRenewalsLate"}', value: 1}
+          - {labels: '{alertname="RedlockProxyRestartUnsafe"}', value: 1}
           - {labels: '{alertname="RedlockProxySlow"}', value: 1}
           - {labels: '{alertname="RedlockProxyUpstreamDown"}', value: 1}
           - {labels: '{alertname="RedlockProxyUpstreamReadOnly"}', value: 1}
+
+  - name: all targets vanish
+    interval: 30s
+    input_series:
+      - {series: 'up{job="redlock-proxy",instance="a"}', values: 1x4 stale}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="RedlockProxyAbsent"}', value: 1}]

@@ -12,9 +12,26 @@ import yaml
 from helm import CHART, ROOT, Refused, Release, selects
 
 DRAGONFLY = {"dragonfly": {"enabled": True}}
-PLACEMENT = {"nodeSelector": {"pool": "locks"}, "tolerations": [{"key": "locks", "operator": "Exists"}]}
+ZONES = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"team": "platform"}}}
+PLACEMENT = {
+    "nodeSelector": {"pool": "locks"},
+    "tolerations": [{"key": "locks", "operator": "Exists"}],
+    "priorityClassName": "critical",
+    "topologySpreadConstraints": [{"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", **ZONES}],
+}
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+POD = {
+    **PLACEMENT,
+    "podLabels": {"tier": "locks", "app.kubernetes.io/component": "other"},
+    "affinity": {"podAntiAffinity": {PREFERRED: [{"weight": 1, "podAffinityTerm": ZONES}]}},
+    "podSecurityContext": {"runAsUser": None, "runAsGroup": None},
+    "securityContext": {"privileged": False},
+    "extraVolumes": [{"name": "extra", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
+}
+DIGEST = "sha256:" + "0" * 64
 EVERYTHING = {
-    "image": {"repository": "registry.example/redlock-proxy", "tag": "1", "pullPolicy": "Always"},
+    "image": {"repository": "registry.example/redlock-proxy", "tag": "1", "pullPolicy": "Always", "digest": DIGEST},
     "imagePullSecrets": [{"name": "registry"}],
     "tls": {"secretName": "certificate"},
     "secrets": ["redlock-proxy", "other.secret"],
@@ -22,8 +39,10 @@ EVERYTHING = {
     "service": {"type": "LoadBalancer", "annotations": {"internal": "true"}},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
     "podAnnotations": {"team": "platform"},
-    "dragonfly": {"enabled": True, "antiAffinity": "preferred", **PLACEMENT},
-    **PLACEMENT,
+    "dragonfly": {"enabled": True, "antiAffinity": "preferred", **POD},
+    "commonLabels": {"team": "platform"},
+    "serviceAccount": {"create": True, "annotations": {"role": "locks"}},
+    **POD,
 }
 
 
@@ -38,7 +57,7 @@ class Chart(unittest.TestCase):
         # The validator has no schemas of custom resources.
         resources = [each for each in self.plain.resources + self.full.resources if each["kind"] != "ServiceMonitor"]
         for resource in resources:
-            for version in ["1.25", kubernetes_validate.latest_version()]:
+            for version in ["1.27", kubernetes_validate.latest_version()]:
                 kubernetes_validate.validate(resource, version, strict=True)
             self.assertLessEqual(len(resource["metadata"]["name"]), 52)
 
@@ -54,6 +73,48 @@ class Chart(unittest.TestCase):
         (term,) = primary["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
         self.assertTrue(selects(term["labelSelector"]["matchLabels"], primary))
         self.assertEqual([each["spec"]["maxUnavailable"] for each in self.plain.all("PodDisruptionBudget")], [1, 1])
+
+    def test_unready_pods_block_no_drain(self):
+        for budget in self.plain.all("PodDisruptionBudget"):
+            self.assertEqual(budget["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow")
+        old = subprocess.check_output(["helm", "template", CHART, "--kube-version=1.25", "--set=dragonfly.enabled=true"])
+        for resource in filter(None, yaml.safe_load_all(old)):
+            kubernetes_validate.validate(resource, "1.25", strict=True)
+
+    def test_common_values_reach_both_kinds_of_pod(self):
+        for kind in ["Deployment", "StatefulSet"]:
+            pod = self.full.template(kind)
+            spec, (container,) = pod["spec"], pod["spec"]["containers"]
+            selector = self.full.one(kind)["spec"]["selector"]["matchLabels"]
+            self.assertEqual(pod["metadata"]["labels"], {**selector, "tier": "locks", "team": "platform"})
+            self.assertEqual({key: spec[key] for key in PLACEMENT}, PLACEMENT)
+            self.assertEqual([term["weight"] for term in spec["affinity"]["podAntiAffinity"][PREFERRED]], [100, 1])
+            self.assertEqual(spec["securityContext"].keys() - {"fsGroup"}, {"runAsNonRoot", "seccompProfile"})
+            self.assertLess({"privileged", "capabilities"}, container["securityContext"].keys())
+            self.assertEqual(spec["serviceAccountName"], self.full.one("ServiceAccount")["metadata"]["name"])
+            self.assertIn(POD["extraVolumes"][0], spec["volumes"])
+            self.assertIn(POD["extraVolumeMounts"][0], container["volumeMounts"])
+            self.assertEqual(container["image"].endswith(f"@{DIGEST}"), kind == "Deployment")
+        self.assertTrue(all(selects({"team": "platform"}, each) for each in self.full.resources))
+        names = {each["metadata"]["name"] for each in Release({**DRAGONFLY, "fullnameOverride": "x"}).resources}
+        self.assertEqual(names, {"x", "x-admin", "x-primary"})
+
+    def test_maxmemory_must_fit_the_limit(self):
+        def release(limit):
+            return Release({"dragonfly": {"enabled": True, "maxmemory": "1GB", "resources": {"limits": {"memory": limit}}}})
+
+        for limit in ["1.5Gi", "1100M", "2e9", 2_000_000_000, None]:
+            release(limit)
+        for limit in ["768Mi", "1G", "0.5Gi", 1_000_000_000]:
+            with self.subTest(limit), self.assertRaisesRegex(Refused, "raise dragonfly.resources.limits.memory"):
+                release(limit)
+
+    def test_operator_budget_covers_the_primaries_of_the_manual(self):
+        section = (ROOT / "docs/deployments.md").read_text().split("## The Dragonfly operator")[1].split("##")[0]
+        budget = yaml.safe_load((ROOT / re.search(r"deploy/kubernetes/[\w.-]+", section)[0]).read_text())["spec"]
+        names = re.findall(r"([\w-]+)\.default\.svc", section)
+        self.assertEqual(budget["selector"]["matchExpressions"][0]["values"], names)
+        self.assertEqual(budget["minAvailable"], len(names) - 1)
 
     def test_service_monitor_fits_the_alert_rules(self):
         monitor = self.full.one("ServiceMonitor")["spec"]
@@ -77,7 +138,8 @@ class Chart(unittest.TestCase):
         description = yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual([description["version"], description["appVersion"]], [version, version])
         names = ["Dockerfile", "docker-compose.yml", "examples/sidecar/compose.yaml", "docs/kubernetes.md"]
-        for file in [*(ROOT / name for name in names), *ROOT.glob("deploy/kubernetes/*.yaml")]:
+        manifests = [file for file in ROOT.glob("deploy/kubernetes/*.yaml") if "image:" in file.read_text()]
+        for file in [*(ROOT / name for name in names), *manifests]:
             tags = re.findall(r'(?:redlock-proxy:|image\.version=")(\d+\.\d+\.\d+)', file.read_text())
             self.assertEqual(set(tags), {version}, file)
 

@@ -86,6 +86,34 @@ class Pods(unittest.TestCase):
         self.assertEqual(ask(lagging, "RLOCK", "job", "60000"), [""])
         self.assertEqual(ask(lagging, "RUNLOCK", "job", token), ["1"])
 
+    def test_primaries_password_is_rotated_by_a_rolling_restart(self):
+        config = {"new_set": "at_once", "max_ttl_ms": DAY_MS, **PATIENT}
+        release, cluster, [proxy], primaries = self.install({"config": config})
+        proxy.wait_for("readinessProbe")
+        token, _ = ask(proxy, "RLOCK", "job", "600000")
+        cluster.secrets = {"redlock-proxy": {**SECRETS["redlock-proxy"], "primaries-password": "new"}}
+        (proxy.root / "run/secrets/redlock-proxy/primaries-password").write_text("new")
+        eventually(lambda: "password reloaded" in proxy.log.read_text(), "the proxy to read the Secret")
+        for old in reversed(primaries):
+            eventually(lambda: proxy.exec(*noted(release, "primaries")).returncode == 0, "a restart to be allowed")
+            cluster.delete(old)
+            eventually(lambda: "primaries_voting:2" in ask(proxy, "INFO", "redlock"), "the loss to be noticed")
+            self.assertEqual(len(ask(proxy, "RLOCK", old.name, "60000")), 2)
+            cluster.start(old.name, old.template).wait_for("readinessProbe")
+        later = cluster.start("later", proxy.template)
+        later.wait_for("readinessProbe")
+        self.assertEqual(ask(later, "RUNLOCK", "job", token), ["1"])
+
+    def test_cli_connects_as_an_admin_user(self):
+        file = "/run/secrets/redlock-proxy/password"
+        for password in [{"password_file": file}, {"password": "${SECRET}"}, {"password": "it's `id`"}]:
+            users = [{"name": "app", "password": "other"}, {"name": "on@call", "admin": True, **password}]
+            values = {"auth": {"secretName": ""}, "env": [{"name": "SECRET", "value": PASSWORD}]}
+            release, cluster, [proxy], _ = self.install({**values, "config": {"users": users, **PATIENT}})
+            begin = [*noted(release, "primaries begin --now"), "--yes"]
+            eventually(lambda: proxy.exec(*begin).returncode == 0, f"the command to work with {password}")
+            cluster.close()
+
     def test_tls_secret_secures_the_clients_port(self):
         folder = Path(tempfile.mkdtemp())
         request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=proxy -keyout tls.key -out tls.crt"

@@ -5,8 +5,20 @@ image:
   repository: redlock-proxy
   # The default is the chart's appVersion.
   tag: ""
+  # sha256:…, which takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+
+# The prefix of all names. A change replaces the primaries, and so starts a new set.
+fullnameOverride: ""
+# Labels of every resource and pod.
+commonLabels: {}
+# The account of all pods. They do not use the Kubernetes API.
+serviceAccount:
+  create: false
+  name: ""
+  annotations: {}
 
 replicas: 2
 
@@ -45,10 +57,30 @@ resources:
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+podLabels: {}
+priorityClassName: ""
+# It adds to the chart's own anti-affinity.
+affinity: {}
+topologySpreadConstraints: []
+extraVolumes: []
+extraVolumeMounts: []
+# On OpenShift, set each ID to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  # The group may read the Secrets.
+  fsGroup: 65532
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 
 # Three Dragonfly servers as the primaries.
 dragonfly:
   enabled: false
+  # It may end in @sha256:….
   image: docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1
   # The existing Secret with the password that the proxies send to the primaries. It must not end in a newline.
   auth:
@@ -65,3 +97,22 @@ dragonfly:
     limits: {memory: 768Mi}
   nodeSelector: {}
   tolerations: []
+  podAnnotations: {}
+  podLabels: {}
+  priorityClassName: ""
+  # It adds to the chart's own anti-affinity.
+  affinity: {}
+  topologySpreadConstraints: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  # On OpenShift, set each ID to null.
+  podSecurityContext:
+    runAsNonRoot: true
+    # The image's user `dfly`.
+    runAsUser: 999
+    runAsGroup: 999
+    seccompProfile: {type: RuntimeDefault}
+  securityContext:
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: {drop: [ALL]}

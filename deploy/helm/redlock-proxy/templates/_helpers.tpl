@@ -1,15 +1,14 @@
 {{/* The prefix of all names. It leaves room for "-primary" in a StatefulSet's name, which may have 52 characters. */}}
 {{- define "redlock-proxy.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-redlock-proxy" .Release.Name) (contains "redlock-proxy" .Release.Name) -}}
-{{- $name | replace "." "-" | trunc 44 | trimAll "-" -}}
+{{- .Values.fullnameOverride | default $name | replace "." "-" | trunc 44 | trimAll "-" -}}
 {{- end }}
 
-{{/* The labels of a resource. Pods get only selector labels, so that a new chart version alone restarts no primary. */}}
+{{/* The labels of a resource. Pods get no version, so that a new chart version alone restarts no primary. */}}
 {{- define "redlock-proxy.labels" -}}
-app.kubernetes.io/name: redlock-proxy
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- $own := dict "app.kubernetes.io/name" "redlock-proxy" "app.kubernetes.io/instance" .Release.Name -}}
+{{- $release := dict "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service -}}
+{{- merge $own $release (omit .Values.commonLabels "app.kubernetes.io/component") | toYaml -}}
 {{- end }}
 
 {{/* The selector labels of a component, on one line. The argument is a list of the root context and the component. */}}
@@ -68,8 +67,64 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- concat (list .Values.auth.secretName .Values.tls.secretName $primaries) (.Values.secrets | default list) | compact | uniq | toJson -}}
 {{- end }}
 
-{{- define "redlock-proxy.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities: {drop: [ALL]}
+{{- define "redlock-proxy.serviceAccountName" -}}
+{{- .Values.serviceAccount.name | default (ternary (include "redlock-proxy.name" .) "" .Values.serviceAccount.create) -}}
+{{- end }}
+
+{{/* What the pods of both components have. The argument is a list of the root context, the component's values, and its
+anti-affinity, whose terms precede the user's. */}}
+{{- define "redlock-proxy.pod" -}}
+{{- $root := first . -}}
+{{- $values := index . 1 -}}
+{{- $affinity := deepCopy $values.affinity -}}
+{{- $apart := $affinity.podAntiAffinity | default dict -}}
+{{- range $kind, $term := last . -}}
+  {{- $_ := set $apart $kind (prepend (get $apart $kind | default list) $term) -}}
+{{- end -}}
+# Kubernetes would set REDLOCK_PROXY_PORT and others for the Services, which look like settings.
+enableServiceLinks: false
+automountServiceAccountToken: false
+imagePullSecrets: {{ toJson $root.Values.imagePullSecrets }}
+nodeSelector: {{ toJson $values.nodeSelector }}
+tolerations: {{ toJson $values.tolerations }}
+affinity: {{ toJson (set $affinity "podAntiAffinity" $apart) }}
+securityContext: {{ toJson $values.podSecurityContext }}
+{{- with $values.topologySpreadConstraints }}
+topologySpreadConstraints: {{ toJson . }}
+{{- end }}
+{{- with $values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- with include "redlock-proxy.serviceAccountName" $root }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "redlock-proxy.budget" -}}
+maxUnavailable: 1
+{{- if semverCompare ">=1.27-0" .Capabilities.KubeVersion.Version }}
+# Otherwise a set without a quorum would block every drain.
+unhealthyPodEvictionPolicy: AlwaysAllow
+{{- end }}
+{{- end }}
+
+{{/* As whom the script `cli` connects, as JSON: an entry like those of `users`, preferably with every right. */}}
+{{- define "redlock-proxy.cliUser" -}}
+{{- $config := include "redlock-proxy.config" . | fromYaml -}}
+{{- $user := first ($config.users | default list) | default dict -}}
+{{- range reverse ($config.users | default list) -}}
+  {{- if .admin -}}{{- $user = . -}}{{- end -}}
+{{- end -}}
+{{- pick ($config.auth | default dict) "password" "password_file" | default $user | toJson -}}
+{{- end }}
+
+{{- define "redlock-proxy.shellQuote" -}}
+'{{ toString . | replace "'" "'\\''" }}'
+{{- end }}
+
+{{/* The number of bytes in a Kubernetes quantity, or in a size as Dragonfly writes it, in lower case. */}}
+{{- define "redlock-proxy.bytes" -}}
+{{- $unit := regexFind "[A-Za-z]+$" (toString .) -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x400 "Mi" 0x100000 "Gi" 0x40000000 "Ti" 0x10000000000 "mb" 0x100000 "gb" 0x40000000 -}}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit) | int64 -}}
 {{- end }}

@@ -2,6 +2,16 @@
 {{- $name := include "redlock-proxy.name" . }}
 {{- $selector := include "redlock-proxy.selector" (list . "primary") }}
 {{- $apart := dict "topologyKey" .Values.dragonfly.topologyKey "labelSelector" (dict "matchLabels" (fromJson $selector)) }}
+{{- $antiAffinity := dict "requiredDuringSchedulingIgnoredDuringExecution" $apart }}
+{{- if eq .Values.dragonfly.antiAffinity "preferred" }}
+  {{- $antiAffinity = dict "preferredDuringSchedulingIgnoredDuringExecution" (dict "weight" 100 "podAffinityTerm" $apart) }}
+{{- end }}
+{{- with ((.Values.dragonfly.resources).limits).memory }}
+  {{- $maxmemory := $.Values.dragonfly.maxmemory }}
+  {{- if gt (include "redlock-proxy.bytes" (lower $maxmemory) | int64) (include "redlock-proxy.bytes" . | int64) }}
+    {{- fail (printf "dragonfly.maxmemory is %s, so all primaries would be killed together at their limit of %v: lower it, or raise dragonfly.resources.limits.memory" $maxmemory .) }}
+  {{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -19,26 +29,15 @@ spec:
     matchLabels: {{ $selector }}
   template:
     metadata:
-      labels: {{ $selector }}
+      labels: {{ merge (fromJson $selector) .Values.dragonfly.podLabels .Values.commonLabels | toJson }}
+      {{- with .Values.dragonfly.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
-      enableServiceLinks: false
-      automountServiceAccountToken: false
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.dragonfly.nodeSelector }}
-      tolerations: {{ toJson .Values.dragonfly.tolerations }}
-      affinity:
-        podAntiAffinity:
-          {{- if eq .Values.dragonfly.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $apart }}}]
-          {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        # The image's user `dfly`.
-        runAsUser: 999
-        runAsGroup: 999
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "redlock-proxy.pod" (list . .Values.dragonfly $antiAffinity) | nindent 6 }}
+      {{- with .Values.dragonfly.extraVolumes }}
+      volumes: {{ toJson . }}
+      {{- end }}
       containers:
         - name: dragonfly
           image: {{ .Values.dragonfly.image | quote }}
@@ -83,7 +82,10 @@ spec:
             # Outlasts the time that a proxy needs to notice that the previous server has gone.
             successThreshold: 3
           resources: {{ toJson .Values.dragonfly.resources }}
-          securityContext: {{- include "redlock-proxy.containerSecurity" . | nindent 12 }}
+          securityContext: {{ toJson .Values.dragonfly.securityContext }}
+          {{- with .Values.dragonfly.extraVolumeMounts }}
+          volumeMounts: {{ toJson . }}
+          {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -106,7 +108,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "redlock-proxy.labels" . | nindent 4 }}
 spec:
-  maxUnavailable: 1
+  {{- include "redlock-proxy.budget" . | nindent 2 }}
   selector:
     matchLabels: {{ $selector }}
 {{- end }}

@@ -2,6 +2,8 @@
 {{- $selector := include "redlock-proxy.selector" (list . "proxy") }}
 {{- $config := include "redlock-proxy.config" . }}
 {{- $secrets := include "redlock-proxy.secrets" . | fromJsonArray }}
+{{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromJson $selector)) }}
+{{- $antiAffinity := dict "preferredDuringSchedulingIgnoredDuringExecution" (dict "weight" 100 "podAffinityTerm" $apart) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -13,11 +15,18 @@ data:
   cli: |
     #!/bin/sh
     # Runs a subcommand of redlock-proxy against this pod's proxy.
-    {{- with .Values.auth.secretName }}
-    # Every byte of the password is percent-encoded, so that it may contain any character.
-    password=$(head -n 1 /run/secrets/{{ . }}/{{ $.Values.auth.secretKey }} | tr -d '\r\n' | od -An -v -tx1 | tr -d '\n' | tr ' ' %)
+    {{- $user := include "redlock-proxy.cliUser" . | fromJson }}
+    # Every byte is percent-encoded, so that any character is allowed.
+    encode() { head -n 1 | tr -d '\r\n' | od -An -v -tx1 | tr -d '\n' | tr ' ' %; }
+    user=$(printf %s {{ include "redlock-proxy.shellQuote" ($user.name | default "") }} | encode)
+    {{- if $user.password_file }}
+    password=$(encode <{{ include "redlock-proxy.shellQuote" $user.password_file }})
+    {{- else if regexMatch "^\\$\\{\\w+\\}$" (toString $user.password) }}
+    password=$(printf %s "{{ $user.password }}" | encode)
+    {{- else }}
+    password=$(printf %s {{ include "redlock-proxy.shellQuote" ($user.password | default "") }} | encode)
     {{- end }}
-    REDLOCK_PROXY_URL=redis://${password:+:$password@}127.0.0.1:6378 exec redlock-proxy "$@"
+    REDLOCK_PROXY_URL=redis://${password:+$user:$password@}127.0.0.1:6378 exec redlock-proxy "$@"
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -33,36 +42,16 @@ spec:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   template:
     metadata:
-      labels: {{ $selector }}
+      labels: {{ merge (fromJson $selector) .Values.podLabels .Values.commonLabels | toJson }}
       # The checksum restarts the proxies when their configuration changes.
       annotations: {{- merge (dict "checksum/config" (sha256sum $config)) .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
-      # Kubernetes would set REDLOCK_PROXY_PORT and others for the Services, which look like settings.
-      enableServiceLinks: false
-      automountServiceAccountToken: false
+      {{- include "redlock-proxy.pod" (list . .Values $antiAffinity) | nindent 6 }}
       # The preStop delay, shutdown_grace_ms, and a margin.
       terminationGracePeriodSeconds: {{ add 10 (div (.Values.config.shutdown_grace_ms | default 10000 | int64) 1000) }}
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{ $selector }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        # The group may read the Secrets.
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: redlock-proxy
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [--config, /etc/redlock-proxy/redlock-proxy.yaml]
           env: {{ toJson .Values.env }}
@@ -83,13 +72,19 @@ spec:
               # Clients keep arriving until every node has learned that this pod is terminating.
               exec: {command: [sleep, "5"]}
           resources: {{ toJson .Values.resources }}
-          securityContext: {{- include "redlock-proxy.containerSecurity" . | nindent 12 }}
+          securityContext: {{ toJson .Values.securityContext }}
           volumeMounts:
             - {name: config, mountPath: /etc/redlock-proxy, readOnly: true}
             {{- range $index, $secret := $secrets }}
             - {name: secret-{{ $index }}, mountPath: /run/secrets/{{ $secret }}, readOnly: true}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         - name: config
           configMap: {name: {{ $name }}, defaultMode: 0555}
         {{- range $index, $secret := $secrets }}
@@ -131,6 +126,6 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "redlock-proxy.labels" . | nindent 4 }}
 spec:
-  maxUnavailable: 1
+  {{- include "redlock-proxy.budget" . | nindent 2 }}
   selector:
     matchLabels: {{ $selector }}
