@@ -62,6 +62,8 @@ pub enum LockCommand {
     Rinspect(Rinspect),
     /// `RPRIMARIES`: reports the state of the primaries.
     Rprimaries,
+    /// `RPRIMARIES CHECK`: rehearse a restart.
+    CheckPrimaries,
     /// `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`: changes which primaries are voting members, to match the configured
     /// list.
     ApplyPrimaries(ApplyPrimaries),
@@ -87,7 +89,7 @@ impl LockCommand {
             Self::Rmlock(Rmlock { resources, .. })
             | Self::Rmunlock(Rmunlock { resources, .. })
             | Self::Rmextend(Rmextend { resources, .. }) => Resources::Several(resources.clone()),
-            Self::Rprimaries | Self::ApplyPrimaries(_) | Self::Rlocks(_) => Resources::None,
+            Self::Rprimaries | Self::CheckPrimaries | Self::ApplyPrimaries(_) | Self::Rlocks(_) => Resources::None,
         }
     }
 
@@ -101,7 +103,7 @@ impl LockCommand {
             Self::Rmunlock(_) => runlock::RMUNLOCK.name,
             Self::Rmextend(_) => rextend::RMEXTEND.name,
             Self::Rinspect(_) => rinspect::RINSPECT.name,
-            Self::Rprimaries | Self::ApplyPrimaries(_) => rprimaries::RPRIMARIES.name,
+            Self::Rprimaries | Self::CheckPrimaries | Self::ApplyPrimaries(_) => rprimaries::RPRIMARIES.name,
             Self::Rlocks(_) => rlocks::RLOCKS.name,
             Self::Rbreak(_) => rbreak::RBREAK.name,
             Self::Adopted(command) => command.name(),

@@ -160,6 +160,11 @@ impl Config {
         Users::new(&self.users, self.password.iter().chain(&self.second_password).cloned().collect())
     }
 
+    /// Whether the proxy answers `AUTH` itself, instead of relaying it.
+    pub fn answers_auth(&self) -> bool {
+        self.all_users().proxy_password() == crate::router::ProxyPassword::Required
+    }
+
     /// Returns the maximum number of connections to each primary.
     pub fn max_links(&self) -> usize {
         if self.links_per_primary == 0 { MULTITHREADED_SERVER_LINKS } else { self.links_per_primary }

@@ -244,6 +244,19 @@ pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(1);
 pub const REMOTE_WAITER_TTL: Duration = Duration::from_secs(5);
 /// How long a disconnected client's position in a wait queue is kept. Client libraries time out a read and retry.
 pub const QUEUE_POSITION_TTL: Duration = Duration::from_secs(10);
+
+/// The shortest pause between periodic rehearsals of a restart.
+pub const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
+/// A rehearsal reads every key, so the pause after it is this many times its duration.
+pub const REHEARSAL_PAUSE_FACTOR: u32 = 100;
+/// How long a rehearsal may read keys.
+pub const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How soon a new obstacle to a restart is logged.
+pub const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// The first and the longest wait for a script on a server whose scripts hang.
+pub const SCRIPT_HANG_WAITS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(3_600)];
+/// How long an in-process proxy outlives its job to finish a refill.
+pub const RUN_REFILL_TIME: Duration = Duration::from_secs(5);
 /// Minimum interval between two Pub/Sub messages in which a proxy tells the others that it has waiters for the same
 /// lock, however often its waiters are woken.
 pub const QUEUE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,7 +11,6 @@ pub mod figures;
 mod info;
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 use bytes::Bytes;
 
@@ -24,9 +23,8 @@ use crate::command::table::LocalCommand;
 use crate::config::Limits;
 use crate::counters::{Counters, ErrorKind};
 use crate::latency::Latency;
-use crate::lock::{Moment, Quorum};
-use crate::primary::members::SetWait;
-use crate::primary::{PrimarySnapshot, PrimaryState};
+use crate::lock::Moment;
+pub use crate::primary::health::Snapshot;
 use crate::protocol::Reply;
 use crate::relay::{UpstreamState, Upstreams};
 use crate::router::LocalRequest;
@@ -143,68 +141,6 @@ impl ServerView<'_> {
              it, set auth.password or use a locks_only address"
         ))
     }
-}
-
-/// The state of all primaries at one point in time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Snapshot {
-    /// The state of each primary, in configuration order.
-    pub primaries: Vec<PrimarySnapshot>,
-    /// Number of primaries that may vote.
-    pub voting: usize,
-    /// The quorum that a lock needs.
-    pub quorum: Quorum,
-    /// Whether the primaries let the proxy be ready: it is not draining, and a quorum may vote or no primaries are configured.
-    pub ready: bool,
-    /// Whether no lock can be granted, but holders need this proxy to reclaim theirs.
-    pub keeps_locks: bool,
-    /// Why and for how long the whole set of primaries is quarantined, or `None` if it is not.
-    pub wait: Option<SetWait>,
-}
-
-impl Snapshot {
-    /// Returns the number of primaries that must agree, or 0 if the proxy has no primaries and only relays.
-    pub fn needed(&self) -> usize {
-        if self.primaries.is_empty() { 0 } else { self.quorum.needed() }
-    }
-
-    /// Explains a missing quorum by listing the primaries that cannot vote, with the reasons:
-    /// `1 of 3 primaries vote, 2 needed: ADDRESS is down (…)`. The wait of a new set is no fault, and is explained
-    /// in one sentence instead.
-    pub fn without_quorum(&self) -> String {
-        let Self { primaries, voting, quorum, wait, .. } = self;
-        if let Some(wait) = wait.filter(|wait| !wait.follows_loss()) {
-            return wait.to_string();
-        }
-        let mut reason = format!("{voting} of {} primaries vote, {} needed", primaries.len(), quorum.needed());
-        let silent = primaries.iter().filter(|primary| primary.state != PrimaryState::Up);
-        for (primary, separator) in silent.zip([":"].into_iter().chain(std::iter::repeat(";"))) {
-            // Writing to a string cannot fail.
-            let _ = match primary.state {
-                PrimaryState::Down if !primary.last_error.as_deref().is_none_or(is_silence) => {
-                    write!(reason, "{separator} {} cannot vote", primary.address)
-                }
-                PrimaryState::Replica => write!(reason, "{separator} {} cannot vote", primary.address),
-                state => write!(reason, "{separator} {} is {state}", primary.address),
-            };
-            if !primary.quarantine.is_zero() {
-                let _ = write!(reason, " for {} s", primary.quarantine.as_secs() + 1);
-            }
-            if let Some(error) = &primary.last_error {
-                let _ = write!(reason, " ({})", error.strip_prefix("quarantined: ").unwrap_or(error));
-            }
-        }
-        if let Some(wait) = wait {
-            let _ = write!(reason, "; {wait}");
-        }
-        reason
-    }
-}
-
-/// Returns whether a primary's last error says that the server did not answer. The state `down` does not: a server that
-/// refuses the password, or is a cluster node, has that state too.
-fn is_silence(error: &str) -> bool {
-    ["connection refused", "connection lost", "not connected", "timed out"].iter().any(|text| error.starts_with(text))
 }
 
 /// An error reply: its text, including the prefix, and the kind under which it is counted.

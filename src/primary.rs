@@ -7,6 +7,7 @@
 mod apply;
 mod cluster;
 mod eviction;
+pub mod health;
 mod key_scan;
 mod link;
 mod listener;
@@ -16,12 +17,14 @@ pub mod operation;
 mod own_keys;
 mod reason;
 pub mod refill;
+mod rehearsal;
 mod sentinel;
 mod shared_members;
 mod slot;
 mod status;
 mod vote;
 mod waits;
+mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,12 +61,14 @@ use self::own_keys::OwnKeys;
 use self::refill::servers::{RefillWire, refiller};
 use self::refill::veto::publish_off;
 use self::refill::{RefillStatus, Refiller};
+use self::rehearsal::Rehearsals;
 pub use self::shared_members::MaxTtl;
 use self::shared_members::SharedMembers;
 use self::status::Status;
 pub use self::status::{PrimaryState, VOTES};
 pub use self::vote::{Ballot, Ticket, Vote};
 pub(crate) use self::vote::{Count, NO_REASONS, NoVoteReasons, SingleRound, Watched};
+use self::writes::WriteRefusal;
 use crate::clock::Clock;
 use crate::config::{Config, Quarantine, Refill};
 use crate::counters::Counters;
@@ -86,6 +91,8 @@ pub struct Primaries {
     max_ttl_limit: MaxTtl,
     node_timeout: Duration,
     refusal: Arc<SetOnce<OtherSlots>>,
+    configured_quorum: Quorum,
+    rehearsals: Rehearsals,
     /// The background tasks that run the connections to the primaries, and that copy locks to a primary that has lost
     /// data.
     tasks: JoinSet<()>,
@@ -104,6 +111,7 @@ pub struct Primary {
     links: Arc<Links>,
     members: Option<Arc<SharedMembers>>,
     refiller: Option<Refiller<RefillWire>>,
+    write_refusal: Arc<WriteRefusal>,
 }
 
 /// A primary's state and statistics at one moment, for display.
@@ -132,6 +140,8 @@ pub struct PrimarySnapshot {
     /// after a data loss. `None` if there is nothing to refill.
     pub refill: Option<RefillStatus>,
     pub is_in_grace: bool,
+    /// Whether its replies count, even if it refuses writes.
+    pub is_readable: bool,
     /// The most recent error on the connection to this primary, if any.
     pub last_error: Option<String>,
     /// The maximum lock ttl recorded in the marker key (which detects data loss) on this primary; `None` if it has no
@@ -172,6 +182,7 @@ impl PrimarySnapshot {
             quarantine: Duration::ZERO,
             refill: None,
             is_in_grace: false,
+            is_readable: false,
             last_error: Some("a member of the set that this proxy is not configured with".to_owned()),
             max_ttl: None,
             round_trip: Duration::ZERO,
@@ -218,38 +229,18 @@ impl Primaries {
         entropy: &Arc<dyn Entropy>,
         counters: &Arc<Counters>,
     ) -> (Self, Vec<Vec<Arc<Link>>>) {
-        let addresses: Arc<[Arc<str>]> = config.primaries.iter().map(|primary| primary.to_string().into()).collect();
-        let server_runs = Arc::new(ServerRuns::new(addresses.len()));
-        let members = (config.quarantine == Quarantine::Auto && !addresses.is_empty())
+        let members = (config.quarantine == Quarantine::Auto && !config.primaries.is_empty())
             .then(|| Arc::new(SharedMembers::new(config, Arc::clone(counters))));
         let max_ttl_limit =
             members.as_ref().map_or_else(|| MaxTtl::new(config), |members| members.max_ttl_limit().clone());
-        let servers: Arc<[Settings]> = config
-            .quorum
-            .nodes()
-            .zip(&config.primaries)
-            .map(|(node, primary)| Settings {
-                node,
-                locator: Arc::new(Locator::new(primary, config)),
-                addresses: Arc::clone(&addresses),
-                keys: Arc::new(OwnKeys::new(&config.key_prefix, primary.slot())),
-                connect_timeout: config.connect_timeout,
-                silence_timeout: config.silence_timeout,
-                probe_interval: config.probe_interval,
-                tcp: config.tcp,
-                reply_nesting: config.limits.reply_nesting,
-                counters: Arc::clone(counters),
-                server_runs: Arc::clone(&server_runs),
-                links: Arc::new(Links::new(config.links_per_primary)),
-                members: members.clone(),
-                logged: Arc::default(),
-            })
-            .collect();
+        let servers = settings(config, members.as_ref(), counters);
         let capacity = config.limits.operations_per_primary.div_ceil(config.links_per_primary.max(1));
         let (mut all, mut tried, mut links) = (Vec::new(), Vec::new(), Vec::new());
         let inbox = |_| Arc::new(Inbox::new(capacity, Arc::new(Status::new(clock.now())), clock, Arc::clone(counters)));
         let inboxes: Vec<Vec<_>> = servers.iter().map(|_| (0..config.max_links()).map(inbox).collect()).collect();
         let first_inboxes: Vec<_> = inboxes.iter().map(|inboxes| Arc::clone(&inboxes[0])).collect();
+        let refiller_of = |node| Some(refiller(config, node, members.clone()?, clock, &servers, &first_inboxes));
+        let rehearsals = Rehearsals::new(config.quorum.nodes().next().and_then(refiller_of));
         for (settings, inboxes) in servers.iter().zip(inboxes) {
             let (mut tried_here, mut links_here) = (Vec::new(), Vec::new());
             for inbox in &inboxes {
@@ -264,16 +255,15 @@ impl Primaries {
             links.push(links_here);
             let node = settings.node;
             all.push(Arc::new(Primary {
-                address: Arc::clone(&addresses[node.index()]),
+                address: Arc::clone(&settings.addresses[node.index()]),
                 locator: Arc::clone(&settings.locator),
                 node,
                 key_prefix: settings.keys.prefix.clone(),
                 inboxes,
                 links: Arc::clone(&settings.links),
+                write_refusal: Arc::clone(&settings.write_refusal),
                 members: members.clone(),
-                refiller: members
-                    .clone()
-                    .map(|members| refiller(config, node, members, clock, &servers, &first_inboxes)),
+                refiller: refiller_of(node),
             }));
         }
         (
@@ -284,6 +274,8 @@ impl Primaries {
                 max_ttl_limit,
                 node_timeout: config.node_timeout,
                 refusal: Arc::default(),
+                configured_quorum: config.quorum,
+                rehearsals,
                 tasks: JoinSet::new(),
             },
             links,
@@ -317,7 +309,7 @@ impl Primaries {
 
     /// How many primaries may vote now.
     pub fn voting(&self) -> usize {
-        self.all.iter().filter(|primary| primary.state() == PrimaryState::Up).count()
+        self.all.iter().filter(|primary| primary.shown_state() == PrimaryState::Up).count()
     }
 
     /// Completes if the set turns out to be in other slots of the cluster. No primary is used then.
@@ -345,6 +337,40 @@ impl Primaries {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
+
+    /// Waits until the refills that can succeed have ended.
+    pub async fn refilled(&self) {
+        while self.all.iter().any(|primary| primary.awaits_refill()) && self.judge(false).ready {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn settings(config: &Config, members: Option<&Arc<SharedMembers>>, counters: &Arc<Counters>) -> Arc<[Settings]> {
+    let addresses: Arc<[Arc<str>]> = config.primaries.iter().map(|primary| primary.to_string().into()).collect();
+    let server_runs = Arc::new(ServerRuns::new(addresses.len()));
+    config
+        .quorum
+        .nodes()
+        .zip(&config.primaries)
+        .map(|(node, primary)| Settings {
+            node,
+            locator: Arc::new(Locator::new(primary, config)),
+            addresses: Arc::clone(&addresses),
+            keys: Arc::new(OwnKeys::new(&config.key_prefix, primary.slot())),
+            connect_timeout: config.connect_timeout,
+            silence_timeout: config.silence_timeout,
+            probe_interval: config.probe_interval,
+            tcp: config.tcp,
+            reply_nesting: config.limits.reply_nesting,
+            counters: Arc::clone(counters),
+            server_runs: Arc::clone(&server_runs),
+            links: Arc::new(Links::new(config.links_per_primary)),
+            members: members.cloned(),
+            logged: Arc::default(),
+            write_refusal: Arc::default(),
+        })
+        .collect()
 }
 
 impl Primary {
@@ -385,6 +411,20 @@ impl Primary {
         self.representative().state()
     }
 
+    /// The state that operators see.
+    fn shown_state(&self) -> PrimaryState {
+        if self.write_refusal.get().is_some() { PrimaryState::Down } else { self.state() }
+    }
+
+    /// Whether it has lost its data, and nothing is known to prevent its refill.
+    fn awaits_refill(&self) -> bool {
+        let Some((members, refiller)) = self.members.as_ref().zip(self.refiller.as_ref()) else { return false };
+        let votes = members.read(|known| known.votes(self.node, self.inboxes[0].clock.now()));
+        self.shown_state() == PrimaryState::Quarantined
+            && matches!(votes, Err(NoVoteReason::Quarantined(reason, _)) if reason != QuarantineReason::NewMember)
+            && !matches!(refiller.set.status(), Some(RefillStatus::Blocked(_)))
+    }
+
     fn quarantine(&self, state: PrimaryState, now: Moment) -> Duration {
         let members = self.members.as_ref().filter(|_| state == PrimaryState::Quarantined);
         match members.map(|members| members.read(|known| known.votes(self.node, now))) {
@@ -408,7 +448,10 @@ impl Primary {
     /// lower median of the voting primaries' clocks in microseconds.
     fn snapshot(&self, median: Option<u64>) -> PrimarySnapshot {
         let statuses = || self.inboxes().iter().map(|inbox| &inbox.status);
-        let (state, since) = self.representative().state_since();
+        let refusal = self.write_refusal.get();
+        let (state, since) = refusal
+            .as_ref()
+            .map_or_else(|| self.representative().state_since(), |(_, since)| (PrimaryState::Down, *since));
         let now = self.inboxes[0].clock.now();
         PrimarySnapshot {
             address: self.address.to_string(),
@@ -426,7 +469,8 @@ impl Primary {
                 .filter(|_| state == PrimaryState::Quarantined)
                 .and_then(|refiller| refiller.set.status()),
             is_in_grace: self.grace().is_some(),
-            last_error: self.representative().last_error(),
+            is_readable: self.state() == PrimaryState::Up,
+            last_error: refusal.map(|(reason, _)| reason).or_else(|| self.representative().last_error()),
             max_ttl: self.members.as_ref().and_then(|members| members.read(|known| known.max_ttl_of(self.node))),
             round_trip: statuses().map(|status| status.round_trip()).max().unwrap_or_default(),
             operations: statuses().map(|status| status.operations.value()).sum(),

@@ -43,13 +43,17 @@ use self::sharing::moves::Moves;
 use self::sharing::pools::Pools;
 use self::sharing::reserve::{Login, Logins};
 pub use self::status::UpstreamStatus;
-use crate::config::{Address, Config, Endpoint, Limits, Tcp, Upstream, UpstreamDown, UpstreamSharing};
+use crate::config::{Address, Config, Endpoint, Tcp, Upstream, UpstreamDown, UpstreamSharing};
 use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
 use crate::tls::plain_hint;
+
+/// Why ordinary commands would get `NOAUTH`.
+pub(crate) const LACKS_PASSWORD: &str = "the upstream requires a password, and with `users` or `auth.password` the clients' own \
+    is not relayed: add it to `upstream`, and restart the proxies one by one";
 
 /// Connection factory and health state for the upstream, shared by all sessions.
 #[derive(Debug)]
@@ -81,6 +85,8 @@ pub struct Upstreams {
     when_down: UpstreamDown,
     reply_nesting: usize,
     health: UpstreamHealth,
+    /// Whether the proxy answers `AUTH`, and has not yet warned that it lacks the upstream's password.
+    needs_own_password: AtomicBool,
     /// Warns if the upstream is in cluster mode, where clients would take their `SET NX` locks on the nodes directly
     /// and bypass the proxy. `None` if `adopt` is not configured, so that the proxy serves no such locks.
     cluster_check: Option<ClusterCheck>,
@@ -112,6 +118,7 @@ impl Upstreams {
             when_down: config.upstream_down,
             reply_nesting: config.limits.reply_nesting,
             health: UpstreamHealth::default(),
+            needs_own_password: config.answers_auth().into(),
             own_addresses: OnceLock::new(),
             cluster_check: config.adopt.clone().map(|adopt| ClusterCheck::new(adopt, Arc::clone(counters))),
             counters: Arc::clone(counters),
@@ -229,10 +236,16 @@ impl Upstreams {
         credentials.0.is_empty() && self.auth_requirement() == AuthRequirement::Password
     }
 
-    /// Applies reloaded limits on the memory for replies that arrived over shared connections and that clients have not
-    /// read yet.
-    pub fn set_limits(&self, limits: &Limits) {
-        self.pools.unread.set_limits(limits);
+    /// Applies a reloaded configuration.
+    pub fn reconfigure(&self, config: &Config) {
+        self.pools.unread.set_limits(&config.limits);
+        self.needs_own_password.store(config.answers_auth(), Ordering::Relaxed);
+    }
+
+    /// Asks the upstream whether it requires a password that its address does not have.
+    pub async fn lacks_password(&self) -> bool {
+        let (_, check) = self.find().await;
+        check.map_or_else(|error| error.requires_password(), |check| check.auth == AuthRequirement::Password)
     }
 
     /// Returns the cache of which commands are safe on a shared connection. It holds what the upstream's `COMMAND INFO`
@@ -445,6 +458,9 @@ impl Upstreams {
         };
         self.health.record_success();
         self.health.set_auth_requirement(check.auth);
+        if check.auth == AuthRequirement::Password && self.needs_own_password.swap(false, Ordering::Relaxed) {
+            tracing::warn!("{LACKS_PASSWORD}");
+        }
         let is_replica = matches!(check.role, Ok(Role::Replica { .. }));
         self.health.set_replica(is_replica);
         let state = if is_replica { UpstreamState::Replica } else { UpstreamState::Up };

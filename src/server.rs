@@ -24,12 +24,13 @@ use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::files::reload_loop;
-use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS};
+use crate::limits::{
+    BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, RUN_REFILL_TIME, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS,
+};
 use crate::local::Snapshot;
 use crate::net::{BindOptions, Inherited, Listener, is_own_address};
-use crate::primary::members::SetWait;
-use crate::primary::{NoticeListeners, OtherSlots, Primaries, PrimaryState};
-use crate::relay::Upstreams;
+use crate::primary::{NoticeListeners, OtherSlots, Primaries};
+use crate::relay::{LACKS_PASSWORD, Upstreams};
 use crate::session::{ServerInfo, Service};
 use crate::telemetry::Level;
 use crate::{admin, session};
@@ -124,16 +125,13 @@ impl Server {
         renewals.spawn(Arc::clone(&coordinator).run_renewals());
         let files = watch::Sender::new(config.watched_files());
         renewals.spawn(reload_loop(files.subscribe(), renewal));
-        let view = snapshots(&config, &primaries, &drain);
+        let view = snapshots(&primaries, &drain);
         let service =
             Service::new(&config, coordinator, counters, drain.clone(), server_info, primaries.max_ttl_limit(), view)
                 .with_primaries(Arc::clone(&primaries));
 
-        let mut operators = JoinSet::new();
-        operators.spawn(Arc::clone(&primaries).report_waits());
-        if let Some(BoundListener { listener, .. }) = admin {
-            operators.spawn(admin::serve(service.for_admin(&config), listener));
-        }
+        let _reports = start_reports(service.for_admin(&config), &primaries, admin);
+
         let mut shutdown = std::pin::pin!(shutdown);
         // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
         tokio::select! {
@@ -177,6 +175,10 @@ impl Server {
 
         drain.begin();
         finish(&service, &primaries, tasks, config.shutdown_grace).await;
+        if !is_service {
+            // Short jobs may be the only proxies of this set, and a second loss would leave it stuck.
+            let _ = timeout(RUN_REFILL_TIME, primaries.refilled()).await;
+        }
         outcome
     }
 }
@@ -261,22 +263,21 @@ fn rules(config: &Config, sender: u64) -> Rules {
 
 /// Returns a function that reports the current state of the primaries (the lock servers) and whether the proxy is
 /// ready, for `INFO` and the admin server.
-fn snapshots(
-    config: &Config,
-    primaries: &Arc<Primaries>,
-    drain: &Drain,
-) -> impl Fn() -> Snapshot + Send + Sync + use<> {
-    let (primaries, drain, quorum) = (Arc::clone(primaries), drain.clone(), config.quorum);
-    let reclaims = config.reclaim;
-    move || {
-        let quorum = primaries.quorum().unwrap_or(quorum);
-        let wait = primaries.wait();
-        let primaries = primaries.snapshot();
-        let voting = primaries.iter().filter(|primary| primary.state == PrimaryState::Up).count();
-        let ready = (primaries.is_empty() || voting >= quorum.needed()) && !drain.has_begun();
-        let keeps_locks = reclaims && !drain.has_begun() && wait.is_some_and(SetWait::follows_loss);
-        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait }
+fn snapshots(primaries: &Arc<Primaries>, drain: &Drain) -> impl Fn() -> Snapshot + Send + Sync + use<> {
+    let (primaries, drain) = (Arc::clone(primaries), drain.clone());
+    move || primaries.judge(drain.has_begun())
+}
+
+/// Starts the tasks that inform operators.
+fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Option<BoundListener>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Arc::clone(primaries).report_waits());
+    tasks.spawn(Arc::clone(primaries).report_obstacles());
+    if let Some(BoundListener { listener, .. }) = admin {
+        tasks.spawn(admin::serve(service, listener));
+        tasks.spawn(Arc::clone(primaries).keep_rehearsing());
     }
+    tasks
 }
 
 /// Raises the soft file descriptor limit to the hard limit. Returns the limit now in effect.
@@ -522,6 +523,9 @@ impl Reloader {
     pub async fn reload(&mut self) {
         notify_reloading();
         match Effective::load(&self.sources) {
+            Ok(new) if self.would_lock_clients_out(&new.config).await => {
+                tracing::error!("SIGHUP: keeping the previous configuration: {LACKS_PASSWORD}");
+            }
             Ok(new) => self.apply(new).await,
             Err(problems) => {
                 problems.findings().iter().for_each(|problem| tracing::error!("{problem}"));
@@ -529,6 +533,15 @@ impl Reloader {
             }
         }
         notify_ready();
+    }
+
+    /// Whether `new` stops relaying the clients' passwords to an upstream that needs them.
+    async fn would_lock_clients_out(&self, new: &Config) -> bool {
+        let old = &self.effective.config;
+        match Upstreams::new(old, &Arc::default()) {
+            Some(upstreams) if new.answers_auth() && !old.answers_auth() => upstreams.lacks_password().await,
+            _ => false,
+        }
     }
 
     async fn apply(&mut self, new: Effective) {

@@ -20,6 +20,7 @@ use crate::counters::{Counter, Counters, MetricKind};
 use crate::latency::{Buckets, Histogram};
 use crate::local::figures::{DESCRIPTOR_LIMIT, PRIMARY_STATS, STATS, Value, mode, upstream};
 use crate::local::{ServerView, Snapshot};
+use crate::primary::health::Cause;
 use crate::primary::refill::RefillStatus;
 use crate::primary::{PrimaryState, VOTES};
 use crate::session::Service;
@@ -121,6 +122,12 @@ fn encode_proxy(encoder: &mut DescriptorEncoder<'_>, view: &ServerView<'_>, snap
             let mut metric = described(encoder, stat.name, stat.help, None, MetricKind::Gauge)?;
             number(&mut metric, MetricKind::Gauge, value)?;
         }
+    }
+    let help = "1 while a primary should not be restarted, for this cause.";
+    let mut metric = encoder.encode_descriptor("restart_obstacle", help, None, MetricType::Gauge)?;
+    for cause in Cause::ALL {
+        let applies = snapshot.obstacles.iter().any(|obstacle| obstacle.cause == cause);
+        metric.encode_family(&Labels(&[("cause", cause.name())]))?.encode_gauge(&u64::from(applies))?;
     }
     let is = upstream(view);
     let help = "1 for the upstream's current state; replica means reachable but read-only.";

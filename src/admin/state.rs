@@ -24,6 +24,8 @@ use crate::telemetry::text;
 pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<&str>) -> Value {
     let view = service.server_view(service.clock.now());
     let snapshot = (view.primaries)();
+    let obstacles: Value =
+        snapshot.obstacles.iter().map(|it| json!({ "text": it.text, "is_latent": it.cause.is_latent() })).collect();
     let percentiles = view.latency.percentiles(view.now);
     let counters: serde_json::Map<String, Value> = Counters::TABLE
         .iter()
@@ -35,6 +37,7 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         "upstream": upstream(service, history, view.now),
         "why_not_ready": why_not_ready,
         "draining": service.drain.has_begun(),
+        "obstacles": obstacles,
         "voting": snapshot.voting,
         "quorum": snapshot.needed(),
         "primaries": snapshot.primaries.iter().map(|one| primary(one, history, view.now)).collect::<Value>(),

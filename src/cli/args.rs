@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand, value_parser};
 
 use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
+use crate::primary::health::Cause;
 
 pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
 
@@ -204,6 +205,9 @@ pub struct PrimariesArgs {
     /// Wait up to TIME (30s, 5m) until it is safe to restart a primary; exit with 1 on timeout
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
+    /// Allow the restart despite this obstacle. May be repeated
+    #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = [Cause::SharedHost.name(), Cause::NoRefill.name()])]
+    pub accept: Vec<String>,
 }
 
 /// The subcommands of `primaries`.

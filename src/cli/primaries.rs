@@ -16,16 +16,17 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::args::{PrimariesAction, PrimariesArgs};
 use super::failover::Proxies;
-use super::proxy::{Proxy, not_a_proxy, table, with_proxies};
+use super::proxy::{Proxy, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
-use crate::limits::PING_TIMEOUT;
+use crate::limits::{PING_TIMEOUT, REHEARSAL_TIMEOUT};
+use crate::primary::health::{self, Cause, Obstacle, Voter};
 use crate::primary::members::BEGIN_NOW;
-use crate::protocol::Answer;
+use crate::protocol::{Answer, info_field};
 
 /// How long the primaries must stay healthy (able to keep a quorum if one is restarted) for `--wait` to succeed. This
 /// is longer than the proxy takes to notice a failure, unless its probe interval has been raised.
@@ -63,7 +64,8 @@ async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
     let mut healthy_since: Option<Instant> = None;
     loop {
         let proxy = proxies.choose().await;
-        let found = fetch_set(proxy).await.map(|set| (set.next_restart(), set));
+        let asked = Instant::now();
+        let found = fetch_set(proxy).await.map(|set| (set.next_restart(&args.accept), set));
         let is_healthy_now = matches!(found, Ok((Ok(()), _)));
         healthy_since = healthy_since.or_else(|| Some(Instant::now())).filter(|_| is_healthy_now);
         let is_healthy = healthy_since.is_some_and(|since| args.wait.is_none() || since.elapsed() >= HEALTHY_FOR);
@@ -78,7 +80,7 @@ async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
                 next_line = Instant::now() + (began.elapsed() / 10).max(Duration::from_secs(1));
             }
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL.max(asked.elapsed())).await;
     }
 }
 
@@ -99,6 +101,9 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_he
     }
     match next_restart {
         Ok(()) if is_healthy => {
+            for obstacle in &set.obstacles {
+                print(&format!("Note that {}.\n", obstacle.text));
+            }
             print("The next one may be restarted.\n");
             return Exit::Done;
         }
@@ -129,6 +134,7 @@ struct ListedPrimary {
 struct Set {
     primaries: Vec<ListedPrimary>,
     quorum: usize,
+    obstacles: Vec<Obstacle>,
 }
 
 impl ListedPrimary {
@@ -136,9 +142,15 @@ impl ListedPrimary {
         self.state == "up"
     }
 
-    /// Returns whether the primary is connecting or quarantined, and so is expected to vote later.
-    fn is_joining(&self) -> bool {
-        matches!(self.state.as_str(), "quarantined" | "connecting")
+    /// Returns what the judgement of a restart needs.
+    fn voter(&self) -> Voter<'_> {
+        Voter {
+            name: &self.address,
+            server: if self.current_address.is_empty() { &self.address } else { &self.current_address },
+            votes: self.votes(),
+            is_joining: matches!(self.state.as_str(), "quarantined" | "connecting"),
+            why_not: &self.why,
+        }
     }
 
     /// Parses one entry of the `RPRIMARIES` reply.
@@ -171,26 +183,14 @@ impl ListedPrimary {
 }
 
 impl Set {
-    /// Checks that a quorum keeps voting if any one primary is restarted. The error says why not.
-    fn next_restart(&self) -> Result<(), String> {
-        if let Some(joining) = self.primaries.iter().find(|primary| primary.is_joining()) {
-            return Err(format!("{} does not vote yet", joining.address));
-        }
-        let voters = || self.primaries.iter().filter(|primary| primary.votes());
-        let (voting, quorum) = (voters().count(), self.quorum);
-        if voting <= quorum {
-            return Err(format!("{voting} of {} vote, and {quorum} must vote while one is down", self.primaries.len()));
-        }
-        // Several slots of a cluster may be on one server, and are then restarted together.
-        for server in voters().map(|primary| &primary.current_address).filter(|server| !server.is_empty()) {
-            let there = voters().filter(|primary| primary.current_address == *server).count();
-            if voting - there < quorum {
-                return Err(format!(
-                    "{there} of the {voting} that vote are on {server}, and {quorum} must vote while it is down"
-                ));
-            }
-        }
-        Ok(())
+    /// Fails with the first obstacle that the operator has not accepted, by a flag or in the configuration.
+    fn next_restart(&self, accepted: &[String]) -> Result<(), String> {
+        self.obstacles.iter().try_for_each(|Obstacle { cause, text }| match cause {
+            Cause::RefillOff => Ok(()),
+            _ if accepted.iter().any(|name| name == cause.name()) => Ok(()),
+            Cause::SharedHost | Cause::NoRefill => Err(format!("{text}. To go ahead, add --accept {}", cause.name())),
+            Cause::FewVotes | Cause::NoAccess => Err(text.clone()),
+        })
     }
 }
 
@@ -218,24 +218,31 @@ impl fmt::Display for Set {
     }
 }
 
-/// Fetches the state of the primaries and the quorum size from the proxy.
+/// Fetches the state of the primaries, and the proxy's judgement of a restart.
 async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
-    let fetched = timeout(PING_TIMEOUT, async {
-        let mut proxy = Proxy::connect(proxy).await?;
-        let Answer::Array(primaries) = proxy.ask(&[b"RPRIMARIES"], PING_TIMEOUT).await? else {
-            return Err(not_a_proxy());
-        };
-        let Answer::Bulk(info) = proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await? else {
-            return Err(not_a_proxy());
-        };
-        let primaries: Option<Vec<ListedPrimary>> = primaries.iter().map(ListedPrimary::of).collect();
-        let info = String::from_utf8_lossy(&info);
-        let quorum = info.lines().find_map(|line| line.strip_prefix("quorum:")?.trim_end().parse().ok());
-        primaries.zip(quorum).map(|(primaries, quorum)| Set { primaries, quorum }).ok_or_else(not_a_proxy)
-    });
-    fetched.await.unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, format!("none within {} s", PING_TIMEOUT.as_secs())))
-    })
+    let mut proxy = Proxy::connect(proxy).await?;
+    // The request may have to wait for another rehearsal.
+    let checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], 2 * REHEARSAL_TIMEOUT + STEP_TIMEOUT).await;
+    let checked = match checked {
+        Ok(Answer::Array(all)) => Some(all.iter().map(obstacle).collect::<io::Result<_>>()?),
+        // A proxy of 0.4 or older does not rehearse.
+        Err(error) if ["ERR wrong number", "ERR syntax"].iter().any(|text| error.to_string().starts_with(text)) => None,
+        other => return Err(other.err().unwrap_or_else(not_a_proxy)),
+    };
+    let Answer::Array(primaries) = proxy.ask(&[b"RPRIMARIES"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
+    let Answer::Bulk(info) = proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
+    let primaries: Vec<_> = primaries.iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
+    let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
+    let voters: Vec<_> = primaries.iter().map(ListedPrimary::voter).collect();
+    Ok(Set { obstacles: checked.unwrap_or_else(|| health::obstacles(&voters, quorum)), primaries, quorum })
+}
+
+fn obstacle(answer: &Answer) -> io::Result<Obstacle> {
+    let Answer::Array(pair) = answer else { return Err(not_a_proxy()) };
+    let [Answer::Bulk(name), Answer::Bulk(text), ..] = &pair[..] else { return Err(not_a_proxy()) };
+    // A cause that only a newer proxy knows forbids the restart too.
+    let cause = Cause::ALL.into_iter().find(|cause| name == cause.name()).unwrap_or(Cause::FewVotes);
+    Ok(Obstacle { cause, text: printable(text) })
 }
 
 /// Runs `primaries apply`, which repeats `RPRIMARIES APPLY` until the voting members are the proxy's configured

@@ -1,5 +1,5 @@
-//! `RPRIMARIES [APPLY [WITHOUT primary ...] | BEGIN [NOW] [confirmation]]`: show the primaries, change the members of
-//! the set, or start the set.
+//! `RPRIMARIES [CHECK | APPLY [WITHOUT primary ...] | BEGIN [NOW] [confirmation]]`: show the primaries, rehearse a
+//! restart, change the members of the set, or start the set.
 
 use bytes::Bytes;
 
@@ -45,6 +45,9 @@ impl LockCommand {
     /// connection's handler to fill in.
     pub fn parse_rprimaries(arguments: &[Bytes]) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RPRIMARIES.name, arguments);
+        if arguments.next_is(b"CHECK") {
+            return arguments.finish().map(|()| Self::CheckPrimaries);
+        }
         let text = |word: &Bytes| String::from_utf8_lossy(&word[..word.len().min(MEMBER_NAME_BYTES + 1)]).into_owned();
         let order = if arguments.next_is(b"APPLY") {
             let mut without = Vec::new();
@@ -82,6 +85,7 @@ pub(super) static RPRIMARIES: Entry = Entry {
     arguments: &[Argument::one_of(
         "order",
         &[
+            Argument::pure_token("check", "CHECK"),
             Argument::block(
                 "apply",
                 &[

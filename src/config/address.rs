@@ -133,6 +133,11 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns this endpoint as it was before its password file changed, for a server that has yet to follow.
+    pub fn with_previous_password(&self) -> Option<Self> {
+        Some(Self { password: Some(self.password.as_ref()?.previous()?), ..self.clone() })
+    }
+
     /// Creates an endpoint without credentials or TLS, in database 0.
     pub fn at(address: Address) -> Self {
         Self { address, user: None, password: None, database: 0, tls: None, name: None }

@@ -47,6 +47,12 @@ impl Secret {
         }
     }
 
+    /// Returns what its file held before the last change.
+    pub(super) fn previous(&self) -> Option<Self> {
+        let Source::File(file) = self.source() else { return None };
+        file.previous.read().unwrap_or_else(PoisonError::into_inner).as_deref().map(|text| Self::new(text.to_owned()))
+    }
+
     /// Returns a warning if the password has a character that its author cannot see, such as a final newline.
     pub fn warning(&self) -> Option<String> {
         stray_character(&self.expose())
@@ -97,6 +103,7 @@ pub struct PasswordFile {
     path: String,
     /// The password that was last read successfully.
     password: RwLock<Arc<str>>,
+    previous: RwLock<Option<Arc<str>>>,
     /// The error of the last read, kept so that it is logged only once.
     error: Mutex<Option<String>>,
 }
@@ -104,7 +111,12 @@ pub struct PasswordFile {
 impl PasswordFile {
     /// Reads the file at `path`. The error says what is wrong with the file.
     pub(super) fn open(path: &str) -> Result<Self, String> {
-        Ok(Self { path: path.to_owned(), password: RwLock::new(first_line(path)?), error: Mutex::default() })
+        Ok(Self {
+            path: path.to_owned(),
+            password: RwLock::new(first_line(path)?),
+            previous: None.into(),
+            error: Mutex::default(),
+        })
     }
 
     pub(super) fn path(&self) -> &str {
@@ -128,6 +140,7 @@ impl Reloadable for PasswordFile {
         match read {
             Ok(password) if password != self.password() => {
                 let warning = stray_character(&password);
+                *self.previous.write().unwrap_or_else(PoisonError::into_inner) = Some(self.password());
                 *self.password.write().unwrap_or_else(PoisonError::into_inner) = password;
                 tracing::info!(file = self.path, "password reloaded; it applies to new connections");
                 if let Some(warning) = warning {

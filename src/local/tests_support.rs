@@ -112,6 +112,7 @@ fn snapshot() -> Snapshot {
         quarantine: Duration::ZERO,
         refill: None,
         is_in_grace: false,
+        is_readable: state == PrimaryState::Up,
         last_error: None,
         max_ttl: None,
         address: address.to_owned(),
@@ -134,6 +135,7 @@ fn snapshot() -> Snapshot {
         ready: true,
         keeps_locks: false,
         wait: None,
+        obstacles: Vec::new(),
     }
 }
 

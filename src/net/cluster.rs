@@ -67,21 +67,25 @@ impl Client {
         self.with_timeout(node, query).await
     }
 
-    /// Returns whether `node` is known to keep serving while some slots have no master, that is, whether its
-    /// `cluster-require-full-coverage` is `no`. Managed services often refuse the query.
-    pub async fn allows_partial_coverage(&self, node: &Endpoint) -> bool {
+    /// Whether `master` has no replica, in a cluster that is not known to keep serving without it.
+    pub async fn is_indispensable(&self, master: &Endpoint) -> bool {
         // Test the permission first, because a refused command appears in the server's `ACL LOG`.
         const MAY_ASK: &[u8] =
             b"return (not redis.acl_check_cmd or redis.acl_check_cmd('config', 'get', '*')) and 1 or 0";
         let query = async {
-            let mut conversation = self.connect(node).await?;
-            match conversation.ask(&[b"EVAL", MAY_ASK, b"0"]).await? {
-                denied @ Answer::Integer(0) => Ok(denied),
-                _ => conversation.ask(&[b"CONFIG", b"GET", b"cluster-require-full-coverage"]).await,
+            let mut conversation = self.connect(master).await?;
+            let Answer::Bulk(info) = conversation.ask(&[b"INFO"]).await? else { return Ok(false) };
+            // `CLUSTER SLOTS` omits a replica that has received no write yet. Dragonfly's shards fail independently.
+            if info_field(&info, "connected_slaves") != Some("0") || info_field(&info, "dragonfly_version").is_some() {
+                return Ok(false);
             }
+            if conversation.ask(&[b"EVAL", MAY_ASK, b"0"]).await? == Answer::Integer(0) {
+                return Ok(true);
+            }
+            let setting = conversation.ask(&[b"CONFIG", b"GET", b"cluster-require-full-coverage"]).await?;
+            Ok(!matches!(setting, Answer::Array(pair) if pair.last() == Some(&Answer::Bulk("no".into()))))
         };
-        let reply = self.with_timeout(node, query).await;
-        matches!(reply, Ok(Answer::Array(pair)) if matches!(pair.last(), Some(Answer::Bulk(value)) if value == "no"))
+        self.with_timeout(master, query).await.unwrap_or(false)
     }
 }
 

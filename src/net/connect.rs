@@ -151,7 +151,12 @@ impl<T: Transport> Conversation<T> {
 
     /// Sends `AUTH` if the endpoint has a password. Returns the server's error if authentication fails.
     pub async fn log_in(&mut self, endpoint: &Endpoint) -> io::Result<Option<Bytes>> {
-        self.set_up(auth_command(endpoint).as_slice()).await
+        match (self.set_up(auth_command(endpoint).as_slice()).await?, endpoint.with_previous_password()) {
+            (Some(error), Some(previous)) if error.starts_with(b"WRONGPASS") => {
+                self.set_up(auth_command(&previous).as_slice()).await
+            }
+            (outcome, _) => Ok(outcome),
+        }
     }
 
     /// Pipelines `commands` and reads their replies, in RESP2 or RESP3. Stops at the first error reply and returns it.

@@ -304,7 +304,7 @@ impl Primaries {
         let names = known.names();
         let candidate = |name: &Name| {
             let index = names.iter().position(|other| other == name)?;
-            Some(match self.all[index].state() {
+            Some(match self.all[index].shown_state() {
                 PrimaryState::Up => CandidateState::Votes,
                 PrimaryState::Connecting | PrimaryState::Down => CandidateState::Unreachable,
                 PrimaryState::Quarantined | PrimaryState::Outside | PrimaryState::NotConfigured => {
@@ -326,7 +326,15 @@ impl Primaries {
                 });
                 Ok(Applied::Changed { before: members.clone(), after, wait, quarantine: known.quarantine() })
             }
-            (ChangeStep::Wait(names), _) => Ok(Applied::Waiting(names, self.longest_quarantine())),
+            (ChangeStep::Wait(_), _) if known.fresh_start(self.now()).is_ok() => Err(format!(
+                "the set is stuck: {}. Start the members that are down, or else run {BEGIN}",
+                self.judge(false).without_quorum()
+            )),
+            (ChangeStep::Wait(names), _) => {
+                // Nothing can be promised for a member that is down.
+                let are_timed = names.iter().all(|name| candidate(name) == Some(CandidateState::Silent));
+                Ok(Applied::Waiting(names, if are_timed { self.longest_quarantine() } else { Duration::ZERO }))
+            }
             (ChangeStep::Blocked(obstacle @ Obstacle::NoQuorum { .. }), _) => Err(format!(
                 "{obstacle}. The members are {members}. If too many of them are gone for good, run {BEGIN}"
             )),

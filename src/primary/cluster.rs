@@ -13,9 +13,9 @@ use futures_util::future::{join_all, select_all};
 use tokio::time::{sleep, timeout};
 
 use self::search::{Search, SearchError};
-use super::NoVoteReason;
 use super::locator::{Locator, SlotOwner};
 use super::reason::sanitized_text;
+use super::{NoVoteReason, QuarantineReason};
 use crate::config::{Address, Cluster, Endpoint, PrimaryAddress};
 use crate::limits::{CLUSTER_REFRESH_GAP, CLUSTER_REFRESH_INTERVAL};
 use crate::net::cluster::{Node, Shard, Topology};
@@ -153,8 +153,9 @@ impl Follower {
         match owner(slot, current.address(), reports) {
             Some((index, shard)) => {
                 let endpoint = self.endpoint(&shard.master, current.endpoint().ok()).await;
+                let cause = cause_of_move(slot, &self.topology, shard);
                 locator.set_owner(SlotOwner { shard: index + 1, node: shard.master.id.clone() });
-                locator.set(Ok(endpoint));
+                locator.set_because(Ok(endpoint), cause);
             }
             None => fail_if_unknown(locator, "no node of the cluster owns this slot"),
         }
@@ -181,11 +182,13 @@ impl Follower {
     async fn advise(&mut self, report: &Report) {
         let slots: Vec<u16> = self.members.iter().map(|(slot, _)| *slot).collect();
         let mut warnings = advice::on_placement(&report.topology, &slots);
-        if let Some(warning) = advice::on_coverage(&report.topology)
-            && !self.client.allows_partial_coverage(&report.from).await
-        {
-            warnings.push(warning);
-        }
+        let shards = &report.topology.shards;
+        let alone = shards.iter().filter(|shard| shard.replicas.is_empty() && shards.len() > 1);
+        let advice = alone.map(|Shard { master, .. }| async {
+            let endpoint = self.endpoint(master, None).await;
+            self.client.is_indispensable(&endpoint).await.then(|| advice::on_coverage(master))
+        });
+        warnings.extend(join_all(advice).await.into_iter().flatten().next());
         for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
             tracing::warn!("{warning}");
         }
@@ -199,6 +202,17 @@ fn retain_newest(reports: &mut Vec<Report>) {
     let rank = |report: &Report| (report.topology.is_up, report.topology.epoch);
     let newest = reports.iter().map(rank).max();
     reports.retain(|report| Some(rank(report)) == newest);
+}
+
+/// Tells how `slot` has come to `shard`. A promoted replica inherits exactly the slots of its master.
+fn cause_of_move(slot: u16, before: &Topology, shard: &Shard) -> QuarantineReason {
+    match before.owner(slot) {
+        Some((_, old)) if old.master.id == shard.master.id => QuarantineReason::Restarted,
+        Some((_, old)) if old.slots != shard.slots && !old.replicas.contains(&shard.master) => {
+            QuarantineReason::SlotMigrated
+        }
+        _ => QuarantineReason::FailedOver,
+    }
 }
 
 /// Records `reason` as the lookup error of a primary whose cluster master has never been found. If a master is already

@@ -22,6 +22,7 @@ pub(super) mod groups;
 pub(super) mod handshake;
 pub(super) mod inbox;
 pub(super) mod pipeline;
+mod script_hang;
 pub(super) mod shard;
 pub(super) mod window;
 pub(super) mod wire;
@@ -42,6 +43,7 @@ use super::operation::{Script, scripts};
 use super::own_keys::OwnKeys;
 use super::shared_members::SharedMembers;
 use super::status::PrimaryState;
+use super::writes::WriteRefusal;
 use super::{Links, NoVoteReason};
 use crate::backoff::Backoff;
 use crate::config::Tcp;
@@ -96,6 +98,7 @@ impl Link {
     /// Marks the link as disconnected: queued and new operations fail immediately instead of waiting for a connection.
     pub fn disconnect(&self, reason: &NoVoteReason) {
         self.inbox.disconnect(reason);
+        self.settings.write_refusal.clear();
         self.log_no_vote(reason);
         self.tried.send_replace(true);
         self.with_members(|known| known.lost(self.settings.node));
@@ -107,18 +110,21 @@ impl Link {
         let status = &self.inbox.status;
         status.set_error(reason.to_string());
         let state = PrimaryState::after(reason);
-        if status.state() == state {
-            tracing::debug!(primary = %self.settings.locator, %reason, "still does not vote");
-        } else {
-            let Settings { locator, logged, .. } = &self.settings;
-            if logged.is_new_state(state.to_string()) {
-                logged.forget_findings();
-                let is_untried = status.state() == PrimaryState::Connecting && locator.address.tls().is_none();
-                let hint = plain_hint(&reason.to_string()).filter(|_| is_untried);
-                tracing::warn!(primary = %locator, %reason, hint, "this primary does not vote");
-            }
-            status.set_state(state, self.inbox.clock.now());
+        let Settings { locator, logged, .. } = &self.settings;
+        let is_new_state = status.state() != state && logged.is_new_state(state.to_string());
+        if is_new_state {
+            logged.forget_findings();
         }
+        // A server that was unreachable may now say why it refuses.
+        let is_new_refusal = matches!(reason, NoVoteReason::Other(text) if logged.is_new_finding(&**text));
+        if is_new_state || is_new_refusal {
+            let is_untried = status.state() == PrimaryState::Connecting && locator.address.tls().is_none();
+            let hint = plain_hint(&reason.to_string()).filter(|_| is_untried);
+            tracing::warn!(primary = %locator, %reason, hint, "this primary does not vote");
+        } else {
+            tracing::debug!(primary = %locator, %reason, "still does not vote");
+        }
+        status.set_state(state, self.inbox.clock.now());
     }
 }
 
@@ -137,6 +143,8 @@ pub struct Peer {
     /// As of the handshake, except that the policy follows the probes.
     evictions: Evictions,
     role_query: RoleQuery,
+    /// Whether probes include a write. A simulated server refuses none.
+    may_refuse_writes: bool,
 }
 
 /// The Redis-compatible server products that support different commands, so that the proxy must send each its own
@@ -167,6 +175,7 @@ impl Peer {
             server: format!("{kind:?}"),
             evictions: Evictions::default(),
             role_query: RoleQuery::Role,
+            may_refuse_writes: false,
         }
     }
 }
@@ -201,6 +210,7 @@ pub(crate) struct Settings {
     /// data.
     pub(crate) members: Option<Arc<SharedMembers>>,
     pub(crate) logged: Arc<Logged>,
+    pub(crate) write_refusal: Arc<WriteRefusal>,
 }
 
 impl Settings {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 
-use super::NoVoteReason;
+use super::{NoVoteReason, QuarantineReason};
 use crate::config::{Address, Config, Endpoint, PrimaryAddress};
 use crate::lock::Moment;
 use crate::net::discovery;
@@ -31,6 +31,8 @@ pub(crate) struct Locator {
     /// Notified when a connection to the primary fails, which may mean that its hash slot has a new master.
     link_failed: Notify,
     confirmed_until: AtomicU64,
+    /// Why the location has changed, until a link reaches the new server.
+    cause_of_move: Mutex<Option<QuarantineReason>>,
 }
 
 /// The part of a Redis Cluster that owns a primary's hash slot.
@@ -72,6 +74,7 @@ impl Locator {
             current,
             slot_owner: Mutex::default(),
             link_failed: Notify::new(),
+            cause_of_move: Mutex::default(),
             confirmed_until: u64::MAX.into(),
         }
     }
@@ -126,12 +129,24 @@ impl Locator {
     /// Makes `server` the primary's current server (or lookup error). If that is a change, the connections to the
     /// previous server end.
     pub(super) fn set(&self, server: Result<Endpoint, NoVoteReason>) {
+        self.set_because(server, QuarantineReason::FailedOver);
+    }
+
+    pub(crate) fn take_cause_of_move(&self) -> Option<QuarantineReason> {
+        locked(&self.cause_of_move).take()
+    }
+
+    /// Like [`set`](Self::set), with the `cause` to report if the server is another.
+    pub(super) fn set_because(&self, server: Result<Endpoint, NoVoteReason>, cause: QuarantineReason) {
         let mut current = locked(&self.current);
         if current.server.as_ref() == Some(&server) {
             return;
         }
         match (current.address(), &server) {
-            (Some(from), Ok(to)) => tracing::warn!(primary = %self, %from, to = %to.address, "primary failed over"),
+            (Some(from), Ok(to)) => {
+                tracing::warn!(primary = %self, %from, to = %to.address, "primary {cause}");
+                *locked(&self.cause_of_move) = Some(cause);
+            }
             (None, Ok(at)) => tracing::info!(primary = %self, at = %at.address, "primary located"),
             (_, Err(_)) => {}
         }

@@ -2,6 +2,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// A server may word each of its errors differently.
+const MAX_FINDINGS: usize = 32;
+
 /// What the links to one primary have logged about it.
 #[derive(Debug, Default)]
 pub(crate) struct Logged(Mutex<Entries>);
@@ -27,7 +30,7 @@ impl Logged {
     /// the same since a connection was last lost.
     pub(crate) fn is_new_finding(&self, finding: impl Into<String>) -> bool {
         let (finding, mut entries) = (finding.into(), self.entries());
-        let is_new = !entries.findings.contains(&finding);
+        let is_new = entries.findings.len() < MAX_FINDINGS && !entries.findings.contains(&finding);
         entries.findings.extend(is_new.then_some(finding));
         is_new
     }

@@ -52,6 +52,9 @@ pub(crate) fn classify(error: &[u8]) -> NoVoteReason {
     if contains(error, b"called without any password configured") {
         return NoVoteReason::Other(NEEDLESS_PASSWORD.into());
     }
+    if has_code(error, b"DENIED") && contains(error, b"protected mode") {
+        return NoVoteReason::Other("in protected mode: give it a password, or set protected-mode no".into());
+    }
     let codes: [(&[u8], NoVoteReason); 10] = [
         (b"OOM", NoVoteReason::OutOfMemory),
         (b"READONLY", NoVoteReason::ReadOnly),

@@ -20,6 +20,7 @@
 //! This module does no I/O: a [`RefillSet`] sends the requests, to real servers (`servers`) or to the simulation.
 
 mod dispute;
+mod dry_run;
 pub(super) mod scope;
 mod scripts;
 pub(super) mod servers;
@@ -403,9 +404,7 @@ impl<S: RefillSet> Refiller<S> {
         failures: usize,
         unproven: Option<Bytes>,
     ) -> Refilled<()> {
-        if self.drift.during(Duration::from_secs(1)) > REFILL_DRIFT_PER_SECOND {
-            return Err(RefillError::Drift);
-        }
+        self.check_drift()?;
         let (voting, needed) = (order.sources.len(), order.needed.max(1));
         if voting < needed {
             return Err(RefillError::FewSources(voting, needed));
@@ -445,6 +444,28 @@ impl<S: RefillSet> Refiller<S> {
         attempt.check_order()?;
         self.set.mark(node, &attempt.order.marker).await
     }
+
+    fn check_drift(&self) -> Refilled<()> {
+        if self.drift.during(Duration::from_secs(1)) > REFILL_DRIFT_PER_SECOND {
+            Err(RefillError::Drift)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns those of `names` on `node` whose type and ttl must be read to decide whether they are locks. One `MGET`
+    /// first filters out the usual case, a key whose value is a proxy's token with a valid checksum.
+    async fn suspects(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
+        let mut names: Vec<Bytes> = names.iter().filter(|name| !self.scope.trusts(name)).cloned().collect();
+        if names.iter().any(|name| is_inner_marker(name)) {
+            return Err(RefillError::InnerSet);
+        }
+        if !names.is_empty() {
+            let mut values = self.set.strings(node, &names).await?.into_iter();
+            names.retain(|_| !values.next().flatten().is_some_and(|value| is_proxy_token(&value)));
+        }
+        Ok(names)
+    }
 }
 
 impl<S: RefillSet> Attempt<'_, S> {
@@ -480,7 +501,7 @@ impl<S: RefillSet> Attempt<'_, S> {
             }
             let steps = scans
                 .iter()
-                .map(|(node, cursor, page)| try_join(self.scan(*node, *cursor), self.suspects(*node, page)));
+                .map(|(node, cursor, page)| try_join(self.scan(*node, *cursor), self.refiller.suspects(*node, page)));
             let (steps, ()) = try_join(try_join_all(steps), self.require_locks(&suspects)).await?;
             suspects.clear();
             for ((_, cursor, page), (next, found)) in scans.iter_mut().zip(steps) {
@@ -490,20 +511,6 @@ impl<S: RefillSet> Attempt<'_, S> {
             self.progress.locks += scans.first().map_or(0, |(.., page)| count_locks(page));
         }
         Ok(())
-    }
-
-    /// Returns those of `names` on `node` whose type and ttl must be read to decide whether they are locks. One `MGET`
-    /// first filters out the usual case, a key whose value is a proxy's token with a valid checksum.
-    async fn suspects(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
-        let mut names: Vec<Bytes> = names.iter().filter(|name| !self.refiller.scope.trusts(name)).cloned().collect();
-        if names.iter().any(|name| is_inner_marker(name)) {
-            return Err(RefillError::InnerSet);
-        }
-        if !names.is_empty() {
-            let mut values = self.refiller.set.strings(node, &names).await?.into_iter();
-            names.retain(|_| !values.next().flatten().is_some_and(|value| is_proxy_token(&value)));
-        }
-        Ok(names)
     }
 
     /// Fails if one of these keys cannot be shown to be a lock, either on the primary that lost data or on a primary
@@ -1143,7 +1150,11 @@ impl fmt::Display for RefillProgress {
         }
         let (seconds, [copied, locks]) =
             (self.left.as_millis().div_ceil(1_000), [self.copied, self.locks].map(grouped));
-        write!(f, "votes in {seconds} s, {copied} of {locks} locks copied")?;
+        write!(f, "votes in {seconds} s")?;
+        // The count is zero until the first keys have been read.
+        if self.locks > 0 {
+            write!(f, ", {copied} of {locks} locks copied")?;
+        }
         if self.disputed > 0 {
             write!(f, "; sooner if the others agree on {} more", grouped(self.disputed))?;
         }

@@ -48,6 +48,7 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         when_down: UpstreamDown::Close,
         reply_nesting: 16,
         health: UpstreamHealth::default(),
+        needs_own_password: false.into(),
         cluster_check: None,
         own_addresses: OnceLock::new(),
         counters: Arc::default(),

@@ -59,7 +59,10 @@ impl Rights {
                 Err(Denied::Command(if is_apply { "rprimaries|apply" } else { "rprimaries|begin" }))
             }
             // RLOCKS filters its reply by the `inspect` patterns.
-            LockCommand::Rlocks(_) | LockCommand::ApplyPrimaries(_) | LockCommand::Rprimaries => Ok(()),
+            LockCommand::Rlocks(_)
+            | LockCommand::ApplyPrimaries(_)
+            | LockCommand::Rprimaries
+            | LockCommand::CheckPrimaries => Ok(()),
         }
     }
 

@@ -368,6 +368,7 @@ async fn run(
         LockCommand::Rlocks(command) => Settled::Reply(operators::list(command, user, &service, &presence).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
+        LockCommand::CheckPrimaries => Settled::Reply(operators::check_primaries(&service).await),
         LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, user, &service).await),
         LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence, None).await,
         // The session answers RPRIMARIES from local state, so it never gets here.

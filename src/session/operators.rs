@@ -17,15 +17,18 @@ use crate::config::User;
 use crate::coordinator::{ClientPresence, Coordinator, LockHolder, NoQuorum, Released};
 use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES};
 use crate::lock::Resource;
-use crate::primary::{Applied, NoVoteReason, PrimaryState};
+use crate::primary::health::Obstacle;
+use crate::primary::{Applied, NoVoteReason};
 use crate::protocol::Reply;
 use crate::telemetry::text;
+
+const NO_PRIMARIES: &str = "ERR this proxy has no primaries of its own";
 
 /// Runs RPRIMARIES APPLY or BEGIN, the operator commands that change which servers are the primaries for locks, and
 /// logs any change. If there is a user, steps that change nothing are logged too.
 pub(super) async fn apply_primaries(command: &ApplyPrimaries, user: Option<&User>, service: &Service) -> Reply {
     let Some(primaries) = &service.applicable else {
-        return Reply::Error("ERR this proxy has no primaries of its own".into());
+        return Reply::Error(NO_PRIMARIES.into());
     };
     let (verb, applied) = match &*command.order {
         MembersChange::Apply { without } => ("APPLY", Box::pin(primaries.apply(without)).await),
@@ -42,6 +45,14 @@ pub(super) async fn apply_primaries(command: &ApplyPrimaries, user: Option<&User
         tracing::info!(user, client, state = applied.state(), "RPRIMARIES {verb}");
     }
     ApplyPrimaries::applied(applied.state(), sentence, applied.confirmation())
+}
+
+/// Runs RPRIMARIES CHECK.
+pub(super) async fn check_primaries(service: &Service) -> Reply {
+    let Some(primaries) = &service.applicable else { return Reply::Error(NO_PRIMARIES.into()) };
+    let pair =
+        |Obstacle { cause, text }| Reply::Array(vec![Reply::Bulk(cause.name().into()), Reply::Bulk(text.into())]);
+    Reply::Array(Box::pin(primaries.rehearse()).await.into_iter().map(pair).collect())
 }
 
 /// Runs RBREAK, which ends another client's lock, and logs the outcome.
@@ -109,7 +120,7 @@ pub(super) async fn list(
     // One listing at a time, because each opens connections to the primaries.
     let Ok(_turn) = service.listing.acquire().await else { return Reply::NullArray };
     let snapshot = (service.server_view(service.clock.now()).primaries)();
-    if snapshot.voting < snapshot.quorum.needed() {
+    if snapshot.primaries.iter().filter(|primary| primary.is_readable).count() < snapshot.quorum.needed() {
         return Reply::Error(format!("NOQUORUM {}", snapshot.without_quorum()).into());
     }
     let bytes = LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2);
@@ -124,7 +135,7 @@ pub(super) async fn list(
     };
     let mut missing = snapshot.quorum.total() - snapshot.quorum.needed() + 1;
     let mut failure = None;
-    let voting = snapshot.primaries.iter().enumerate().filter(|(_, primary)| primary.state == PrimaryState::Up);
+    let voting = snapshot.primaries.iter().enumerate().filter(|(_, primary)| primary.is_readable);
     for (index, primary) in voting {
         if missing == 0 || listing.is_full() {
             break;

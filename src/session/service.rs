@@ -174,7 +174,7 @@ impl Service {
         self.connection_permits.set_max(max_clients);
         self.coordinator.set_limits(&config.limits);
         if let Some(upstreams) = &self.upstreams {
-            upstreams.set_limits(&config.limits);
+            upstreams.reconfigure(config);
         }
         self.replace_users(config.all_users());
         let (key_bytes, max_wait) = (config.limits.key_bytes, config.max_wait);

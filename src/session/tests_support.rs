@@ -302,8 +302,15 @@ impl Proxy {
             descriptor_limit: 1_024,
         };
         let quorum = config.quorum;
-        let snapshot =
-            move || Snapshot { primaries: Vec::new(), voting: 3, quorum, ready: true, keeps_locks: false, wait: None };
+        let snapshot = move || Snapshot {
+            primaries: Vec::new(),
+            voting: 3,
+            quorum,
+            ready: true,
+            keeps_locks: false,
+            wait: None,
+            obstacles: Vec::new(),
+        };
         let service =
             Service::new(&config, coordinator, counters, Drain::default(), server_info, MaxTtl::new(&config), snapshot);
         let listener = Listener::bind(&config.listen[0].address).await.expect("a free port");

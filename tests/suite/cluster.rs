@@ -21,13 +21,13 @@ const DAY: &str = "86400000";
 /// The Redis Cluster hash slots that the proxy uses by default as its three primaries.
 const SLOTS: [u16; 3] = [2730, 8192, 13653];
 
-fn options(seeds: impl IntoIterator<Item = String>) -> ProxyOptions {
+pub(crate) fn options(seeds: impl IntoIterator<Item = String>) -> ProxyOptions {
     let times = [("node_timeout_ms", PATIENT_MS), ("connect_timeout_ms", 5_000), ("silence_timeout_ms", 60_000)];
     ProxyOptions::cluster(seeds).set_all(&times).set("probe_interval_ms", 100).set("max_ttl_ms", DAY)
 }
 
 /// Starts a Redis Cluster without replicas, with a `cluster-node-timeout` that a busy machine does not exceed.
-async fn masters(kind: Kind, shards: usize) -> Cluster {
+pub(crate) async fn masters(kind: Kind, shards: usize) -> Cluster {
     Cluster::start_with(kind, shards, 0, patient_nodes()).await
 }
 

@@ -39,6 +39,7 @@ mod members;
 mod monitoring;
 mod multi_lock;
 mod noquorum;
+mod operator;
 mod owner;
 mod permits;
 mod quarantine;

@@ -55,7 +55,10 @@ async fn free_semaphore_is_not_read_and_full_one_is_not_written() {
     let rig = Rig::direct(Kind::any(), 1, &[]).await;
     let mut client = rig.proxy.connect().await;
     let rlock = ["RLOCK", "exports", LONGEST_TTL, "PERMITS", "5"];
-    let calls = async || rig.fleet[0].calls_of(["mget", "set"]).await;
+    let calls = async || {
+        let [reads, writes, probes] = rig.fleet[0].calls_of(["mget", "set", "role"]).await;
+        [reads, writes - probes]
+    };
     let [reads, writes] = calls().await;
     for _ in 0..10 {
         let lock = granted(&client.call(&rlock).await);

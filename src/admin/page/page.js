@@ -84,8 +84,11 @@ function problems(state) {
     add("warn", but("the upstream refuses writes"), "The upstream is a replica, so ordinary Redis commands can only read.");
   }
   if (voting >= quorum && voting < primaries.length) {
-    const margin = voting > quorum ? `${voting - quorum} more may fail.` : "If another one fails, no lock can be taken.";
-    add("warn", but("not every primary votes"), `${votes(state)} ${margin}`);
+    add("warn", but("not every primary votes"), votes(state));
+  }
+  for (const { text, is_latent: isLatent } of state.obstacles) {
+    const isNews = isLatent || (canLock && voting < primaries.length);
+    if (isNews) add("warn", but("a restart is not safe"), `Do not restart a primary: ${text}.`);
   }
   for (const { address } of primaries.filter(missesRequests)) {
     add("warn", but("a primary misses requests"), `Primary ${address} answers too late, or with errors.`);
@@ -151,7 +154,7 @@ function primaryCard(primary) {
   return card("Primary", primary.address, countdown || missing || (PRIMARY_STATES[state] ?? ["warn", state]), [
     problem(state === "quarantined" && primary.problem ? `Quarantined: ${primary.problem}` : primary.problem),
     refill?.locks > 0 && make("progress", [], { value: refill.copied, max: refill.locks, "aria-label": "Locks copied back" }),
-    problem(refill && `${count(refill.copied)} of ${one(refill.locks, "lock")} copied back${disputed}`),
+    problem(refill?.locks > 0 && `${count(refill.copied)} of ${one(refill.locks, "lock")} copied back${disputed}`),
     problem(primary.not_refilled && `Its locks are not copied back: ${primary.not_refilled}`),
     detail(primary.shard && `shard ${primary.shard}, node ${primary.node.slice(0, 8)}`),
     detail(primary.current_address && primary.current_address !== primary.address && `at ${primary.current_address}`),

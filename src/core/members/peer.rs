@@ -40,6 +40,8 @@ pub(super) struct KnownPrimary {
     /// Why the primary is quarantined (its votes are ignored because it may lack locks), for status messages. It is
     /// kept here because the primary itself does not store the reason.
     pub(super) reason: QuarantineReason,
+    /// The `reason` for the next server that answers.
+    pub(super) next_reason: QuarantineReason,
     /// A loss on another server than the current one, to which the address may lead again.
     pub(super) loss_elsewhere: Option<(ServerId, QuarantineReason)>,
     pub(super) clock: ClockWatch,
@@ -150,6 +152,7 @@ impl KnownPrimary {
             loss: None,
             loss_elsewhere: None,
             reason: QuarantineReason::Restarted,
+            next_reason: QuarantineReason::Restarted,
             clock: ClockWatch::new(drift),
             clock_read: None,
             step: None,

@@ -14,6 +14,8 @@ pub const BEGIN_NOW: &str = "redlock-proxy primaries begin --now";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum QuarantineReason {
     Restarted,
+    /// Another server has taken its place.
+    FailedOver,
     Flushed,
     ClockStepped,
     RoleChanged,
@@ -82,6 +84,7 @@ impl fmt::Display for QuarantineReason {
             Self::Evicted(policy) => return write!(f, "evicted keys under maxmemory-policy {policy}"),
             Self::SlotMigrated => "slot migrated",
             Self::Restarted => "restarted",
+            Self::FailedOver => "failed over",
             Self::Flushed => "flushed",
             Self::ClockStepped => "clock stepped",
             Self::RoleChanged => "role changed",

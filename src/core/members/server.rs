@@ -1,9 +1,12 @@
 //! Keeps what a proxy has learned about one server apart from the other servers to which an address may lead.
 
 use alloc::sync::Arc;
+use core::time::Duration;
 
+use super::Membership;
 use super::QuarantineReason;
 use super::peer::KnownPrimary;
+use crate::lock::{Moment, NodeId};
 
 /// The server on which something was seen.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,6 +34,18 @@ pub fn process_of(run: &str) -> &str {
     run.split_once('/').map_or(run, |(process, _)| process)
 }
 
+impl Membership {
+    /// Notes why `node` has a new server, for messages only. `cause` is what Sentinel or the cluster has shown. Otherwise a
+    /// server that was already running when its predecessor last answered has taken over from it.
+    pub fn explain_new_server(&mut self, node: NodeId, cause: Option<QuarantineReason>, uptime: Duration, now: Moment) {
+        let peer = &mut self.peers[node.index()];
+        // The uptime is a difference of whole seconds.
+        let has_overlapped = peer.clock_read.is_some_and(|seen| uptime > now.since(seen) + Duration::from_secs(1));
+        peer.next_reason =
+            cause.unwrap_or(if has_overlapped { QuarantineReason::FailedOver } else { QuarantineReason::Restarted });
+    }
+}
+
 impl KnownPrimary {
     /// Records that the server with this run id answers at the primary's address.
     pub(super) fn meet(&mut self, run: &str) {
@@ -39,7 +54,7 @@ impl KnownPrimary {
         }
         let previous = self.run.replace(run.into());
         self.observation = None;
-        self.reason = QuarantineReason::Restarted;
+        self.reason = core::mem::replace(&mut self.next_reason, QuarantineReason::Restarted);
         self.superseded = None;
         self.failbacks = 0;
         let own_loss = self.loss_elsewhere.take_if(|(server, _)| server.may_be(run));

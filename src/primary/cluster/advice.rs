@@ -2,7 +2,7 @@
 //!
 //! None of these affects exclusion: members that fail together are quarantined together.
 
-use crate::net::cluster::{Shard, Topology};
+use crate::net::cluster::{Node, Shard, Topology};
 
 /// Returns a warning, with its remedy, for each cluster shard that owns more than one of `slots`, the hash slots that
 /// serve as independent primaries. If the cluster has too few shards to avoid that, returns a single warning.
@@ -39,12 +39,11 @@ pub(super) fn on_placement(topology: &Topology, slots: &[u16]) -> Vec<String> {
     crowded.map(warning).collect()
 }
 
-/// Returns a warning if the loss of one master would stop the whole cluster under `cluster-require-full-coverage yes`.
-pub(super) fn on_coverage(topology: &Topology) -> Option<String> {
-    let shard = topology.shards.iter().find(|shard| shard.replicas.is_empty()).filter(|_| topology.shards.len() > 1)?;
-    Some(format!(
+/// Returns the warning for a master whose loss would stop the whole cluster.
+pub(super) fn on_coverage(master: &Node) -> String {
+    format!(
         "the master {} has no replica: if it fails, cluster-require-full-coverage stops every shard and all locks; add \
          a replica, or set cluster-require-full-coverage to no",
-        shard.master.address
-    ))
+        master.address
+    )
 }

@@ -138,6 +138,10 @@ impl Connection {
             self.next_probe = now + self.link.settings.probe_interval;
             encode_request(self.peer.role_query.words(), output);
             self.pipeline.push_probe(now);
+            if self.peer.may_refuse_writes {
+                encode_request(&[b"SET", &self.link.settings.keys.trial, b"0", b"XX"], output);
+                self.pipeline.push_trial();
+            }
         }
         let (window, in_flight) = (&mut self.window, self.pipeline.len());
         if let Some(releases) = self.link.inbox.take_earlier_releases(|count| window.allowed(count, in_flight, now)) {
@@ -184,6 +188,7 @@ impl Connection {
                 match self.pipeline.answered(answer) {
                     Ok(false) => {}
                     Ok(true) => self.settle_batch()?,
+                    Err(Answer::Error(error)) => return Err(classify(&error)),
                     Err(_) => return Err(NoVoteReason::Other("an answer to nothing that was asked".into())),
                 }
             }
@@ -434,6 +439,7 @@ impl Connection {
                 // The server may still be a primary: report its error rather than a wrong role.
                 Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
                 Event::Probed(role, _) => return Err(other_role(&role)),
+                Event::Tried(reply) => settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now()),
                 Event::Clock(answer, asked) => {
                     let micros = unix_micros(&answer).ok_or_else(unexpected)?;
                     inbox.status.read_clock(micros, asked, inbox.clock.now());

@@ -27,6 +27,7 @@ pub(crate) struct Survey {
     pub(crate) server: String,
     /// The number of threads on which the server executes commands.
     pub(crate) threads: usize,
+    pub(crate) uptime: Duration,
 }
 
 impl Survey {
@@ -36,7 +37,9 @@ impl Survey {
         let limit = settings.connect_timeout;
         let location = settings.locator.locate().await;
         let connected = connect_multiplexed(location.endpoint()?, Some(&settings.tcp), limit, Some(limit));
-        let mut connection = connected.await.map_err(|error| reason(&error))?;
+        let failure =
+            |error: RedisError| if error.is_timeout() { NoVoteReason::TimedOut(limit) } else { reason(&error) };
+        let mut connection = connected.await.map_err(failure)?;
         let trial = &settings.keys.trial[..];
         let mut commands = redis::pipe();
         commands.cmd("INFO");
@@ -51,7 +54,7 @@ impl Survey {
             commands.cmd("SCRIPT").arg("LOAD").arg(script.source());
         }
         let answers: Vec<RedisResult<Value>> =
-            commands.ignore_errors().query_async(&mut connection).await.map_err(|error| reason(&error))?;
+            commands.ignore_errors().query_async(&mut connection).await.map_err(failure)?;
         let [info, set, delex, delifeq, others @ ..] = answers.as_slice() else {
             return Err(NoVoteReason::Other("fewer replies than commands".into()));
         };
@@ -91,7 +94,8 @@ impl Survey {
         let has_shard_channels_only =
             rights.iter().any(|reply| reply.as_ref().is_err_and(|error| needs_shard_channel(text(error).as_bytes())));
         let dialect = Dialect { acquire: acquire_form(set)?, delete, read_form, scripts, has_shard_channels_only };
-        Ok(Self { run: run_of(&info)?, dialect, server: server(&info), threads })
+        let uptime = Duration::from_secs(info.get("uptime_in_seconds").unwrap_or(0));
+        Ok(Self { run: run_of(&info)?, dialect, server: server(&info), threads, uptime })
     }
 }
 
@@ -113,12 +117,18 @@ pub(crate) async fn connect_multiplexed(
     connect_timeout: Duration,
     response_timeout: Option<Duration>,
 ) -> Result<MultiplexedConnection, RedisError> {
-    let config = AsyncConnectionConfig::new().set_response_timeout(response_timeout);
-    let socket = net::connect(endpoint, tcp, connect_timeout).await?;
-    let (connection, driver) = MultiplexedConnection::new_with_config(&identity(endpoint), socket, config).await?;
-    // The driver task ends when the connection does.
-    tokio::spawn(driver);
-    Ok(connection)
+    let connect = async |endpoint: Endpoint| {
+        let config = AsyncConnectionConfig::new().set_response_timeout(response_timeout);
+        let socket = net::connect(&endpoint, tcp, connect_timeout).await?;
+        let (connection, driver) = MultiplexedConnection::new_with_config(&identity(&endpoint), socket, config).await?;
+        // The driver task ends when the connection does.
+        tokio::spawn(driver);
+        Ok(connection)
+    };
+    match (connect(endpoint.clone()).await, endpoint.with_previous_password()) {
+        (Err(error), Some(previous)) if reason(&error) == NoVoteReason::AuthenticationFailed => connect(previous).await,
+        (connected, _) => connected,
+    }
 }
 
 /// Returns the credentials and database number with which the proxy connects to `endpoint`.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::connection::Connection;
 use super::handshake::{StaleConnections, admit};
 use super::wire::Wire;
-use super::{Link, Peer, RECONNECT_BACKOFF, Settings};
+use super::{Link, Peer, RECONNECT_BACKOFF, Settings, script_hang};
 use crate::backoff::Backoff;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{BATCHES_PER_YIELD, HANDSHAKE_ROUND_TRIPS, RECONNECT_FIRST, RECONNECT_MAX};
@@ -67,6 +67,9 @@ impl Driver {
         let round_trip = if self.is_slow { await_answer(settings).await } else { Duration::ZERO };
         let limit = settings.connect_timeout + round_trip * HANDSHAKE_ROUND_TRIPS;
         let patient = Settings { connect_timeout: limit, ..settings.clone() };
+        if self.is_slow {
+            Box::pin(script_hang::outwait(&self.link, &patient)).await;
+        }
         let admitted = timeout(limit, admit(&patient, inbox.clock, &mut self.stale)).await;
         let admitted = admitted.unwrap_or(Err(NoVoteReason::TimedOut(limit)));
         self.is_slow = matches!(admitted, Err(NoVoteReason::TimedOut(_)));

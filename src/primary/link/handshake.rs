@@ -67,6 +67,7 @@ pub(crate) async fn admit(
     }
     let previous = settings.server_runs.snapshot().swap_remove(settings.node.index());
     let record_loss = |reason: &NoVoteReason| settings.record_loss(ServerId::Run(run.as_str().into()), reason);
+    let cause = settings.locator.take_cause_of_move();
     match settings.server_runs.claim(settings.node, &run) {
         Claim::Same => {}
         // The same process has a new run id only after an eviction. Wait for an attempt that sees no further one.
@@ -74,7 +75,12 @@ pub(crate) async fn admit(
             record_loss(&evictions.reason());
             return Err(evictions.reason());
         }
-        Claim::Changed => settings.counters.incarnation_changes.increment(),
+        Claim::Changed => {
+            settings.counters.incarnation_changes.increment();
+            if let Some(members) = &settings.members {
+                members.change(|known| known.explain_new_server(settings.node, cause, survey.uptime, clock.now()));
+            }
+        }
         Claim::DuplicateOf(other) => {
             return Err(NoVoteReason::DuplicateOf(settings.addresses[other.index()].clone()));
         }
@@ -108,13 +114,25 @@ pub(crate) async fn admit(
         }
     }
     let time = unix_micros(&time).ok_or_else(unexpected)?;
-    Ok((wire, Peer { client_id, run, dialect: survey.dialect, time, server: survey.server, evictions, role_query }))
+    Ok((
+        wire,
+        Peer {
+            client_id,
+            run,
+            dialect: survey.dialect,
+            time,
+            server: survey.server,
+            evictions,
+            role_query,
+            may_refuse_writes: true,
+        },
+    ))
 }
 
 /// Connects, and returns the connection, its id, how to query the server's role, and the result of [`read_run`].
 async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String, Evictions)), NoVoteReason> {
     let mut wire = Wire::connect(settings).await?;
-    set_client_name(&mut wire).await?;
+    let refusal = set_client_name(&mut wire).await?;
     let client_id = match wire.demand(&[b"CLIENT", b"ID"]).await {
         Ok(Answer::Integer(id)) => id,
         Ok(_) => return Err(NoVoteReason::Other("CLIENT ID was not answered by a number".into())),
@@ -123,6 +141,7 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String,
                 "not supported: it blocks CLIENT, which is needed to end a lost connection".into(),
             ));
         }
+        Err(lost @ NoVoteReason::ConnectionLost) => return Err(refusal.unwrap_or(lost)),
         Err(reason) => return Err(reason),
     };
     let role_query = match require_primary(&mut wire).await {
@@ -178,15 +197,16 @@ async fn require_own_cluster(wire: &mut Wire, settings: &Settings, slot: u16) ->
     }
 }
 
-async fn set_client_name(wire: &mut Wire) -> Result<(), NoVoteReason> {
+/// Returns a refusal that matters only if the server then closes the connection.
+async fn set_client_name(wire: &mut Wire) -> Result<Option<NoVoteReason>, NoVoteReason> {
     // The name is for readers of `CLIENT LIST`, such as a refill. A server that does not support names may still vote.
     // But a server at its client limit sends its error in place of the first reply, and closes the connection.
     match wire.ask(&[b"CLIENT", b"SETNAME", crate::primary::refill::servers::CLIENT_NAME.as_bytes()]).await? {
         Answer::Error(error) => match classify(&error) {
-            NoVoteReason::Other(_) => Ok(()),
+            refusal @ NoVoteReason::Other(_) => Ok(Some(refusal)),
             reason => Err(reason),
         },
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }
 

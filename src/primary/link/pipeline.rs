@@ -62,6 +62,8 @@ enum Written {
     },
     /// The request is the periodic health probe, which queries the server's role. Holds the time when it was sent.
     Probe(Instant),
+    /// A probe's write.
+    Trial,
     /// A write of the marker key, by which the proxy detects data loss on the primary.
     Marking,
     /// A section of `INFO`, just before the reads that end the batch.
@@ -124,6 +126,8 @@ pub(crate) enum Event {
     GroupRefused,
     /// The reply to the periodic query for the server's role, and its round-trip time.
     Probed(Answer, Duration),
+    /// The reply to a probe's write.
+    Tried(Answer),
     /// The primary has replied to `TIME`. Holds the reply, and the proxy's own time when the command was sent.
     Clock(Answer, Moment),
     /// The primary rejected the write of its marker key (which detects data loss) with this error.
@@ -216,6 +220,10 @@ impl Pipeline {
     /// Records that the current batch contains a query for the server's role, sent at `now`.
     pub(crate) fn push_probe(&mut self, now: Instant) {
         self.put(Written::Probe(now), 1);
+    }
+
+    pub(crate) fn push_trial(&mut self) {
+        self.put(Written::Trial, 1);
     }
 
     /// Records that the current batch contains a write of the primary's marker key (which detects data loss).
@@ -335,6 +343,7 @@ impl Pipeline {
         let mut answer = || self.answers.pop_front().unwrap_or(Answer::Null);
         Some(match written {
             Written::Probe(asked) => Event::Probed(answer(), now - asked),
+            Written::Trial => Event::Tried(answer()),
             Written::Clock(asked) => Event::Clock(answer(), asked),
             Written::Marking => match answer() {
                 Answer::Error(error) => Event::NotMarked(error),

@@ -77,7 +77,9 @@ impl Wire {
         let mut wire = Self(conversation);
         if let Some(error) = wire.log_in(endpoint).await.map_err(|error| lost(&error))? {
             return Err(match classify(&error) {
-                reason @ NoVoteReason::Other(_) if !is_authentication(&reason) => NoVoteReason::AuthenticationFailed,
+                reason @ NoVoteReason::Other(_) if error.starts_with(b"ERR") && !is_authentication(&reason) => {
+                    NoVoteReason::AuthenticationFailed
+                }
                 reason => reason,
             });
         }

@@ -357,7 +357,6 @@ impl Script {
         &self.source
     }
 
-    #[cfg(test)]
     pub(crate) fn digest(&self) -> &str {
         self.evalsha.lines().last().unwrap_or_default()
     }

@@ -507,6 +507,10 @@ impl RefillWire {
     /// primary). `arguments` are the value and the options of the `SET`. A failure is ignored, since the next refill
     /// attempt writes the key again.
     async fn veto(&self, arguments: &[&[u8]]) {
+        // A rehearsal must not restore a veto that the operator is deleting.
+        if self.order(self.node).is_none() {
+            return;
+        }
         let (key, mut set) = ([&self.keys(self.node).prefix, VETO_KEY].concat(), BytesMut::new());
         encode_request(&[&[b"SET", &key[..]], arguments].concat(), &mut set);
         let _ = self.request(self.node, "SET", &set).await;
@@ -558,12 +562,18 @@ impl RefillWire {
         if locked(&self.logged).replace(reason.clone()).as_ref() == Some(&reason) {
             return;
         }
-        if let RefillError::UnprovenKey(_, name) = error {
-            let key = [&self.keys(self.node).prefix, &name[..name.len().min(LOGGED_KEY_BYTES)]].concat();
-            tracing::warn!(%primary, %reason, key = %key.escape_ascii(), "not refilled");
+        if let Some(key) = self.logged_key(error) {
+            tracing::warn!(%primary, %reason, %key, "not refilled");
         } else {
             tracing::info!(%primary, %reason, "not refilled");
         }
+    }
+
+    /// Returns the key that `error` is about, shortened and escaped.
+    pub(crate) fn logged_key(&self, error: &RefillError) -> Option<String> {
+        let RefillError::UnprovenKey(_, name) = error else { return None };
+        let key = [&self.keys(self.node).prefix, &name[..name.len().min(LOGGED_KEY_BYTES)]].concat();
+        Some(key.escape_ascii().to_string())
     }
 }
 

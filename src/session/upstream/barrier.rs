@@ -21,7 +21,7 @@ use super::moving::WaitMark;
 use super::requests::RelayStep;
 use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::table::{self, LocalCommand};
-use crate::command::{CommandError, Durability, Effect, LeftState, Relayed, Topic};
+use crate::command::{CommandError, Durability, Effect, LeftState, LockCommand, Relayed, Topic};
 use crate::config::UpstreamDown;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::UPSTREAM_KEEPALIVE;
@@ -546,7 +546,9 @@ impl UpstreamRelay {
             return RelayEvent::Close;
         }
         let may_run = match &pending {
-            Route::Local(_) => auth != AuthRequirement::Password,
+            Route::Local(_) | Route::Lock(LockCommand::Rprimaries | LockCommand::CheckPrimaries) => {
+                auth != AuthRequirement::Password
+            }
             Route::Lock(_) | Route::Refuse(_) | Route::Close => auth == AuthRequirement::NoPassword,
         };
         match merge_of(&pending) {

@@ -169,6 +169,7 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
             words.extend(["COUNT".into(), number(*count as u64), "MATCH".into(), pattern.clone()]);
         }
         LockCommand::Rbreak(Rbreak { holder, .. }) => words.push(holder.clone().into()),
+        LockCommand::CheckPrimaries => words.push("CHECK".into()),
         LockCommand::ApplyPrimaries(_) => words.push("APPLY".into()),
         LockCommand::Runlock(_)
         | LockCommand::Rmunlock(_)

@@ -46,3 +46,13 @@ async fn a_cluster_of_one_shard_votes_without_a_hash_tag() {
     let (node, _cluster) = cluster(1).await;
     granted(&start(patient([node])).await.command(&["RLOCK", "job", "60000"]).await);
 }
+
+#[tokio::test]
+async fn full_coverage_is_mentioned_only_where_it_exists() {
+    let (seed, _cluster) = cluster(3).await;
+    let proxy = start(options([seed]).set("cluster_members", 5)).await;
+    proxy.wait_for_log("are on one shard").await;
+    proxy.terminate();
+    proxy.wait_for_log("shutting down").await;
+    assert_eq!(proxy.log().contains("cluster-require-full-coverage"), Kind::any() != Kind::Dragonfly);
+}

@@ -123,6 +123,9 @@ fn next_reason(reason: &NoVoteReason) -> Option<NoVoteReason> {
         NoVoteReason::Unwitnessed => NoVoteReason::Disputed(Arc::from("MEMBERS / MEMBERS")),
         NoVoteReason::Disputed(_) => NoVoteReason::Quarantined(QuarantineReason::Restarted, long),
         NoVoteReason::Quarantined(QuarantineReason::Restarted, _) => {
+            NoVoteReason::Quarantined(QuarantineReason::FailedOver, long)
+        }
+        NoVoteReason::Quarantined(QuarantineReason::FailedOver, _) => {
             NoVoteReason::Quarantined(QuarantineReason::Flushed, long)
         }
         NoVoteReason::Quarantined(QuarantineReason::Flushed, _) => {

@@ -20,9 +20,9 @@ struct CommandCounts {
 async fn command_counts(fleet: &Fleet) -> CommandCounts {
     let mut sum = CommandCounts { set: 0, pttl: 0, delete: 0, publish: 0, get: 0 };
     for server in fleet.iter() {
-        let commands = ["set", "pttl", "delifeq", "delex", "evalsha", "publish", "get", "time"];
-        let [set, pttl, delifeq, delex, evalsha, publish, get, time] = server.calls_of(commands).await;
-        sum.set += set;
+        let commands = ["set", "pttl", "delifeq", "delex", "evalsha", "publish", "get", "time", "role"];
+        let [set, pttl, delifeq, delex, evalsha, publish, get, time, probes] = server.calls_of(commands).await;
+        sum.set += set - probes;
         sum.pttl += pttl;
         sum.delete += delifeq + delex + evalsha;
         sum.publish += publish;

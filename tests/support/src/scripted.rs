@@ -303,7 +303,11 @@ impl Connection {
 
     async fn command(&mut self, stream: &mut TcpStream, arguments: Arguments) -> Option<Ended> {
         let recorded = Recorded { at: Instant::now(), connection: self.caller.id, arguments };
-        let action = {
+        // The write of a periodic probe would take the action that is meant for a lock.
+        let is_probe = matches!(&recorded.arguments[..], [_, key, _, xx] if key.ends_with(b":trial") && xx == b"XX");
+        let action = if is_probe {
+            Action::Execute
+        } else {
             let mut state = self.shared.lock();
             state.recorded.push(recorded.clone());
             let name = recorded.name();

@@ -43,6 +43,10 @@ pub enum Feature {
     RepliesBeforeClose,
     /// `SCRIPT FLUSH` is answered while other clients load and run scripts, instead of sometimes hanging.
     ScriptFlushUnderLoad,
+    /// Listening on several addresses.
+    SeveralAddresses,
+    /// Refusing writes after a failed snapshot.
+    StopWritesOnError,
     /// A script that has already written may write more although the server is out of memory.
     WritesWhenFull,
 }

@@ -1,0 +1,57 @@
+//! The checks of a refill, before any primary has lost its data.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+
+use super::{RefillError, RefillSet, Refilled, Refiller, is_inner_marker};
+use crate::limits::REFILL_READ_BATCH;
+use crate::lock::NodeId;
+
+impl<S: RefillSet> Refiller<S> {
+    /// Returns the error at which a refill of any of these voters would stop.
+    pub(crate) async fn rehearse(&self, voters: &[NodeId], quarantine: Duration) -> Refilled<()> {
+        let (first, others) = voters.split_first().ok_or(RefillError::Changed)?;
+        self.set.check_users(*first, others).await?;
+        self.check_drift()?;
+        try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine))).await.map(drop)
+    }
+
+    async fn check_keys(&self, node: NodeId, quarantine: Duration) -> Refilled<()> {
+        let mut cursor = 0;
+        loop {
+            let (next, names) = self.set.scan(node, cursor).await?;
+            if names.iter().any(|name| is_inner_marker(name)) {
+                return Err(RefillError::InnerSet);
+            }
+            let mut suspects = self.suspects(node, &names).await?;
+            while !suspects.is_empty() {
+                let found = self.set.read(node, &suspects[..suspects.len().min(REFILL_READ_BATCH)]).await?;
+                for (name, stored) in suspects.drain(..found.len()).zip(found) {
+                    if self.scope.first_foreign(&name, &[stored], quarantine).is_some() {
+                        return Err(RefillError::UnprovenKey(self.set.address(node), name));
+                    }
+                }
+            }
+            if next == 0 {
+                return Ok(());
+            }
+            cursor = next;
+        }
+    }
+}
+
+impl RefillError {
+    /// The clause to append to the error's text, unless that has a remedy already.
+    pub(crate) const fn remedy(&self) -> &'static str {
+        match self {
+            Self::Off | Self::Vetoed(_) | Self::UnprovenKey(..) | Self::UnknownClients => "",
+            Self::Drift => "; lower it",
+            Self::Upstream => "; give the locks servers of their own, or set a key_prefix and refill: on",
+            Self::OldVersion => "; upgrade it",
+            Self::InnerSet => "; give the sets different databases or prefixes",
+            Self::Failed(..) => "; check that server and its ACL",
+            Self::FewSources(..) | Self::Disputes | Self::Changed | Self::Claimed(_) => "; try again",
+        }
+    }
+}

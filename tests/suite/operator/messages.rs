@@ -1,0 +1,136 @@
+//! Messages name the real cause.
+
+use std::time::Duration;
+
+use support::{
+    Action, Cluster, Fleet, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value, eventually, free_port,
+};
+
+use super::{DAY, primaries};
+use crate::common::{PROXY, granted, patient, scripted, settled, start, voters};
+
+async fn field(proxy: &Proxy, index: usize, name: &str) -> String {
+    format!("{:?}", proxy.command(&["RPRIMARIES"]).await.items()[index].field(name))
+}
+
+/// Waits for the first primary's quarantine, and returns its reason.
+async fn cause_of_quarantine(proxy: &Proxy, count: u64) -> String {
+    eventually(async || proxy.counter("refills").await >= count, "the refill").await;
+    voters(proxy, 3).await;
+    field(proxy, 0, "last_error").await
+}
+
+#[tokio::test]
+async fn a_server_that_refuses_and_closes_is_quoted() {
+    let protected = "DENIED Redis is running in protected mode because protected mode is enabled";
+    for (error, shown) in [(protected, "protected-mode no"), ("GONE the plan has ended", "the plan has ended")] {
+        for login in ["", ":secret@"] {
+            let node = scripted();
+            node.on_connect(Action::error(error));
+            let proxy = Proxy::start(PROXY, patient([format!("redis://{login}{}", node.address())])).await;
+            let line = proxy.wait_for_log("does not vote").await;
+            assert!(line.contains(shown) && !line.contains("TLS"), "{line}");
+            assert!(format!("{:?}", proxy.command(&["RLOCK", "job", "30000"]).await).contains(shown));
+        }
+    }
+}
+
+#[tokio::test]
+async fn hanging_scripts_are_named_and_cost_no_more_connections() {
+    let node = scripted();
+    for command in ["EVAL", "SCRIPT"] {
+        node.on(command, Action::Silence);
+    }
+    let proxy = Proxy::start(PROXY, ProxyOptions::new([node.address()]).set("probe_interval_ms", 100)).await;
+    assert!(proxy.wait_for_log("but no script").await.contains("restart it"));
+    node.forget_commands();
+    node.wait_for("PING", 30).await;
+    assert!(node.commands_named("EVAL").is_empty());
+    assert!(field(&proxy, 0, "last_error").await.contains("SCRIPT FLUSH"));
+    node.clear("EVAL");
+    node.clear("SCRIPT");
+    node.restart_empty();
+    voters(&proxy, 1).await;
+}
+
+#[tokio::test]
+async fn apply_gives_up_on_a_stuck_set() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let options = |indices: [usize; 3]| patient(indices.map(|index| fleet[index].address()));
+    drop(start(options([0, 1, 2])).await);
+    let options = options([0, 1, 3]);
+    fleet[2].kill();
+    let mut proxy = Proxy::start(PROXY, options).await;
+    voters(&proxy, 2).await;
+    assert_eq!(proxy.command(&["RPRIMARIES", "APPLY"]).await.items()[0].text(), "changed");
+    let is_recorded =
+        async || fleet[1].get("redlock-proxy:members").await.is_some_and(|it| it.contains(&fleet[3].address()));
+    eventually(is_recorded, "the change to be stored").await;
+    proxy.kill();
+    fleet[0].restart().await;
+    proxy.restart().await;
+    assert!(primaries(&proxy, &["apply"]).await.expect_err("it is stuck").contains("primaries begin"));
+    primaries(&proxy, &["begin", "--now", "--yes"]).await.expect("the advice helps");
+    granted(&proxy.command(&["RLOCK", "job", "30000"]).await);
+}
+
+#[tokio::test]
+async fn primaries_needs_no_upstream() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses()).set("upstream", format!("127.0.0.1:{}", free_port()))).await;
+    assert!(primaries(&proxy, &[]).await.expect("all vote").contains(&fleet[0].address()));
+    assert!(proxy.command(&["RPRIMARIES", "APPLY"]).await.is_error_with("UPSTREAMDOWN"));
+}
+
+#[tokio::test]
+async fn a_failover_behind_one_address_is_no_restart() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let name = Relay::start(fleet[0].address());
+    let options = patient([name.address(), fleet[1].address(), fleet[2].address()]);
+    let proxy = start(options.set("probe_interval_ms", 100)).await;
+    fleet[0].restart().await;
+    assert!(cause_of_quarantine(&proxy, 1).await.contains("restarted"));
+    // The successor must be older than the gap between the two servers.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    name.redirect(fleet[3].address());
+    fleet[0].kill();
+    assert!(cause_of_quarantine(&proxy, 2).await.contains("failed over"));
+}
+
+#[tokio::test]
+async fn a_cluster_has_failovers_and_migrations_but_no_false_warning() {
+    let mut cluster = Cluster::start(Kind::Redis, 3, 1).await;
+    let proxy = start(ProxyOptions::cluster(cluster.seeds()).set("max_ttl_ms", DAY)).await;
+    cluster[0].kill();
+    assert!(cause_of_quarantine(&proxy, 1).await.contains("failed over"));
+    cluster.move_slot(2730, 1).await;
+    assert!(cause_of_quarantine(&proxy, 2).await.contains("slot migrated"));
+    let log = proxy.log();
+    let (before, after) = log.split_once("primary failed over").expect("it is logged");
+    assert!(!before.contains("has no replica") && after.contains("primary slot migrated"), "{log}");
+}
+
+#[tokio::test]
+async fn a_refill_reports_no_count_before_it_has_one() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    granted(&proxy.command(&["RLOCK", "job", "60000"]).await);
+    settled(&proxy).await;
+    fleet[0].restart().await;
+    let is_refilled = async || {
+        let progress = field(&proxy, 0, "refill").await;
+        assert!(!progress.contains("of 0 locks"), "{progress}");
+        proxy.counter("refills").await == 1
+    };
+    eventually(is_refilled, "the refill").await;
+}
+
+#[tokio::test]
+async fn a_missing_upstream_password_is_reported_at_the_start() {
+    let protected = ServerOptions { password: Some("today".to_owned()), ..ServerOptions::default() };
+    let upstream = Server::start(Kind::any(), protected).await;
+    let options = patient(support::shared(Kind::any(), 3).await.addresses()).set("upstream", upstream.address());
+    let proxy = start(options.password("today")).await;
+    assert!(matches!(proxy.command(&["GET", "key"]).await, Value::Error(_)));
+    proxy.wait_for_log("add it to `upstream`").await;
+}
