@@ -148,8 +148,8 @@ impl Coordinator {
         self.clock
     }
 
-    /// Sends one request to all primaries, and returns the object (a round) that collects their replies as votes.
-    /// `count` creates the tally for the votes, and `operation` builds each primary's request.
+    /// Sends one request to all primaries, and returns the round. `count` creates the tally for the votes, and
+    /// `operation` builds each primary's request.
     fn submit_to_all<C: Count, O: Into<Operation>>(
         &self,
         count: impl FnOnce(Quorum) -> C,
@@ -222,34 +222,32 @@ pub struct Rules {
     /// How long the primaries keep a lock's fencing counter after it was last used.
     pub fence_retention: Duration,
     pub queues: QueueLimits,
-    /// A random ID that distinguishes this proxy's pub/sub notices from those of other proxies.
+    /// A random ID that distinguishes this proxy's notices from those of other proxies.
     pub sender: u64,
     pub sessions: SessionRules,
 }
 
 impl Rules {
     /// Returns the maximum lifetime in milliseconds of a lock record that is not renewed: `max_ttl` plus the allowance
-    /// for clock drift, or the lifetime of the record of an adopted lock (an application's own `SET NX` lock) if that is
-    /// longer.
+    /// for clock drift, or the lifetime of the record of an adopted lock if that is longer.
     fn longest(&self, max_ttl: Ttl) -> u64 {
         let plain = max_ttl.as_millis() + self.drift.of(max_ttl);
         plain.max(self.longest_adopted_record(max_ttl).as_millis())
     }
 
-    /// Returns the maximum lifetime of the record of an adopted lock (an application's own `SET NX` lock). It exceeds
-    /// `max_ttl`, because the application counts on its whole ttl from the moment of the reply, whereas an RLOCK client
-    /// is told a shorter validity.
+    /// Returns the maximum lifetime of the record of an adopted lock. It exceeds `max_ttl`, because the application
+    /// counts on its whole ttl from the moment of the reply, whereas an RLOCK client is told a shorter validity.
     ///
-    /// The extra time is safe: a primary that loses its data may not vote for `max_ttl`, its drift and `node_timeout`
-    /// (the quarantine). The client's reply came within `node_timeout` of the SET, so a primary that executed the SET
-    /// and then lost it does not vote again before the client's lock has expired.
+    /// The extra time is safe: a quarantine lasts `max_ttl`, its drift and `node_timeout`. The client's reply came
+    /// within `node_timeout` of the SET, so a primary that executed the SET and then lost it does not vote again before
+    /// the client's lock has expired.
     fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
         let taking_ms = u64::try_from(self.node_timeout.as_millis()).unwrap_or(u64::MAX);
         Ttl::from_millis(self.drift.life_for(max_ttl.as_millis(), taking_ms)).unwrap_or(max_ttl)
     }
 }
 
-/// Settings for session locks, which are bound to a connection.
+/// Settings for session locks.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionRules {
     /// Maximum total time for which a session lock is renewed. `None` renews it for as long as its connection is open.

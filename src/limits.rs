@@ -12,26 +12,24 @@ pub use redlock_core::limits::*;
 pub const ENTROPY_POOL_BYTES: usize = 32 * TOKEN_RANDOM_BYTES;
 /// How long prefetched random bytes may be used, in nanoseconds.
 pub const ENTROPY_POOL_NANOS: u64 = 1_000_000;
-/// Time allowed for acquiring an adopted lock (an application's own `SET NX` lock), in milliseconds. Its keys on the
-/// primaries live this much longer than the requested ttl, and are extended further if acquiring took longer.
+/// Time allowed for acquiring an adopted lock, in milliseconds. Its keys on the primaries live this much longer than
+/// the requested ttl, and are extended further if acquiring took longer.
 pub const ADOPTED_ACQUIRE_MS: u64 = 50;
-/// Maximum number of times that the records of an adopted lock (an application's own `SET NX` lock) are extended to
-/// make up for a slow acquisition. Each extension more than doubles the time allowed for acquiring.
+/// Maximum number of times that the records of an adopted lock are extended to make up for a slow acquisition. Each
+/// extension more than doubles the time allowed for acquiring.
 pub const ADOPTED_EXTENSIONS: usize = 4;
-/// The minimum time for which a command or script on an adopted lock (an application's own `SET NX` lock) is retried
-/// when it conflicts with other clients' changes to the key.
+/// The minimum time for which a command or script on an adopted lock is retried when it conflicts with other clients'
+/// changes to the key.
 pub const ADOPTED_RETRY_TIME: Duration = Duration::from_secs(2);
-/// Upper bound of the random backoff before the first retry of a command on an adopted lock (an application's own `SET
-/// NX` lock).
+/// Upper bound of the random backoff before the first retry of a command on an adopted lock.
 pub const ADOPTED_BACKOFF: Duration = Duration::from_millis(4);
 /// Maximum size of a relayed Lua script, in bytes, that is analyzed to report that it implements a lock, when no keys
-/// are configured as adopted locks (applications' own `SET NX` locks).
+/// are adopted.
 pub const LOCK_SCRIPT_BYTES: usize = 2_048;
 /// Maximum size, in bytes, of a client's Lua script that the proxy caches and interprets itself when it acts on adopted
-/// locks (applications' own `SET NX` locks).
+/// locks.
 pub const SCRIPT_BYTES: usize = 16 * 1024;
-/// Maximum nesting depth of the blocks, expressions, calls and replies of a script on an adopted lock (an application's
-/// own `SET NX` lock).
+/// Maximum nesting depth of the blocks, expressions, calls and replies of a script on an adopted lock.
 pub const SCRIPT_DEPTH: usize = 64;
 /// Maximum number of evaluation steps that the proxy's Lua interpreter spends on one script. The scripts of lock
 /// libraries take about a hundred.
@@ -47,15 +45,13 @@ pub const SCRIPT_LOCALS: usize = 200;
 pub const SETNX_TRACKED: usize = 4_096;
 /// Maximum number of scripts cached for EVALSHA. Applies separately to loaded scripts and to those seen in EVAL.
 pub const SCRIPTS_CACHED: usize = 1_024;
-/// Maximum number of commands on adopted locks (applications' own `SET NX` locks) in one transaction.
+/// Maximum number of commands on adopted locks in one transaction.
 pub const ADOPTED_QUEUED: usize = 128;
-/// Maximum total size of the arguments and scripts of one transaction's commands on adopted locks (applications' own
-/// `SET NX` locks), in bytes.
+/// Maximum total size of the arguments and scripts of one transaction's commands on adopted locks, in bytes.
 pub const ADOPTED_QUEUED_BYTES: usize = 256 * 1024;
-/// Maximum number of warnings of one kind about adopted locks (applications' own `SET NX` locks), such as refused
-/// commands or scripts, that are logged.
+/// Maximum number of warnings of one kind about adopted locks, such as refused commands or scripts, that are logged.
 pub const ADOPTED_WARNINGS: usize = 256;
-/// Maximum number of configured keys and patterns of adopted locks (applications' own `SET NX` locks).
+/// Maximum number of configured keys and patterns of adopted locks.
 pub const ADOPTED_PATTERNS: usize = 256;
 /// Maximum number of configured users.
 pub const USERS: usize = 256;
@@ -105,95 +101,83 @@ pub const PERMIT_HINTS: usize = 4_096;
 /// counted.
 pub const READERS_LISTED: usize = 500;
 
-/// The range of `refill_wait_ms`: how long after a primary's data loss the proxy waits before it copies locks back to
-/// it. The wait only has to outlast the lock attempts of Redlock libraries that use the primaries directly, because
-/// proxies discard the votes that the primary cast before the loss.
+/// The range of `refill_wait_ms`: how long after a primary's data loss the proxy waits before a refill. The wait only
+/// has to outlast the lock attempts of Redlock libraries that use the primaries directly, because proxies discard the
+/// votes that the primary cast before the loss.
 pub const REFILL_WAIT_MS: RangeInclusive<u64> = REFILL_WAIT_MS_DEFAULT..=60_000;
 pub const REFILL_WAIT_MS_DEFAULT: u64 = 500;
-/// The minimum wait before locks are copied back to a primary that lost data, while a proxy of version 0.3 or older may
-/// be connected. Such a proxy still counts votes cast before the loss, so the wait covers its longest lock attempt,
-/// even with clock drift.
+/// The minimum wait before a refill while a proxy of version 0.3 or older may be connected. Such a proxy still counts
+/// votes cast before the loss, so the wait covers its longest lock attempt, even with clock drift.
 pub const REFILL_LEGACY_WAIT: Duration = Duration::from_secs(6);
-/// Maximum drift per second between two proxies' clocks at which `REFILL_LEGACY_WAIT`, the wait before locks are copied
-/// to a primary that lost data, still outlasts an older proxy's longest lock attempt.
+/// Maximum drift per second between two proxies' clocks at which `REFILL_LEGACY_WAIT` still outlasts an older proxy's
+/// longest lock attempt.
 pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
-/// Number of keys that a refill (copying locks to a primary that lost data) reads per request. The server is blocked
-/// while it runs the request.
+/// Number of keys that a refill reads per request. The server is blocked while it runs the request.
 pub const REFILL_READ_BATCH: usize = 100;
-/// Number of keys per `SCAN` or `MGET` when locks are copied to a primary that lost data. It is chosen so that the
-/// command takes about as long as reading `REFILL_READ_BATCH` keys with their ttls.
+/// Number of keys per `SCAN` or `MGET` of a refill. It is chosen so that the command takes about as long as reading
+/// `REFILL_READ_BATCH` keys with their ttls.
 pub const REFILL_SCAN_BATCH: usize = REFILL_READ_BATCH * 2;
-/// Number of lock records per write request when locks are copied to a primary that lost data. It is chosen so that the
-/// write takes about as long as reading `REFILL_READ_BATCH` keys.
+/// Number of lock records per write request of a refill. It is chosen so that the write takes about as long as reading
+/// `REFILL_READ_BATCH` keys.
 pub const REFILL_WRITE_BATCH: usize = REFILL_READ_BATCH / 2;
-/// For sizing the requests that copy locks to a primary that lost data: the number of additional holders of one shared
-/// lock that take as long to write as one record.
+/// For sizing a refill's requests: the number of additional holders of one shared lock that take as long to write as
+/// one record.
 pub const REFILL_READERS_PER_EDIT: usize = 10;
-/// When locks are copied to a primary that lost data, one read request takes no further key once it has read this many
-/// holders of shared locks. It never splits a lock, so it may read up to `REFILL_READERS` more.
+/// A refill's read request takes no further key once it has read this many holders of shared locks. It never splits a
+/// lock, so it may read up to `REFILL_READERS` more.
 pub const REFILL_READERS_PER_READ: usize = 1_000;
-/// Maximum number of connections from one refill (copying locks to a primary that lost data) to one primary.
+/// Maximum number of connections from one refill to one primary.
 pub const REFILL_CONNECTIONS: usize = 4;
-/// Average interval between the requests that copy locks to a primary that lost data. Sixteen requests copy 200 locks,
-/// so 100,000 locks are allowed 3.5 s.
+/// Average interval between a refill's requests. Sixteen requests copy 200 locks, so 100,000 locks are allowed 3.5 s.
 pub const REFILL_REQUEST_INTERVAL: Duration = Duration::from_micros(440);
-/// Maximum lag behind its request schedule that a refill (copying locks to a primary that lost data) tries to catch up
-/// on. Whatever stalled it has also stalled lock operations, which have priority.
+/// Maximum lag behind its request schedule that a refill tries to catch up on. Whatever stalled it has also stalled
+/// lock operations, which have priority.
 pub const REFILL_MAX_LAG: Duration = REFILL_REQUEST_INTERVAL.saturating_mul(8);
-/// Pause between requests while a refill (copying locks to a primary that lost data) is still waiting to begin, and
-/// only counts and checks keys.
+/// Pause between requests while a refill is still waiting to begin, and only counts and checks keys.
 pub const REFILL_COUNT_PAUSE: Duration = Duration::from_millis(1);
-/// Interval at which a refill (copying locks to a primary that lost data) publishes its progress. A proxy that cannot
-/// run the refill, for example because another one does, checks again at the same interval.
+/// Interval at which a refill publishes its progress. A proxy that cannot run the refill, for example because another
+/// one does, checks again at the same interval.
 pub const REFILL_POLL: Duration = Duration::from_millis(200);
-/// After a lock has been copied to a primary that lost data, the delay before checking that it still exists on the
-/// primaries it was copied from. A concurrent release has that long to reach them, so that the stale copy is noticed
-/// and deleted.
+/// Delay before a refill checks that a lock it has copied still exists on the sources. A concurrent release has that
+/// long to reach them, so that the stale copy is noticed and deleted.
 pub const REFILL_SWEEP_DELAY: Duration = Duration::from_millis(100);
-/// Maximum backoff before a failed refill (copying locks to a primary that lost data) is attempted again.
+/// Maximum backoff before a failed refill is attempted again.
 pub const REFILL_PAUSE_LONGEST: Duration = Duration::from_secs(6);
-/// The ttl, in milliseconds, of the key with which one proxy claims a refill (copying locks to a primary that lost
-/// data) so that others do not repeat the work. If that proxy stops renewing it, another takes over after this time.
+/// The ttl, in milliseconds, of the key with which one proxy claims a refill so that others do not repeat the work. If
+/// that proxy stops renewing it, another takes over after this time.
 pub const REFILL_CLAIM_MS: u64 = 3_000;
-/// The ttl, in milliseconds, of the key with which a proxy forbids all proxies to copy locks to a primary, because it
-/// has found that a primary is also its upstream and so holds application data. The proxy renews the key at each of its
-/// own attempts.
+/// The ttl, in milliseconds, of the key with which a proxy vetoes a refill because it has found that a primary is also
+/// its upstream and so holds application data. The proxy renews the key at each of its own attempts.
 pub const REFILL_VETO_MS: u64 = 20_000;
-/// How long a refill (copying locks to a primary that lost data) reuses the result of checking whether the upstream is
-/// one of the primaries, unless a server restarts.
+/// How long a refill reuses the result of checking whether the upstream is one of the primaries, unless a server
+/// restarts.
 pub const REFILL_UPSTREAM_CACHE: Duration = Duration::from_secs(10);
-/// Initial backoff before a refill (copying locks to a primary that lost data) reads again the keys on which its source
-/// primaries disagree.
+/// Initial backoff before a refill reads again the keys on which its sources disagree.
 pub const REFILL_RETRY_FIRST: Duration = Duration::from_millis(10);
-/// While locks are copied to a primary that lost data, the other primaries may disagree on an application's own `SET
-/// NX` lock, and the key is then reread with backoff. Once the backoff reaches this value, the proxy stops waiting for
-/// them to agree. By then it has read the key five times in 150 ms.
+/// The backoff at which a refill stops waiting for its sources to agree on an adopted lock. By then it has read the key
+/// five times in 150 ms.
 pub const REFILL_BLOCKER_DELAY: Duration = Duration::from_millis(160);
-/// Maximum backoff before a refill (copying locks to a primary that lost data) reads again the keys on which its source
-/// primaries disagree.
+/// Maximum backoff before a refill reads again the keys on which its sources disagree.
 pub const REFILL_RETRY_MAX: Duration = Duration::from_secs(1);
-/// When locks are copied to a primary that lost data, the maximum number of keys on which the primaries being copied
-/// from may disagree.
+/// Maximum number of keys on which a refill's sources may disagree.
 pub const REFILL_DISPUTES: usize = 10_000;
-/// When locks are copied to a primary that lost data, the other primaries may disagree on a shared lock, which is then
-/// reread. This is the maximum number of its holders that are remembered from one read of a primary to the next.
+/// Maximum number of holders of a disputed shared lock that a refill remembers from one read of a source to the next.
 pub const REFILL_DISPUTED_READERS: usize = 100;
-/// Maximum number of holders of one shared lock that are copied to a primary that lost data. If a lock has more, the
-/// copying waits, and that primary does not vote meanwhile.
+/// Maximum number of holders of one shared lock that a refill copies. If a lock has more, the refill waits, and the
+/// primary stays quarantined.
 pub const REFILL_READERS: usize = 10_000;
-/// Maximum size of a reply that a refill (copying locks to a primary that lost data) reads, in bytes. The largest is
-/// `CLIENT LIST`, with up to 500 bytes per client.
+/// Maximum size of a reply that a refill reads, in bytes. The largest is `CLIENT LIST`, with up to 500 bytes per
+/// client.
 pub const REFILL_REPLY_BYTES: usize = 64 * 1024 * 1024;
-/// Maximum number of key names that a refill (copying locks to a primary that lost data) remembers, so that it copies a
-/// key only once although several primaries have it. That many take 9 MB.
+/// Maximum number of key names that a refill remembers, so that it copies a key only once although several primaries
+/// have it. That many take 9 MB.
 pub const REFILL_NAMES_MAX: usize = 450_000;
-/// Minimum capacity of the table of key names with which a refill (copying locks to a primary that lost data) avoids
-/// copying a key twice. It applies however few locks there are.
+/// Minimum capacity of the table of key names with which a refill avoids copying a key twice. It applies however few
+/// locks there are.
 pub const REFILL_NAMES_MIN: usize = 100_000;
-/// Maximum number of times that a lock copied to a primary that lost data is rechecked because its `OWNER` has
-/// meanwhile replaced the token on the other primaries.
+/// Maximum number of times that a refill rechecks a copied lock because of a take-over on the sources.
 pub const REFILL_SWEEPS: usize = 6;
-/// Estimated time to copy one lock to a primary that lost data, used until the actual rate has been measured.
+/// Estimated time for a refill to copy one lock, used until the actual rate has been measured.
 pub const REFILL_TIME_PER_LOCK: Duration = Duration::from_micros(20);
 
 /// Longest header line (`*N`, `$N`) and longest inline command, in bytes.
@@ -223,7 +207,7 @@ pub const GROUP_OPERATIONS: usize = 48;
 /// a call of its own.
 pub const GROUPS_COOLDOWN: Duration = Duration::from_secs(10);
 
-/// Maximum number of pending releases (queued deletions of lock records) sent to a primary at a time.
+/// Maximum number of pending releases sent to a primary at a time.
 pub const PENDING_RELEASE_BATCH: usize = 256;
 
 /// Number of queued or unanswered operations that a connection to a primary processes, for example after it was lost,
@@ -257,8 +241,8 @@ pub const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub const SCRIPT_HANG_WAITS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(3_600)];
 /// How long an in-process proxy outlives its job to finish a refill.
 pub const RUN_REFILL_TIME: Duration = Duration::from_secs(5);
-/// Minimum interval between two Pub/Sub messages in which a proxy tells the others that it has waiters for the same
-/// lock, however often its waiters are woken.
+/// Minimum interval between two notices in which a proxy tells the others that it has waiters for the same lock,
+/// however often its waiters are woken.
 pub const QUEUE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a listing of locks waits for the primaries to have capacity for its next read.
@@ -290,8 +274,8 @@ pub const CONSECUTIVE_GRANTS: u32 = 16;
 
 /// Initial backoff before the proxy reconnects to a primary. It doubles after each failure, with jitter.
 pub const RECONNECT_FIRST: Duration = Duration::from_millis(50);
-/// Maximum backoff between two attempts to connect to a primary. It is short because locks cannot be copied back to a
-/// restarted primary until a proxy has reconnected.
+/// Maximum backoff between two attempts to connect to a primary. It is short because a restarted primary cannot be
+/// refilled until a proxy has reconnected.
 pub const RECONNECT_MAX: Duration = Duration::from_millis(250);
 /// How long a closing connection is still read from, so that the peer gets our last bytes rather than a reset.
 pub const LINGERING_CLOSE: Duration = Duration::from_secs(1);
@@ -536,8 +520,7 @@ pub const RUN_KILL_RETRY: Duration = Duration::from_millis(5);
 /// After the command of `redlock-proxy run` has exited, how long its child processes may keep running before a message
 /// says that the lock is still being held for them.
 pub const RUN_STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Capacity of the queue of messages from `redlock-proxy run` to its keeper (the child process that holds the lock).
-/// Each forwarded signal is one message.
+/// Capacity of the queue of messages from `redlock-proxy run` to its keeper. Each forwarded signal is one message.
 pub const RUN_ORDERS: usize = 8;
 /// How long `redlock-proxy run` waits for its lock to be released before it exits anyway.
 pub const RUN_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -93,8 +93,7 @@ pub struct Primaries {
     refusal: Arc<SetOnce<OtherSlots>>,
     configured_quorum: Quorum,
     rehearsals: Rehearsals,
-    /// The background tasks that run the connections to the primaries, and that copy locks to a primary that has lost
-    /// data.
+    /// The background tasks that run the links and the refills.
     tasks: JoinSet<()>,
 }
 
@@ -106,7 +105,7 @@ pub struct Primary {
     node: NodeId,
     /// The prefix of every key on this primary.
     key_prefix: Bytes,
-    /// One operation queue for each link (connection) that this primary may have, including links that are not in use.
+    /// One operation queue for each link that this primary may have, including links that are not in use.
     inboxes: Vec<Arc<Inbox>>,
     links: Arc<Links>,
     members: Option<Arc<SharedMembers>>,
@@ -133,19 +132,16 @@ pub struct PrimarySnapshot {
     /// The primary's clock minus the lower median of the voting primaries' clocks. `None` if the primary does not vote
     /// or its clock has not been read.
     pub clock_offset_ms: Option<i64>,
-    /// How much longer the primary is quarantined (its votes are ignored because it may have lost locks); zero if it is
-    /// not.
+    /// How much longer the primary is quarantined; zero if it is not.
     pub quarantine: Duration,
-    /// The status of the refill (copying locks from the other primaries), which can let this primary vote again sooner
-    /// after a data loss. `None` if there is nothing to refill.
+    /// The status of the primary's refill; `None` if there is nothing to refill.
     pub refill: Option<RefillStatus>,
     pub is_in_grace: bool,
     /// Whether its replies count, even if it refuses writes.
     pub is_readable: bool,
     /// The most recent error on the connection to this primary, if any.
     pub last_error: Option<String>,
-    /// The maximum lock ttl recorded in the marker key (which detects data loss) on this primary; `None` if it has no
-    /// marker.
+    /// The maximum lock ttl recorded in the marker on this primary; `None` if it has no marker.
     pub max_ttl: Option<Ttl>,
     /// The median of the latest round-trip times to the primary. If it has several connections, this is the largest of
     /// their medians.
@@ -703,7 +699,7 @@ impl WallClock {
     }
 }
 
-/// The number of links (pipelined connections) to one primary: the configured number, or one that suits the server.
+/// The number of links to one primary: the configured number, or one that suits the server.
 ///
 /// Most servers run all commands sequentially. Dragonfly runs different connections in parallel but one connection's
 /// scripts one at a time, so a single link is a bottleneck for locks with a fencing token.

@@ -49,8 +49,8 @@ impl AcquireRequest {
         Self { resources, ttl, owner, kind, wait }
     }
 
-    /// Returns the request's `OWNER` if the request may take over a lock that this owner already holds, by replacing
-    /// its token. Shared locks and adopted locks (applications' own `SET NX` locks) are never taken over.
+    /// Returns the request's `OWNER` if the request may take over a lock that this owner already holds. Shared locks
+    /// and adopted locks are never taken over.
     pub(super) fn successor(&self) -> Option<&Owner> {
         self.owner.as_ref().filter(|owner| owner.takes_over() && !self.kind.is_shared())
     }
@@ -170,8 +170,8 @@ impl Coordinator {
         })
     }
 
-    /// Tries to take over locks that the request's `OWNER` already holds, by replacing their token. The keys are read
-    /// instead of set, so a free lock is not acquired.
+    /// Tries to take over locks that the request's `OWNER` already holds. The keys are read instead of set, so a free
+    /// lock is not acquired.
     pub(super) async fn try_take_over(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Decided {
         if let Some(permits) = request.kind.permits() {
             return self.take_over_own_permit(request, permits, client).await;
@@ -242,8 +242,7 @@ impl Coordinator {
     }
 
     /// Waits for the attempt's verdict, and returns it with the key that decided it. Meanwhile sends any further
-    /// requests that the attempt needs: those that replace the same owner's previous records, and retries with a higher
-    /// fencing number.
+    /// requests that the attempt needs: take-overs, and retries with a higher fencing number.
     pub(super) async fn drive<'a>(
         &self,
         attempt: &'a Attempt,
@@ -327,7 +326,7 @@ impl Coordinator {
     }
 
     /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
-    /// the attempt replaced its owner's previous token on a quorum, also replaces it on the remaining primaries.
+    /// the attempt took the lock over on a quorum, also replaces the previous token on the remaining primaries.
     pub(super) fn counted(&self, request: &AcquireRequest, mut decided: Decided) -> Acquired {
         if matches!(decided, Decided::Granted(_))
             && let Some(max_ttl) = self.exceeded_max_ttl(request)
@@ -401,8 +400,7 @@ pub(super) struct Attempt {
 pub(super) struct KeyAttempt {
     pub(super) resource: Resource,
     pub(super) round: Arc<AcquireRound>,
-    /// The renewal state if this is a session lock (one that the proxy renews while its connection is open), and `None`
-    /// otherwise.
+    /// The renewal state if this is a session lock, and `None` otherwise.
     lease: Option<Arc<BoundLock>>,
 }
 
@@ -411,8 +409,8 @@ impl Attempt {
         once(&self.key).chain(&self.more_keys)
     }
 
-    /// Returns what the attempt must do next and for which key: finish, replace the token of a lock that its `OWNER`
-    /// already holds (a take-over), or retry with a higher fencing number.
+    /// Returns what the attempt must do next and for which key: finish, take over, or retry with a higher fencing
+    /// number.
     ///
     /// No take-over starts until every key can reach a quorum. A take-over invalidates the owner's previous token, so
     /// the owner would lose its locks if the attempt then failed on another key.
@@ -491,7 +489,7 @@ impl Grant {
         self.0.keys().map(|key| &key.resource)
     }
 
-    /// Returns the keys that the request's `OWNER` already held, and on which this grant replaced its previous token.
+    /// Returns the keys that this grant took over.
     pub fn taken_over(&self) -> impl Iterator<Item = &Resource> {
         self.0.keys().filter(|key| key.round.took_over()).map(|key| &key.resource)
     }

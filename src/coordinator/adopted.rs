@@ -43,16 +43,14 @@ use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME};
 use crate::lock::{GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl};
 use crate::primary::SingleRound;
 
-/// The result of successfully running an application's command, transaction or script on an adopted lock (an
-/// application's own `SET NX` lock).
+/// The result of successfully running an application's command, transaction or script on an adopted lock.
 pub struct Served {
     pub evaluated: Evaluated,
     /// The lock that the command acquired or renewed, or `None` if it did neither.
     pub lock: Option<AdoptedLock>,
 }
 
-/// Why a command, transaction or script on an adopted lock (an application's own `SET NX` lock) failed instead of
-/// producing its normal reply.
+/// Why a command, transaction or script on an adopted lock failed instead of producing its normal reply.
 #[derive(Debug)]
 pub enum Unserved {
     Refused(CommandError),
@@ -78,13 +76,13 @@ impl From<NoQuorum> for Unserved {
 
 const CONTENDED: Unserved = Unserved::Later("this lock is contended, and the command was not run in time");
 
-/// The result of one try at running a command on an adopted lock (an application's own `SET NX` lock). `Ok(None)` means
-/// that it had no effect, and the key must be read again.
+/// The result of one try at running a command on an adopted lock. `Ok(None)` means that it had no effect, and the key
+/// must be read again.
 type Tried = Result<Option<Served>, Unserved>;
 
 impl Coordinator {
-    /// Runs an application's command, transaction or script on an adopted lock (an application's own `SET NX` lock),
-    /// with the replies that a single Redis server would give. It is refused if it requests a ttl above `max_ttl`.
+    /// Runs an application's command, transaction or script on an adopted lock, with the replies that a single Redis
+    /// server would give. It is refused if it requests a ttl above `max_ttl`.
     pub async fn serve(
         self: &Arc<Self>,
         code: &LockCode,
@@ -123,8 +121,7 @@ impl Coordinator {
     }
 }
 
-/// The state of one command, transaction or script on an adopted lock (an application's own `SET NX` lock), kept across
-/// its retries.
+/// The state of one command, transaction or script on an adopted lock, kept across its retries.
 struct Execution<'a> {
     coordinator: &'a Arc<Coordinator>,
     code: &'a LockCode,
@@ -352,9 +349,9 @@ impl Execution<'_> {
         })
     }
 
-    /// Evaluates the command against the latest record of a held adopted lock (an application's own `SET NX` lock).
-    /// Returns `Ok(None)` if Paxos must first get that record accepted by a quorum: either it marks the lock as
-    /// released, or the client uses WATCH and the record is not chosen yet.
+    /// Evaluates the command against the latest record of a held adopted lock. Returns `Ok(None)` if Paxos must first
+    /// get that record accepted by a quorum: either it marks the lock as released, or the client uses WATCH and the
+    /// record is not chosen yet.
     fn evaluate_grant(&self, state: &GrantState) -> Result<Option<Evaluated>, Unserved> {
         let latest = state.latest();
         if latest.is_released() || self.code.watch.is_some() && !state.is_chosen() {

@@ -33,8 +33,8 @@ use crate::coordinator::release::WakeWaiters;
 use crate::limits::RENEWAL_SLACK;
 use crate::lock::{Confirmed, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token};
 
-/// A reservation for one session lock (a lock that the proxy renews while its connection is open). Until it is dropped,
-/// it counts towards the maximum numbers of such locks per proxy and per connection.
+/// A reservation for one session lock. Until it is dropped, it counts towards the maximum numbers of such locks per
+/// proxy and per connection.
 #[derive(Debug)]
 pub struct LockSlot {
     taken: Arc<AtomicUsize>,
@@ -430,7 +430,7 @@ pub enum ReserveError {
     ReleaseOnClose,
 }
 
-/// Session locks: locks that the proxy renews for as long as their client's connection is open.
+/// Session locks.
 impl Coordinator {
     /// Reserves capacity for one more session lock of this connection.
     pub fn reserve(&self, session: &Arc<LockSession>) -> Result<LockSlot, ReserveError> {
@@ -495,8 +495,8 @@ impl Coordinator {
         is_alive.then(|| held.session.client())
     }
 
-    /// Stops renewing the connection's session lock on `resource` under its previous token, after the same `OWNER` has
-    /// acquired that lock again with the new `token`.
+    /// Stops renewing the connection's session lock on `resource` under its previous token, after a take-over with the
+    /// new `token`.
     pub fn end_replaced_lease(&self, session: &LockSession, resource: &Resource, token: &Token) {
         for held in session.bound() {
             if held.name.resource() == resource.as_bytes() && held.name.token() != token.as_bytes() {
@@ -558,8 +558,8 @@ impl Coordinator {
     }
 
     /// Returns the primaries on which the proxy may delete a session lock's record without an explicit release by its
-    /// holder. Normally these are all of them. They are none if the lock recently replaced a token of the same `OWNER`,
-    /// since another request of that owner may still rely on the record.
+    /// holder. Normally these are all of them. They are none if the lock was recently taken over, since another request
+    /// of its owner may still rely on the record.
     fn deletable(&self, held: &BoundLock) -> NodeSet {
         let spared = held.lock().lease.spared(self.clock.now());
         self.quorum().nodes().collect::<NodeSet>().without(spared)

@@ -21,8 +21,7 @@ pub(super) enum Shortfall {
     Time,
     /// A quorum granted the lock, but no quorum accepted its fencing number.
     Number,
-    /// The request failed because its `OWNER` already held the lock, and the proxy could not replace that owner's
-    /// previous token with the new one.
+    /// The request failed because its `OWNER` already held the lock, and the proxy could not take it over.
     TakeOver,
 }
 

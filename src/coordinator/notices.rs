@@ -51,8 +51,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns the Pub/Sub message that tells other proxies of the lock's release, which is published on each primary
-    /// after the delete. Returns `None` if no other proxy is waiting for the lock.
+    /// Returns the notice that tells other proxies of the lock's release, which is published on each primary after the
+    /// delete. Returns `None` if no other proxy is waiting for the lock.
     pub(super) fn release_notice(&self, resource: &Resource, now: Moment) -> Option<Arc<[u8]>> {
         let resource = resource.client_name();
         if !self.queues.has_remote_waiters(&resource, now) {
@@ -106,8 +106,8 @@ impl Drop for BlockedWriterNotice<'_> {
 }
 
 impl NoticeReceiver for Coordinator {
-    /// Handles a pub/sub notice received through the primary `node`. This proxy's own notices are recognized by their
-    /// sender ID and ignored.
+    /// Handles a notice received through the primary `node`. This proxy's own notices are recognized by their sender ID
+    /// and ignored.
     fn on_notice(&self, notice: Notice, node: NodeId) {
         if notice.sender != self.rules.sender {
             self.counters.notices_received.increment();
@@ -128,8 +128,8 @@ impl NoticeReceiver for Coordinator {
     }
 }
 
-/// Tracks the locks for which clients of other proxies are waiting, according to those proxies' Pub/Sub messages. It
-/// reads no clock: the time is passed as an argument.
+/// Tracks the locks for which clients of other proxies are waiting, according to those proxies' notices. It reads no
+/// clock: the time is passed as an argument.
 #[derive(Debug)]
 pub(super) struct RemoteWaiters {
     locks: HashMap<Resource, RemoteInterest>,
@@ -236,8 +236,8 @@ pub(super) fn yield_delay(round_trip: Duration, random: u64) -> Duration {
 #[derive(Debug)]
 struct BlockedWriter {
     sender: u64,
-    /// The primaries on whose Pub/Sub channel the other proxy's latest message said that its exclusive waiter is still
-    /// blocked by shared holders.
+    /// The primaries on whose channel the other proxy's latest notice said that its exclusive waiter is still blocked
+    /// by shared holders.
     delivered_by: NodeSet,
     /// The first position in this proxy's wait queue that was assigned after another proxy reported a client that waits
     /// for the lock exclusively and is blocked by shared holders. Local waiters at this position or later let that
@@ -248,9 +248,9 @@ struct BlockedWriter {
 }
 
 impl RemoteWaiters {
-    /// Records a pub/sub message saying that readers are blocking a writer on the proxy `sender`, received through the
-    /// primary `node`. `position` is the queue position that the next local waiter will get, and `enough` is the number
-    /// of primaries that must deliver the message.
+    /// Records a notice that readers are blocking a writer on the proxy `sender`, received through the primary `node`.
+    /// `position` is the queue position that the next local waiter will get, and `enough` is the number of primaries
+    /// that must deliver the notice.
     pub(super) fn record_blocked_writer(
         &mut self,
         resource: Resource,
@@ -273,8 +273,8 @@ impl RemoteWaiters {
         other.until = now.after(REMOTE_WAITER_TTL);
     }
 
-    /// Records a pub/sub message, received through the primary `node`, saying that the writer on the proxy `sender` is
-    /// no longer blocked: it has acquired the lock or stopped waiting.
+    /// Records a notice, received through the primary `node`, that the writer on the proxy `sender` is no longer
+    /// blocked: it has acquired the lock or stopped waiting.
     pub(super) fn remove_blocked_writer(&mut self, resource: &Resource, (sender, node): (u64, NodeId)) {
         if let Some(wanted) = self.locks.get_mut(resource) {
             let writers = &mut wanted.blocked_writers;
@@ -287,8 +287,8 @@ impl RemoteWaiters {
     }
 
     /// Returns whether a blocked writer on another proxy has priority over the local waiter at queue position
-    /// `position`. It does if `enough` primaries delivered its notice (a pub/sub message that it is blocked) before
-    /// that waiter arrived, and the notice has not expired.
+    /// `position`. It does if `enough` primaries delivered its notice before that waiter arrived, and the notice has
+    /// not expired.
     pub(super) fn has_priority(&self, resource: &Resource, position: u64, enough: usize, now: Moment) -> bool {
         let writers = self.locks.get(resource).into_iter().flat_map(|wanted| &wanted.blocked_writers);
         writers

@@ -159,12 +159,12 @@ impl Coordinator {
         self.submit_releases(targets.iter(), resource, token, wake);
     }
 
-    /// After a take-over (a retry by the same `OWNER` that replaces the lock's token), replaces the previous token on
-    /// the primaries that have not confirmed the new one. If a link is down, this is sent when it reconnects.
+    /// After a take-over, replaces the previous token on the primaries that have not confirmed the new one. If a link
+    /// is down, this is sent when it reconnects.
     ///
-    /// Otherwise no release would delete the old record: while the lock is held it would delay the copying of locks to
-    /// a primary that lost its data, and afterwards it would be copied there. This must run before the client receives
-    /// the grant, so that the client's release is ordered after it.
+    /// Otherwise no release would delete the old record: while the lock is held it would delay a refill, and afterwards
+    /// it would be copied by one. This must run before the client receives the grant, so that the client's release is
+    /// ordered after it.
     pub(super) fn follow_up(&self, key: &KeyAttempt, token: &Token) {
         let until = self.clock.now().after(self.longest());
         for (id, found) in key.round.follow_up() {
@@ -205,8 +205,8 @@ impl Coordinator {
 impl Coordinator {
     /// RBREAK: finds the lock's holder, and releases the lock if `is_target` accepts its token.
     ///
-    /// A holder that asked for NOTIFY is told of the loss. If it is connected to another proxy, a pub/sub message
-    /// informs that proxy.
+    /// A holder that asked for NOTIFY is told of the loss. If it is connected to another proxy, a notice informs that
+    /// proxy.
     pub async fn break_lock(
         self: Arc<Self>,
         resource: Resource,

@@ -44,8 +44,7 @@ impl ValidityWindow {
 
 /// The next action for the task that drives an attempt.
 pub(super) enum Work {
-    /// Replace the token in the [records that the same owner already has](AcquireRound::own_records) with this
-    /// attempt's token.
+    /// Take over the [owner's records](AcquireRound::own_records).
     TakeOver,
     /// Raise the lock's fencing counter to this higher number on these primaries.
     Raise(FenceNumber, NodeSet),
@@ -80,8 +79,7 @@ struct AcquireState {
     verdict: Option<AcquireVerdict>,
     /// Primaries to which a request was sent.
     sent: NodeSet,
-    /// The primaries that may have been sent a take-over: a request to replace the same owner's previous token with
-    /// this attempt's.
+    /// The primaries that may have been sent a take-over.
     take_overs_sent: NodeSet,
     /// Whether the attempt has failed or its records are being deleted, so that no further requests may be sent for it.
     closed: bool,
@@ -130,8 +128,8 @@ impl AcquireRound {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<AcquireVote>>, node)
     }
 
-    /// Returns the handle through which the primary `node` casts its vote when the attempt reads the key instead of
-    /// setting it, to find a lock that the request's `OWNER` already holds.
+    /// Returns the ticket for `node` when the attempt reads the key instead of setting it, to find a lock that the
+    /// request's `OWNER` already holds.
     pub(super) fn inspect_ticket(self: &Arc<Self>, node: NodeId) -> Ticket<InspectVote> {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<InspectVote>>, node)
     }
@@ -140,20 +138,18 @@ impl AcquireRound {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<TakeOverVote>>, node)
     }
 
-    /// Returns the handle for the reply of `node` to the update of the fencing counter that directly follows a SET or
-    /// take-over (replacing the token of a lock that the same `OWNER` already holds).
+    /// Returns the ticket for the reply of `node` to the raise that directly follows a SET or take-over.
     pub(super) fn raise_ticket(self: &Arc<Self>, node: NodeId) -> Ticket<RaiseVote> {
         Ticket::new(Arc::clone(self) as Arc<dyn Ballot<RaiseVote>>, node)
     }
 
-    /// Returns the handle for the reply of `node` when the update of the fencing counter is retried with the larger
-    /// `number`.
+    /// Returns the ticket for the reply of `node` when the raise is retried with the larger `number`.
     pub(super) fn raise_retry_ticket(self: &Arc<Self>, node: NodeId, number: FenceNumber) -> Ticket<RaiseVote> {
         Ticket::new(Arc::new(RaiseRetry { round: Arc::clone(self), number }), node)
     }
 
-    /// Returns the fencing number to send to `nodes` along with the request to replace the same owner's previous token,
-    /// or `None` if no fencing token was requested.
+    /// Returns the fencing number to send to `nodes` along with a take-over, or `None` if no fencing token was
+    /// requested.
     pub(super) fn number_for_take_over(
         &self,
         nodes: NodeSet,
@@ -169,9 +165,8 @@ impl AcquireRound {
         self.state.with(|state| state.fenced)
     }
 
-    /// Returns the attempt's next action: send take-overs (which replace the token of a lock that the same `OWNER`
-    /// already holds), retry with a higher fencing number, or finish. Returns `None` if there is none yet, and wakes
-    /// `waker` when there is one.
+    /// Returns the attempt's next action: send take-overs, retry with a higher fencing number, or finish. Returns
+    /// `None` if there is none yet, and wakes `waker` when there is one.
     pub(super) fn work(&self, waker: &Waker) -> Option<Work> {
         self.state.poll(waker, |state| match state.verdict {
             Some(verdict) => Some(Work::Done(verdict)),
@@ -235,7 +230,7 @@ impl AcquireRound {
     }
 
     /// Returns two sets of primaries: those known so far never to have stored the attempt's token, and those that were
-    /// asked to replace the same owner's previous token with it.
+    /// sent a take-over.
     pub(super) fn never_set(&self) -> (NodeSet, NodeSet) {
         self.state.with(|state| (state.core.never_set(), state.core.taken_over()))
     }
@@ -255,8 +250,8 @@ impl AcquireRound {
         self.state.with(|state| state.core.holder())
     }
 
-    /// After a grant that replaced the same owner's previous token, returns the primaries that may still hold a
-    /// previous token, each paired with a previous token to look for there and replace.
+    /// After a grant by take-over, returns the primaries that may still hold a previous token, each paired with a
+    /// previous token to look for there and replace.
     pub(super) fn follow_up(&self) -> Vec<(NodeId, Bytes)> {
         self.state.with(|state| state.core.follow_up())
     }
@@ -344,8 +339,8 @@ impl AcquireState {
         }
     }
 
-    /// Returns whether the task that runs the attempt must be woken: there is a verdict, or a take-over (replacing the
-    /// token of a lock that the same `OWNER` already holds) or fencing retry to send.
+    /// Returns whether the task that runs the attempt must be woken: there is a verdict, or a take-over or fencing
+    /// retry to send.
     fn has_work(&self) -> bool {
         self.verdict.is_some() || !self.to_take_over.is_empty() || self.to_raise.is_some()
     }
@@ -473,9 +468,9 @@ impl Ballot<RaiseVote> for AcquireRound {
         self.window.is_overdue(self.clock.now())
     }
 
-    /// Records a primary's reply to the first update of the lock's fencing counter, which is sent together with the
-    /// request that stores the token. This is called before that request's vote is counted. A missing reply is ignored
-    /// here, since that vote reports it.
+    /// Records a primary's reply to the first raise, which is sent together with the request that stores the token.
+    /// This is called before that request's vote is counted. A missing reply is ignored here, since that vote reports
+    /// it.
     fn cast(&self, node: NodeId, vote: RaiseVote, _reason: Option<NoVoteReason>) {
         if let RaiseVote::Raised(before, record) = vote {
             self.state.with(|state| state.fence.as_mut().map(|fence| fence.handle_first(node, before, record)));
@@ -484,9 +479,8 @@ impl Ballot<RaiseVote> for AcquireRound {
 }
 
 impl Ballot<TakeOverVote> for AcquireRound {
-    /// Allows a take-over (replacing the same owner's previous token) to be sent unless the attempt has failed or been
-    /// given up. A failed attempt must not replace a record, because the owner may still hold the lock under the
-    /// previous token.
+    /// Allows a take-over to be sent unless the attempt has failed or been given up. A failed attempt must not replace
+    /// a record, because the owner may still hold the lock under the previous token.
     fn may_send(&self, node: NodeId) -> bool {
         self.state.with(|state| {
             let may = !state.closed && state.verdict.is_none_or(|verdict| verdict == AcquireVerdict::Granted);

@@ -39,7 +39,7 @@ struct AllQueues {
     /// For each lock, the requests without WAIT that will be answered with the outcome of its waiters' first attempt,
     /// once that has finished.
     pending_answers: HashMap<Resource, Vec<oneshot::Sender<Outcome>>>,
-    /// The primaries on which this proxy is subscribed to the Pub/Sub messages of other proxies.
+    /// The primaries on which this proxy is subscribed to the notices of other proxies.
     subscribed: NodeSet,
     /// The duration of the most recent attempt by any waiter, used as an estimate of the round-trip time to the
     /// primaries.
@@ -197,8 +197,7 @@ impl WaitQueues {
         }
     }
 
-    /// Handles another proxy's Pub/Sub message about a lock's waiters or its release, received through the primary
-    /// `node`.
+    /// Handles another proxy's notice, received through the primary `node`.
     pub(super) fn on_remote_notice(&self, notice: Notice, node: NodeId, now: Moment) {
         let Notice { kind, sender, resource } = notice;
         match kind {
@@ -274,8 +273,8 @@ impl WaitQueues {
 }
 
 impl AllQueues {
-    /// Returns through how many primaries another proxy's Pub/Sub message must arrive before it takes effect: a quorum,
-    /// or all on which this proxy is subscribed if those are fewer.
+    /// Returns through how many primaries another proxy's notice must arrive before it takes effect: a quorum, or all
+    /// on which this proxy is subscribed if those are fewer.
     fn enough(&self, quorum: Quorum) -> usize {
         self.subscribed.len().min(quorum.needed())
     }

@@ -133,8 +133,8 @@ impl Coordinator {
         Some(outcome.into())
     }
 
-    /// If the waiter's `OWNER` already holds the lock, replaces its token with a new one and returns that attempt. An
-    /// owner never waits for its own lock.
+    /// If the waiter's `OWNER` already holds the lock, takes it over and returns that attempt. An owner never waits for
+    /// its own lock.
     async fn take_over_if_held(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Option<Attempt> {
         request.successor()?;
         self.admit_until(client, &request.resources, Instant::now() + request.wait).await.ok()?;
@@ -313,9 +313,9 @@ enum HeadOutcome<'a> {
 /// A waiter that is the head of each of its queues. It makes attempts until it acquires the lock or times out.
 ///
 /// After a refusal it sleeps until the lock may be free: a release through this proxy or reported by another one, or
-/// the expiry of the holder's records. It also polls, because other proxies' Pub/Sub messages can be lost and Redlock
-/// libraries send none. The next head continues from the queue's last result instead of querying the primaries again.
-/// If an earlier waiter retries and regains its position, the head waits behind it.
+/// the expiry of the holder's records. It also polls, because other proxies' notices can be lost and Redlock libraries
+/// send none. The next head continues from the queue's last result instead of querying the primaries again. If an
+/// earlier waiter retries and regains its position, the head waits behind it.
 struct HeadWaiter<'a, 'c> {
     coordinator: &'a Arc<Coordinator>,
     position: QueuePosition<'a>,

@@ -12,8 +12,8 @@ pub const OWNER_BYTES: usize = 200;
 /// Maximum length of a token that a client may pass, in bytes. It is longer than any token that the proxy generates, so
 /// that tokens of lock libraries fit too.
 pub const TOKEN_BYTES: usize = 256;
-/// Maximum length of the value that an application stores in an adopted lock (an application's own `SET NX` lock), in
-/// bytes. With the colon and hex digits that the proxy appends, it must fit in `HOLDER_BYTES`.
+/// Maximum length of the value that an application stores in an adopted lock, in bytes. With the colon and hex digits
+/// that the proxy appends, it must fit in `HOLDER_BYTES`.
 pub const ADOPTED_VALUE_BYTES: usize = HOLDER_BYTES - 1 - TOKEN_HEX_DIGITS;
 /// Minimum ttl of a session lock, in milliseconds, so that it can be renewed in time.
 pub const SESSION_TTL_MS: u64 = 100;
@@ -43,9 +43,8 @@ pub const PERMITS_PER_READ: u16 = 256;
 pub const DRIFT_MARGIN_MS: u64 = 2;
 /// The timeout for a primary's reply is at most the lock's ttl divided by this, regardless of `node_timeout_ms`.
 pub const NODE_TIMEOUT_TTL_FRACTION: u64 = 10;
-/// Maximum duration of a round (one operation sent to all primaries): a vote that is read later does not count. Any
-/// proxy that copies the other primaries' locks to one that lost its data relies on this bound, so it can never be
-/// raised.
+/// Maximum duration of a round: a vote that is read later does not count. Every proxy's refills rely on this bound, so
+/// it can never be raised.
 pub const ROUND_MAX_DURATION: Duration = Duration::from_secs(5);
 /// Maximum length of a lock key's value that is read as a holder, in bytes. A longer value cannot be a token, so its
 /// holder is unknown.
@@ -53,17 +52,16 @@ pub const HOLDER_BYTES: usize = 4096;
 /// How far a primary's clock may run ahead of the expected time, beyond the drift allowance and the uncertainty of a
 /// round trip, before it is considered to have jumped forward.
 pub const CLOCK_STEP: Duration = Duration::from_millis(50);
-/// How long to wait before marking a primary without a marker key as having lost data, in a set created by a proxy
-/// version that stored no membership record. During that time another proxy may still be writing the marker.
+/// How long to wait before marking a primary without a marker as having lost data, in a set created by a proxy version
+/// that stored no membership record. During that time another proxy may still be writing the marker.
 pub const RECHECK_DELAY: Duration = Duration::from_secs(1);
-/// Delay before retrying a failed write of the marker, the key on each primary that detects data loss.
+/// Delay before retrying a failed write of the marker.
 pub const MARKING_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum delay between recording that a primary has lost its data and telling the other members so (by writing its
-/// new incarnation number on them). The wait before the primary is given copies of the others' locks includes this
-/// delay.
+/// Maximum delay between marking a primary's data loss and announcing its new incarnation to the other members. The
+/// wait before a refill includes this delay.
 pub const ANNOUNCE_DELAY_MAX: Duration = Duration::from_millis(200);
-/// After a failover, how long a primary's address must keep leading to the old, replaced server before the proxy
-/// accepts that server as the primary again.
+/// After a failover, how long a primary's address must keep leading to the superseded server before the proxy accepts
+/// that server as the primary again.
 pub const FAILBACK_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of times that `FAILBACK_PAUSE` doubles when the proxy fails back repeatedly.
 pub const FAILBACK_DOUBLINGS: u8 = 7;
@@ -78,8 +76,8 @@ pub const SET_NAME_BYTES: usize = 64;
 pub const MEMBER_NAME_BYTES: usize = 300;
 /// Range of the setting `max_ttl_ms`.
 pub const MAX_TTL_MS: RangeInclusive<u64> = 1_000..=86_400_000;
-/// Maximum lifetime of any lock record, in milliseconds. The worst case is an adopted lock (an application's own `SET
-/// NX` lock): the maximum ttl plus the time allowed for acquiring it, doubled for the maximum drift factor of one half.
+/// Maximum lifetime of any lock record, in milliseconds. The worst case is an adopted lock: the maximum ttl plus the
+/// time allowed for acquiring it, doubled for the maximum drift factor of one half.
 pub const RECORD_MS: u64 = 2 * (*MAX_TTL_MS.end() + *NODE_TIMEOUT_MS.end() + DRIFT_MARGIN_MS);
 /// Range of the setting `node_timeout_ms`.
 pub const NODE_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;

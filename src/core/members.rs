@@ -85,7 +85,7 @@ pub struct MemberRules {
     pub probe_interval: Duration,
     pub silence_timeout: Duration,
     /// How long a proxy may rely on its knowledge of the set's members. For this long after seeing a quorum vote under
-    /// a membership record (the stored list of members), it may write that record on a member that has lost it.
+    /// a membership record, it may write that record on a member that has lost it.
     pub members_memory: Duration,
     /// Whether the primaries of a newly created set may vote immediately. Otherwise they are first quarantined, as if
     /// they had lost their data.
@@ -97,21 +97,19 @@ pub struct MemberRules {
 /// The result of one probe of a primary: its clock, and the bookkeeping keys that the proxy stores on it.
 #[derive(Debug, Clone)]
 pub struct Observation {
-    /// The value of the key that lists each member's latest incarnation (lifetime of its data), or `None` if it is
-    /// absent. It is read before the marker, the key that detects data loss, so an intact marker proves that no data
-    /// was lost before this read.
+    /// The crash vector, or `None` if it is absent. It is read before the marker, so an intact marker proves that no
+    /// data was lost before this read.
     pub incarnations: Option<Bytes>,
-    /// The value of the marker, the key that the proxy keeps on each primary to detect data loss. `None` if the key is
-    /// absent.
+    /// The marker, or `None` if it is absent.
     pub marker: Option<Bytes>,
-    /// The value of the membership record's key, read after the marker (the key that detects data loss). The outer
-    /// `None` means that it was not requested, and the inner `None` that the key is absent.
+    /// The value of the membership record's key, read after the marker. The outer `None` means that it was not
+    /// requested, and the inner `None` that the key is absent.
     pub record: Option<Option<Bytes>>,
     pub clock: ClockReading,
 }
 
-/// The raw values of the three bookkeeping keys on a primary: its marker (the key that detects data loss), its
-/// membership record, and its list of the members' incarnations (lifetimes of their data). `None` is an absent key.
+/// The raw values of the three bookkeeping keys on a primary: its marker, its membership record, and its crash vector.
+/// `None` is an absent key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Marks {
     pub marker: Option<Bytes>,
@@ -119,8 +117,7 @@ pub struct Marks {
     pub incarnations: Option<Bytes>,
 }
 
-/// What the connection to a primary must do next to maintain that primary's marker (the key that detects data loss) and
-/// its membership record.
+/// What a link must do next to maintain its primary's marker and membership record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MarkerTask {
     Nothing,
@@ -137,26 +134,22 @@ pub enum MarkerTask {
     },
 }
 
-/// Describes a primary that has lost data, and the members whose lock records can be copied to it.
+/// Describes a primary to refill (the target), and its sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefillOrder {
-    /// The value of the marker, the key that detects data loss, on the primary that is to get copies of the others'
-    /// locks. Its state is `forgot`, which means that the primary may have lost locks.
+    /// The target's marker, in the state `forgot`.
     pub marker: Marker,
-    /// When this proxy first read the membership record on the primary that is to get copies of the others' locks,
-    /// after the data loss that the copying repairs.
+    /// When this proxy first read the target's membership record after the data loss.
     pub since: Moment,
     /// The current members.
     pub members: Members,
-    /// The length of a quarantine, for which a primary that lost data does not vote unless the other primaries' locks
-    /// are copied to it. No lock is granted for longer.
+    /// The length of a quarantine. No lock is granted for longer.
     pub quarantine: Duration,
-    /// The members to copy locks from, each with its marker (the key that detects data loss). They are those that are
-    /// connected, may vote, and have stored the fact that the receiving primary lost its data.
+    /// The sources, each with its marker: the members that are connected, may vote, and have stored the target's new
+    /// incarnation.
     pub sources: Vec<(NodeId, Marker)>,
-    /// Number of other members whose locks must be read to be sure of finding every lock. If fewer are available, no
-    /// locks are copied to the primary that lost data, and its votes are ignored until any lock that it lost must have
-    /// expired.
+    /// Number of sources that must be read to be sure of finding every lock. With fewer there is no refill, and the
+    /// quarantine runs its full length.
     pub needed: usize,
 }
 
@@ -185,17 +178,17 @@ pub struct Membership {
     /// The state of each configured primary, in configuration order.
     peers: Vec<KnownPrimary>,
     newest: Option<Generation>,
-    /// A different membership record (list of the set's members) with the same version number as the newest one, if one
-    /// has been read. Other proxies may be counting votes under it.
+    /// A different membership record with the same generation as the newest one, if one has been read. Other proxies
+    /// may be counting votes under it.
     rival: Option<Members>,
-    /// For each member, the latest incarnation (lifetime of its data between two losses) that any member has reported.
+    /// For each member, the latest incarnation that any member has reported.
     incarnations: Incarnations,
     views: Views,
     /// The largest `max_ttl` that the operator has set since this proxy started.
     explicit_max_ttl: Option<Ttl>,
     stored_max_ttl: Option<Ttl>,
-    /// Whether any primary was ever seen with trusted data (marked `sound`). Until then, a new set is indistinguishable
-    /// from one that lost all data.
+    /// Whether any primary was ever seen marked `sound`. Until then, a new set is indistinguishable from one that lost
+    /// all data.
     has_seen_sound: bool,
     /// Set while a reachable member lacks the newest membership record. Every primary whose latest probe was sent
     /// before this time is probed again, because the record may be written on that member only with fresh evidence that
@@ -223,8 +216,7 @@ struct Generation {
     /// Send time of the latest probe that found the newly added member still without this membership record.
     newcomer_out_at: Option<Moment>,
     /// The time since which the set's previous members have been unable to form a quorum, after a membership change.
-    /// `None` until that has lasted for `members_memory`, the time for which a proxy may still act on the previous
-    /// membership.
+    /// `None` until that has lasted for `members_memory`.
     previous_stopped: Option<Moment>,
     /// Whether all locks granted under earlier memberships have expired or are stored on a quorum of the current
     /// members.
@@ -261,12 +253,12 @@ impl Membership {
         self.votes(node, probe.clock.answered)
     }
 
-    /// Records the probe (a read of the clock and the marker key) that ends each batch of lock requests to a primary.
-    /// `run` is the Redis run id of the server that executed the batch.
+    /// Records the probe that ends each batch of lock requests to a primary. `run` is the Redis run id of the server
+    /// that executed the batch.
     ///
     /// Returns `Ok` if the batch's replies count as votes: the primary may vote, and the batch was sent after this
-    /// proxy first read that marker. Otherwise part of the batch may have run before a data loss, before lost locks
-    /// were copied back to the primary, or under a different membership.
+    /// proxy first read that marker. Otherwise part of the batch may have run before a data loss, before a refill, or
+    /// under a different membership.
     pub fn end_batch(&mut self, node: NodeId, run: &str, probe: &Observation) -> Result<(), NoVoteReason> {
         let counts = self.check_batch(node, run, probe);
         let peer = &mut self.peers[node.index()];
@@ -325,9 +317,8 @@ impl Membership {
         self.end_view_of(node);
     }
 
-    /// Starts a new view if this primary, which has stopped voting, voted in the current one. A view is a numbered
-    /// period, and each lock operation belongs to the one in which it started. If the primary's server later turns out
-    /// to have been replaced, only the operations of earlier views must then be invalidated.
+    /// Starts a new view if this primary, which has stopped voting, voted in the current one. If the primary's server
+    /// later turns out to be superseded, only the rounds of earlier views must then be invalidated.
     fn end_view_of(&mut self, node: NodeId) {
         if let Some(vote) = self.peers[node.index()].last_vote.filter(|vote| vote.view == self.views.current) {
             self.views.end(vote.view);
@@ -357,8 +348,8 @@ impl Membership {
         self.recompute(now);
     }
 
-    /// Changes this proxy's configured `max_ttl`. A higher explicit value is then written into the members' markers (the keys
-    /// that detect data loss). A lower one shortens no quarantine, because longer locks may still be held.
+    /// Changes this proxy's configured `max_ttl`. A higher explicit value is then written into the members' markers. A
+    /// lower one shortens no quarantine, because longer locks may still be held.
     pub fn set_max_ttl(&mut self, max_ttl: Ttl, is_explicit: bool) {
         self.rules.max_ttl = max_ttl;
         self.rules.is_max_ttl_explicit = is_explicit;
@@ -451,7 +442,7 @@ impl Membership {
     }
 
     /// Recomputes what follows from the probes of all primaries, after one has shown something new: member names,
-    /// replaced servers, and conflicts between membership records.
+    /// superseded servers, and conflicts between membership records.
     fn recompute(&mut self, now: Moment) {
         self.assign_names();
         self.compare_incarnations(now);
@@ -484,8 +475,8 @@ impl Membership {
         }
     }
 
-    /// Resolves a conflict between different membership records that both have the newest generation (version) number,
-    /// which can arise when members lose their Paxos promises.
+    /// Resolves a conflict between different membership records that both have the newest generation, which can arise
+    /// when members lose their Paxos promises.
     ///
     /// The record held by a quorum of members with trusted data wins. Two different records of generation 1 are two
     /// different sets, and only an operator can choose between them.
@@ -664,12 +655,11 @@ impl Membership {
             .expect("1 to 9 members, each configured once")
     }
 
-    /// Returns the plan for copying the other members' locks to this primary after it has lost data.
+    /// Returns the plan for refilling this primary.
     ///
-    /// Returns `None` unless the primary holds the newest membership record, is marked as having lost data (`forgot`),
-    /// and stores an up-to-date list of the other members' data losses (their incarnations). Also returns `None` while
-    /// a jump of any primary's clock relative to the proxy's is unexplained, since the faulty clock may be the proxy's
-    /// own.
+    /// Returns `None` unless the primary holds the newest membership record, is marked `forgot`, and stores an
+    /// up-to-date crash vector. Also returns `None` while a jump of any primary's clock relative to the proxy's is
+    /// unexplained, since the faulty clock may be the proxy's own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let (peer, newest) = (&self.peers[node.index()], self.newest.as_ref()?);
         let marker =
@@ -741,8 +731,7 @@ impl Membership {
     }
 
     /// Returns how much longer a member that replaces another must wait to be admitted. The previous membership must
-    /// have been unable to form a quorum for `members_memory`, the time for which a proxy may still act on it. Zero if
-    /// no member is waiting.
+    /// have been unable to form a quorum for `members_memory`. Zero if no member is waiting.
     pub fn newcomer_in(&self, now: Moment) -> Duration {
         let waits = |it: &Generation| it.members.has_newcomer() && !it.is_newcomer_in && !it.is_addition();
         if !self.newest.as_ref().is_some_and(|newest| waits(newest) && newest.previous_stopped.is_none()) {
@@ -779,16 +768,16 @@ impl Membership {
     }
 
     /// Returns the longest ttl that may be granted: the minimum of this proxy's `max_ttl` and the maximum ttls stored
-    /// in the members' markers (the keys that detect data loss). Other proxies derive the length of a quarantine (the
-    /// time without a vote after a data loss) from the markers, so a longer lock could outlast one.
+    /// in the members' markers. Other proxies derive the length of a quarantine from the markers, so a longer lock
+    /// could outlast one.
     pub fn max_ttl_limit(&self) -> Ttl {
         let members = self.peers.iter().filter(|peer| self.newest().is_none_or(|members| members.contains(&peer.name)));
         members.filter_map(KnownPrimary::marker).map(|marker| marker.max_ttl).fold(self.rules.max_ttl, Ttl::min)
     }
 
-    /// Whether this proxy is writing its configured `max_ttl` into markers (the keys that detect data loss) that have a
-    /// lower one. It does so only while every member is connected: a member that it has not read does not limit the ttl,
-    /// and could keep the lower value unnoticed.
+    /// Whether this proxy is writing its configured `max_ttl` into markers that have a lower one. It does so only while
+    /// every member is connected: a member that it has not read does not limit the ttl, and could keep the lower value
+    /// unnoticed.
     pub fn is_raising(&self) -> bool {
         let is_connected = |peer: &&KnownPrimary| peer.is_reached == Some(true) && peer.marker().is_some();
         self.rules.is_max_ttl_explicit
@@ -806,27 +795,25 @@ impl Membership {
         self.explicit_max_ttl.max(self.stored_max_ttl).unwrap_or(self.rules.max_ttl)
     }
 
-    /// Returns the maximum lock ttl that is stored in the primary's marker key, or `None` if no marker has been read.
+    /// Returns the maximum lock ttl that is stored in the primary's marker, or `None` if no marker has been read.
     pub fn max_ttl_of(&self, node: NodeId) -> Option<Ttl> {
         self.peers[node.index()].marker().map(|marker| marker.max_ttl)
     }
 
-    /// Returns the epoch in the primary's marker, the key that detects data loss. An epoch is a random id that changes
-    /// with each loss. Returns `None` unless the primary is reachable and this set wrote the marker on its current
-    /// server process.
+    /// Returns the epoch in the primary's marker. Returns `None` unless the primary is reachable and this set wrote the
+    /// marker on its current server process.
     pub fn epoch_of(&self, node: NodeId) -> Option<Epoch> {
         let peer = &self.peers[node.index()];
         peer.own_marker().filter(|_| peer.is_reachable_and_read()).map(|marker| marker.epoch)
     }
 
-    /// The length of a quarantine (the time in which a primary that lost data does not vote), counted from when the
-    /// data loss was first seen. Copying the other primaries' locks to it ends the quarantine earlier.
+    /// The length of a quarantine, counted from when the data loss was first seen. A refill ends it earlier.
     pub fn quarantine(&self) -> Duration {
         SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift }.quarantine(self.longest())
             + self.rules.confirmation
     }
 
-    /// Number of times a primary has been quarantined (barred from voting because it may have lost locks).
+    /// Number of times a primary has been quarantined.
     pub fn quarantines(&self) -> u64 {
         self.quarantines
     }
@@ -846,17 +833,17 @@ impl Membership {
         core::mem::take(&mut self.has_changed)
     }
 
-    /// Whether the next probe must also read the membership record. In steady state, an unchanged marker (the key that
-    /// detects data loss) implies an unchanged record.
+    /// Whether the next probe must also read the membership record. In steady state, an unchanged marker implies an
+    /// unchanged record.
     pub fn must_read_record(&self, node: NodeId) -> bool {
         let peer = &self.peers[node.index()];
         // A duplicate name is corrected without a new epoch, so the marker would not show it.
         peer.record().is_none_or(|kept| kept.value.is_none()) || self.shows_anothers_name(peer)
     }
 
-    /// Returns whether the primary must be probed again because this probe was inconclusive: the marker (the key that
-    /// detects data loss) that it read differs from the known one and may be outdated, or the marker is new and the
-    /// primary's membership record has not been read since.
+    /// Returns whether the primary must be probed again because this probe was inconclusive: the marker that it read
+    /// differs from the known one and may be outdated, or the marker is new and the primary's membership record has not
+    /// been read since.
     pub fn needs_recheck(&self, node: NodeId, probe: &Observation) -> bool {
         let peer = &self.peers[node.index()];
         !peer.shows(probe.marker.as_ref()) || peer.record().is_none()
@@ -865,8 +852,8 @@ impl Membership {
 
 /// Outputs: what to write on the primaries.
 impl Membership {
-    /// Returns what the link to this primary must do next: write its marker (the key that detects data loss) and
-    /// membership record, probe it, or wait. `epoch` is a random value, used if the marker needs a new epoch.
+    /// Returns what the link to this primary must do next: write its marker and membership record, probe it, or wait.
+    /// `epoch` is a random value, used if the marker needs a new epoch.
     pub fn task(&mut self, node: NodeId, now: Moment, epoch: Epoch) -> MarkerTask {
         self.classify_clock_steps(now);
         let peer = &self.peers[node.index()];
@@ -925,8 +912,8 @@ impl Membership {
     }
 
     /// Returns the values to write so that the primary holds the newest membership record, or `None` if no write is
-    /// needed or allowed. `found` are its current values. `forgot` is the new value for its marker (the key that
-    /// detects data loss), used if the primary must be barred from voting because it may have lost locks.
+    /// needed or allowed. `found` are its current values. `forgot` is the new marker, used if the primary must be
+    /// quarantined.
     fn record_write(&self, peer: &KnownPrimary, found: &Marks, forgot: &Marker, now: Moment) -> Option<Marks> {
         let record = || Some(self.newest_or_configured().encode_for(&peer.name));
         let marker = match self.duty(peer, now) {
@@ -948,12 +935,11 @@ impl Membership {
         Some(Marks { marker: Some(marker), members: record(), ..found.clone() })
     }
 
-    /// Returns the next value to write to the marker (the key that detects data loss) of a primary whose membership
-    /// record needs no change, and when to write it. Returns `None` if there is nothing to write.
+    /// Returns the next value to write to the marker of a primary whose membership record needs no change, and when to
+    /// write it. Returns `None` if there is nothing to write.
     ///
-    /// After a data loss the value is the argument `forgot`, which bars the primary from voting. At the end of that
-    /// quarantine it is a marker in the state `sound` (trusted). Otherwise it may be the current marker with a raised
-    /// `max_ttl`.
+    /// After a data loss the value is the argument `forgot`. At the end of the quarantine it is a `sound` marker.
+    /// Otherwise it may be the current marker with a raised `max_ttl`.
     fn marker_write(&self, peer: &KnownPrimary, forgot: Marker, now: Moment) -> Option<(Marker, Moment)> {
         if self.newest.is_some() {
             (self.rival.is_none() && self.holds_newest(peer)).then_some(())?;
@@ -990,9 +976,9 @@ impl Membership {
         (has_read_enough && peer.step.is_none() && self.has_begun()).then_some((sound, due))
     }
 
-    /// Encodes `marker` (the value of the key that detects data loss) for storage, with the current number of members.
-    /// If the set's membership has ever changed, it uses format version 2. Old proxy versions that know no membership
-    /// records cannot parse that, and so ignore the primary's votes.
+    /// Encodes `marker` for storage, with the current number of members. If the set's membership has ever changed, it
+    /// uses format version 2. Old proxy versions that know no membership records cannot parse that, and so ignore the
+    /// primary's votes.
     fn encode_marker(&self, marker: Marker) -> Bytes {
         let members = self.newest_or_configured();
         Marker { total: members.names().len(), needs_record: members.generation() > 1, ..marker }.encode()
@@ -1044,9 +1030,8 @@ impl Membership {
     /// Returns whether the newest membership record may be written on a primary that has none.
     ///
     /// This requires evidence that the record was not already obsolete when this proxy first read the primary's current
-    /// marker, the key that is rewritten after a data loss. One of three things suffices: a quorum was seen voting
-    /// within the last `members_memory`, enough other members have been seen voting since that read, or all members
-    /// have lost their data.
+    /// marker. One of three things suffices: a quorum was seen voting within the last `members_memory`, enough other
+    /// members have been seen voting since that read, or all members have lost their data.
     fn is_witnessed(&self, peer: &KnownPrimary, now: Moment) -> bool {
         let (Some(members), Some(observation)) = (self.newest(), &peer.observation) else { return false };
         let (total, others) = (members.names().len(), || self.members().filter(|other| other.name != peer.name));
@@ -1165,7 +1150,7 @@ impl Membership {
         self.newest().is_some_and(|members| holds(members) && members.contains(&peer.name))
     }
 
-    /// Whether a quorum of `members` has trusted data (is marked `sound`) and stores exactly this membership record.
+    /// Whether a quorum of `members` is marked `sound` and stores exactly this membership record.
     fn is_confirmed(&self, members: &Members) -> bool {
         let votes = |peer: &&KnownPrimary| peer.is_marked(MarkerState::Sound) && peer.held() == Some(members);
         self.peers_of(members).filter(votes).count() >= members.quorum().needed()
@@ -1173,7 +1158,7 @@ impl Membership {
 
     /// Whether the membership record on another server gives that server the same member name as `peer` has. This
     /// happens when one of them has a copy of the other's record, and an old proxy version that knows no membership
-    /// records has written a new marker (the key that detects data loss) next to the copy.
+    /// records has written a new marker next to the copy.
     fn shows_anothers_name(&self, peer: &KnownPrimary) -> bool {
         let Some(name) = peer.shown_name().filter(|_| peer.is_reachable_and_read()) else { return false };
         self.peers
@@ -1181,14 +1166,13 @@ impl Membership {
             .any(|other| other.shown_name() == Some(name) && other.is_reachable_and_read() && other.run != peer.run)
     }
 
-    /// Returns whether the set appears to be new: none of the primaries read so far has the marker key that proxies
-    /// write on them.
+    /// Returns whether the set appears to be new: none of the primaries read so far has a marker.
     fn is_new(&self) -> bool {
         self.peers.iter().all(|peer| peer.observation.is_none() || peer.shows(None))
     }
 
     /// Returns whether the set was started by an old proxy version that stored no membership records: a majority of the
-    /// primaries has trusted data (is marked `sound`) but no such record.
+    /// primaries is marked `sound` but has no such record.
     fn predates_records(&self) -> bool {
         self.peers.iter().filter(|peer| peer.is_unrecorded_voter()).count() > self.peers.len() / 2
     }
@@ -1199,9 +1183,9 @@ impl Membership {
         self.newest.as_ref().is_none_or(|newest| newest.members.generation() == 1 && !newest.is_established)
     }
 
-    /// Whether the set has started, so that quarantines (periods in which a primary may not vote) may end. A new set
-    /// starts only once all members hold its membership record: otherwise a set with a different, overlapping list
-    /// could also start while a shared primary is unreachable.
+    /// Whether the set has started, so that quarantines may end. A new set starts only once all members hold its
+    /// membership record: otherwise a set with a different, overlapping list could also start while a shared primary is
+    /// unreachable.
     fn has_begun(&self) -> bool {
         !self.is_proposal()
             || self.newest().is_none_or(|members| self.continuing_members().count() == members.names().len())
@@ -1235,20 +1219,18 @@ impl Generation {
     }
 }
 
-/// Whether a primary can be trusted to have all the locks that it granted, according to its marker key, which proxies
-/// keep on it to detect data loss.
+/// Whether a primary can be trusted to have all the locks that it granted, according to its marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Memory {
-    /// The primary has no marker (the key that detects data loss) that was written for its current data: it is new, has
-    /// lost all data, or loaded its data from disk or another server.
+    /// The primary has no marker that was written for its current data: it is new, has lost all data, or loaded its
+    /// data from disk or another server.
     Blank,
     /// The primary may have lost locks that are still held.
     Forgot,
     Sound,
 }
 
-/// How many members were seen voting under a membership record (the stored list of a set's members): none, a minority
-/// or a quorum.
+/// How many members were seen voting under a membership record: none, a minority or a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     NoVoter,
@@ -1273,14 +1255,13 @@ pub struct Newest<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Duty {
     Nothing,
-    /// Write the membership record on the primary, and leave its marker (the key that detects data loss) unchanged.
-    /// Used for the set's first record, which does not change the membership.
+    /// Write the membership record on the primary, and leave its marker unchanged. Used for the set's first record,
+    /// which does not change the membership.
     Join,
-    /// Write the membership record, and put a new random id into the primary's marker (the key that detects data loss),
-    /// so that proxies notice the change. The primary's data is still trusted.
+    /// Write the membership record, and give the marker a new epoch, so that proxies notice the change. The primary's
+    /// data is still trusted.
     Follow,
-    /// Write the membership record, and bar the primary from voting for a time, since it may have lost locks. To do
-    /// that, its marker (the key that detects data loss) gets a new random id and the state `forgot`.
+    /// Write the membership record, and quarantine the primary: its marker gets a new epoch and the state `forgot`.
     Quarantine,
 }
 

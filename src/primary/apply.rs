@@ -57,7 +57,7 @@ pub enum Applied {
     BegunNow,
     /// `RPRIMARIES BEGIN NOW` has nothing to do, because a quorum votes already.
     Granting,
-    /// The maximum lock ttl, which is stored in the marker key on each primary, is being raised to this value.
+    /// The maximum lock ttl, which is stored in the marker on each primary, is being raised to this value.
     Raising(Ttl),
     /// The membership change cannot continue until these members vote, which takes at most this long.
     Waiting(Vec<Name>, Duration),

@@ -53,15 +53,12 @@ use crate::limits::{RECONNECT_FIRST, RECONNECT_MAX};
 use crate::lock::NodeId;
 use crate::tls::plain_hint;
 
-/// The state of a link (an ordered connection to one primary) that survives reconnects: its settings and its operation
-/// queue.
+/// The state of a link that survives reconnects: its settings and its operation queue.
 #[derive(Debug)]
 pub struct Link {
     settings: Settings,
     inbox: Arc<Inbox>,
-    /// The random number generator for the epoch, a unique id that this connection puts into each marker it writes. The
-    /// marker is the key that detects data loss on a primary; a new epoch in it tells proxies that the primary has lost
-    /// data or has a new membership record.
+    /// The random number generator for the epochs of the markers that this connection writes.
     entropy: Arc<dyn Entropy>,
     /// Set to `true` once this link's first connection attempt has an outcome. The first lock commands after startup
     /// wait for that.

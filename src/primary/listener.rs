@@ -26,11 +26,9 @@ use crate::entropy::{Entropy, SystemEntropy};
 use crate::lock::NodeId;
 use crate::protocol::{Answer, encode_request};
 
-/// Receives the notices (Pub/Sub messages about lock releases and waiters) that proxies publish. Implemented by the
-/// coordinator.
+/// Receives the notices that proxies publish. Implemented by the coordinator.
 pub trait NoticeReceiver: Send + Sync + 'static {
-    /// Called for each notice (a Pub/Sub message about a lock) received from the primary `node`, including those that
-    /// this proxy published.
+    /// Called for each notice received from the primary `node`, including those that this proxy published.
     fn on_notice(&self, notice: Notice, node: NodeId);
 
     /// Called when the Pub/Sub subscription to the primary `node` has been established.
@@ -40,8 +38,7 @@ pub trait NoticeReceiver: Send + Sync + 'static {
     fn on_unsubscribed(&self, node: NodeId);
 }
 
-/// The Pub/Sub subscriptions, one per primary, on which other proxies announce lock releases and waiters. Dropping this
-/// closes them.
+/// The Pub/Sub subscriptions, one per primary, on which other proxies publish notices. Dropping this closes them.
 #[derive(Debug)]
 pub struct NoticeListeners {
     _tasks: JoinSet<()>,
@@ -64,7 +61,7 @@ impl NoticeListeners {
     }
 }
 
-/// The task that subscribes to one primary's Pub/Sub channel for lock releases and waiters.
+/// The task that subscribes to one primary's notices.
 struct NoticeListener {
     settings: Settings,
     channel: Vec<u8>,

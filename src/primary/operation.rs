@@ -88,13 +88,11 @@ macro_rules! operations {
 operations! {
     /// Sets the lock's key if it is absent, and otherwise returns the current holder.
     Acquire,
-    /// Replaces the lock's token with a new one, if a previous attempt with the same `OWNER` left it there.
+    /// Takes over the record of a previous attempt with the same `OWNER`.
     TakeOver,
-    /// Writes a Paxos promise or accepted proposal to the record of an adopted lock (an application's own `SET NX`
-    /// lock).
+    /// Writes a Paxos promise or accepted proposal to the record of an adopted lock.
     Revise,
-    /// Reads the two counters that implement `WATCH` for the key of an adopted lock (an application's own `SET NX`
-    /// lock).
+    /// Reads the two counters that implement `WATCH` for the key of an adopted lock.
     ReadWatch,
     /// Raises the fencing counter of a lock that was already granted.
     Raise,
@@ -112,7 +110,7 @@ operations! {
     Reclaim,
     /// Deletes the record if it holds the token.
     Release,
-    /// Publishes a Pub/Sub message that tells other proxies about an event on the lock, such as a new waiter.
+    /// Publishes a notice to the other proxies.
     Announce,
     /// Updates, by compare-and-set, the primary's Paxos state for the next membership change.
     Negotiate,

@@ -11,23 +11,20 @@ use super::slot;
 use crate::lock::Resource;
 use crate::protocol::{encode_request, write_bulk, write_header};
 
-/// The name, without the key prefix, of the marker: the key that the proxy keeps on each primary to detect data loss.
-/// Like the names below, it is not a valid lock name.
+/// The name, without the key prefix, of the marker. Like the names below, it is not a valid lock name.
 pub(crate) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 
 /// The prefix of the short-lived keys with which repairs claim a primary.
 pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
 /// The name, without the key prefix, of the membership record, which lists the members of the set.
 pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
-/// The name, without the key prefix, of the crash vector, which records each member's latest incarnation (lifetime of
-/// its data).
+/// The name, without the key prefix, of the crash vector.
 const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 /// The name, without the key prefix, of a key that never exists. The proxy runs trial commands on it, to find out what
 /// a server supports and permits.
 const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
 
-/// Compare-and-set of three keys on a primary: the marker (which detects data loss), the membership record, and the
-/// crash vector (each member's latest incarnation).
+/// Compare-and-set of three keys on a primary: the marker, the membership record, and the crash vector.
 ///
 /// KEYS: those three, then the Paxos state for membership changes. ARGV: the three expected values (empty if absent),
 /// then the three new ones. An empty new value leaves the stored one unchanged.
@@ -61,9 +58,7 @@ pub(crate) struct OwnKeys {
     pub(crate) incarnations: Bytes,
     pub(crate) trial: Bytes,
     change: Bytes,
-    /// The encoded commands that end every batch, to detect data loss on the primary: `TIME`, a read of the crash
-    /// vector (which identifies the latest lifetime of each member's data), and a read of the marker (a key that is
-    /// lost with the data).
+    /// The encoded commands that end every batch: `TIME`, and reads of the crash vector and the marker.
     pub(crate) tail: Bytes,
     /// The encoded commands `TIME` and `GET members`, which are appended to a batch when the membership record must be
     /// read too.
@@ -129,8 +124,8 @@ impl OwnKeys {
         write_bulk([itoa::Buffer::new().format(keys).as_bytes()], out);
     }
 
-    /// Encodes a call of the [`MARK`] script, which replaces the primary's marker key (which detects data loss) and
-    /// membership keys with `written` if they still equal `found`.
+    /// Encodes a call of the [`MARK`] script, which replaces the primary's marker and membership keys with `written` if
+    /// they still equal `found`.
     pub(crate) fn encode_marking(&self, found: &Marks, written: &Marks, out: &mut BytesMut) {
         self.encode_eval(&MARK, 4, 6, out);
         for key in [&self.marker, &self.members, &self.incarnations, &self.change] {

@@ -1,5 +1,5 @@
-//! Refill: copies lock records from the other members to a primary that has lost data, so that it can vote again
-//! without waiting for those locks to expire.
+//! Refill: copies lock records from the other members to a primary that has lost data (the *target*), so that it can
+//! vote again without waiting for those locks to expire.
 //!
 //! A lock needs a copy on that primary only if the primary's vote counted towards it before the loss. The *sources* are
 //! other members, of which at least one has also voted for any such lock. They have stored the primary's new
@@ -57,22 +57,19 @@ use crate::lock::{
     SafetyBounds,
 };
 
-/// The key, without the configured prefix, that holds one proxy's lease on refilling a primary (copying locks to it
-/// after data loss), so that other proxies do not duplicate the work.
+/// The key, without the configured prefix, that holds one proxy's claim on a refill, so that other proxies do not
+/// duplicate the work.
 pub(crate) const CLAIM_KEY: &[u8] = b"redlock-proxy:refill";
 
-/// The I/O interface of a refill, which copies locks from other primaries (the sources) to one that has lost data. Key
-/// names do not include the configured prefix.
+/// The I/O interface of a refill. Key names do not include the configured prefix.
 ///
 /// A read from a source fails unless that source may vote. A write fails, and has no effect, unless the primary's
-/// marker key still has the given value.
+/// marker still has the given value.
 pub trait RefillSet {
-    /// If the primary `node` has lost data and locks should now be copied back to it, returns the value of its marker
-    /// key (which detects data loss) and the other primaries to copy from. Otherwise returns `None`.
+    /// Returns the marker and the sources of `node` if it should be refilled now.
     fn order(&self, node: NodeId) -> Option<RefillOrder>;
 
-    /// Waits until the result of [`order`](Self::order), which says whether a primary needs locks copied back to it
-    /// after a data loss, may have changed. Waits at most [`REFILL_POLL`].
+    /// Waits until the result of [`order`](Self::order) may have changed. Waits at most [`REFILL_POLL`].
     fn order_changed(&self) -> impl Future<Output = ()> + Send {
         sleep(REFILL_POLL)
     }
@@ -82,7 +79,7 @@ pub trait RefillSet {
         node.index().to_string()
     }
 
-    /// Fails if copying locks from `sources` to `node` is not allowed: a proxy has `refill: off`, a primary is also an
+    /// Fails if refilling `node` from `sources` is not allowed: a proxy has `refill: off`, a primary is also an
     /// upstream, or a proxy of version 0.2 or older may be connected. Otherwise returns whether older proxies, which
     /// require a longer wait, may be connected.
     fn check_users(&self, node: NodeId, sources: &[NodeId]) -> impl Future<Output = Refilled<Peers>> + Send;
@@ -108,9 +105,8 @@ pub trait RefillSet {
         async { Ok(Vec::new()) }
     }
 
-    /// Writes the edits, which are copies of the other primaries' locks, to the primary `node`. Does so only if its
-    /// loss-detection key still has the value `marker`, which shows that it has not lost data again. With
-    /// [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
+    /// Writes the edits to `node` if its marker still equals `marker`, which shows that it has not lost data again.
+    /// With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
     fn write(
         &self,
         node: NodeId,
@@ -118,9 +114,8 @@ pub trait RefillSet {
         edits: &[(Bytes, Edit)],
     ) -> impl Future<Output = Refilled<()>> + Send;
 
-    /// Takes or renews this proxy's lease on refilling `node` (copying locks back to it after a data loss), and
-    /// publishes `progress` with it. Returns `None` on success, or the progress of the other proxy that holds the
-    /// lease.
+    /// Takes or renews this proxy's claim on refilling `node`, and publishes `progress` with it. Returns `None` on
+    /// success, or the progress of the other proxy that holds the claim.
     fn claim(
         &self,
         node: NodeId,
@@ -128,25 +123,22 @@ pub trait RefillSet {
         progress: RefillProgress,
     ) -> impl Future<Output = Refilled<Option<RefillProgress>>> + Send;
 
-    /// Gives up this proxy's lease on refilling the primary (copying locks back to it after a data loss), if it has
-    /// one. Best effort: the lease also expires.
+    /// Gives up this proxy's claim on refilling the primary, if it has one. Best effort: the claim also expires.
     fn release_claim(&self, _node: NodeId, _marker: &Marker) -> impl Future<Output = ()> + Send {
         async {}
     }
 
-    /// Lets the primary vote again once its lost locks have been copied back, by changing the state in its marker key
-    /// from `forgot` (may have lost locks) to `sound`.
+    /// Ends the refilled primary's quarantine, by changing its marker from `forgot` to `sound`.
     fn mark(&self, node: NodeId, marker: &Marker) -> impl Future<Output = Refilled<()>> + Send;
 
-    /// Sets the status that operators see for the copying of lost locks back to `node`; `None` if it needs no copies.
+    /// Sets the refill status that operators see for `node`; `None` if it needs no refill.
     fn show(&self, node: NodeId, status: Option<RefillStatus>);
 }
 
-/// The result of one step of a refill (copying locks to a primary that has lost data).
+/// The result of one step of a refill.
 pub type Refilled<T> = Result<T, RefillError>;
 
-/// Whether any proxy connected to the primaries may be of an older version, in which case this proxy must wait longer
-/// before it copies locks back to a primary that lost data.
+/// Whether any proxy connected to the primaries may be of an older version, in which case a refill must wait longer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Peers {
     /// Every connected proxy is newer than version 0.3, and so discards votes that a primary cast before it lost its
@@ -173,8 +165,7 @@ pub enum Stored {
     Other(u64),
 }
 
-/// A change to one key on a primary that lost data, made while locks are copied back to it. Times are ttls in
-/// milliseconds.
+/// A change to one key on the target. Times are ttls in milliseconds.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Edit {
     /// Sets an exclusive lock's key to this value and ttl. A different value is overwritten, since it may belong to an
@@ -191,112 +182,99 @@ pub enum Edit {
     DeleteReader(Bytes),
 }
 
-/// The progress of a refill (copying locks to a primary that lost data), or the reason why it is not running.
+/// The progress of a refill, or the reason why it is not running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RefillStatus {
     Running(RefillProgress),
     Blocked(RefillError),
 }
 
-/// The progress of a refill (copying locks to a primary that lost data).
+/// The progress of a refill.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RefillProgress {
     pub copied: u64,
-    /// Number of locks found so far that must be copied to the primary that lost data; never less than the number
-    /// copied.
+    /// Number of locks found so far that must be copied; never less than the number copied.
     pub locks: u64,
-    /// Number of keys that cannot be copied yet, because the primaries that they are copied from keep reporting
-    /// different values for them.
+    /// Number of keys that cannot be copied yet, because the sources keep reporting different values for them.
     pub disputed: u64,
     /// Estimated time until the primary votes.
     pub left: Duration,
 }
 
-/// Why locks are not being copied back to a primary that lost data.
+/// Why a primary is not being refilled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RefillError {
-    /// Refills (copying locks to a primary that lost data) are disabled in this proxy's configuration (`refill: off`).
+    /// Refills are disabled in this proxy's configuration (`refill: off`).
     Off,
-    /// Another proxy is configured with `refill: off`, and has disabled refills (copying locks to a primary that lost
-    /// data) for the whole set by writing the key with this name.
+    /// Another proxy is configured with `refill: off`, and has disabled refills for the whole set by writing the key
+    /// with this name.
     Vetoed(String),
-    /// Locks are not copied to the primary that lost data, because the primary at this address has a key with this name
-    /// that cannot be shown to be a lock. Only the log shows the name, which may be a secret such as a session id.
+    /// The primary at this address has a key with this name that cannot be shown to be a lock. Only the log shows the
+    /// name, which may be a secret such as a session id.
     UnprovenKey(String, Bytes),
-    /// Locks are not copied to the primary because the configured `clock_drift_factor` is above 0.05. With that much
-    /// drift, a lock attempt on another proxy could outlast the wait that precedes copying.
+    /// The configured `clock_drift_factor` is above 0.05. With that much drift, a lock attempt on another proxy could
+    /// outlast the wait that precedes copying.
     Drift,
-    /// Locks are not copied to the primary that lost data, because one of the primaries is also the upstream (the
-    /// server for ordinary commands). Copying would then also copy and delete application keys.
+    /// One of the primaries is also the upstream, so a refill would copy and delete application keys.
     Upstream,
-    /// A proxy of version 0.2 or older is connected. Its lock attempts have no time limit, so a refill (copying locks
-    /// to a primary that lost data) cannot wait for them to end.
+    /// A proxy of version 0.2 or older is connected. Its lock attempts have no time limit, so a refill cannot wait for
+    /// them to end.
     OldVersion,
-    /// `CLIENT LIST` is denied or does not show the proxies' connections, so a proxy too old for a safe refill (copying
-    /// locks to a primary that lost data) cannot be ruled out.
+    /// `CLIENT LIST` is denied or does not show the proxies' connections, so a proxy too old for a safe refill cannot
+    /// be ruled out.
     UnknownClients,
     /// Another set of primaries uses this server with a key prefix that starts with this set's prefix, so a refill
-    /// (copying locks to a primary that lost data) could overwrite that set's locks.
+    /// could overwrite that set's locks.
     InnerSet,
-    /// Too few other primaries vote to serve as sources for a refill (copying locks to a primary that lost data): the
-    /// number that do, and the number required.
+    /// Too few other primaries vote to serve as sources for a refill: the number that do, and the number required.
     FewSources(usize, usize),
-    /// The source primaries of a refill (copying locks to a primary that lost data) disagree on more keys than can be
-    /// tracked in memory.
+    /// The sources disagree on more keys than can be tracked in memory.
     Disputes,
-    /// The marker key (which detects data loss) or voting state of the primary that locks are copied to, or of one that
-    /// they are copied from, has changed since this attempt to copy them began.
+    /// The marker or voting state of the target or a source has changed since this attempt began.
     Changed,
-    /// Another proxy is already copying locks to the primary, and has reported this progress.
+    /// Another proxy is already refilling the primary, and has reported this progress.
     Claimed(RefillProgress),
-    /// The refill (copying locks to a primary that lost data) failed because the primary at this address gave no usable
-    /// reply, for this reason.
+    /// The primary at this address gave no usable reply, for this reason.
     Failed(String, NoVoteReason),
 }
 
-/// Runs one proxy's refills: copies locks from the other primaries to one that has lost data, so that it can leave
-/// quarantine early.
+/// Runs one proxy's refills.
 #[derive(Debug)]
 pub struct Refiller<S> {
     pub set: S,
     pub clock: Clock,
     pub drift: Drift,
     pub scope: RefillScope,
-    /// How long to wait for lock attempts in flight to end before copying locks to a primary that lost data
-    /// (`refill_wait_ms`).
+    /// How long to wait for lock attempts in flight to end before copying (`refill_wait_ms`).
     pub wait: Duration,
 }
 
-/// One attempt to copy locks to a primary that has lost data. It reads from the same source primaries throughout.
+/// One attempt at a refill. It reads from the same sources throughout.
 struct Attempt<'a, S> {
     refiller: &'a Refiller<S>,
     node: NodeId,
     order: RefillOrder,
     progress: RefillProgress,
-    /// When copying locks to the primary that lost data may start. Until then, the proxy waits for the lock attempts
-    /// that were in flight at the data loss to end.
+    /// When copying may start. Until then, the proxy waits for the lock attempts that were in flight at the data loss
+    /// to end.
     begins: Moment,
     next_claim: Mutex<Moment>,
-    /// Batches of copied locks, each with the time at which to recheck it against the primaries that it was copied
-    /// from, and to delete the locks that were released meanwhile.
+    /// Batches of copied locks, each with the time at which to sweep it.
     unswept: VecDeque<(Moment, Vec<(Bytes, Edit)>)>,
-    /// Keys whose token may be outdated on the primary that locks are copied to, because a primary that they are copied
-    /// from has a different token of the same owner.
+    /// Keys whose token may be outdated on the target, because a source has a different token of the same owner.
     outdated: Vec<Bytes>,
-    /// Whether the primaries that locks are copied from have disagreed on some keys for too long for requests in flight
-    /// to be the cause. If so, a [blocker](AdoptedRecord::blocker) is written instead of a copy for each such key that
-    /// is an application's own `SET NX` lock. That record makes the receiving primary abstain on the key, so that its
-    /// votes on all other keys are not delayed.
+    /// Whether the sources have disagreed on some keys for too long for requests in flight to be the cause. If so, a
+    /// [blocker](AdoptedRecord::blocker) is written instead of a copy for each such key that is an adopted lock. The
+    /// target then abstains on the key, so that its votes on all other keys are not delayed.
     writes_blockers: bool,
     /// Whether the disagreement has outlasted every attempt, so that any other disputed key gets a [`KEY_BLOCKER`].
     blocks_keys: bool,
 }
 
-/// The result of comparing some keys across the primaries whose locks are being copied to one that lost data: what to
-/// copy, what they disagree on, and what is still unread.
+/// The result of comparing some keys across the sources: what to copy, what they disagree on, and what is still unread.
 #[derive(Default)]
 struct Compared {
-    /// The writes that copy the keys on which all the primaries being copied from agree.
+    /// The writes that copy the keys on which all sources agree.
     edits: Vec<(Bytes, Edit)>,
     disputes: Disputes,
     /// The keys that must be read again, because the primary stopped at its per-request work limit before it reached
@@ -306,19 +284,17 @@ struct Compared {
 
 type Disputes = BTreeMap<Bytes, Dispute>;
 
-/// A candidate for deletion on a primary that lost data and is receiving copies of the other primaries' locks: a lock
-/// that it has, but that none of the others checked so far has. For a shared lock, it lists only the holders not yet
-/// found on another primary.
+/// A candidate for deletion on the target: a lock that it has, but that none of the sources checked so far has. For a
+/// shared lock, it lists only the holders not yet found on a source.
 struct Leftover {
     name: Bytes,
     own: Stored,
-    /// Whether one of the primaries that locks are copied from has a different token of the same owner under this key.
-    /// If so, the lock is rechecked instead of deleted.
+    /// Whether a source has a different token of the same owner under this key. If so, the lock is rechecked instead of
+    /// deleted.
     is_outdated: bool,
 }
 
-/// Deduplicates the key names that are scanned to restore the locks of a primary that lost data: most keys are on every
-/// primary that is copied from (a source), but need copying only once.
+/// Deduplicates scanned key names: most keys are on every source, but need copying only once.
 ///
 /// Names are stored as 128-bit keyed hashes, so collisions are negligible. Once the table is full, further names are
 /// copied once per source. Its capacity is fixed up front, because rehashing would stall all lock operations.
@@ -328,7 +304,7 @@ struct ScannedNames {
 }
 
 impl<S: RefillSet> Refiller<S> {
-    /// Copies locks from the other primaries to `node` whenever it has lost data. Never returns.
+    /// Refills `node` whenever it has lost data. Never returns.
     pub async fn run(&self, node: NodeId) {
         loop {
             self.refill_while_quarantined(node).await;
@@ -337,8 +313,7 @@ impl<S: RefillSet> Refiller<S> {
         }
     }
 
-    /// Tries repeatedly to copy the other primaries' locks to `node`, which has lost data, until it no longer needs
-    /// them.
+    /// Retries the refill of `node` until it no longer needs one.
     async fn refill_while_quarantined(&self, node: NodeId) {
         let mut backoff = Backoff::between(REFILL_POLL, REFILL_RETRY_MAX);
         let mut failures = 0_usize;
@@ -376,9 +351,8 @@ impl<S: RefillSet> Refiller<S> {
         }
     }
 
-    /// Makes one attempt at a refill (copying locks to a primary that lost data). If it fails, gives up this proxy's
-    /// lease on the refill: another proxy may have the permissions, the configuration or the connectivity that this one
-    /// lacks.
+    /// Makes one attempt at a refill. If it fails, gives up this proxy's claim: another proxy may have the permissions,
+    /// the configuration or the connectivity that this one lacks.
     async fn refill_and_release(
         &self,
         node: NodeId,
@@ -394,9 +368,9 @@ impl<S: RefillSet> Refiller<S> {
         result
     }
 
-    /// Makes one attempt to copy locks to `node` and let it vote again after its data loss. `failures` counts earlier
-    /// attempts, and rotates the choice of primaries to copy from. `unproven` is a key that stopped the previous
-    /// attempt because it did not look like a lock; checking it first saves scanning the servers again.
+    /// Makes one attempt to refill `node`. `failures` counts earlier attempts, and rotates the choice of sources.
+    /// `unproven` is a key that stopped the previous attempt because it did not look like a lock; checking it first
+    /// saves scanning the servers again.
     async fn refill(
         &self,
         node: NodeId,
@@ -473,9 +447,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.order.sources.iter().map(|(source, _)| *source).collect()
     }
 
-    /// Fails if a proxy's configuration or version forbids copying locks to this primary, which has lost data. Delays
-    /// copying if a proxy of version 0.3 or older may be connected to this primary or the `others`, so that its lock
-    /// attempts in flight end first.
+    /// Fails if a proxy's configuration or version forbids the refill. Delays copying if a proxy of version 0.3 or
+    /// older may be connected to the target or the `others`, so that its lock attempts in flight end first.
     async fn check_users(&mut self, others: &[NodeId]) -> Refilled<()> {
         if self.refiller.set.check_users(self.node, others).await? == Peers::Legacy {
             self.begins = self.begins.max(self.order.since.after(REFILL_LEGACY_WAIT));
@@ -483,9 +456,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Scans the keys before any lock is copied to the primary that lost data. Counts the locks of one of the primaries
-    /// to copy from, for progress reports, and fails if a key on any of them or on the target cannot be shown to be a
-    /// lock. With `refill: on` keys are not checked, and counting stops when copying is due to begin.
+    /// Scans the keys before any lock is copied. Counts the locks of one source, for progress reports, and fails if a
+    /// key on any source or on the target cannot be shown to be a lock. With `refill: on` keys are not checked, and
+    /// counting stops when copying is due to begin.
     async fn survey(&mut self) -> Refilled<()> {
         let Refiller { clock, scope, .. } = self.refiller;
         let is_checking = *scope == RefillScope::Proven;
@@ -513,8 +486,7 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Fails if one of these keys cannot be shown to be a lock, either on the primary that lost data or on a primary
-    /// that locks are copied from.
+    /// Fails if one of these keys cannot be shown to be a lock, on the target or on a source.
     async fn require_locks(&self, names: &[Bytes]) -> Refilled<()> {
         let nodes = self.sources_and_primary();
         let mut names = names.to_vec();
@@ -557,9 +529,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         }
     }
 
-    /// Fails if the server that locks are to be copied to also belongs to another set of primaries whose key prefix
-    /// starts with ours, as shown by that set's marker key. That set may already be counting this server's votes, so
-    /// its records must not be replaced.
+    /// Fails if the target's server also belongs to another set of primaries whose key prefix starts with ours, as
+    /// shown by that set's marker. That set may already be counting this server's votes, so its records must not be
+    /// replaced.
     async fn check_inner_sets(&self) -> Refilled<()> {
         let mut cursor = 0;
         loop {
@@ -575,8 +547,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         }
     }
 
-    /// Deletes, from the primary that lost data, the locks that none of the primaries being copied from has. Such locks
-    /// come from an old snapshot, or from an earlier attempt at copying that was abandoned.
+    /// Deletes the target's locks that no source has. Such locks come from an old snapshot, or from an earlier attempt
+    /// that was abandoned.
     async fn sweep_own(&mut self) -> Refilled<()> {
         let (mut cursor, mut names) = (Some(0), Vec::new());
         while cursor.is_some() || !names.is_empty() {
@@ -596,9 +568,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Copies all keys from the other primaries to the one that lost data, pipelined at one round trip per `SCAN` page:
-    /// while one page is scanned, the previous one is read, the one before that is written, and an older one is
-    /// rechecked for locks released meanwhile.
+    /// Copies all keys from the sources to the target, pipelined at one round trip per `SCAN` page: while one page is
+    /// scanned, the previous one is read, the one before that is written, and an older one is swept.
     async fn copy_all(&mut self) -> Refilled<()> {
         let mut scans: Vec<_> = self.sources().into_iter().map(|source| (source, Some(0), 0)).collect();
         let mut scanned = ScannedNames::new(self.progress.locks);
@@ -638,8 +609,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.resolve_disputes(disputes).await
     }
 
-    /// Rereads the keys on which the primaries being copied from disagree, with exponential backoff, and copies each
-    /// once they agree. If two values persist, there is no way to tell which is the held lock, so the key is blocked.
+    /// Rereads the keys on which the sources disagree, with exponential backoff, and copies each once they agree. If
+    /// two values persist, there is no way to tell which is the held lock, so the key is blocked.
     async fn resolve_disputes(&mut self, mut disputes: Disputes) -> Refilled<()> {
         let mut backoff = Backoff::between(REFILL_RETRY_FIRST, REFILL_RETRY_MAX);
         let Refiller { set, clock, .. } = self.refiller;
@@ -659,8 +630,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Copies keys to the primary that lost data if the primaries being copied from agree on them, and returns the keys
-    /// on which those disagree. `earlier` holds what previous reads of such disputed keys found.
+    /// Copies the keys on which the sources agree, and returns the others. `earlier` holds what previous reads of
+    /// disputed keys found.
     async fn copy(&mut self, names: &[Bytes], earlier: &Disputes) -> Refilled<Disputes> {
         let mut names = names.to_vec();
         let mut disputes = Disputes::new();
@@ -674,8 +645,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(disputes)
     }
 
-    /// Reads these keys from the other primaries, and decides what to copy to the one that lost data. For a key on
-    /// which they disagreed in `earlier` reads, only the values that every read has shown are considered.
+    /// Reads these keys from the sources, and decides what to copy. For a key on which they disagreed in `earlier`
+    /// reads, only the values that every read has shown are considered.
     async fn compare(&self, names: &[Bytes], earlier: &Disputes) -> Refilled<Compared> {
         let rows = self.read_rows(&self.sources(), names).await?;
         let mut compared = Compared::default();
@@ -711,9 +682,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(compared)
     }
 
-    /// Schedules a recheck of locks that were just copied to a primary that lost data, to delete those released
-    /// meanwhile. A release may have run on that primary before the copy arrived. The delay lets it also reach the
-    /// primaries that were copied from, before they are read again.
+    /// Schedules a sweep of locks that were just copied, to delete those released meanwhile. A release may have run on
+    /// the target before the copy arrived. The delay lets it also reach the sources before they are read again.
     fn schedule_sweep(&mut self, edits: Vec<(Bytes, Edit)>) {
         if !edits.is_empty() {
             self.unswept.push_back((self.refiller.clock.now().after(REFILL_SWEEP_DELAY), edits));
@@ -731,9 +701,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.outdated.truncate(REFILL_DISPUTES);
     }
 
-    /// Finishes copying locks to a primary that lost data. Waits until each batch of copies is due for its recheck, and
-    /// deletes the copies of locks that were released meanwhile. Then rechecks or recopies the locks whose owner has
-    /// replaced the token on the other primaries.
+    /// Sweeps each remaining batch of copies when it is due. Then rechecks or recopies the locks that were taken over
+    /// on the sources.
     async fn sweep_remaining(&mut self) -> Refilled<()> {
         while let Some((due, edits)) = self.unswept.pop_front() {
             // Even a zero-length sleep takes one timer tick.
@@ -759,8 +728,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(())
     }
 
-    /// [Rechecks](Self::sweep) the locks that these edits copied, and deletes those that the primaries they were copied
-    /// from no longer have. Returns the keys for which one of those primaries has a different token of the same owner.
+    /// [Sweeps](Self::sweep) the locks that these edits copied. Returns the keys for which a source has a different
+    /// token of the same owner.
     async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
         records.dedup_by_key(|(name, _)| name);
@@ -771,11 +740,10 @@ impl<S: RefillSet> Attempt<'_, S> {
         Ok(try_join_all(sweeps).await?.concat())
     }
 
-    /// [Deletes](Self::sweep), from the primary that lost data, those of these locks that none of the primaries being
-    /// copied from (the sources) has. Returns the keys for which a source has a different token of the same owner.
+    /// [Sweeps](Self::sweep) these locks. Returns the keys for which a source has a different token of the same owner.
     ///
-    /// `own` holds each key's value on the primary that lost data. Keys for which the first source has the same value
-    /// are skipped, and that is nearly all of them.
+    /// `own` holds each key's value on the target. Keys for which the first source has the same value are skipped, and
+    /// that is nearly all of them.
     async fn sweep_changed(
         &self,
         names: &[Bytes],
@@ -789,9 +757,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         self.sweep(&changed, copies).await
     }
 
-    /// Deletes, from the primary that lost data, the locks under `names` that none of the primaries being copied from
-    /// (the sources) has. Returns the names for which a source has a different token of the same owner. `copies` are
-    /// the keys that this proxy has just copied, which are therefore known to be locks.
+    /// Deletes the target's locks under `names` that no source has. Returns the names for which a source has a
+    /// different token of the same owner. `copies` are the keys that this proxy has just copied, which are therefore
+    /// known to be locks.
     async fn sweep(&self, names: &[Bytes], copies: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let is_unproven = |name: &Bytes, own: &Stored| {
             let is_copy = |(copied, edit): &(Bytes, Edit)| {
@@ -886,10 +854,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         try_join_all(write_requests(edits).map(write)).await.map(drop)
     }
 
-    /// Fails if this attempt to copy locks to a primary that lost data is no longer valid. That is so if more primaries
-    /// to copy from are now required, or if the marker key (which detects data loss) has changed on the target or on
-    /// one of them since the attempt began. A marker contains a random id that never repeats, so it cannot have changed
-    /// and changed back.
+    /// Fails if this attempt is no longer valid: more sources are now required, or the marker of the target or a source
+    /// has changed since it began. Epochs never repeat, so a marker cannot have changed and changed back.
     fn check_order(&self) -> Refilled<()> {
         let now = self.refiller.set.order(self.node).ok_or(RefillError::Changed)?;
         let RefillOrder { marker, sources, .. } = &self.order;
@@ -900,8 +866,8 @@ impl<S: RefillSet> Attempt<'_, S> {
         if is_same { Ok(()) } else { Err(RefillError::Changed) }
     }
 
-    /// Renews this proxy's lease on the refill (copying locks to a primary that lost data) and publishes its progress,
-    /// at most once per `REFILL_POLL`. Fails if the refill is no longer valid or another proxy holds the lease.
+    /// Renews this proxy's claim and publishes its progress, at most once per `REFILL_POLL`. Fails if the refill is no
+    /// longer valid or another proxy holds the claim.
     async fn report(&self) -> Refilled<()> {
         let Refiller { set, clock, .. } = self.refiller;
         self.check_order()?;
@@ -929,9 +895,8 @@ impl<S: RefillSet> Attempt<'_, S> {
 }
 
 impl Leftover {
-    /// Narrows this candidate for deletion, a possibly stale lock on a primary that lost data. Removes from it the
-    /// tokens that were `found` under the same key on another primary, since those are still held. Returns `None` if no
-    /// token is left to delete.
+    /// Removes the tokens that were `found` under the same key on a source, since those are still held. Returns `None`
+    /// if no token is left to delete.
     fn without(mut self, found: Stored) -> Option<Self> {
         // A key blocker stands for any lock, on either side.
         let is_blocked = [&self.own, &found].into_iter().filter_map(Stored::text).any(|value| value == KEY_BLOCKER);
@@ -981,14 +946,12 @@ impl Edit {
     }
 }
 
-/// Returns the edits that copy the key `name`, given what was `found` on each of the primaries being copied from (the
-/// sources), or `None` if they disagree.
+/// Returns the edits that copy the key `name`, given what was `found` on each source, or `None` if they disagree.
 ///
 /// A copy gets the longest remaining ttl on any source, plus an allowance for clock drift. So that copies of copies do
-/// not grow without bound, the allowance never raises the ttl above `quarantine`: the time for which a primary that
-/// lost data is barred from voting, and so the longest that a lock granted now can last. If the remaining ttl already
-/// exceeds `quarantine`, because the lock was granted before `max_ttl_ms` was lowered, the cap is instead the constant
-/// `RECORD_MS`, the longest ttl that any configuration allows a record.
+/// not grow without bound, the allowance never raises the ttl above `quarantine`, the longest that a lock granted now
+/// can last. If the remaining ttl already exceeds `quarantine`, because the lock was granted before `max_ttl_ms` was
+/// lowered, the cap is instead the constant `RECORD_MS`, the longest ttl that any configuration allows a record.
 pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift) -> Option<Vec<Edit>> {
     if name.starts_with(FENCE_PREFIX) {
         let counter = |stored: &Stored| match stored {
@@ -1030,20 +993,19 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
     }
 }
 
-/// Merges the other primaries' Paxos states for the next membership change into one write to the primary that lost
-/// data, or returns `None` if they have none. States left from an earlier set on the same servers are ignored, so that
-/// they cannot displace the current one.
+/// Merges the sources' Paxos states for the next membership change into one write to the target, or returns `None` if
+/// they have none. States left from an earlier set on the same servers are ignored, so that they cannot displace the
+/// current one.
 fn merged_promise(found: &[Stored], members: &Members) -> Option<Edit> {
     let promises = found.iter().filter_map(|stored| Promise::parse(stored.text()?)?.within(members));
     Promise::merged(promises).map(|promise| Edit::Promise(promise.encode()))
 }
 
-/// Returns the edits that delete a stale lock from a primary that lost data. `own` is the lock on that primary, and
-/// `found` is what a later read showed on the primaries being copied from. The lock, or each of its shared holders, is
-/// deleted if none of them has it.
+/// Returns the edits that delete a stale lock from the target. `own` is the lock on the target, and `found` is what a
+/// later read showed on the sources. The lock, or each of its shared holders, is deleted if none of them has it.
 ///
-/// An exclusive lock stays if one of them has another token of the same owner: that may be from the owner's failed
-/// attempt to replace its token, in which case the previous grant is still valid.
+/// An exclusive lock stays if a source has another token of the same owner: that may be from a failed take-over, in
+/// which case the previous grant is still valid.
 pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
     let is_related = |value: &Bytes, other: &Bytes| owner(other) == owner(value) || may_succeed(value, other);
     match own {
@@ -1066,8 +1028,8 @@ pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
     }
 }
 
-/// Returns the owner part of a lock's value, which stays the same when the owner replaces its token: everything up to
-/// and including the last colon, or the whole value if it has none.
+/// Returns the owner part of a lock's value, which stays the same in a take-over: everything up to and including the
+/// last colon, or the whole value if it has none.
 fn owner(value: &[u8]) -> &[u8] {
     value.iter().rposition(|byte| *byte == b':').map_or(value, |colon| &value[..=colon])
 }
@@ -1117,8 +1079,8 @@ fn is_record(name: &[u8]) -> bool {
         && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
 }
 
-/// Whether `name` is the marker key (which detects data loss) of another set of primaries that uses the same server,
-/// with a key prefix that starts with ours.
+/// Whether `name` is the marker of another set of primaries that uses the same server, with a key prefix that starts
+/// with ours.
 fn is_inner_marker(name: &[u8]) -> bool {
     name.ends_with(MARKER_KEY) && name != MARKER_KEY
 }

@@ -134,7 +134,7 @@ impl SharedMembers {
     }
 
     /// Registers `wake` to be notified whenever the membership state changes, so that a link can check whether its
-    /// primary's marker key (which detects data loss) must be written.
+    /// primary's marker must be written.
     pub(crate) fn wakes(&self, wake: Arc<Notify>) {
         self.wakes.lock().unwrap_or_else(PoisonError::into_inner).push(wake);
     }
@@ -148,16 +148,14 @@ impl SharedMembers {
         Quorum::from_bits(self.quorum.load(Ordering::Acquire))
     }
 
-    /// Returns the lowest view number that a lock command must have to count further votes; see
-    /// [`Membership::oldest_valid_view`]. A view is a numbered period, and a command has the number of the one in which
-    /// it started. Call this after the check for data loss at the end of a batch, because a loss found there may raise
-    /// the number.
+    /// Returns the oldest view whose rounds may count further votes; see [`Membership::oldest_valid_view`]. Call this
+    /// after the check for data loss at the end of a batch, because a loss found there may raise it.
     pub(crate) fn oldest_valid_view(&self) -> u32 {
         self.oldest_valid_view.load(Ordering::Acquire)
     }
 
     /// A counter that increases with each change of the membership state, so that links know when to recheck their
-    /// primary's marker key (which detects data loss) and voting state.
+    /// primary's marker and voting state.
     pub(crate) fn revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)
     }
@@ -174,8 +172,8 @@ impl SharedMembers {
         Some(wait)
     }
 
-    /// Returns what the link to `node` must do next about that primary's marker key (which detects data loss) and
-    /// membership record: write them, read them, ask again later, or nothing.
+    /// Returns what the link to `node` must do next about that primary's marker and membership record: write them, read
+    /// them, ask again later, or nothing.
     pub(crate) fn task(&self, node: NodeId, now: Moment, entropy: &dyn Entropy) -> MarkerTask {
         let [bytes @ .., _, _, _, _] = entropy.token_bytes();
         self.change(|known| known.task(node, now, Epoch(u128::from_be_bytes(bytes))))
@@ -186,8 +184,7 @@ impl SharedMembers {
     }
 
     /// Runs `change` on the membership state machine and returns its result. If the state changed, wakes the links
-    /// after updating the lock-free copies of the quorum, the maximum ttl and the oldest valid view (the earliest
-    /// numbered period whose lock operations may still count votes).
+    /// after updating the lock-free copies of the quorum, the maximum ttl and the oldest valid view.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> R {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let before = known.quarantines();
@@ -212,8 +209,8 @@ impl SharedMembers {
     }
 }
 
-/// Parses the replies to the reads of a primary's clock, marker key (which detects data loss) and membership keys into
-/// an input for the membership state machine. `answered` is when the replies arrived.
+/// Parses the replies to the reads of a primary's clock, marker and membership keys into an input for the membership
+/// state machine. `answered` is when the replies arrived.
 pub(crate) fn parse_observation(answers: &TailAnswers<'_>, answered: Moment) -> Result<Observation, NoVoteReason> {
     let TailAnswers { clock, asked, incarnations, marker, members } = *answers;
     let micros = match clock {
@@ -228,7 +225,7 @@ pub(crate) fn parse_observation(answers: &TailAnswers<'_>, answered: Moment) -> 
     })
 }
 
-/// Parses the reply to a `GET` of the marker key or a membership key. Returns `None` if the key is absent, and the
+/// Parses the reply to a `GET` of the marker or a membership key. Returns `None` if the key is absent, and the
 /// placeholder `?` if its value is oversized or not a string.
 fn value(answer: &Answer) -> Result<Option<Bytes>, NoVoteReason> {
     match answer {

@@ -21,8 +21,7 @@ pub enum PrimaryState {
     Replica,
     /// The server responds, but is the same process as another configured primary.
     Duplicate,
-    /// The server responds, but the marker key that proxies keep on it shows that it belongs to another set of
-    /// primaries.
+    /// The server responds, but its marker shows that it belongs to another set of primaries.
     Foreign,
     /// The server responds, but does not count as a member: the set's membership record excludes it, conflicts with
     /// another record, or cannot be established.
@@ -36,8 +35,7 @@ pub enum PrimaryState {
 }
 
 impl PrimaryState {
-    /// Whether the primary is reachable and a valid member, even if it is quarantined (its votes are ignored because it
-    /// may have lost locks).
+    /// Whether the primary is reachable and a valid member, even if it is quarantined.
     pub const fn is_up(self) -> bool {
         matches!(self, Self::Up | Self::Quarantined)
     }

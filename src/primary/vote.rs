@@ -24,8 +24,8 @@ pub trait Vote: Sized {
     /// The vote that stands for a request that was never sent to the primary, and so had no effect there.
     const UNSENT: Self;
 
-    /// Returns the vote to cast instead of this one if the primary is quarantined because it may have lost locks. That
-    /// vote does not count towards a quorum.
+    /// Returns the vote to cast instead of this one if the primary is quarantined. That vote does not count towards a
+    /// quorum.
     #[must_use]
     fn quarantined(self) -> Self {
         Self::SILENT
@@ -128,8 +128,7 @@ impl Vote for ReleaseVote {
     const UNSENT: Self = Self::Unknown;
 }
 
-/// The receiving end of a round (one operation sent to all primaries). Each primary's `Ticket` reports its vote through
-/// this trait.
+/// The receiving end of a round. Each primary's `Ticket` reports its vote through this trait.
 pub trait Ballot<V>: Send + Sync {
     /// Returns whether the operation whose votes are being collected should still be sent to the primary `node`. Once
     /// this has returned `true`, the vote counter assumes that it was sent.
@@ -141,14 +140,13 @@ pub trait Ballot<V>: Send + Sync {
     }
     /// Records the vote of `node`. If the primary gave no usable vote, `reason` says why.
     fn cast(&self, node: NodeId, vote: V, reason: Option<NoVoteReason>);
-    /// Returns the number of the period (view) in which this operation started, or `None` if it counts no votes. A
-    /// membership change or a failover can invalidate that period, and the operation's further votes then do not count.
+    /// Returns the view in which this round started, or `None` if it counts no votes.
     fn generation(&self) -> Option<u32> {
         None
     }
-    /// Returns whether this operation grants something, such as a lock, and was started more than
-    /// [`ROUND_MAX_DURATION`] ago. If so, further votes must not count: a primary that voted early may since have lost
-    /// its data and been restored from the other primaries without that vote.
+    /// Returns whether this round grants something, such as a lock, and was started more than [`ROUND_MAX_DURATION`]
+    /// ago. If so, further votes must not count: a primary that voted early may since have lost its data and been
+    /// refilled without that vote.
     fn is_overdue(&self) -> bool {
         false
     }
@@ -158,8 +156,8 @@ pub trait Ballot<V>: Send + Sync {
     fn report_ttl(&self, _node: NodeId, _left: Option<Duration>) {}
 }
 
-/// A one-shot handle for casting one primary's vote in a round (one operation sent to all primaries). If it is dropped
-/// unused, it casts the vote for "no reply".
+/// A one-shot handle for casting one primary's vote in a round. If it is dropped unused, it casts the vote for "no
+/// reply".
 pub struct Ticket<V: Vote> {
     ballot: Arc<dyn Ballot<V>>,
     node: NodeId,
@@ -182,8 +180,7 @@ impl<V: Vote> Ticket<V> {
         self.ballot.may_repeat(self.node)
     }
 
-    /// Returns the number of the period (view) in which this ticket's operation started, or `None` if the operation
-    /// counts no votes. A membership change or a failover can invalidate that period, and the vote then does not count.
+    /// Returns the view in which this ticket's round started, or `None` if the round counts no votes.
     pub fn generation(&self) -> Option<u32> {
         self.ballot.generation()
     }
@@ -251,8 +248,7 @@ pub(crate) type NoVoteReasons = [Option<NoVoteReason>; PRIMARIES];
 
 pub(crate) const NO_REASONS: NoVoteReasons = [const { None }; PRIMARIES];
 
-/// The vote counter for one request that is sent to all primaries (a [`SingleRound`]): accumulates their votes and
-/// decides when there are enough.
+/// The vote counter of a [`SingleRound`]: accumulates the votes and decides when there are enough.
 pub(crate) trait Count: Send + 'static {
     type Vote: Vote;
 
@@ -286,14 +282,12 @@ struct Votes<C> {
 }
 
 impl<C: Count> SingleRound<C> {
-    /// Creates a round (one operation sent to all primaries) that tallies the votes with `count`, and is complete once
-    /// every primary in the set has voted.
+    /// Creates a round that tallies the votes with `count`, and is complete once every primary in the set has voted.
     pub(crate) fn new(count: C, quorum: Quorum) -> Arc<Self> {
         Self::awaiting(quorum.nodes().collect(), count, quorum)
     }
 
-    /// Creates a collector of the primaries' votes on one operation, which is complete once the primaries in `awaited`
-    /// have voted.
+    /// Creates a round that is complete once the primaries in `awaited` have voted.
     pub(crate) fn awaiting(awaited: NodeSet, count: C, quorum: Quorum) -> Arc<Self> {
         Arc::new(Self { quorum, votes: Watched::new(Votes { count, awaited, is_enough: false, reasons: None }) })
     }

@@ -19,8 +19,8 @@ use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS};
 use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Resource, Revision, Ttl};
 use crate::primary::WallClock;
 
-/// The ttl that a client requested for an adopted lock (an application's own `SET NX` lock), checked against the
-/// maximum, and the record lifetimes derived from it.
+/// The ttl that a client requested for an adopted lock, checked against the maximum, and the record lifetimes derived
+/// from it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Expiry {
     asked_ms: u64,
@@ -31,8 +31,7 @@ pub(super) struct Expiry {
     longest: Ttl,
 }
 
-/// An adopted lock (an application's own `SET NX` lock) that was acquired or renewed, but whose reply has not been sent
-/// yet.
+/// An adopted lock that was acquired or renewed, but whose reply has not been sent yet.
 #[derive(Debug)]
 pub struct AdoptedLock {
     grant: Grant,
@@ -102,9 +101,8 @@ pub(super) fn about_to_expire(state: &GrantState) -> Option<Duration> {
 }
 
 impl Coordinator {
-    /// Returns the longest ttl that a client may request for an adopted lock (an application's own `SET NX` lock), in
-    /// milliseconds. This is `max_ttl`, or slightly less if `node_timeout_ms` is too short to cover the time allowed
-    /// for acquiring the lock.
+    /// Returns the longest ttl that a client may request for an adopted lock, in milliseconds. This is `max_ttl`, or
+    /// slightly less if `node_timeout_ms` is too short to cover the time allowed for acquiring the lock.
     pub fn longest_adopted(&self, max_ttl: Ttl) -> u64 {
         let longest = self.rules.longest_adopted_record(max_ttl);
         self.rules.drift.left_of(longest.as_millis(), ADOPTED_ACQUIRE_MS).min(max_ttl.as_millis())
@@ -117,9 +115,8 @@ impl Coordinator {
         WallClock::lower_median(self.nodes.iter().filter_map(|node| node.wall_clock(now))).map(|micros| micros / 1_000)
     }
 
-    /// Checks the requested ttl against the maximum for adopted locks (applications' own `SET NX` locks), and computes
-    /// the records' ttl. If `asked_ms` is `None`, nine tenths of the maximum is used, which leaves room to extend the
-    /// records after a slow write.
+    /// Checks the requested ttl against the maximum for adopted locks, and computes the records' ttl. If `asked_ms` is
+    /// `None`, nine tenths of the maximum is used, which leaves room to extend the records after a slow write.
     pub(super) fn expiry(&self, code: &LockCode, asked_ms: Option<u64>, max_ttl: Ttl) -> Result<Expiry, CommandError> {
         let largest_ms = self.longest_adopted(max_ttl);
         let asked_ms = asked_ms.unwrap_or(largest_ms - largest_ms / 10);

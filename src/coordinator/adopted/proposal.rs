@@ -27,8 +27,7 @@ use crate::lock::{
 };
 use crate::primary::{Count, SingleRound, operation};
 
-/// The change that a Paxos proposal makes to the latest version of a held adopted lock (an application's own `SET NX`
-/// lock).
+/// The change that a Paxos proposal makes to the latest version of a held adopted lock.
 pub(super) enum Proposal {
     /// Have a quorum accept the lock's latest record unchanged. It can then no longer be rolled back, so replies to
     /// clients may depend on it.
@@ -48,8 +47,7 @@ pub(super) enum Proposed {
     Lost,
 }
 
-/// Tracks which primaries applied or rejected one conditional write to the record of an adopted lock (an application's
-/// own `SET NX` lock).
+/// Tracks which primaries applied or rejected one conditional write to the record of an adopted lock.
 pub(super) struct RevisionTally {
     pub(super) applied: NodeSet,
     pub(super) rejected: NodeSet,
@@ -84,8 +82,8 @@ impl SingleRound<RevisionTally> {
 }
 
 impl Coordinator {
-    /// Runs both phases of Paxos to apply `proposal` to a held adopted lock (an application's own `SET NX` lock).
-    /// `state` is the lock's state according to `read`.
+    /// Runs both phases of Paxos to apply `proposal` to a held adopted lock. `state` is the lock's state according to
+    /// `read`.
     pub(super) async fn propose(
         self: &Arc<Self>,
         resource: &Resource,
@@ -179,8 +177,8 @@ impl Coordinator {
         None
     }
 
-    /// Runs Paxos phase 1 (prepare) on an adopted lock (an application's own `SET NX` lock). Returns the quorum that
-    /// has promised `ballot`, if any, and fails if too few primaries replied.
+    /// Runs Paxos phase 1 (prepare) on an adopted lock. Returns the quorum that has promised `ballot`, if any, and
+    /// fails if too few primaries replied.
     async fn promise(
         self: &Arc<Self>,
         resource: &Resource,
@@ -276,9 +274,8 @@ impl Coordinator {
         Err(self.explain_revision(&round))
     }
 
-    /// Runs Paxos phase 2 for the release of an adopted lock (an application's own `SET NX` lock), in one round trip
-    /// instead of two (accept, then delete): a primary accepts the release by deleting its record, if that still has
-    /// the promise for `ballot`.
+    /// Runs Paxos phase 2 for the release of an adopted lock, in one round trip instead of two (accept, then delete): a
+    /// primary accepts the release by deleting its record, if that still has the promise for `ballot`.
     ///
     /// This requires that every primary has stored the lock's record. Otherwise a delete that reaches only some
     /// primaries could make the key look free, until a delayed `SET` of the original acquire completes a quorum again.

@@ -24,7 +24,7 @@ use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, 
 use crate::lock::{AcquireVerdict, AdoptedRecord, Owner, ReleaseTally, Token, Ttl, WatchCounter, WatchTally};
 use crate::primary::{SingleRound, operation};
 
-/// A request to acquire an adopted lock (an application's own `SET NX` lock), whose value and ttl have been validated.
+/// A request to acquire an adopted lock, whose value and ttl have been validated.
 pub(super) struct TakeRequest {
     acquire: AcquireRequest,
     expiry: Expiry,
@@ -59,9 +59,8 @@ impl Coordinator {
         })
     }
 
-    /// Makes one attempt to acquire an adopted lock (an application's own `SET NX` lock). If RLOCK clients are waiting
-    /// for the key, nothing is sent: the outcome of their last attempt is returned, so that they are not overtaken.
-    /// `is_first` is false for a retry.
+    /// Makes one attempt to acquire an adopted lock. If RLOCK clients are waiting for the key, nothing is sent: the
+    /// outcome of their last attempt is returned, so that they are not overtaken. `is_first` is false for a retry.
     pub(super) async fn take_adopted(
         self: &Arc<Self>,
         request: &TakeRequest,
@@ -89,9 +88,8 @@ impl Coordinator {
         self.finish_take(request, attempt, &counters).await
     }
 
-    /// Acquires an adopted lock (an application's own `SET NX` lock) for a transaction with WATCH: reserves the key
-    /// with a placeholder record, checks that it has not been locked since the WATCH, and replaces the placeholder with
-    /// the lock's record.
+    /// Acquires an adopted lock for a transaction with WATCH: reserves the key with a placeholder record, checks that
+    /// it has not been locked since the WATCH, and replaces the placeholder with the lock's record.
     async fn take_watched(
         self: &Arc<Self>,
         request: &TakeRequest,
@@ -163,9 +161,9 @@ impl Coordinator {
         Ok(Some((attempt, record, counters)))
     }
 
-    /// Classifies `decided`, the result of an attempt to acquire an application's own `SET NX` lock, which is `None` if
-    /// the attempt had no effect. Returns `Ok(Ok(attempt))` if the lock was granted, `Ok(Err(outcome))` if it is held
-    /// or the attempt had no effect, and `Err` if there was no quorum.
+    /// Classifies `decided`, the result of an attempt to acquire an adopted lock, which is `None` if the attempt had no
+    /// effect. Returns `Ok(Ok(attempt))` if the lock was granted, `Ok(Err(outcome))` if it is held or the attempt had
+    /// no effect, and `Err` if there was no quorum.
     fn granted(
         &self,
         request: &AcquireRequest,
@@ -249,10 +247,9 @@ impl Coordinator {
         Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason))
     }
 
-    /// Deletes the records of a failed attempt to acquire an adopted lock (an application's own `SET NX` lock). Returns
-    /// true if the attempt certainly had no effect: no other client has read its records on a quorum and confirmed them
-    /// as a held lock, or ever will. `members_change` says that a membership change is in progress, which is then
-    /// waited for first.
+    /// Deletes the records of a failed attempt to acquire an adopted lock. Returns true if the attempt certainly had no
+    /// effect: no other client has read its records on a quorum and confirmed them as a held lock, or ever will.
+    /// `members_change` says that a membership change is in progress, which is then waited for first.
     async fn withdraw_unconfirmed(&self, mut attempt: Attempt, members_change: bool) -> bool {
         let (resource, round) = (&attempt.key.resource, &attempt.key.round);
         let (never_set, _) = round.never_set();

@@ -63,7 +63,7 @@ pub enum Holder {
     Unknown,
 }
 
-/// A primary's reply to a take-over: a request to replace the token in a lock record that the same `OWNER` already has.
+/// A primary's reply to a take-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TakeOverVote {
     /// The primary replaced the owner's previous token with this attempt's, since the record was unchanged since it was
@@ -91,8 +91,7 @@ pub enum AcquireVerdict {
     NoQuorum,
     /// Split vote: no holder was seen on a quorum, and this attempt cannot reach one.
     Split,
-    /// The attempt was given up because its client disconnected before the same owner's previous records had been
-    /// replaced.
+    /// The attempt was given up because its client disconnected before the take-over was complete.
     Abandoned,
 }
 
@@ -125,8 +124,8 @@ pub struct AcquireTally {
     quorum: Quorum,
     owner: Option<Owner>,
     classes: [VoteClass; PRIMARIES],
-    /// The primaries that were asked to replace the same owner's previous token with this attempt's. Another grant of
-    /// that owner, earlier or later, may depend on the record there.
+    /// The primaries that were sent a take-over. Another grant of the same owner, earlier or later, may depend on the
+    /// record there.
     take_over_sent: NodeSet,
     /// The distinct previous tokens of the same owner that this attempt has asked primaries to replace.
     replaced: Vec<Bytes>,
@@ -138,7 +137,7 @@ pub struct AcquireTally {
 
 impl AcquireTally {
     /// Creates the tally for an attempt that is about to be sent to all primaries. If `owner` is given, the attempt may
-    /// replace that owner's existing records.
+    /// take over that owner's existing records.
     pub fn new(quorum: Quorum, owner: Option<Owner>) -> Self {
         Self {
             quorum,
@@ -229,9 +228,9 @@ impl AcquireTally {
 
     /// Returns the primaries from which to delete the attempt's token if it fails or its grant is dropped.
     ///
-    /// Normally these are all that may have stored it. They are none once the attempt has asked any primary to replace
-    /// the same owner's previous token: the owner's previous grant depends on that record, which may also have been
-    /// copied to any primary that was refilled after a data loss.
+    /// Normally these are all that may have stored it. They are none once the attempt has asked any primary for a
+    /// take-over: the owner's previous grant depends on that record, which may also have been copied to any primary
+    /// that was refilled.
     pub fn withdraw_from(&self) -> NodeSet {
         self.quorum
             .nodes()
@@ -239,7 +238,7 @@ impl AcquireTally {
             .collect()
     }
 
-    /// Returns whether any primary was asked to replace the same owner's previous token with this attempt's.
+    /// Returns whether any primary was sent a take-over.
     pub fn took_over(&self) -> bool {
         !self.take_over_sent.is_empty()
     }
@@ -250,7 +249,7 @@ impl AcquireTally {
     }
 
     /// Returns the primaries known so far never to have stored this attempt's token: the `SET` was not sent or was
-    /// refused, and no take-over (replacing the token of a lock that the same `OWNER` already holds) followed.
+    /// refused, and no take-over followed.
     pub fn never_set(&self) -> NodeSet {
         let refused = |class: &VoteClass| matches!(class, VoteClass::Unsent | VoteClass::Held(_) | VoteClass::Own(_));
         self.quorum
@@ -260,7 +259,7 @@ impl AcquireTally {
             .without(self.taken_over().union(self.followed))
     }
 
-    /// Returns the primaries that were asked to replace the same owner's previous token with this attempt's.
+    /// Returns the primaries that were sent a take-over.
     pub fn taken_over(&self) -> NodeSet {
         self.take_over_sent
     }
@@ -275,9 +274,8 @@ impl AcquireTally {
         })
     }
 
-    /// After a grant that replaced the same owner's previous token, returns the primaries that may still hold a
-    /// previous token. Each is paired with every previous token that the attempt replaced on other primaries, as the
-    /// expected value for a compare-and-set.
+    /// After a grant by take-over, returns the primaries that may still hold a previous token. Each is paired with
+    /// every previous token that the attempt replaced on other primaries, as the expected value for a compare-and-set.
     ///
     /// The tokens that these primaries report themselves are not used: a late reply may show the owner's next grant,
     /// which must not be replaced.
@@ -292,8 +290,7 @@ impl AcquireTally {
         remaining
     }
 
-    /// Returns the primaries that stored the attempt's token, either on a free key or in place of the same owner's
-    /// previous token.
+    /// Returns the primaries that stored the attempt's token, either on a free key or by take-over.
     pub fn granted(&self) -> NodeSet {
         self.quorum.nodes().filter(|node| self.classes[node.index()] == VoteClass::Granted).collect()
     }

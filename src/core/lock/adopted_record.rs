@@ -23,8 +23,8 @@ use super::name::Token;
 use super::time::Ttl;
 use crate::limits::TOKEN_HEX_DIGITS;
 
-/// The hex digits that mark the record of an adopted lock (an application's own `SET NX` lock) as containing Paxos
-/// ballots. Records written by versions 0.2 and 0.3 have none.
+/// The hex digits that mark the record of an adopted lock as containing Paxos ballots. Records written by versions 0.2
+/// and 0.3 have none.
 pub const FORMAT: &str = "BA110";
 
 /// A [blocker](AdoptedRecord::blocker) for every holder of a key, adopted or not. A refill writes it if its sources keep
@@ -43,8 +43,8 @@ pub const GRANT_DIGITS: usize = TOKEN_HEX_DIGITS - STATE_DIGITS;
 /// The value of a record's version field that marks the lock as released. Every Paxos ballot is lower.
 const RELEASED: u32 = (1 << (4 * BALLOT_DIGITS)) - 1;
 
-/// The record of an adopted lock (an application's own `SET NX` lock) on one primary: the client's value, a random ID
-/// for the acquisition, and that primary's Paxos acceptor state.
+/// The record of an adopted lock on one primary: the client's value, a random ID for the acquisition, and that
+/// primary's Paxos acceptor state.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AdoptedRecord {
     bytes: Bytes,
@@ -54,7 +54,7 @@ pub struct AdoptedRecord {
 }
 
 impl AdoptedRecord {
-    /// Returns `None` if the bytes are not the record of an adopted lock (an application's own `SET NX` lock).
+    /// Returns `None` if the bytes are not the record of an adopted lock.
     pub fn parse(bytes: &Bytes) -> Option<Self> {
         Token::value_in(bytes)?;
         let [version, accepted, promised] = ballots_in(bytes).unwrap_or_default();
@@ -62,14 +62,14 @@ impl AdoptedRecord {
     }
 
     /// Parses the token of an attempt as the record that it stores. Returns `None` if it is not the token of an adopted
-    /// lock (an application's own `SET NX` lock).
+    /// lock.
     pub fn of_token(token: &Token) -> Option<Self> {
         Self::parse(&Bytes::copy_from_slice(token.as_bytes()))
     }
 
-    /// Returns whether it is unsafe to copy an application's own `SET NX` lock to a primary that lost its data.
-    /// `sources` has the key's value on each of the other primaries. Copying is unsafe if some have a record with Paxos
-    /// ballots and some have no value. The proxy must then wait, or write a [`blocker`](Self::blocker) instead.
+    /// Returns whether it is unsafe for a refill to copy an adopted lock. `sources` has the key's value on each source.
+    /// Copying is unsafe if some have a record with Paxos ballots and some have no value. The proxy must then wait, or
+    /// write a [`blocker`](Self::blocker) instead.
     ///
     /// Such a lock may be held, with a quorum that included the lost record. But it may also have been released or
     /// refused, with a delete that missed a primary. A copy would then put it on a quorum again.
@@ -78,8 +78,8 @@ impl AdoptedRecord {
             && sources.flatten().any(|record| Self::parse(record).is_some_and(|record| !record.is_legacy()))
     }
 
-    /// Returns whether `record` marks an adopted lock (an application's own `SET NX` lock) as released. A release
-    /// request with such a record deletes every record of the same acquisition, whatever its ballots are.
+    /// Returns whether `record` marks an adopted lock as released. A release request with such a record deletes every
+    /// record of the same acquisition, whatever its ballots are.
     pub fn marks_release(record: &[u8]) -> bool {
         ballots_in(record).is_some_and(|[version, ..]| version == RELEASED) && Token::value_in(record).is_some()
     }
@@ -175,10 +175,9 @@ impl AdoptedRecord {
         self.with_ballots(RELEASED, ballot, ballot)
     }
 
-    /// Returns the record that a refill (the copying of locks to a primary that lost its data) writes if it cannot tell
-    /// whether this acquisition is held. It makes `SET NX` fail on that primary, but accepts no ballot and counts
-    /// neither for the lock nor against it, so the primary abstains on this key until the record expires or the lock is
-    /// released.
+    /// Returns the record that a refill writes if it cannot tell whether this acquisition is held. It makes `SET NX`
+    /// fail on that primary, but accepts no ballot and counts neither for the lock nor against it, so the primary
+    /// abstains on this key until the record expires or the lock is released.
     #[must_use]
     pub fn blocker(&self) -> Self {
         self.with_ballots(RELEASED, 0, RELEASED)
@@ -221,8 +220,7 @@ impl fmt::Debug for AdoptedRecord {
     }
 }
 
-/// A conditional write to the record of an adopted lock (an application's own `SET NX` lock). No variant creates a
-/// record, so a deleted lock stays deleted.
+/// A conditional write to the record of an adopted lock. No variant creates a record, so a deleted lock stays deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Revision {
     /// A compare-and-set of `found` to `record` that keeps the expiry. It is used to make or retract a Paxos promise,

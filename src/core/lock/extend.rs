@@ -101,8 +101,7 @@ impl ExtendTally {
         self.voters(|vote| vote == ExtendVote::Lacking)
     }
 
-    /// The primaries that are quarantined (barred from voting because they may have lost locks) and have no record with
-    /// this token.
+    /// The primaries that are quarantined and have no record with this token.
     pub fn forgot(&self) -> NodeSet {
         self.voters(|vote| vote == ExtendVote::LackingInQuarantine)
     }

@@ -140,7 +140,7 @@ impl Fence {
         Self { quorum, raised: [clock; PRIMARIES], accepted: NodeSet::EMPTY, largest: clock, retry: None }
     }
 
-    /// Returns the fencing number to propose after a take-over (replacing the same owner's previous record) on `nodes`.
+    /// Returns the fencing number to propose after a take-over on `nodes`.
     ///
     /// It must be a new number. The attempt has already proposed one together with its `SET`, which these primaries
     /// refused. If they accepted that number, they did so while the previous grant's record still existed, so that

@@ -21,7 +21,7 @@ pub enum InspectVote {
     /// The key exists, with this holder and remaining ttl. The ttl is `None` if the key is not a lock record with an
     /// expiry.
     Held(Holder, Option<Duration>),
-    /// The primary replied but is quarantined because it may have lost locks, so its reply does not count.
+    /// The primary replied but is quarantined, so its reply does not count.
     Quarantined,
     /// No reply, an error, or the request was never sent.
     Unknown,
@@ -95,8 +95,8 @@ impl InspectTally {
         self.votes[node.index()].as_ref().unwrap_or(&InspectVote::Unknown)
     }
 
-    /// The primaries that reported the key as free or held. Excludes those that are quarantined (they may have lost
-    /// locks) or gave no usable reply.
+    /// The primaries that reported the key as free or held. Excludes those that are quarantined or gave no usable
+    /// reply.
     pub fn answered(&self) -> NodeSet {
         self.quorum
             .nodes()
@@ -104,8 +104,7 @@ impl InspectTally {
             .collect()
     }
 
-    /// Returns the values (holders' tokens) that the primaries reported for the lock's key, one per primary that has
-    /// one.
+    /// Returns the tokens that the primaries reported for the lock's key, one per primary that has one.
     pub fn values(&self) -> Vec<Bytes> {
         let value = |vote: &InspectVote| match vote {
             InspectVote::Held(Holder::Value(value), _) => Some(value.clone()),
@@ -126,8 +125,7 @@ impl InspectTally {
         }
     }
 
-    /// The value (the holder's token) that a quorum of primaries stores under the lock's key, or `None` if no quorum
-    /// agrees on one.
+    /// The token that a quorum of primaries stores under the lock's key, or `None` if no quorum agrees on one.
     pub fn holder(&self) -> Option<&[u8]> {
         self.quorum.nodes().find_map(|node| match self.vote(node) {
             InspectVote::Held(Holder::Value(value), _) => {

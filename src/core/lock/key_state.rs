@@ -19,12 +19,12 @@ use super::adopted_record::{AdoptedRecord, KEY_BLOCKER};
 use super::inspect::{InspectTally, InspectVote};
 use super::tally::{NodeId, Quorum};
 
-/// Who holds the key of an adopted lock (an application's own `SET NX` lock), according to a quorum. A time to live of
-/// `None` means that the key has no expiry.
+/// Who holds the key of an adopted lock, according to a quorum. A time to live of `None` means that the key has no
+/// expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyState {
     Free,
-    /// The key is held as an adopted lock: an application took it with its own `SET NX` or lock script.
+    /// The key is held as an adopted lock.
     Adopted(GrantState),
     /// The key holds this token, with this time to live. It was taken by RLOCK, or by a Redlock library that writes to
     /// the primaries directly.
@@ -33,8 +33,8 @@ pub enum KeyState {
     Foreign(Option<Duration>),
 }
 
-/// The records that one acquisition of an adopted lock (an application's own `SET NX` lock) has on the primaries, at
-/// least a quorum of them. Each record is a Paxos acceptor's state.
+/// The records that one acquisition of an adopted lock has on the primaries, at least a quorum of them. Each record is
+/// a Paxos acceptor's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantState {
     quorum: Quorum,
@@ -45,7 +45,7 @@ pub struct GrantState {
     replicas: Vec<Replica>,
 }
 
-/// One primary's record of an adopted lock (an application's own `SET NX` lock), with its remaining time to live.
+/// One primary's record of an adopted lock, with its remaining time to live.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Replica {
     node: NodeId,

@@ -23,7 +23,7 @@ use super::tally::NodeSet;
 use super::time::{Drift, Moment, Ttl};
 use crate::limits::{RENEWAL_SLACK, SESSION_TTL_MS};
 
-/// Settings that apply to all leases (locks that the proxy renews for its clients).
+/// Settings that apply to all leases.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseRules {
     pub drift: Drift,
@@ -93,17 +93,17 @@ pub struct Lease {
     latest: Moment,
     /// Whether a renewal is in flight.
     renewing: bool,
-    /// The primaries on which this grant replaced a previous token of the same `OWNER`. Other grants of that owner may
-    /// depend on the record there.
+    /// The primaries on which this grant took the record over. Other grants of the same owner may depend on the record
+    /// there.
     taken_over: NodeSet,
-    /// Until when other grants of the same `OWNER` may depend on the records whose token this grant replaced, so that
-    /// they must not be deleted. Set to zero once the holder uses this grant's token.
+    /// Until when other grants of the same `OWNER` may depend on the records that this grant took over, so that they
+    /// must not be deleted. Set to zero once the holder uses this grant's token.
     taken_over_until: Moment,
 }
 
 impl Lease {
-    /// Creates the lease for a newly acquired lock whose grant the client has not received yet. `taken_over` are
-    /// the primaries that were asked to replace the same owner's previous token.
+    /// Creates the lease for a newly acquired lock whose grant the client has not received yet. `taken_over` are the
+    /// primaries that were sent a take-over.
     pub fn offered(won: Confirmed, taken_over: NodeSet, rules: &LeaseRules) -> Self {
         Self {
             state: LeaseState::Offered,
@@ -254,9 +254,9 @@ impl Lease {
         self.taken_over_until = Moment::from_micros(0);
     }
 
-    /// Returns the primaries on which the lock's record must not be deleted at `now`: normally none. If this grant
-    /// replaced an earlier record of the same owner, they are all primaries, for as long as another grant of that owner
-    /// may depend on the record or on a copy of it on a primary that was restored after a data loss.
+    /// Returns the primaries on which the lock's record must not be deleted at `now`: normally none. If this grant is a
+    /// take-over, they are all primaries, for as long as another grant of its owner may depend on the record or on a
+    /// refill's copy of it.
     pub fn spared(&self, now: Moment) -> NodeSet {
         if self.taken_over_until <= now || self.taken_over.is_empty() { NodeSet::EMPTY } else { NodeSet::ALL }
     }

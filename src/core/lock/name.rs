@@ -34,8 +34,7 @@ pub enum NameError {
     Owner,
     /// The token is empty or longer than [`TOKEN_BYTES`].
     Token,
-    /// The value that an application stores in its own `SET NX` lock, which the proxy serves from the primaries, is
-    /// longer than [`ADOPTED_VALUE_BYTES`].
+    /// The value of an adopted lock is longer than [`ADOPTED_VALUE_BYTES`].
     Value,
 }
 
@@ -79,7 +78,7 @@ impl fmt::Debug for Resource {
 }
 
 /// The identity of a lock's requester: an `OWNER` name (1 to 200 bytes), which makes retries safe, or the value that a
-/// client supplied for an adopted lock (an application's own `SET NX` lock).
+/// client supplied for an adopted lock.
 ///
 /// Clients reuse one value for many attempts, so a value cannot serve as the token. As with a name, the stored record
 /// is the value, a colon, and hex digits that are unique to the attempt. The digits are lower case after a name, but
@@ -95,8 +94,8 @@ pub struct Owner {
 enum OwnerKind {
     /// The requester is identified by the name in its `OWNER` option.
     Name,
-    /// The value that an application stores in its own `SET NX` lock. Competing clients may use the same value, so
-    /// unlike an `OWNER` name it never allows replacing an existing record.
+    /// The value of an adopted lock. Competing clients may use the same value, so unlike an `OWNER` name it never
+    /// allows a take-over.
     Value,
 }
 
@@ -110,8 +109,7 @@ impl Owner {
         }
     }
 
-    /// Creates an owner from the value that an application stores in an adopted lock (its own `SET NX` lock). Fails if
-    /// the value is too long.
+    /// Creates an owner from the value of an adopted lock. Fails if the value is too long.
     pub fn of_value(value: impl AsRef<[u8]>) -> Result<Self, NameError> {
         let value = value.as_ref();
         if value.len() > ADOPTED_VALUE_BYTES {
@@ -124,14 +122,14 @@ impl Owner {
         &self.name
     }
 
-    /// Returns whether this owner may replace the token of a lock that it already holds: true for an `OWNER` name,
-    /// false for the value of an adopted lock (an application's own `SET NX` lock).
+    /// Returns whether this owner may take over a lock that it already holds: true for an `OWNER` name, false for the
+    /// value of an adopted lock.
     pub fn takes_over(&self) -> bool {
         self.kind != OwnerKind::Value
     }
 
     /// Returns whether `value` is a token that was issued to this `OWNER`: exactly its name, a colon and the hex
-    /// digits. Always false if the owner is the value of an adopted lock (an application's own `SET NX` lock).
+    /// digits. Always false if the owner is the value of an adopted lock.
     pub fn signed(&self, value: &[u8]) -> bool {
         self.takes_over() && split_signed(value, is_name_digits) == Some(self.as_bytes())
     }
@@ -174,8 +172,8 @@ impl Token {
         if token.is_empty() || token.len() > TOKEN_BYTES { Err(NameError::Token) } else { Ok(Self(token.into())) }
     }
 
-    /// Creates a token from a record read from a primary. The record may contain the value of an adopted lock (an
-    /// application's own `SET NX` lock), so it may be longer than the tokens that clients send.
+    /// Creates a token from a record read from a primary. The record may contain the value of an adopted lock, so it
+    /// may be longer than the tokens that clients send.
     pub fn of_record(record: impl AsRef<[u8]>) -> Result<Self, NameError> {
         let record = record.as_ref();
         if record.is_empty() || record.len() > HOLDER_BYTES { Err(NameError::Token) } else { Ok(Self(record.into())) }
@@ -226,14 +224,13 @@ impl Token {
     }
 
     /// Returns the part of `record` that identifies one acquisition of a lock: the random digits that stay the same
-    /// when the record of an adopted lock (an application's own `SET NX` lock) is rewritten. Returns the whole record
-    /// if it is too short to be one of the proxy's tokens.
+    /// when the record of an adopted lock is rewritten. Returns the whole record if it is too short to be one of the
+    /// proxy's tokens.
     pub fn grant_in(record: &[u8]) -> &[u8] {
         without_suffix(record).last_chunk::<TOKEN_HEX_DIGITS>().map_or(record, |digits| &digits[..GRANT_DIGITS])
     }
 
-    /// Returns the client's value if `record` belongs to an adopted lock (an application's own `SET NX` lock). See
-    /// [`Owner::of_value`].
+    /// Returns the client's value if `record` belongs to an adopted lock. See [`Owner::of_value`].
     pub fn value_in(record: &[u8]) -> Option<&[u8]> {
         split_signed(record, is_value_digits)
     }

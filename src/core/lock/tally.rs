@@ -109,8 +109,7 @@ pub struct Quorum {
     /// The members of the set that this proxy has configured, and so can send requests to. This is all of them, except
     /// while its configuration and the set's membership differ.
     nodes: NodeSet,
-    /// The number of the period (view) in which the operation that uses this quorum started. A membership change or the
-    /// replacement of a primary's server can invalidate that period, and its operations then count no further votes.
+    /// The view in which the round started.
     generation: u32,
 }
 
@@ -184,9 +183,8 @@ impl Quorum {
         self.total().saturating_sub(self.nodes.len())
     }
 
-    /// Returns the number of the period (view) in which the operation that uses this quorum started. A membership
-    /// change or the replacement of a primary's server can invalidate that period, and its operations then count no
-    /// further votes.
+    /// Returns the view in which the round started. A membership change or a failover can invalidate that view, and its
+    /// rounds then count no further votes.
     pub const fn generation(self) -> u32 {
         self.generation
     }

@@ -44,7 +44,7 @@ impl Moment {
 }
 
 /// A lock's time to live: from 1 ms up to the largest configurable `max_ttl_ms`, plus the extra lifetime that the
-/// record of an adopted lock (an application's own `SET NX` lock) needs.
+/// record of an adopted lock needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl(NonZeroU64);
 

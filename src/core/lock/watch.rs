@@ -15,9 +15,9 @@ use super::name::Resource;
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::PRIMARIES;
 
-/// One of the two counters on the primaries that implement `WATCH` for the key of an adopted lock (an application's own
-/// `SET NX` lock). Each `WATCH` raises `Watched` to a new number. Locking the key raises `Changed` to that number,
-/// which tells the watching client that the key was modified.
+/// One of the two counters on the primaries that implement `WATCH` for the key of an adopted lock. Each `WATCH` raises
+/// `Watched` to a new number. Locking the key raises `Changed` to that number, which tells the watching client that the
+/// key was modified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WatchCounter {
     Watched,

@@ -20,63 +20,57 @@ use super::{Incarnation, MarkerState, Marks, Members, Membership};
 use crate::limits::{ANNOUNCE_DELAY_MAX, FAILBACK_DOUBLINGS, FAILBACK_PAUSE};
 use crate::lock::{Moment, NodeId, NodeSet};
 
-/// Numbers the periods (views) during which no primary has stopped voting. Each lock operation belongs to the view in
-/// which it started.
+/// Numbers the *views*: periods that end when a primary stops voting or the membership changes. Each round belongs to
+/// the view in which it started.
 ///
-/// If a primary that stopped voting later turns out to have been replaced by another server, only the operations of
-/// earlier views may have counted its vote. Only those are invalidated, and they have usually finished by then.
+/// If a primary that stopped voting later turns out to be superseded, only the rounds of earlier views may have counted
+/// its vote. Only those are invalidated, and they have usually finished by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Views {
     pub(super) current: u32,
-    /// Lock operations that started in a view numbered below this count no further votes. A view is a numbered period
-    /// that ends when a primary stops voting or the membership changes. The end of a view does not raise this number by
-    /// itself. It is raised when the membership changes, or when a server that has voted turns out to have been
-    /// replaced.
+    /// Rounds that started in an earlier view count no further votes. The end of a view does not raise this number by
+    /// itself. It is raised when the membership changes, or when a server that has voted turns out to be superseded.
     pub(super) oldest_valid: u32,
 }
 
 impl Views {
     pub(super) const FIRST: Self = Self { current: 1, oldest_valid: 1 };
 
-    /// Ends the period numbered `view`, unless it has already ended, so that new lock operations belong to the next
-    /// period. Operations in flight still count their votes.
+    /// Ends `view`, unless it has already ended, so that new rounds belong to the next one. Rounds in flight still
+    /// count their votes.
     pub(super) fn end(&mut self, view: u32) {
         self.current = self.current.max(view.saturating_add(1));
     }
 
-    /// Ends the period numbered `view`, and stops the lock operations that started in it or earlier from counting
-    /// further votes.
+    /// Ends `view`, and stops the rounds that started in it or earlier from counting further votes.
     pub(super) fn void(&mut self, view: u32) {
         self.end(view);
         self.oldest_valid = self.oldest_valid.max(view.saturating_add(1));
     }
 }
 
-/// Identifies a primary's latest counted vote by the lifetime of the primary's data (incarnation) and the numbered
-/// period (view) in which it was cast. If another server turns out to have replaced that incarnation, the lock
-/// operations that started in or before that view count no further votes.
+/// The incarnation and view of a primary's latest counted vote. If that incarnation turns out to be superseded, the
+/// rounds that started in or before that view count no further votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct LastVote {
     pub(super) incarnation: Incarnation,
     pub(super) view: u32,
 }
 
-/// The progress of telling the other members that a primary has lost its data, by writing on them its new incarnation,
-/// a number that grows with each loss. After a failover, this stops the primary's old server from voting.
+/// The progress of writing a primary's new incarnation on the other members. After a failover, this stops the primary's
+/// old server from voting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Announcement {
     incarnation: Incarnation,
-    /// The other members that were seen to have stored the new incarnation (data lifetime number) of the primary that
-    /// lost its data.
+    /// The other members that were seen to have stored the new incarnation.
     stored_on: NodeSet,
     /// After a failover, the latest time at which the primary's old server may still have formed a quorum with a member
-    /// that had not yet been told of the failover. The quarantine, in which the primary does not vote, runs from then.
-    /// `None` if no such time has been recorded.
+    /// that had not yet stored the announcement. The quarantine runs from then. `None` if no such time has been
+    /// recorded.
     pub(super) exposed_until: Option<Moment>,
 }
 
-/// What a proxy does when it is connected to a superseded server: one that another server has replaced as the primary,
-/// as after a failover.
+/// What a proxy does when it is connected to a superseded server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Superseded {
     /// The proxy has just found that another server has replaced this one as the primary: reconnect, since the address
@@ -85,14 +79,14 @@ pub(super) enum Superseded {
     /// The address still leads to the old server, which another has replaced as the primary: wait until `failback_at`,
     /// then reconnect once more.
     Pausing { failback_at: Moment },
-    /// The primary's address still leads to the old, replaced server after a pause: accept that server as the primary
-    /// again, but treat it as having lost its data, so that it votes only after a quarantine.
+    /// The address still leads to the superseded server after a pause: accept it as the primary again, but treat it as
+    /// having lost its data.
     FailingBack,
 }
 
 impl Superseded {
-    /// Returns whether the proxy must now close its connections to the replaced server, so that reconnecting can reach
-    /// its successor.
+    /// Returns whether the proxy must now close its connections to the superseded server, so that reconnecting can
+    /// reach its successor.
     pub(super) fn must_reconnect(self, now: Moment) -> bool {
         match self {
             Self::Reconnecting { .. } => true,
@@ -126,8 +120,7 @@ impl KnownPrimary {
         FAILBACK_PAUSE * (1 << self.failbacks.min(FAILBACK_DOUBLINGS))
     }
 
-    /// Whether the primary's marker key records a data loss that has not yet been entered, as a new incarnation, in the
-    /// primary's stored list of the members' data losses.
+    /// Whether the primary's marker records a data loss for which its crash vector has no incarnation yet.
     fn lacks_incarnation(&self) -> bool {
         self.marker_of_run()
             .is_some_and(|marker| marker.state == MarkerState::Forgot && !self.incarnation.began_with(marker.epoch))
@@ -135,17 +128,14 @@ impl KnownPrimary {
 }
 
 impl Membership {
-    /// Returns the lowest view number that a lock operation must have to count further votes. A view is a numbered
-    /// period that ends when a primary stops voting or the membership changes, and an operation has the number of the
-    /// view in which it started. The result rises when the membership changes, or when a server that has voted turns
-    /// out to have been replaced.
+    /// Returns the oldest view whose rounds may count further votes. The result rises when the membership changes, or
+    /// when a server that has voted turns out to be superseded.
     pub fn oldest_valid_view(&self) -> u32 {
         self.views.oldest_valid
     }
 
-    /// Merges the lists of incarnations (lifetimes of each member's data) read from the members, flags the servers that
-    /// they show to have been replaced, and invalidates the lock operations in flight that may have counted those
-    /// servers' votes.
+    /// Merges the members' crash vectors, flags the superseded servers, and invalidates the rounds in flight that may
+    /// have counted their votes.
     pub(super) fn compare_incarnations(&mut self, now: Moment) {
         for index in 0..self.peers.len() {
             if self.holds_newest(&self.peers[index]) {
@@ -171,8 +161,7 @@ impl Membership {
         }
     }
 
-    /// Returns the updated progress of writing on the other members the new incarnation (data lifetime number) of a
-    /// primary that lost its data, or `None` if that has not started.
+    /// Returns the updated progress of announcing a primary's new incarnation, or `None` if that has not started.
     fn announcement(&self, peer: &KnownPrimary, now: Moment) -> Option<Announcement> {
         let previous = peer.announcement.filter(|it| it.incarnation == peer.incarnation);
         let Some(members) = self.newest().filter(|_| peer.is_marked(MarkerState::Forgot) && !peer.lacks_incarnation())
@@ -198,16 +187,14 @@ impl Membership {
         Some(next)
     }
 
-    /// Returns whether the member `node` knows of the latest data loss of `peer`. Each loss gives a primary a higher
-    /// incarnation number, and `node` must have stored the current number of `peer`, or a later one.
+    /// Returns whether the member `node` has stored the current incarnation of `peer`, or a later one.
     pub(super) fn has_stored(&self, node: NodeId, peer: &KnownPrimary) -> bool {
         let member = &self.peers[node.index()];
         self.holds_newest(member) && member.incarnations.of(&peer.name) >= peer.incarnation
     }
 
-    /// Returns whether the primary's stored list of incarnations (lifetimes of each member's data) is up to date: it
-    /// has an entry for the primary's own latest data loss, and the latest entry that this proxy knows for every other
-    /// member.
+    /// Returns whether the primary's crash vector is up to date: it has an entry for the primary's own latest data
+    /// loss, and the latest entry that this proxy knows for every other member.
     pub(super) fn has_current_incarnations(&self, peer: &KnownPrimary) -> bool {
         !peer.lacks_incarnation() && !self.is_behind(peer)
     }
@@ -217,8 +204,8 @@ impl Membership {
         names.filter(|name| **name != peer.name).any(|name| peer.incarnations.of(name) < self.incarnations.of(name))
     }
 
-    /// Returns the values that bring a member's stored list of incarnations (lifetimes of each member's data) up to
-    /// date, and when to write them. Returns `None` if no write is needed or allowed.
+    /// Returns the values that bring a member's crash vector up to date, and when to write them. Returns `None` if no
+    /// write is needed or allowed.
     pub(super) fn incarnations_write(&self, peer: &KnownPrimary, found: &Marks) -> Option<(Marks, Moment)> {
         let members =
             self.newest().filter(|_| self.rival.is_none() && self.holds_newest(peer) && peer.loss.is_none())?;
@@ -239,9 +226,8 @@ impl Membership {
     }
 }
 
-/// The number of other members that must store a primary's new incarnation (lifetime of its data) after a data loss,
-/// and that must be read to copy their locks to it: a majority of all members, so that every quorum includes one of
-/// them. A set of two has only one other member.
+/// The number of other members that must store a primary's new incarnation, and that its refill must read: a majority
+/// of all members, so that every quorum includes one of them. A set of two has only one other member.
 pub fn sources_needed(members: &Members) -> usize {
     let total = members.names().len();
     (total / 2 + 1).min(total - 1).max(members.quorum().blocking())

@@ -17,8 +17,7 @@ use bytes::Bytes;
 use super::marker::{Epoch, epoch, number};
 use super::{Members, Name};
 
-/// The format version, which is the first field of the list of incarnations (lifetimes of the members' data) that each
-/// member stores.
+/// The format version, which is the first field of a crash vector.
 const VERSION: &str = "1";
 /// The text that precedes a checkpoint. No member's name starts with `+`.
 const CHECKPOINT: &str = " +waited ";
@@ -27,30 +26,28 @@ const CHECKPOINT: &str = " +waited ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
     counter: u64,
-    /// The random id that was written to the member's marker key to record the data loss with which this lifetime of
-    /// its data began. It breaks the tie if two servers of one member were given the same counter.
+    /// The epoch with which this incarnation began. It breaks the tie if two servers of one member were given the same
+    /// counter.
     epoch: Epoch,
 }
 
 impl Incarnation {
-    /// The first lifetime of a member's data, before any data loss.
+    /// A member's incarnation before any data loss.
     pub const ORIGINAL: Self = Self { counter: 0, epoch: Epoch(0) };
 
-    /// Returns the next lifetime of the member's data, which begins after a data loss. `epoch` is the random id that
-    /// was written to the member's marker key to record the loss.
+    /// Returns the incarnation that follows the data loss marked with `epoch`.
     #[must_use]
     pub const fn next(self, epoch: Epoch) -> Self {
         Self { counter: self.counter.saturating_add(1), epoch }
     }
 
-    /// Whether this lifetime of a member's data began with the data loss that was recorded under the random id `epoch`.
+    /// Whether this incarnation began with the data loss marked with `epoch`.
     pub fn began_with(self, epoch: Epoch) -> bool {
         self.counter > 0 && self.epoch == epoch
     }
 }
 
-/// The latest known incarnation (lifetime of its data between two losses) of each member. An entry is only ever
-/// replaced by a later incarnation.
+/// The latest known incarnation of each member. An entry is only ever replaced by a later incarnation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Incarnations(BTreeMap<Name, Incarnation>);
 
@@ -67,8 +64,8 @@ impl Incarnations {
         Some(parsed)
     }
 
-    /// Encodes the stored list of each member's latest incarnation (lifetime of its data), for the given `members`
-    /// only. Entries of removed members are dropped, which bounds the value's size.
+    /// Encodes the crash vector for the given `members` only. Entries of removed members are dropped, which bounds the
+    /// value's size.
     pub fn encode(&self, members: &Members) -> Bytes {
         let mut text = String::from(VERSION);
         for (name, Incarnation { counter, epoch: Epoch(epoch) }) in &self.0 {
@@ -79,20 +76,19 @@ impl Incarnations {
         text.into_bytes().into()
     }
 
-    /// Returns the highest known incarnation of this member, which identifies the latest lifetime of its data.
+    /// Returns the highest known incarnation of this member.
     pub fn of(&self, name: &Name) -> Incarnation {
         self.0.get(name).copied().unwrap_or(Incarnation::ORIGINAL)
     }
 
-    /// Records an incarnation of this member (a lifetime of its data between two losses), unless a later one is known.
+    /// Records an incarnation of this member, unless a later one is known.
     pub fn raise(&mut self, name: &Name, incarnation: Incarnation) {
         if incarnation > self.of(name) {
             self.0.insert(name.clone(), incarnation);
         }
     }
 
-    /// Sets each member's incarnation (lifetime of its data between two losses) to the later of its entries in `self`
-    /// and `other`.
+    /// Sets each member's incarnation to the later of its entries in `self` and `other`.
     pub fn merge(&mut self, other: &Self) {
         other.0.iter().for_each(|(name, incarnation)| self.raise(name, *incarnation));
     }
@@ -101,7 +97,7 @@ impl Incarnations {
 /// A lower bound on how long a primary has been quarantined, which proxies store on it for their successors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Checkpoint {
-    /// The random id in the marker that recorded the data loss. The checkpoint counts for no other loss.
+    /// The epoch of the data loss. The checkpoint counts for no other loss.
     pub(super) epoch: Epoch,
     pub(super) waited: Duration,
 }

@@ -17,28 +17,26 @@ use crate::limits::SET_NAME_BYTES;
 use crate::limits::{MAX_TTL_MS, PRIMARIES};
 use crate::lock::Ttl;
 
-/// The format version, which is the first field of the value of a primary's marker (the key that detects data loss).
+/// The format version, which is the first field of a marker.
 const VERSION: &str = "1";
-/// The format version of a primary's marker (the key that detects data loss) once the set's membership has changed. Old
-/// proxy versions that know no membership records cannot parse it, and so ignore the primary's votes.
+/// The format version of a primary's marker once the set's membership has changed. Old proxy versions that know no
+/// membership records cannot parse it, and so ignore the primary's votes.
 const VERSION_WITH_RECORD: &str = "2";
 
 /// 128 random bits that change whenever a primary loses data, or gets a new membership record or maximum ttl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u128);
 
-/// Whether a primary may vote, according to its marker (the key that detects data loss).
+/// Whether a primary may vote, according to its marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MarkerState {
-    /// The primary has lost no lock that is still held: any that it lost have expired or been copied back from the
-    /// other primaries.
+    /// The primary has lost no lock that is still held: any that it lost have expired or been restored by a refill.
     Sound,
     /// The primary may have lost locks that are still held, and is quarantined.
     Forgot,
 }
 
-/// The value of the key that proxies keep on each primary to detect data loss. It also records whether the primary may
-/// vote.
+/// The parsed value of a marker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Marker {
     /// The name of the set to which the primary belongs: the `set_name` setting of its proxies.
@@ -47,8 +45,8 @@ pub struct Marker {
     pub total: usize,
     /// The longest ttl that the proxies may grant.
     pub max_ttl: Ttl,
-    /// The Redis run id of the server when this marker (the key that detects data loss) was written. A different run id
-    /// shows that the server has restarted since.
+    /// The Redis run id of the server when this marker was written. A different run id shows that the server has
+    /// restarted since.
     pub run: Arc<str>,
     pub epoch: Epoch,
     pub state: MarkerState,
@@ -84,8 +82,7 @@ impl Marker {
         (is_known_version && words.next().is_none() && (1..=PRIMARIES).contains(&marker.total)).then_some(marker)
     }
 
-    /// Whether both markers (values of the key that detects a primary's data loss) describe the same data in the same
-    /// state, that is, differ at most in `max_ttl`.
+    /// Whether both markers describe the same data in the same state, that is, differ at most in `max_ttl`.
     pub fn describes_same_data(&self, other: &Self) -> bool {
         *self == Self { max_ttl: self.max_ttl, ..other.clone() }
     }
@@ -114,7 +111,7 @@ pub(super) fn number(word: &str) -> Option<u64> {
     word.parse().ok().filter(|number: &u64| number.to_string() == word)
 }
 
-/// Parses a marker's epoch (random id), which must be exactly 32 lower-case hex digits.
+/// Parses a marker's epoch, which must be exactly 32 lower-case hex digits.
 pub(super) fn epoch(word: &str) -> Option<Epoch> {
     let is_written = word.len() == 32 && word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     u128::from_str_radix(word, 16).ok().filter(|_| is_written).map(Epoch)

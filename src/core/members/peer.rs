@@ -24,21 +24,20 @@ pub(super) struct KnownPrimary {
     pub(super) is_reached: Option<bool>,
     /// The `run_id` of the primary's server process; `None` before the first connection.
     pub(super) run: Option<Arc<str>>,
-    /// What the latest read of the primary's marker key (which detects data loss) returned; `None` before the first
-    /// read of this server process. It is kept while the primary is unreachable, as the best knowledge available.
+    /// What the latest read of the primary's marker returned; `None` before the first read of this server process. It
+    /// is kept while the primary is unreachable, as the best knowledge available.
     pub(super) observation: Option<MarkerObservation>,
     /// The epoch in the primary's latest marker of this set, and when that epoch was first read; `None` until such a
-    /// marker has been read. The marker is the key that detects data loss, and its epoch is a random id that changes
-    /// with each loss.
+    /// marker has been read.
     pub(super) epoch: Option<(Epoch, Moment)>,
     /// When the proxy sent the latest probe that showed this primary to be a voter under the newest membership record;
     /// `None` if no probe has.
     pub(super) voted_at: Option<Moment>,
-    /// A data loss on the primary that this proxy has detected but not yet written to the primary's marker key. Holds
-    /// the cause of the loss, and which marker was there before it.
+    /// A data loss on the primary that this proxy has detected but not yet written to the primary's marker. Holds the
+    /// cause of the loss, and which marker was there before it.
     pub(super) loss: Option<(QuarantineReason, StaleMarker)>,
-    /// Why the primary is quarantined (its votes are ignored because it may lack locks), for status messages. It is
-    /// kept here because the primary itself does not store the reason.
+    /// Why the primary is quarantined, for status messages. It is kept here because the primary itself does not store
+    /// the reason.
     pub(super) reason: QuarantineReason,
     /// The `reason` for the next server that answers.
     pub(super) next_reason: QuarantineReason,
@@ -53,34 +52,28 @@ pub(super) struct KnownPrimary {
     /// This proxy ignores the primary's votes until this time. It is set instead of a quarantine when so many
     /// primaries' clocks seem to jump together that the proxy's own clock may be at fault.
     pub(super) ignored_until: Option<Moment>,
-    /// Whether the primary appears never to have been used: it had no marker key when first probed, and has not lost
-    /// one since. `None` before the first probe.
+    /// Whether the primary appears never to have been used: it had no marker when first probed, and has not lost one
+    /// since. `None` before the first probe.
     pub(super) was_blank: Option<bool>,
-    /// The epoch (random id) of a data loss that cannot have cost a lock: the primary joined a new, empty set with it,
-    /// or an operator has stated that no lock is held. While its marker has this epoch, the primary may vote without
-    /// first waiting for earlier locks to expire.
+    /// The epoch of a data loss that cannot have cost a lock: the primary joined a new, empty set with it, or an
+    /// operator has stated that no lock is held. While its marker has this epoch, the primary skips its quarantine.
     pub(super) begins_with: Option<Epoch>,
     /// When an operator stated that no lock is held, until that statement has set `begins_with` or has lapsed.
     pub(super) waived_at: Option<Moment>,
     /// The latest loss after which a renewal has failed.
     pub(super) grace_wanted: Option<Epoch>,
-    /// The latest checkpoint (the time that a quarantine has lasted) read from the primary, and when it was read.
+    /// The latest checkpoint read from the primary, and when it was read.
     pub(super) checkpoint: Option<(Checkpoint, Moment)>,
-    /// Whether the proxy has started a write or a read of this primary's marker key (which detects data loss) and is
-    /// still waiting for the reply.
+    /// Whether the proxy has started a write or a read of this primary's marker and is still waiting for the reply.
     pub(super) is_busy: bool,
-    /// The earliest time for the next write of the proxy's bookkeeping keys on this primary, which limits the rate of
-    /// retries. Those keys are the marker that detects data loss, the membership record, and the list of the members'
-    /// data losses.
+    /// The earliest time for the next write of the marker, membership record and crash vector, which limits the rate of
+    /// retries.
     pub(super) next_write_at: Option<Moment>,
-    /// The raw value of the key in which the primary lists the latest lifetime (incarnation) of each member's data, as
-    /// read together with its latest marker key. `None` if the key is absent or has not been read.
+    /// The raw crash vector, as read together with the latest marker. `None` if the key is absent or has not been read.
     pub(super) stored_incarnations: Option<Bytes>,
-    /// Each member's latest incarnation (lifetime of its data), parsed from the list that this primary stores. Empty if
-    /// the list is absent or invalid.
+    /// The parsed crash vector. Empty if it is absent or invalid.
     pub(super) incarnations: Incarnations,
-    /// The primary's own incarnation (which lifetime of its data this is), according to the list of incarnations that
-    /// it stores.
+    /// The primary's own incarnation, according to its crash vector.
     pub(super) incarnation: Incarnation,
     pub(super) announcement: Option<Announcement>,
     pub(super) last_vote: Option<LastVote>,
@@ -92,42 +85,37 @@ pub(super) struct KnownPrimary {
     pub(super) failbacks: u8,
 }
 
-/// Identifies the marker (the key that detects data loss) that a primary had before a detected data loss. That marker
-/// is stale, and must not be taken as proof that the data is intact.
+/// Identifies the marker that a primary had before a detected data loss. That marker is stale, and must not be taken as
+/// proof that the data is intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum StaleMarker {
-    /// The primary's marker (the key that detects data loss) from before the loss has not been read yet, so whichever
-    /// marker is read next is the stale one.
+    /// The primary's marker from before the loss has not been read yet, so whichever marker is read next is the stale
+    /// one.
     NotReadYet,
-    /// The primary had no marker key at the time of the data loss, so there is no stale marker to distrust.
+    /// The primary had no marker at the time of the data loss, so there is no stale marker to distrust.
     Unmarked,
     Epoch(Epoch),
 }
 
-/// The value of the marker key (which detects data loss), and the times of the probes that returned it.
+/// The value of the marker, and the times of the probes that returned it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct MarkerObservation {
     pub(super) value: Option<Bytes>,
-    /// The parsed value of the primary's marker key (which detects data loss); `None` if the key is absent or its value
-    /// is invalid.
+    /// The parsed value of the primary's marker; `None` if the key is absent or its value is invalid.
     pub(super) marker: Option<Marker>,
-    /// Whether the marker key (which detects data loss) holds something other than a marker of this set.
+    /// Whether the marker's key holds something other than a marker of this set.
     pub(super) is_foreign: bool,
-    /// When this proxy first received a reply that showed the primary's marker (the key that detects data loss) with
-    /// its current epoch (random id) and state.
+    /// When this proxy first received a reply that showed the primary's marker with its current epoch and state.
     pub(super) first: Moment,
-    /// When the proxy sent the latest read of the primary's marker key (which detects data loss) that returned this
-    /// value.
+    /// When the latest probe that returned this value was sent.
     pub(super) asked: Moment,
-    /// When the proxy received the latest reply that showed this value in the primary's marker key (which detects data
-    /// loss).
+    /// When the latest reply that showed this value was received.
     answered: Moment,
-    /// The membership record that the primary stores together with this marker (the key that detects data loss); `None`
-    /// until it has been read.
+    /// The membership record that the primary stores together with this marker; `None` until it has been read.
     pub(super) record: Option<StoredRecord>,
 }
 
-/// The membership record (the list of a set's members) as it was read from one primary.
+/// The membership record as it was read from one primary.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct StoredRecord {
     pub(super) value: Option<Bytes>,
@@ -135,7 +123,7 @@ pub(super) struct StoredRecord {
     /// absent or invalid.
     pub(super) parsed: Option<(Members, Name)>,
     /// When the proxy first read this membership record from the primary. The time is reset whenever the primary's
-    /// marker (the key that detects data loss) gets a new random id.
+    /// marker gets a new epoch.
     pub(super) since: Moment,
 }
 
@@ -174,7 +162,7 @@ impl KnownPrimary {
         }
     }
 
-    /// Records a data loss that the primary's marker, the key that normally detects one, does not show.
+    /// Records a data loss that the primary's marker does not show.
     ///
     /// After a role change or a slot migration, anything read from the primary may be incomplete or another server's
     /// data, even if the process is the same and the marker is its own. After a clock jump or an eviction only locks
@@ -196,8 +184,8 @@ impl KnownPrimary {
         }
     }
 
-    /// Updates what is known about the primary from one read of its clock, marker key (which detects data loss) and
-    /// membership record. Returns whether anything new was learned.
+    /// Updates what is known about the primary from one read of its clock, marker and membership record. Returns
+    /// whether anything new was learned.
     ///
     /// If the marker differs from the known one but may be older, only the clock reading is used. `belongs_to_set` says
     /// whether a marker belongs to this set, given the primary's name and the membership record that it stores.
@@ -244,7 +232,7 @@ impl KnownPrimary {
         has_changed
     }
 
-    /// Stores a newly read value of the primary's marker key, which differs from the known one, and notes any data loss
+    /// Stores a newly read value of the primary's marker, which differs from the known one, and notes any data loss
     /// that it shows. `belongs_to_set` says whether a marker belongs to this set of primaries.
     fn store_marker(&mut self, probe: &Observation, belongs_to_set: impl Fn(&Name, &Marker, Option<&Members>) -> bool) {
         let ClockReading { asked, answered, .. } = probe.clock;
@@ -280,8 +268,7 @@ impl KnownPrimary {
         self.next_write_at = None;
     }
 
-    /// Records that a probe found no marker, the key that proxies keep on each primary. If the primary had one before,
-    /// it has lost its data.
+    /// Records that a probe found no marker. If the primary had one before, it has lost its data.
     fn on_missing_marker(&mut self) {
         if self.marker().is_some() {
             (self.reason, self.waived_at) = (QuarantineReason::Flushed, None);
@@ -295,9 +282,8 @@ impl KnownPrimary {
         }
     }
 
-    /// Updates what is known about the primary from its `marker` (the key that detects data loss), which belongs to
-    /// this set and was received at `answered`: the marker's random id, the reason for a quarantine, and whether a
-    /// detected loss is still unrecorded.
+    /// Updates what is known about the primary from its `marker`, which belongs to this set and was received at
+    /// `answered`: the epoch, the reason for a quarantine, and whether a detected loss is still unrecorded.
     fn read(&mut self, marker: &Marker, answered: Moment) {
         if self.epoch.is_none_or(|(epoch, _)| epoch != marker.epoch) {
             let is_of_same_run = self.marker().is_some_and(|previous| previous.run == marker.run);
@@ -325,7 +311,7 @@ impl KnownPrimary {
         }
     }
 
-    /// Whether the latest probe found exactly this value under the marker key (which detects data loss).
+    /// Whether the latest probe found exactly this marker.
     pub(super) fn shows(&self, value: Option<&Bytes>) -> bool {
         self.observation.as_ref().is_some_and(|observation| observation.value.as_ref() == value)
     }
@@ -334,20 +320,19 @@ impl KnownPrimary {
         self.observation.as_ref().is_some_and(|observation| observation.is_foreign)
     }
 
-    /// Returns the marker (the key that detects data loss) last read from the primary; `None` if it has none or the
-    /// marker belongs to another set.
+    /// Returns the marker last read from the primary; `None` if it has none or the marker belongs to another set.
     pub(super) fn marker(&self) -> Option<&Marker> {
         self.observation.as_ref().filter(|observation| !observation.is_foreign)?.marker.as_ref()
     }
 
-    /// Returns the primary's latest marker (the key that detects data loss) if it was written to the server process
-    /// that is running now. Returns `None` for one that was loaded from disk or replicated from another server.
+    /// Returns the primary's latest marker if it was written to the server process that is running now. Returns `None`
+    /// for one that was loaded from disk or replicated from another server.
     pub(super) fn marker_of_run(&self) -> Option<&Marker> {
         self.marker().filter(|marker| self.run.as_ref() == Some(&marker.run) && !self.has_tainted_marker())
     }
 
-    /// Returns the primary's latest marker (the key that detects data loss) if it describes the member's current data:
-    /// it was written to the running server process, and no failover has replaced that server.
+    /// Returns the primary's latest marker if it describes the member's current data: it was written to the running
+    /// server process, which is not superseded.
     pub(super) fn own_marker(&self) -> Option<&Marker> {
         self.marker_of_run().filter(|_| self.superseded.is_none())
     }
@@ -356,14 +341,13 @@ impl KnownPrimary {
         self.loss.is_some_and(|(reason, _)| reason.taints_marker())
     }
 
-    /// Whether the primary's marker (the key that detects data loss) is in `state` and describes its current data: it
-    /// was not copied from disk or another server, and no failover has replaced the server.
+    /// Whether the primary's marker is in `state` and describes its current data: it was not copied from disk or
+    /// another server, and the server is not superseded.
     pub(super) fn is_marked(&self, state: MarkerState) -> bool {
         self.own_marker().is_some_and(|marker| marker.state == state)
     }
 
-    /// Whether the primary's marker key says that it has lost data (state `forgot`), and the primary has not been given
-    /// a membership record since.
+    /// Whether the primary is marked `forgot`, and has not been given a membership record since.
     pub(super) fn is_half_marked(&self) -> bool {
         self.carried().is_none() && self.is_marked(MarkerState::Forgot)
     }
@@ -389,8 +373,8 @@ impl KnownPrimary {
         }
     }
 
-    /// Returns the membership record that was read from the primary together with its latest marker key (which detects
-    /// data loss); `None` if it has not been read yet.
+    /// Returns the membership record that was read from the primary together with its latest marker; `None` if it has
+    /// not been read yet.
     pub(super) fn record(&self) -> Option<&StoredRecord> {
         self.observation.as_ref()?.record.as_ref()
     }
@@ -401,7 +385,7 @@ impl KnownPrimary {
     }
 
     /// The members in the membership record that the primary stores. `None` if it has none, its data is a copy from
-    /// disk or another server, or a failover has replaced its server.
+    /// disk or another server, or its server is superseded.
     pub(super) fn held(&self) -> Option<&Members> {
         self.own_marker().and(self.carried())
     }
@@ -413,20 +397,19 @@ impl KnownPrimary {
         Some(&self.record()?.parsed.as_ref()?.1)
     }
 
-    /// Whether the primary is reachable, and its marker (the key that detects data loss) and membership record have
-    /// been read.
+    /// Whether the primary is reachable, and its marker and membership record have been read.
     pub(super) fn is_reachable_and_read(&self) -> bool {
         self.is_reached == Some(true) && self.record().is_some()
     }
 
-    /// Whether the primary is reachable, its marker (the key that detects data loss) and membership record have been
-    /// read, and its latest probe was sent at or after `since`.
+    /// Whether the primary is reachable, its marker and membership record have been read, and its latest probe was sent
+    /// at or after `since`.
     pub(super) fn was_read_since(&self, since: Moment) -> bool {
         self.is_reachable_and_read() && self.observation.as_ref().is_some_and(|observation| observation.asked >= since)
     }
 
-    /// Whether the primary's marker key says that its data is intact (`sound`), but it stores no membership record. Old
-    /// proxy versions, which predate those records, count the votes of such a primary.
+    /// Whether the primary is marked `sound` but stores no membership record. Old proxy versions, which predate those
+    /// records, count the votes of such a primary.
     pub(super) fn is_unrecorded_voter(&self) -> bool {
         self.record().is_some_and(|kept| kept.parsed.is_none()) && self.is_marked(MarkerState::Sound)
     }

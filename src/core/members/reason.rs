@@ -19,25 +19,21 @@ pub enum QuarantineReason {
     Flushed,
     ClockStepped,
     RoleChanged,
-    /// The primary is quarantined (its votes are ignored for a time) because it is stored in one hash slot of a Redis
-    /// Cluster, and that slot was seen migrating to another shard.
+    /// The primary's slot was seen migrating to another shard.
     SlotMigrated,
     /// The server has evicted keys.
     Evicted(EvictionPolicy),
-    /// The primary is quarantined (its votes are ignored for a time) because its server was replaced by another in a
-    /// failover, and has now been made the member again.
+    /// The primary's server was superseded in a failover, and has now been made the member again.
     FailedBack,
-    /// The primary is quarantined (its votes are ignored for a time) because no primary shows any earlier state: the
-    /// set is new, or has lost all its data.
+    /// No primary shows any earlier state: the set is new, or has lost all its data.
     NewSet,
-    /// The primary is quarantined (its votes are ignored for a time) because the last membership change added it, so it
-    /// lacks the locks granted before.
+    /// The last membership change added the primary, so it lacks the locks granted before.
     NewMember,
 }
 
 impl QuarantineReason {
-    /// Whether this kind of data loss may also have changed the primary's marker, the key that records such losses. If
-    /// so, the loss counts as recorded only by a marker that was written after this proxy saw it.
+    /// Whether this kind of data loss may also have changed the primary's marker. If so, the loss counts as recorded
+    /// only by a marker that was written after this proxy saw it.
     pub(super) const fn taints_marker(self) -> bool {
         matches!(self, Self::RoleChanged | Self::SlotMigrated)
     }
@@ -121,8 +117,8 @@ pub enum NoVoteReason {
     Unconfirmed,
     /// The server is the same as the configured primary with this address.
     DuplicateOf(Arc<str>),
-    /// The server does not vote because its marker key (which proxies keep on each primary) shows that it belongs to
-    /// another set of primaries. The text gives that set's name and size.
+    /// The server does not vote because its marker shows that it belongs to another set of primaries. The text gives
+    /// that set's name and size.
     OfAnotherSet(Arc<str>),
     /// The server does not vote because it is not a member of this set of primaries. The text lists the members.
     NoMember(Arc<str>),
@@ -140,8 +136,8 @@ pub enum NoVoteReason {
     /// The server does not vote yet because its set of primaries is new, and starts only once all are reachable. The
     /// text lists those that are still unreachable.
     Unbegun(Arc<str>),
-    /// The server does not vote because it has no marker key (which proxies keep on each primary) while other primaries
-    /// of the set have one, and the proxy cannot tell whether it is a member.
+    /// The server does not vote because it has no marker while other primaries of the set have one, and the proxy
+    /// cannot tell whether it is a member.
     Unmarked,
     /// The server has lost its membership record, and too few other members confirm that the record this proxy knows is
     /// still current.
@@ -169,8 +165,8 @@ pub enum NoVoteReason {
 }
 
 impl NoVoteReason {
-    /// If this failure shows that the primary has lost data, returns the reason for its quarantine (the time in which
-    /// its votes are ignored). Otherwise returns `None`.
+    /// If this failure shows that the primary has lost data, returns the reason for its quarantine. Otherwise returns
+    /// `None`.
     pub const fn data_loss(&self) -> Option<QuarantineReason> {
         match self {
             Self::Replica => Some(QuarantineReason::RoleChanged),

@@ -93,9 +93,9 @@ impl Members {
         (is_set && (1..=PRIMARIES).contains(&names.len())).then(|| Self { generation, names: names.into(), newcomer })
     }
 
-    /// Whether the number of members stated in a primary's `marker`, the key that detects data loss, is consistent with
-    /// this membership record. Once the membership has changed, any number is accepted: the two keys are read one after
-    /// the other, so either may be the newer.
+    /// Whether the number of members stated in a primary's `marker` is consistent with this membership record. Once the
+    /// membership has changed, any number is accepted: the two keys are read one after the other, so either may be the
+    /// newer.
     pub fn fit(&self, marker: &Marker) -> bool {
         self.generation > 1 || marker.total == self.names.len()
     }
@@ -176,8 +176,8 @@ impl Members {
     }
 
     /// Returns the membership record with which an operator restarts the set. It skips a generation number, so that
-    /// every member treats it as a missed change and is quarantined (its votes are ignored for a time). Returns `None`
-    /// unless there are 1 to 9 distinct names.
+    /// every member treats it as a missed change and is quarantined. Returns `None` unless there are 1 to 9 distinct
+    /// names.
     pub fn restarted_with(&self, names: Vec<Name>) -> Option<Self> {
         Self::new(self.generation.checked_add(2)?, names, None)
     }

@@ -9,8 +9,8 @@ mod random;
 mod wait;
 
 const SECOND: u64 = 1_000_000;
-/// How long a primary's votes are ignored after a data loss in these tests: a `max_ttl` of 60 s, plus 1 % and 2 ms for
-/// drift, plus 50 ms for the primaries' replies to one request.
+/// The quarantine in these tests: a `max_ttl` of 60 s, plus 1 % and 2 ms for drift, plus 50 ms for the primaries'
+/// replies to one request.
 const QUARANTINE: Duration = Duration::from_millis(60_000 + 602 + 50);
 const ABC: &str = "1 1 a b c";
 const REPLACED: &str = "1 2 a b +d";
@@ -77,8 +77,8 @@ impl World {
     /// Creates a proxy that has observed these primaries and written nothing yet.
     ///
     /// `list` has one letter per primary. `seen` gives each one's state and membership record (empty for none). The
-    /// states are `-` no marker, `s` marked sound, `f` marked as having lost data, `d` restored from disk, `?`
-    /// unreachable and `.` not probed yet.
+    /// states are `-` no marker, `s` marked `sound`, `f` marked `forgot`, `d` restored from disk, `?` unreachable and
+    /// `.` not probed yet.
     fn found(list: &str, seen: &[(char, &str)]) -> Self {
         let total = list.len();
         let mut world = Self {
@@ -118,15 +118,14 @@ impl World {
     }
 
     /// Replaces the proxy by a new one, which connects to all primaries in `list` (one letter each). `initial` says
-    /// whether a new set of primaries skips its initial quarantine (the wait before its votes count).
+    /// whether a new set of primaries skips its initial quarantine.
     fn start_proxy(&mut self, list: &str, initial: InitialQuarantine) {
         let at_once = initial == InitialQuarantine::Skip;
         self.known = Membership::new(MemberRules { at_once, ..rules(list.len()) }, names(list)).expect("a small set");
         (0..list.len()).for_each(|index| drop(self.admit(index)));
     }
 
-    /// Returns a marker (the key that detects data loss) which says that the fake primary `index` has lost no data, and
-    /// that locks last at most `max_ttl` milliseconds.
+    /// Returns a `sound` marker for the fake primary `index`, with `max_ttl` in milliseconds.
     fn sound_marker(&self, index: usize, max_ttl: u64) -> Marker {
         let max_ttl = Ttl::from_millis(max_ttl).expect("in range");
         let (set, run, epoch) = ("main".into(), self.runs[index].as_str().into(), Epoch(1 << 64 | index as u128));
@@ -175,8 +174,8 @@ impl World {
         self.reached().into_iter().for_each(|index| drop(self.admit(index)));
     }
 
-    /// Simulates a batch to the primary `index`: performs any due write of the marker (the key that detects data loss),
-    /// then reads the marker and clock. Returns `Ok` if the batch's votes count.
+    /// Simulates a batch to the primary `index`: performs any due write of the marker, then reads the marker and clock.
+    /// Returns `Ok` if the batch's votes count.
     fn batch(&mut self, index: usize) -> Result<(), NoVoteReason> {
         if let MarkerTask::Write { found, written } = self.known.task(node(index), self.at(), Epoch(self.now.into()))
             && [&found.marker, &found.members, &found.incarnations]
@@ -221,7 +220,7 @@ impl World {
     }
 
     /// Returns one letter per primary for the update that its membership record needs: the initial of its [`Duty`],
-    /// which is nothing, join, follow or quarantine (stop voting for a time).
+    /// which is nothing, join, follow or quarantine.
     fn duties(&self) -> String {
         let duty = |peer: &KnownPrimary| {
             if peer.is_reachable_and_read() { self.known.duty(peer, self.at()) } else { Duty::Nothing }
@@ -258,8 +257,8 @@ impl World {
         self.known.adopt(&members(record), self.at());
     }
 
-    /// Returns how many members are available to copy locks from after this primary has lost data, and how many are
-    /// needed. `None` if the primary cannot be refilled now.
+    /// Returns how many sources are available to refill this primary, and how many are needed. `None` if the primary
+    /// cannot be refilled now.
     fn sources(&self, index: usize) -> Option<(usize, usize)> {
         self.known.refill_order(node(index), self.at()).map(|order| (order.sources.len(), order.needed))
     }
@@ -277,9 +276,8 @@ fn new_set_votes_when_the_longest_lock_would_have_ended() {
     assert!((0..3).all(|index| world.votes(index) == Ok(())));
 }
 
-/// The proxy writes a primary's marker key (which detects data loss) while an earlier read of it is in flight. The
-/// reply that shows the new marker overlaps the one that shows the old marker, so the proxy cannot tell which is newer
-/// and must read again.
+/// The proxy writes a primary's marker while an earlier read of it is in flight. The reply that shows the new marker
+/// overlaps the one that shows the old marker, so the proxy cannot tell which is newer and must read again.
 #[test]
 fn an_inconclusive_probe_is_repeated() {
     let mut world = World::new(3);
@@ -391,8 +389,8 @@ fn a_resized_set_is_not_foreign_until_its_record_is_read() {
 }
 
 /// The set grows from three to four members while two pipelined batches to one primary overlap. The second batch shows
-/// a marker key (which detects data loss) for four members, which contradicts the known membership record. Its votes
-/// must not count, but the primary must not be mistaken for a member of another set.
+/// a marker for four members, which contradicts the known membership record. Its votes must not count, but the primary
+/// must not be mistaken for a member of another set.
 #[test]
 fn a_member_is_not_foreign_while_its_set_changes() {
     let mut world = World::new(5);
@@ -849,11 +847,11 @@ fn addition_is_immediate_and_the_next_change_waits() {
 }
 
 /// The set `a b c` has just added `d`. Then `a` has lost its data, and `c` is unreachable. `b` and `d` must not be
-/// enough to copy locks from, because `d` may lack locks that were granted under the previous membership.
+/// enough for a refill, because `d` may lack locks that were granted under the previous membership.
 ///
 /// For example, `a` could lose its data, get the previous membership record back from a proxy that remembers it, and
-/// grant a lock together with `c` after `d` got its copies. Neither `b` nor `d` has that lock, so restoring `a` from
-/// them alone would lose it while it is held.
+/// grant a lock together with `c` after `d` was refilled. Neither `b` nor `d` has that lock, so refilling `a` from them
+/// alone would lose it while it is held.
 #[test]
 fn a_newcomer_is_no_source_for_old_generation_locks() {
     const ADDED: &str = "1 2 a b c +d";

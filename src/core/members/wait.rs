@@ -75,8 +75,8 @@ impl fmt::Display for SetWait {
 pub struct Waiver {
     /// The restart that the set needs first, if it cannot regain a quorum by itself.
     pub start: Option<FreshStart>,
-    /// The epoch (a random id that changes with each data loss) of each primary, or `None` if this proxy has never seen
-    /// the set in use. With these, a plan that was made before a further loss differs from the current one.
+    /// The epoch of each primary, or `None` if this proxy has never seen the set in use. With these, a plan that was
+    /// made before a further loss differs from the current one.
     pub losses: Option<Vec<Epoch>>,
 }
 

@@ -66,16 +66,15 @@ pub struct Connection {
     next_probe: Instant,
     /// The voting state last reported for `INFO`: `Ok` if the primary votes, otherwise the reason why it does not.
     votes: Result<(), NoVoteReason>,
-    /// When to check next whether the primary's marker key (which detects data loss) must be written. `None` if no
-    /// timer is needed, because only a change of the membership state can make a write necessary.
+    /// When to check next whether the primary's marker must be written. `None` if no timer is needed, because only a
+    /// change of the membership state can make a write necessary.
     marker_task_at: Option<Instant>,
-    /// The server's error from the last failed write of the primary's marker key (which detects data loss), if any.
+    /// The server's error from the last failed write of the primary's marker, if any.
     marker_error: Option<Arc<str>>,
-    /// The change counter of the shared membership state when this connection last checked whether to write the
-    /// primary's marker key (which detects data loss).
+    /// Membership revision at the last marker check.
     revision: u64,
-    /// Whether the batch being built writes the primary's marker key (which detects data loss) or membership record,
-    /// which the same batch must then read back.
+    /// Whether the batch being built writes the primary's marker or membership record, which the same batch must then
+    /// read back.
     has_marked: bool,
 }
 
@@ -119,7 +118,7 @@ impl Connection {
     ///
     /// A batch contains, in order: operations to resend with their script's source; the periodic role check; either
     /// releases left undelivered by previous connections or queued operations; and the reads of the clock and the
-    /// marker key, which show whether the batch's votes count.
+    /// marker, which show whether the batch's votes count.
     pub fn poll_transmit(&mut self, now: Instant, output: &mut BytesMut) -> bool {
         debug_assert!(output.is_empty(), "a batch is built only after the previous one is written");
         self.is_blocked = false;
@@ -322,9 +321,8 @@ impl Connection {
         write_alone(queued, &mut encoder, &mut self.pipeline);
     }
 
-    /// Does what the membership state machine requires for this primary: appends a write of the marker key (which
-    /// detects data loss) and membership record to `output`, makes the next health probe due now, or sets a timer to
-    /// check again.
+    /// Does what the membership state machine requires for this primary: appends a write of the marker and membership
+    /// record to `output`, makes the next health probe due now, or sets a timer to check again.
     ///
     /// Does nothing while the primary votes and the membership state is unchanged, unless `probes` says that this batch
     /// contains the periodic health probe.
@@ -366,9 +364,8 @@ impl Connection {
         };
     }
 
-    /// Ends the batch with reads of the primary's clock and marker key, which reveal data loss and so show whether the
-    /// batch's votes count. If membership is not tracked, only the clock is read, and only if the batch contains the
-    /// periodic probe (`probes`).
+    /// Ends the batch with reads of the primary's clock and marker, which show whether the batch's votes count. If
+    /// membership is not tracked, only the clock is read, and only if the batch contains the periodic probe (`probes`).
     fn end_batch(&mut self, probes: bool, now: Instant, output: &mut BytesMut) {
         if !self.pipeline.has_open_batch() {
             return;
@@ -459,9 +456,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Checks the reads of the primary's clock and marker key, which end the batch that was answered and reveal data
-    /// loss. Returns `Ok(None)` if the batch's votes count, and `Ok(Some(reason))` if they do not. After an `Err` the
-    /// connection must be closed.
+    /// Checks the reads of the primary's clock and marker that end the answered batch. Returns `Ok(None)` if the
+    /// batch's votes count, and `Ok(Some(reason))` if they do not. After an `Err` the connection must be closed.
     fn check_batch(&mut self) -> Result<Option<NoVoteReason>, NoVoteReason> {
         let Link { settings, inbox, .. } = &*self.link;
         let Some(members) = &settings.members else { return Ok(None) };

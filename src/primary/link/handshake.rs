@@ -287,8 +287,8 @@ async fn kill_stale_connections(wire: &mut Wire, stale: &mut StaleConnections, r
     Err(NoVoteReason::Other("CLIENT KILL does not close a previous connection".into()))
 }
 
-/// The empty Pub/Sub message that the handshake sends to test the permission to `PUBLISH`. It is not a valid message
-/// about a lock, so subscribed proxies ignore it.
+/// The empty Pub/Sub message that the handshake sends to test the permission to `PUBLISH`. It is not a valid notice, so
+/// subscribed proxies ignore it.
 pub(crate) const NO_NOTICE: &[u8] = b"";
 
 /// Number of commands that the handshake sends to test the ACL permissions of the proxy's user.
@@ -349,7 +349,7 @@ pub(crate) struct ServerRuns {
     runs: Mutex<Vec<Option<String>>>,
 }
 
-/// How the run id (server process id) reported on a new connection compares with those last seen for each primary.
+/// How the run id reported on a new connection compares with those last seen for each primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Claim {
     /// The server process is the one last seen at this primary's address, or the first one seen there.
@@ -396,10 +396,9 @@ impl ServerRuns {
 /// A link's previous connections that must be confirmed closed before a new one is used. No I/O.
 ///
 /// A connection that is lost with commands unanswered may have bytes in flight that the server has yet to run, and
-/// withdrawals (deletions of a failed or undelivered acquisition's records) sent over another connection could overtake
-/// them. So the new connection first ends the previous ones with `CLIENT KILL ID`, and only then sends pending
-/// releases. Each kill is repeated until the server reports no such connection, because a batch may keep running
-/// briefly after a kill is acknowledged.
+/// withdrawals sent over another connection could overtake them. So the new connection first ends the previous ones
+/// with `CLIENT KILL ID`, and only then sends pending releases. Each kill is repeated until the server reports no such
+/// connection, because a batch may keep running briefly after a kill is acknowledged.
 ///
 /// A client id is only valid in the process that issued it. After a restart the connection is gone anyway, and its id
 /// may belong to another client.

@@ -124,9 +124,8 @@ impl Inbox {
 
     /// If the failed `operation` is a lock release, adds it to the queue of releases to retry.
     ///
-    /// The exception is a release that completes a take-over, by replacing an `OWNER`'s old token with its new one
-    /// instead of deleting the key. That kind is dropped. Retried out of order, it could run after the lock's release
-    /// and write back a released token.
+    /// The exception is a take-over's follow-up, which is dropped. Retried out of order, it could run after the lock's
+    /// release and write back a released token.
     pub(crate) fn keep_pending(&self, operation: &Operation) {
         if operation.is_follow_up() {
             return self.settled();

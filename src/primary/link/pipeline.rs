@@ -64,14 +64,13 @@ enum Written {
     Probe(Instant),
     /// A probe's write.
     Trial,
-    /// A write of the marker key, by which the proxy detects data loss on the primary.
+    /// A write of the marker.
     Marking,
     /// A section of `INFO`, just before the reads that end the batch.
     Info,
     /// The request is a `TIME` command, which reads the primary's clock. Holds the time when it was sent.
     Clock(Moment),
-    /// The request reads the two keys that detect data loss, and gets two replies. They are the crash vector, which
-    /// lists the newest known server of each primary, and the marker, which is lost with the primary's data.
+    /// The reads of the crash vector and the marker: two replies.
     Marker,
     /// The request reads the set's membership record from the primary, after a `TIME` command that serves only as an
     /// ordering barrier. It gets two replies.
@@ -97,8 +96,7 @@ struct Batch {
     has_query: bool,
 }
 
-/// The replies to the reads of the clock and the marker key that end a batch. They reveal data loss on the primary, and
-/// so show whether the batch's votes count.
+/// The replies to the reads of the clock and the marker that end a batch. They show whether the batch's votes count.
 #[derive(Debug)]
 pub(crate) struct TailAnswers<'a> {
     /// The server's reply to `TIME`.
@@ -130,7 +128,7 @@ pub(crate) enum Event {
     Tried(Answer),
     /// The primary has replied to `TIME`. Holds the reply, and the proxy's own time when the command was sent.
     Clock(Answer, Moment),
-    /// The primary rejected the write of its marker key (which detects data loss) with this error.
+    /// The primary rejected the write of its marker with this error.
     NotMarked(Bytes),
     /// The reply has been processed, and requires no further action from the connection.
     Noted,
@@ -226,7 +224,7 @@ impl Pipeline {
         self.put(Written::Trial, 1);
     }
 
-    /// Records that the current batch contains a write of the primary's marker key (which detects data loss).
+    /// Records that the current batch contains a write of the primary's marker.
     pub(crate) fn push_marking(&mut self) {
         self.put(Written::Marking, 1);
     }
@@ -247,14 +245,14 @@ impl Pipeline {
         self.put(Written::Clock(moment), 1);
     }
 
-    /// Records that the current batch reads the two keys that detect data loss: the crash vector (which identifies the
-    /// latest lifetime of each member's data) and the marker. These two reads must follow the `TIME` command.
+    /// Records that the current batch reads the crash vector and the marker. These two reads must follow the `TIME`
+    /// command.
     pub(crate) fn push_marker(&mut self) {
         self.put(Written::Marker, 2);
     }
 
     /// Records that the current batch contains a second `TIME` and a read of the membership record. They must follow
-    /// the read of the marker key (which detects data loss).
+    /// the read of the marker.
     pub(crate) fn push_members(&mut self) {
         self.put(Written::Members, 2);
     }
@@ -300,8 +298,8 @@ impl Pipeline {
         self.batches.front()?.written_at
     }
 
-    /// Returns the replies to the reads of the clock and the marker key (which detects data loss) that end the oldest
-    /// batch, which must be fully answered. Returns `None` if the batch did not end with those reads.
+    /// Returns the replies to the reads of the clock and the marker that end the oldest batch, which must be fully
+    /// answered. Returns `None` if the batch did not end with those reads.
     pub(crate) fn tail(&self) -> Option<TailAnswers<'_>> {
         let mut last = self.batches.front()?.written.iter().rev().peekable();
         let mut answers = self.answers.iter().rev();
@@ -325,9 +323,8 @@ impl Pipeline {
     /// Processes the replies to the next request of the oldest batch, which must be fully answered. Returns the
     /// outcome, or `None` at the end of the batch.
     ///
-    /// If `discard_reason` is set, none of the batch's votes count, for that reason. Each lock command also carries the
-    /// number of the period (view) in which it started. Its vote does not count if that number is below
-    /// `oldest_valid_view`, which a failover or a membership change can raise.
+    /// If `discard_reason` is set, none of the batch's votes count, for that reason. Nor does a vote whose round
+    /// started before `oldest_valid_view`.
     pub(crate) fn settle(
         &mut self,
         discard_reason: Option<&NoVoteReason>,
@@ -418,20 +415,20 @@ impl Pipeline {
         }
     }
 
-    /// Casts a silent ("no reply") vote for each operation whose deadline has passed, and returns their number. The
-    /// operations stay in the pipeline, because their replies may still arrive.
+    /// Casts a silent vote for each operation whose deadline has passed, and returns their number. The operations stay
+    /// in the pipeline, because their replies may still arrive.
     pub(crate) fn sweep(&mut self, now: Instant) -> u64 {
         self.fail_where(|deadline| deadline <= now, |queued| NoVoteReason::TimedOut(queued.timeout))
     }
 
-    /// After the connection is lost, casts a silent ("no reply") vote for each operation that a lock command still
-    /// waits for, and returns their number.
+    /// After the connection is lost, casts a silent vote for each operation that a lock command still waits for, and
+    /// returns their number.
     pub(crate) fn lose(&mut self, reason: &NoVoteReason) -> u64 {
         self.fail_where(|_| true, |_| reason.clone())
     }
 
-    /// Casts a silent ("no reply") vote for each operation whose deadline satisfies `is_due`, and returns their number.
-    /// A stalled server leaves many operations in flight, so only batches that may contain such a deadline are scanned.
+    /// Casts a silent vote for each operation whose deadline satisfies `is_due`, and returns their number. A stalled
+    /// server leaves many operations in flight, so only batches that may contain such a deadline are scanned.
     fn fail_where(&mut self, is_due: impl Fn(Instant) -> bool, reason: impl Fn(&Queued) -> NoVoteReason) -> u64 {
         let mut silent = 0;
         self.earliest = None;

@@ -12,8 +12,7 @@ use crate::lock::{AcquireVote, NodeId, Resource, Token, Ttl};
 use crate::primary::operation::Acquire;
 use crate::primary::{Ballot, LockNode, Primaries, Ticket};
 
-/// A test double for the receiver of the primaries' votes. It panics when told that a primary gave no reply (a `Silent`
-/// vote).
+/// A test double for the receiver of the primaries' votes. It panics on a `Silent` vote.
 #[derive(Default)]
 struct Fragile(Mutex<Vec<AcquireVote>>);
 

@@ -41,7 +41,7 @@ const INITIAL_WINDOW: usize = 256;
 /// product plus this many operations, so that all proxies restart with an equal share of the primary's queue.
 const RESTART_QUEUE: usize = 64;
 /// Maximum number of operations per batch while the congestion window is full. Sending this many together amortizes the
-/// reads of the clock and the marker key that end every batch.
+/// reads of the clock and the marker that end every batch.
 const BATCH: usize = 64;
 /// The target queueing delay at the primary is the operations' timeout divided by this, clamped between
 /// `SHORTEST_QUEUE` and `LONGEST_QUEUE`. A longer queue keeps the primary busy when a machine stalls for a few
@@ -69,11 +69,11 @@ const INCREASE_SCALE: Duration = Duration::from_millis(80);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_RTTS: u32 = 40;
 const PROBE_DOUBLINGS: u32 = 6;
-/// How long the link is drained before its delay without queueing is measured. It is twice the longest target queueing
-/// delay, because all proxies must drain together and their clocks differ slightly.
+/// How long the link is drained before its base delay is measured. It is twice the longest target queueing delay,
+/// because all proxies must drain together and their clocks differ slightly.
 const DRAIN_TIME: Duration = LONGEST_QUEUE.saturating_mul(2);
-/// How long the link's delay without queueing is sampled once the link has drained. The median sample is used, because
-/// on a busy machine the minimum is rarely reached.
+/// How long the link's base delay is sampled once the link has drained. The median sample is used, because on a busy
+/// machine the minimum is rarely reached.
 const SAMPLE_TIME: Duration = Duration::from_millis(10);
 const MAX_SAMPLES: usize = 15;
 
@@ -99,8 +99,8 @@ pub(crate) struct Window {
     /// Whether the congestion window is in slow start, as in TCP. Slow start ends when the queueing delay first stays
     /// above its target.
     in_slow_start: bool,
-    /// When the connection is next drained to measure its delay without queueing, and `true` if the other proxies drain
-    /// theirs at the same time. `None` if no measurement is scheduled.
+    /// When the connection is next drained to measure its base delay, and `true` if the other proxies drain theirs at
+    /// the same time. `None` if no measurement is scheduled.
     next_probe: Option<(Instant, bool)>,
     probe: Option<DelayProbe>,
     probes_done: u32,
@@ -145,7 +145,7 @@ struct RoundTrip {
 #[derive(Debug)]
 struct DelayProbe {
     /// When the primary's queue is assumed to have drained. Only batches written from then on are used to measure the
-    /// delay without queueing.
+    /// base delay.
     empty_from: Instant,
     /// The delay samples of the batches that were written after the link had drained.
     measured: Vec<Sample>,
@@ -170,8 +170,8 @@ struct Baseline {
 }
 
 impl Baseline {
-    /// Corrects the base (no-queue) one-way delay for drift between the proxy's and the primary's clocks. Only the part
-    /// of the sample's delay change that its round-trip time cannot explain counts as drift.
+    /// Corrects the base one-way delay for drift between the proxy's and the primary's clocks. Only the part of the
+    /// sample's delay change that its round-trip time cannot explain counts as drift.
     fn follow_drift(&mut self, sample: Sample) {
         self.min_rtt = self.min_rtt.min(sample.rtt);
         // The batch cannot have queued for longer than its RTT exceeds the shortest.
@@ -233,8 +233,8 @@ impl Window {
         if has_capacity { batch.min(waiting) } else { 0 }
     }
 
-    /// Records that the congestion window was full and delayed operations. If a measurement of the base (no-queue)
-    /// delay is due, starts draining the link for it.
+    /// Records that the congestion window was full and delayed operations. If a measurement of the base delay is due,
+    /// starts draining the link for it.
     pub(crate) fn limited(&mut self, now: Instant) {
         self.round.is_limited = true;
         if let Some((at, is_synchronized)) = self.next_probe.take_if(|(at, _)| *at <= now) {
@@ -285,8 +285,8 @@ impl Window {
         }
     }
 
-    /// Schedules the next measurement of the base (no-queue) delay for when the primary's clock, which now reads
-    /// `unix_micros`, reaches a multiple of the probe interval. All proxies thus measure at the same time.
+    /// Schedules the next measurement of the base delay for when the primary's clock, which now reads `unix_micros`,
+    /// reaches a multiple of the probe interval. All proxies thus measure at the same time.
     pub(crate) fn clock(&mut self, unix_micros: u64, now: Instant) {
         // A probe that did not start on time was not needed, because there was no load.
         if self.next_probe.is_none_or(|(at, _)| at + 2 * self.target_rtt() < now) {
@@ -376,8 +376,8 @@ impl Window {
         self.round = RoundTrip::new(now);
     }
 
-    /// Returns the interval between measurements of the base (no-queue) delay, and whether it is the interval that all
-    /// proxies share. A new link measures more often, and returns `false` until it has reached the shared interval.
+    /// Returns the interval between measurements of the base delay, and whether it is the interval that all proxies
+    /// share. A new link measures more often, and returns `false` until it has reached the shared interval.
     fn probe_interval(&self) -> (Duration, bool) {
         let enough = self.path_rtt.saturating_mul(PROBE_RTTS);
         let doublings = (0..PROBE_DOUBLINGS).find(|doublings| PROBE_INTERVAL * (1 << doublings) >= enough);

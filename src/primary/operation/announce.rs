@@ -12,16 +12,15 @@ use crate::lock::Resource;
 use crate::primary::NoVoteReason;
 use crate::primary::link::control::Dialect;
 
-/// The Pub/Sub channel on which proxies tell each other about lock releases and waiters. The configured key prefix is
-/// prepended to it.
+/// The Pub/Sub channel for notices. The configured key prefix is prepended to it.
 pub(crate) const CHANNEL: &[u8] = b"redlock-proxy:released";
-/// The format version, which is the first word of every Pub/Sub message between proxies. A proxy ignores messages of a
-/// version that it does not know.
+/// The format version, which is the first word of every notice. A proxy ignores notices of a version that it does not
+/// know.
 const VERSION: &str = "1";
-/// Number of hex digits of the sending proxy's ID in a Pub/Sub message between proxies.
+/// Number of hex digits of the sending proxy's ID in a notice.
 const SENDER_DIGITS: usize = 16;
 
-/// The lock event that one proxy reports to the others in a Pub/Sub message.
+/// The lock event that a notice reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoticeKind {
     /// A client of the sending proxy is waiting for the lock.
@@ -88,11 +87,11 @@ impl Notice {
     }
 }
 
-/// The operation that publishes a Pub/Sub message to tell other proxies about an event on a lock, such as a new waiter.
+/// The operation that publishes a notice.
 #[derive(Debug)]
 pub struct Announce {
     pub resource: Resource,
-    /// The [encoded](Notice::encode) Pub/Sub message to publish.
+    /// The [encoded](Notice::encode) notice to publish.
     pub notice: Bytes,
 }
 

@@ -114,9 +114,8 @@ pub(crate) struct Replies<'a> {
     pub(crate) votes: &'a VoteCounts,
     /// The operation's timeout if the replies were read after its deadline; `None` if they were on time.
     pub(crate) late: Option<Duration>,
-    /// The lowest view number that a lock command must have for these replies to count as votes. A view is a numbered
-    /// period, and a command has the number of the one in which it started. With a lower number, the membership has
-    /// changed since, or the command may have counted the vote of a server that has since been replaced.
+    /// The oldest view in whose rounds these replies count as votes. An older round predates a membership change, or
+    /// may have counted the vote of a superseded server.
     pub(crate) oldest_valid_view: u32,
 }
 
@@ -132,9 +131,9 @@ impl Replies<'_> {
         Answer::Error(Bytes::from_static(b"ERR no reply"))
     }
 
-    /// Reports `vote` through `ticket`, the single-use handle for this primary's vote on an operation. A failure vote
-    /// is reported instead if `vote` is an error or must not count, for example because the primary may have lost locks
-    /// or the membership has changed. Returns `false` if the ticket had already been used.
+    /// Casts `vote` through `ticket`. A failure vote is cast instead if `vote` is an error or must not count, for
+    /// example because the primary is quarantined or the membership has changed. Returns `false` if the ticket had
+    /// already been used.
     pub(super) fn cast<V: Vote>(&self, ticket: &mut Ticket<V>, vote: Result<V, NoVoteReason>) -> bool {
         let (vote, reason) = match (vote, self.discard_reason, self.late) {
             (Err(reason), ..) => (V::SILENT, reason),

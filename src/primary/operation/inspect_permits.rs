@@ -32,8 +32,8 @@ impl InspectPermits {
         Self { resource, numbers, one_by_one: false, ticket }
     }
 
-    /// Splits the operation into the names of the semaphore permits that it reads, and the ticket (single-use reply
-    /// handle) with which the primary reports their holders.
+    /// Splits the operation into the names of the semaphore permits that it reads, and the ticket with which the
+    /// primary reports their holders.
     pub fn into_parts(self) -> (impl Iterator<Item = Resource>, Ticket<PermitsVote>) {
         (self.numbers.map(move |number| self.resource.permit(number)), self.ticket)
     }

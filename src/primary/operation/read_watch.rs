@@ -8,8 +8,7 @@ use crate::primary::link::control::Dialect;
 use crate::primary::{NoVoteReason, Ticket, Vote};
 use crate::protocol::write_bulk;
 
-/// The operation that reads the two counters that implement `WATCH` for the key of an adopted lock (an application's
-/// own `SET NX` lock).
+/// The operation that reads the two counters that implement `WATCH` for the key of an adopted lock.
 #[derive(Debug)]
 pub struct ReadWatch {
     pub resource: Resource,

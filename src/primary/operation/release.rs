@@ -44,13 +44,13 @@ pub struct Release {
     /// When retries of this release can stop, because the lock's key will have expired by itself (unless the primary
     /// ran the `SET` late).
     pub until: Moment,
-    /// An encoded Pub/Sub message to publish right after the release, which tells waiters on other proxies about it.
+    /// An encoded notice to publish right after the release, which tells waiters on other proxies about it.
     pub notice: Option<Arc<[u8]>>,
     /// If set, the released token is replaced with this newer token of the same owner, instead of the key being
     /// deleted. Boxed, since most releases have none.
     pub successor: Option<Box<Successor>>,
-    /// The handle for casting this primary's vote on the release; `None` if no lock command waits for the result, as
-    /// when the release is a retry.
+    /// The ticket for this primary's vote on the release; `None` if no lock command waits for the result, as when the
+    /// release is a retry.
     pub ticket: Option<Ticket<ReleaseVote>>,
 }
 
@@ -79,8 +79,8 @@ impl Release {
         out.bulk(self.token.as_bytes());
     }
 
-    /// Returns the release script for a shared lock, or for an adopted lock (an application's own `SET NX` lock) whose
-    /// stored value may have changed since it was granted. `None` if a plain compare-and-delete suffices.
+    /// Returns the release script for a shared lock, or for an adopted lock whose stored value may have changed since
+    /// it was granted. `None` if a plain compare-and-delete suffices.
     fn special_script(&self) -> Option<&'static Script> {
         if self.token.is_shared() {
             Some(&shared::RELEASE)
@@ -91,8 +91,7 @@ impl Release {
 }
 
 impl Operation {
-    /// Whether this release, instead of deleting the key, replaces an `OWNER`'s old token with its newer one (a
-    /// [`Successor`]), on a primary that missed that replacement when the owner acquired the lock again.
+    /// Whether this release is a take-over's follow-up: it has a [`Successor`].
     pub(crate) fn is_follow_up(&self) -> bool {
         matches!(self, Self::Release(release) if release.successor.is_some())
     }

@@ -12,8 +12,8 @@ use crate::lock::{FORMAT, GRANT_DIGITS, Resource, Revision, STATE_DIGITS, TakeOv
 use crate::primary::link::control::Dialect;
 use crate::primary::{NoVoteReason, Ticket};
 
-/// Returns a Lua fragment that exits the script with 0 unless the value at `KEYS[1]` has the same grant id (the digits
-/// that identify one acquisition of the lock) as `ARGV[1]`.
+/// Returns a Lua fragment that exits the script with 0 unless the value at `KEYS[1]` has the same grant id as
+/// `ARGV[1]`.
 fn require_same_grant() -> String {
     let grant = format!("-{}, -{}", GRANT_DIGITS + STATE_DIGITS, STATE_DIGITS + 1);
     format!(
@@ -22,8 +22,7 @@ fn require_same_grant() -> String {
     )
 }
 
-/// The Paxos accept step for an adopted lock (an application's own `SET NX` lock): stores the proposed record, unless a
-/// higher ballot was promised.
+/// The Paxos accept step for an adopted lock: stores the proposed record, unless a higher ballot was promised.
 ///
 /// KEYS: the lock's key. ARGV: the proposed record, the ttl, and an optional flag. With the flag, the script only
 /// extends the ttl, and only if the stored record already has the proposed version. Returns 1 if it was applied,
@@ -46,14 +45,13 @@ static ACCEPT: LazyLock<Script> = LazyLock::new(|| {
     ))
 });
 
-/// Deletes an adopted lock (an application's own `SET NX` lock) if the stored record is from the same acquisition as
-/// the given one, whatever Paxos ballots it holds. KEYS: the record. ARGV: any record of that acquisition. Returns 1 if
-/// it was deleted, otherwise 0.
+/// Deletes an adopted lock if the stored record is from the same acquisition as the given one, whatever Paxos ballots
+/// it holds. KEYS: the record. ARGV: any record of that acquisition. Returns 1 if it was deleted, otherwise 0.
 pub(super) static DELETE_GRANT: LazyLock<Script> =
     LazyLock::new(|| Script::new(&format!("{} return redis.call('del', KEYS[1])", require_same_grant())));
 
-/// The operation that conditionally rewrites the record of an adopted lock (an application's own `SET NX` lock): a
-/// compare-and-set, a Paxos accept, or an extension of its ttl.
+/// The operation that conditionally rewrites the record of an adopted lock: a compare-and-set, a Paxos accept, or an
+/// extension of its ttl.
 #[derive(Debug)]
 pub struct Revise {
     pub resource: Resource,

@@ -13,14 +13,13 @@ use super::{Stored, owner};
 use crate::limits::REFILL_DISPUTED_READERS;
 use crate::lock::{AdoptedRecord, KEY_BLOCKER};
 
-/// A key on which the sources of a refill (the primaries whose locks are copied to one that lost data) disagree. Holds,
-/// for each source, the lock values that every read so far has shown.
+/// A key on which the sources disagree. Holds, for each source, the lock values that every read so far has shown.
 #[derive(Default)]
 pub(super) struct Dispute(Vec<Stored>);
 
 impl Dispute {
-    /// Takes what a new read of a disputed key `found` on each of the primaries that locks are copied from, and keeps
-    /// only the lock values that all earlier reads of the same primary also showed.
+    /// Takes what a new read of a disputed key `found` on each source, and keeps only the lock values that all earlier
+    /// reads of the same source also showed.
     pub(super) fn narrow(&self, found: Vec<Stored>) -> Vec<Stored> {
         if self.0.is_empty() {
             return found;
@@ -44,10 +43,9 @@ impl Dispute {
     }
 }
 
-/// Settles a disagreement about an application's own `SET NX` lock among the primaries that locks are copied from.
-/// Returns what was `found` on them, with each record of that acquisition replaced by its
-/// [blocker](AdoptedRecord::blocker), which makes a primary abstain on the key, and without the primaries that have no
-/// key. The results agree unless one shows another holder. Returns `None` if no such lock was found.
+/// Settles a disagreement about an adopted lock among the sources. Returns what was `found` on them, with each record
+/// of that acquisition replaced by its [blocker](AdoptedRecord::blocker), and without the sources that have no key. The
+/// results agree unless one shows another holder. Returns `None` if no such lock was found.
 pub(super) fn as_blockers(found: &[Stored]) -> Option<Vec<Stored>> {
     let record_of = |stored: &Stored| AdoptedRecord::parse(stored.text()?).filter(|record| !record.is_legacy());
     let blocker = found.iter().find_map(record_of)?.blocker();
@@ -90,9 +88,8 @@ fn persistent(earlier: &Stored, current: Stored) -> Stored {
     }
 }
 
-/// Whether the lock value `value` may be an in-place update of `before`: it has the same owner or, for an adopted lock
-/// (an application's own `SET NX` lock), is from the same acquisition. The holder of `before` then still depends on the
-/// key.
+/// Whether the lock value `value` may be an in-place update of `before`: it has the same owner or, for an adopted lock,
+/// is from the same acquisition. The holder of `before` then still depends on the key.
 pub(super) fn may_succeed(before: &Bytes, value: &Bytes) -> bool {
     match (AdoptedRecord::parse(before), AdoptedRecord::parse(value)) {
         // A repair replaces it with the holder's record.

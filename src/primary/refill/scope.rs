@@ -13,12 +13,10 @@ use crate::entropy::token_checksum;
 use crate::limits::{RECORD_MS, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES};
 use crate::lock::{FORMAT, RESERVED_PREFIX, STATE_DIGITS, Token};
 
-/// Whether a refill (copying locks to a primary that lost data) may assume that every key under `key_prefix` is a lock,
-/// or must check each key.
+/// Whether a refill may assume that every key under `key_prefix` is a lock, or must check each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillScope {
-    /// No key is assumed to be a lock. A key that cannot be shown to be one stops the copying of locks to a primary
-    /// that lost data.
+    /// No key is assumed to be a lock. A key that cannot be shown to be one stops the refill.
     Proven,
     /// Every key under `key_prefix` is assumed to be a lock (`refill: on`).
     Everything,
@@ -50,8 +48,8 @@ impl RefillScope {
             }
     }
 
-    /// Whether a refill (copying locks to a primary that lost data) may treat the key `name` as the proxy's own without
-    /// checking its value: with `refill: on`, or if the name has the proxy's reserved prefix.
+    /// Whether a refill may treat the key `name` as the proxy's own without checking its value: with `refill: on`, or
+    /// if the name has the proxy's reserved prefix.
     pub(crate) fn trusts(self, name: &[u8]) -> bool {
         self == Self::Everything || name.starts_with(RESERVED_PREFIX)
     }
@@ -76,8 +74,7 @@ pub(crate) fn are_readers(members: &[(Bytes, u64)]) -> bool {
 }
 
 /// Whether `value` alone shows that a proxy wrote it: it is a token that ends with a valid [checksum](token_checksum),
-/// or has the format tag of an adopted lock (an application's own `SET NX` lock), whose last digits hold Paxos ballots
-/// instead.
+/// or has the format tag of an adopted lock, whose last digits hold Paxos ballots instead.
 pub(crate) fn is_proxy_token(value: &[u8]) -> bool {
     let Some(digits) = token_digits(value) else { return false };
     if digits[TOKEN_HEX_DIGITS - STATE_DIGITS..].starts_with(FORMAT.as_bytes()) && Token::value_in(value).is_some() {
@@ -90,7 +87,7 @@ pub(crate) fn is_proxy_token(value: &[u8]) -> bool {
 }
 
 /// Returns the trailing hex digits of a value that has the form of a token, `digits` or `prefix:digits`, and otherwise
-/// `None`. The prefix is an owner's name or an application's own lock value.
+/// `None`. The prefix is an owner's name or an adopted lock's value.
 fn token_digits(value: &[u8]) -> Option<&[u8; TOKEN_HEX_DIGITS]> {
     let (signer, digits) = value.split_last_chunk()?;
     (matches!(signer, [] | [.., b':']) && digits.iter().all(u8::is_ascii_hexdigit)).then_some(digits)

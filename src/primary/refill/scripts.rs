@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use crate::primary::operation::Script;
 
-/// The Lua script that reads keys of any type, so that they can be copied to a primary that lost data. It stops early
-/// once it has read a given number of shared-lock holders, but always reads the first key.
+/// The Lua script that reads keys of any type. It stops early once it has read a given number of shared-lock holders,
+/// but always reads the first key.
 ///
 /// KEYS: the keys. ARGV: the one key that is read although it has no expiry, the maximum string length, the maximum set
 /// size, the number of holders after which to stop. Returns two elements per key that was read. The first is its
@@ -45,8 +45,8 @@ pub(super) static READ: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// The Lua script that writes copied locks to a primary that lost data, and deletes stale ones. It does nothing unless
-/// the marker, the key that detects data loss, is unchanged.
+/// The Lua script that writes copied locks to the target, and deletes stale ones. It does nothing unless the marker is
+/// unchanged.
 ///
 /// KEYS: the marker, then one key per group of edits, where an edit is one write or deletion. ARGV: the expected
 /// marker, the prefix of the keys that count as locks whatever they hold, the maximum string length, then for each
@@ -138,12 +138,12 @@ pub(super) static WRITE: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// Takes or renews a proxy's claim (a lease) on copying locks back to this primary, so that other proxies do not
-/// duplicate the work.
+/// Takes or renews a proxy's claim (a lease) on refilling this primary, so that other proxies do not duplicate the
+/// work.
 ///
-/// KEYS: the marker (the key that detects data loss), the claim. ARGV: the expected marker, its epoch, the claiming
-/// proxy's id, the progress, the claim's ttl. Returns another proxy's claim for this epoch if there is one, otherwise
-/// an empty string, or null if the marker differs.
+/// KEYS: the marker, the claim. ARGV: the expected marker, its epoch, the claiming proxy's id, the progress, the
+/// claim's ttl. Returns another proxy's claim for this epoch if there is one, otherwise an empty string, or null if the
+/// marker differs.
 pub(super) static CLAIM: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "if redis.call('get', KEYS[1]) ~= ARGV[1] then return false end
@@ -154,8 +154,7 @@ pub(super) static CLAIM: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// Completes a refill (copying locks to a primary that lost data): replaces the primary's marker (the key that detects
-/// data loss) with one that lets it vote again, and deletes the claim (the lease on the refill).
+/// Completes a refill: replaces the primary's marker with a `sound` one, and deletes the claim.
 ///
 /// KEYS: the marker, the claim. ARGV: the expected marker, the new marker. Returns 1, or null if the marker differs.
 pub(super) static FINISH: LazyLock<Script> = LazyLock::new(|| {

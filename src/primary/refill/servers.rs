@@ -46,9 +46,8 @@ use crate::primary::slot;
 use crate::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 
-/// The name of this version's connections to primaries in `CLIENT LIST`. It tells a proxy that is restoring a primary's
-/// lost locks that this one limits the duration of its lock attempts, and discards votes that a primary cast before it
-/// lost its data.
+/// The name of this version's connections to primaries in `CLIENT LIST`. It tells a refilling proxy that this one
+/// limits the duration of its lock attempts, and discards votes that a primary cast before it lost its data.
 pub(crate) const CLIENT_NAME: &str = "redlock-proxy/4";
 
 /// The connection name of version 0.4, which knows no key blockers.
@@ -57,17 +56,16 @@ const CLIENT_NAME_0_4: &str = "redlock-proxy/3";
 /// may count a vote that a primary cast before it lost its data.
 const CLIENT_NAME_0_3: &str = "redlock-proxy/2";
 /// The name of the connections of versions 0.1 and 0.2 in `CLIENT LIST`. Their lock attempts have no time limit, so a
-/// proxy that is restoring a primary's lost locks cannot wait for them to end.
+/// refill cannot wait for them to end.
 const CLIENT_NAME_0_2: &str = "redlock-proxy";
 /// Maximum number of bytes of a key name that are logged.
 const LOGGED_KEY_BYTES: usize = 64;
 
-/// The I/O of a refill (copying locks to a primary that lost data) against real Redis servers; the simulation has its
-/// own implementation of `RefillSet`. There is one instance for each primary.
+/// The I/O of a refill against real Redis servers; the simulation has its own implementation of `RefillSet`. There is
+/// one instance for each primary.
 #[derive(Debug)]
 pub(crate) struct RefillWire {
-    /// The primary whose lost locks are being restored. It is the only one whose replies are used even though it does
-    /// not vote.
+    /// The target. It is the only primary whose replies are used even though it does not vote.
     node: NodeId,
     mode: Refill,
     upstream: Option<Upstream>,
@@ -84,8 +82,7 @@ pub(crate) struct RefillWire {
     /// Notified when the membership state changes.
     members_changed: Arc<Notify>,
     clock: Clock,
-    /// A random id by which this proxy recognizes its own lease on restoring the primary's lost locks. The lease is
-    /// stored on that primary.
+    /// A random id by which this proxy recognizes its own claim, which is stored on the target.
     claimant: u64,
     /// Idle connections, each with its primary and the server's run id. A connection is closed if its request fails or
     /// is cancelled.
@@ -93,18 +90,16 @@ pub(crate) struct RefillWire {
     /// The limits on requests in flight, for each primary.
     in_flight: Vec<InFlight>,
     pacer: Pacer,
-    /// Whether this proxy may currently hold the lease on restoring the primary's lost locks, and so must release it
-    /// after a failure.
+    /// Whether this proxy may currently hold the claim, and so must release it after a failure.
     has_claim: AtomicBool,
-    /// Whether a server has refused `STRLEN` while the primary's lost locks are being restored, so that the command is
-    /// not tried again.
+    /// Whether a server has refused `STRLEN` during this refill, so that the command is not tried again.
     lacks_strlen: AtomicBool,
-    /// Whether keys must be read by a Lua script until the primary's lost locks have been restored, because an `MGET`
-    /// was refused or returned an oversized reply.
+    /// Whether keys must be read by a Lua script for the rest of this refill, because an `MGET` was refused or returned
+    /// an oversized reply.
     needs_scripts: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
-    /// The last reason for not restoring the primary's locks that was logged during this quarantine (its time without a
-    /// vote after a data loss), kept so that it is not logged again.
+    /// The last reason for not refilling the primary that was logged during this quarantine, kept so that it is not
+    /// logged again.
     logged: Mutex<Option<String>>,
     changes: Mutex<KeyChanges>,
 }
@@ -112,8 +107,7 @@ pub(crate) struct RefillWire {
 /// Limits the requests in flight to one primary.
 #[derive(Debug)]
 struct InFlight {
-    /// Limits the concurrent requests that are sent to this primary while locks are copied between primaries, with one
-    /// permit per connection.
+    /// Limits the concurrent refill requests to this primary, with one permit per connection.
     requests: Semaphore,
     /// Allows one call of the [`READ`] script at a time: it can take milliseconds, and lock operations must get a turn
     /// between two calls.
@@ -128,7 +122,7 @@ struct Dedicated {
     evictions: Evictions,
 }
 
-/// The cached result of checking whether the upstream (the server for ordinary commands) is also one of the primaries.
+/// The cached result of checking whether the upstream is also one of the primaries.
 #[derive(Debug, Clone)]
 struct UpstreamCheck {
     is_primary: bool,
@@ -137,8 +131,7 @@ struct UpstreamCheck {
     runs: Vec<Option<String>>,
 }
 
-/// How many keys this proxy has written and deleted to restore the primary's locks during this quarantine (its time
-/// without a vote after a data loss), for the log.
+/// How many keys this proxy has written and deleted to refill the primary during this quarantine, for the log.
 #[derive(Debug, Default)]
 struct KeyChanges {
     written: u64,
@@ -148,7 +141,7 @@ struct KeyChanges {
     last_written: Option<Bytes>,
 }
 
-/// Creates the object that copies locks to the primary `node` from the other `servers` after it has lost data.
+/// Creates the refiller of the primary `node`, which reads from the other `servers`.
 pub(crate) fn refiller(
     config: &Config,
     node: NodeId,
@@ -194,8 +187,8 @@ impl RefillWire {
         locked(&self.status).clone()
     }
 
-    /// Sends `count` encoded commands to the primary `node`, followed by reads of its clock and marker key, which
-    /// reveal data loss. Returns the commands' replies, each limited to `longest` bytes.
+    /// Sends `count` encoded commands to the primary `node`, followed by reads of its clock and marker. Returns the
+    /// commands' replies, each limited to `longest` bytes.
     async fn pipeline(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
         let _permit = self.in_flight[node.index()].requests.acquire().await;
         let _turn = self.pacer.wait().await;
@@ -318,9 +311,9 @@ impl RefillWire {
         self.encode_keys(node, names, out);
     }
 
-    /// Encodes an `EVAL`, for the primary whose locks are being restored, of a script that does nothing unless the
-    /// marker key (which detects data loss) still equals `marker`. The keys are the marker key and `names`; the first
-    /// argument is `marker`. The caller must append `more` further arguments.
+    /// Encodes an `EVAL`, for the target, of a script that does nothing unless the marker still equals `marker`. The
+    /// keys are the marker and `names`; the first argument is `marker`. The caller must append `more` further
+    /// arguments.
     fn guarded(
         &self,
         script: &Script,
@@ -364,8 +357,7 @@ impl RefillWire {
     }
 
     /// Returns the indexes of the `names` that `MGET` may read: all but long strings and other types. Returns an empty
-    /// list if `MGET` has failed since the copying of locks to the primary began, so that keys are read by script
-    /// instead.
+    /// list if `MGET` has failed since the refill began, so that keys are read by script instead.
     async fn short_strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<usize>> {
         if names.is_empty() || self.needs_scripts.load(Ordering::Relaxed) {
             return Ok(Vec::new());
@@ -386,7 +378,7 @@ impl RefillWire {
     }
 
     /// Sends `count` encoded commands, of which the first is an `MGET`, and returns their replies. If the `MGET` fails,
-    /// keys are read by script instead until the primary's lost locks have been restored.
+    /// keys are read by script instead for the rest of this refill.
     async fn pipeline_mget(&self, node: NodeId, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
         let answers = self.pipeline(node, commands, count, 2 * REFILL_SCAN_BATCH * HOLDER_BYTES).await?;
         self.needs_scripts.fetch_or(!matches!(answers[..], [Answer::Array(_), ..]), Ordering::Relaxed);
@@ -464,9 +456,9 @@ impl RefillWire {
         }
     }
 
-    /// Fails if refills (copying locks to a primary that lost data) are forbidden by `refill: off` or because a primary
-    /// is also an upstream, according to this proxy or to a veto key that another proxy stored on one of the `members`.
-    /// Stores this proxy's own veto for the other proxies to read.
+    /// Fails if refills are forbidden by `refill: off` or because a primary is also an upstream, according to this
+    /// proxy or to a veto key that another proxy stored on one of the `members`. Stores this proxy's own veto for the
+    /// other proxies to read.
     async fn check_vetoes(&self, members: &[NodeId]) -> Refilled<()> {
         if self.mode == Refill::Off {
             self.veto(&[VETO_OFF]).await;
@@ -503,9 +495,8 @@ impl RefillWire {
         if is_upstream { Err(RefillError::Upstream) } else { Ok(()) }
     }
 
-    /// Writes, on the primary that may have lost data, the key that forbids all proxies to refill (copy locks to such a
-    /// primary). `arguments` are the value and the options of the `SET`. A failure is ignored, since the next refill
-    /// attempt writes the key again.
+    /// Writes the veto on the target. `arguments` are the value and the options of the `SET`. A failure is ignored,
+    /// since the next refill attempt writes the key again.
     async fn veto(&self, arguments: &[&[u8]]) {
         // A rehearsal must not restore a veto that the operator is deleting.
         if self.order(self.node).is_none() {
@@ -528,8 +519,8 @@ impl RefillWire {
         is_primary
     }
 
-    /// Takes or renews, for `life_ms`, this proxy's lease on restoring the primary's lost locks, storing `progress` in
-    /// it. Returns an empty value on success, or the lease of the other proxy that holds it.
+    /// Takes or renews, for `life_ms`, this proxy's claim, storing `progress` in it. Returns an empty value on success,
+    /// or the claim of the other proxy that holds it.
     async fn set_claim(&self, marker: &Marker, progress: RefillProgress, life_ms: u64) -> Refilled<Bytes> {
         let RefillProgress { copied, locks, disputed, left } = progress;
         let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
@@ -556,7 +547,7 @@ impl RefillWire {
         if outcomes.len() == names.len() { Ok(()) } else { Err(self.failed(self.node, unexpected())) }
     }
 
-    /// Logs why the primary's lost locks are not being restored, unless the reason is the same as last time.
+    /// Logs why the primary is not being refilled, unless the reason is the same as last time.
     fn log_error(&self, error: &RefillError) {
         let (primary, reason) = (self.address(self.node), error.to_string());
         if locked(&self.logged).replace(reason.clone()).as_ref() == Some(&reason) {
@@ -590,8 +581,7 @@ impl RefillSet for RefillWire {
         let _ = timeout(REFILL_POLL, self.members_changed.notified()).await;
     }
 
-    /// Checks that locks may be copied from the primaries `sources` to `node`: no proxy has forbidden it, and no
-    /// connected proxy is too old.
+    /// Checks that `node` may be refilled from `sources`: no proxy has vetoed it, and no connected proxy is too old.
     ///
     /// The other members need no check. A lock attempt that counts a vote that `node` has lost also needs the vote of
     /// one of the `sources` to reach a quorum. So its proxy is either still connected to that primary or has already
@@ -753,8 +743,7 @@ impl RefillSet for RefillWire {
     }
 }
 
-/// Paces the requests of a refill (copying locks to a primary that lost data): they run one at a time as long as they
-/// keep to a schedule.
+/// Paces the requests of a refill: they run one at a time as long as they keep to a schedule.
 ///
 /// Concurrent requests keep several servers busy, and on a small machine lock operations then wait for a CPU core. But
 /// leaving the primary without a vote for longer is worse. So when distant or slow servers make requests fall behind
@@ -762,8 +751,7 @@ impl RefillSet for RefillWire {
 #[derive(Debug)]
 struct Pacer {
     turn: tokio::sync::Mutex<()>,
-    /// When the most recent of the paced requests, which copy locks to a primary that lost data, was scheduled to
-    /// start. The next one is scheduled a fixed interval later.
+    /// When the latest request was scheduled to start. The next one is scheduled a fixed interval later.
     due: Mutex<Instant>,
 }
 

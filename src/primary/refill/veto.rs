@@ -21,17 +21,17 @@ use crate::primary::link::wire::Wire;
 use crate::primary::shared_members::SharedMembers;
 use crate::protocol::Answer;
 
-/// The key, without the configured prefix, by which one proxy forbids all proxies to refill (copy locks to a primary
-/// that lost data). Its value gives the reason.
+/// The key, without the configured prefix, by which one proxy forbids all proxies to refill. Its value gives the
+/// reason.
 pub(crate) const VETO_KEY: &[u8] = b"redlock-proxy:no-refill";
 /// The value of `VETO_KEY` when a proxy is configured with `refill: off`. Unknown values are treated the same way.
 pub(crate) const VETO_OFF: &[u8] = b"off";
-/// The value of `VETO_KEY` when refills (copying locks to a primary that lost data) are forbidden because a primary is
-/// also an upstream. A proxy with `refill: on` ignores this veto.
+/// The value of `VETO_KEY` when refills are forbidden because a primary is also an upstream. A proxy with `refill: on`
+/// ignores this veto.
 pub(crate) const VETO_UPSTREAM: &[u8] = b"upstream";
 
-/// Writes, on one primary, the key that tells all proxies not to copy locks to primaries that lost data (`refill:
-/// off`), and writes it again whenever that primary may have lost its data. Never returns.
+/// Writes the `refill: off` veto on one primary, and writes it again whenever that primary may have lost its data.
+/// Never returns.
 pub(crate) async fn publish_off(settings: Settings, members: Arc<SharedMembers>) {
     let (key, wake) = ([&settings.keys.prefix, VETO_KEY].concat(), Arc::new(Notify::new()));
     members.wakes(Arc::clone(&wake));
@@ -55,8 +55,7 @@ pub(crate) async fn publish_off(settings: Settings, members: Arc<SharedMembers>)
 /// Whether a server of the upstream is one of the `primaries`, by its address or its run id.
 ///
 /// A server that is unreachable or refuses `INFO` is compared by address only. Assuming a match instead would prevent
-/// refills (copying locks to a primary that lost data) whenever the upstream is down, and a refill checks that the
-/// primaries' keys are locks in any case.
+/// refills whenever the upstream is down, and a refill checks that the primaries' keys are locks in any case.
 pub(crate) async fn is_upstream_a_primary(upstream: &Upstream, primaries: &[Settings]) -> bool {
     // On a cluster, the hash tag keeps the locks apart from the upstream's keys.
     let Some(settings) = primaries.first().filter(|first| first.locator.address.slot().is_none()) else { return false };

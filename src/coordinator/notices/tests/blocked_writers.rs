@@ -12,8 +12,8 @@ fn resource(name: &'static str) -> Resource {
     Resource::new(Bytes::from_static(name.as_bytes()), 10).expect("a short name")
 }
 
-/// Returns the origin of a test's Pub/Sub message between proxies: the ID of the sending proxy, and the primary that
-/// delivered it, which is always the first.
+/// Returns the origin of a test's notice: the ID of the sending proxy, and the primary that delivered it, which is
+/// always the first.
 fn from(sender: u64) -> (u64, NodeId) {
     (sender, NodeId::new(0).expect("the first"))
 }

@@ -190,8 +190,8 @@ fn record_of_another_owner_is_held() {
     }
 }
 
-/// A failed attempt deletes no records once it has asked a primary to replace its owner's previous token, whatever the
-/// reply was. Another grant of the same owner may depend on them.
+/// A failed attempt deletes no records once it has sent a take-over, whatever the reply was. Another grant of the same
+/// owner may depend on them.
 #[test]
 fn failed_take_over_is_not_withdrawn() {
     let mut acquire = attempt_at(3, 5, "ooo..", "take:0,1,2");

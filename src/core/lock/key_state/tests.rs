@@ -5,10 +5,9 @@ use super::*;
 
 /// Returns the stored value that `letter` stands for in these tests, or `None` for any other letter.
 ///
-/// `a`: a newly acquired adopted lock (an application's own `SET NX` lock). `p`: the same, with a ballot promised. `c`:
-/// confirmed. `r`: renewed. `x`: released. `b`: another client's acquisition with the same value. `l`: that value's
-/// record as version 0.3 writes it. `t`: a token of RLOCK. `?`: the placeholder that is written instead of a copy of
-/// `a` on a primary that lost its data.
+/// `a`: a newly acquired adopted lock. `p`: the same, with a ballot promised. `c`: confirmed. `r`: renewed. `x`:
+/// released. `b`: another client's acquisition with the same value. `l`: that value's record as version 0.3 writes it.
+/// `t`: a token of RLOCK. `?`: the blocker for `a`.
 fn record(letter: char) -> Option<Bytes> {
     let bytes = |token: Token| Bytes::copy_from_slice(token.as_bytes());
     let sign = |byte| bytes(Token::sign(Some(&Owner::of_value("1").expect("short")), [byte; 20]));

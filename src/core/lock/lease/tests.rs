@@ -113,8 +113,8 @@ fn rextend_changes_the_renewal_ttl_and_never_shortens() {
     assert_eq!((poll(&mut lease, 23_002), lease.ttl), (LeaseStep::Sleep(Moment::from_micros(23_033_333)), ttl(100)));
 }
 
-/// A forced release deletes the lock's records one primary at a time, with a notice (a pub/sub message) for each. The
-/// renewal that detects the loss must start after the last delete, so every notice must trigger one.
+/// A forced release deletes the lock's records one primary at a time, with a notice for each. The renewal that detects
+/// the loss must start after the last delete, so every notice must trigger one.
 #[test]
 fn each_break_notice_triggers_another_renewal() {
     let mut lease = lease(&FOR_EVER);
@@ -169,8 +169,8 @@ fn lease_is_not_renewed_before_hand_over() {
     assert_eq!(poll(&mut lease, 20_001), LeaseStep::Renew);
 }
 
-/// A grant that replaced its owner's previous token must not delete its records while the owner may still rely on that
-/// previous grant: until the holder is known to have received the new grant, or all earlier grants have expired.
+/// A grant by take-over must not delete its records while the owner may still rely on its previous grant: until the
+/// holder is known to have received the new grant, or all earlier grants have expired.
 #[test]
 fn taken_over_record_is_spared_while_a_grant_may_need_it() {
     let mut lease = Lease::offered(confirmed(0, 30_000), nodes(&[0, 1]), &FOR_EVER);

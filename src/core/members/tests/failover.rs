@@ -7,8 +7,7 @@ use super::*;
 use crate::limits::FAILBACK_PAUSE;
 
 impl World {
-    /// Simulates another proxy recording, on the primary `index`, that `member` has a new incarnation (a new lifetime
-    /// of its data, as after a failover).
+    /// Simulates another proxy recording, on the primary `index`, that `member` has a new incarnation.
     fn announce(&mut self, index: usize, member: &str) {
         self.vectors[index] = Some(format!("1 {member} 1.{:032x}", 7).into());
     }
@@ -32,8 +31,8 @@ impl World {
         world
     }
 
-    /// Advances time until the proxy makes the first member's replaced server the member again (a failback), and
-    /// returns the seconds that took. Reconnects whenever the membership state machine asks for it.
+    /// Advances time until the proxy fails back to the first member's superseded server, and returns the seconds that
+    /// took. Reconnects whenever the membership state machine asks for it.
     fn seconds_until_failback(&mut self) -> u64 {
         let mut seconds = 0;
         while self.marker(0).state == MarkerState::Sound {
@@ -122,8 +121,7 @@ fn the_pause_doubles_when_a_server_is_deposed_again() {
 }
 
 /// A primary restarts, and the third member is told of that late. Until then, that member can grant locks together with
-/// the primary's old server. So the quarantine, in which the restarted primary's votes are ignored, must be counted
-/// from when that member is told.
+/// the primary's old server. So the quarantine must be counted from when that member is told.
 #[test]
 fn quarantine_runs_from_the_announcement_to_a_late_member() {
     let mut world = World::sound(3);
@@ -157,9 +155,8 @@ struct Proxy {
     /// The server to which each member's address leads for this proxy.
     addresses: Vec<usize>,
     connections: Vec<Connection>,
-    /// For each lock that this simulated proxy has tried to acquire: the number of the period (view) in which the
-    /// attempt started, and the votes that it has won. A failover can invalidate a view, and its attempts then win no
-    /// further votes.
+    /// For each lock that this simulated proxy has tried to acquire: the view in which the attempt started, and the
+    /// votes that it has won.
     rounds: BTreeMap<usize, (u32, usize)>,
 }
 
@@ -272,8 +269,8 @@ impl Race {
         }
     }
 
-    /// Lets the simulated `proxy` copy the other primaries' locks to `member` in one atomic step, if the proxy's
-    /// membership state allows that and enough primaries are available to copy from.
+    /// Lets the simulated `proxy` refill `member` in one atomic step, if the proxy's membership state allows that and
+    /// enough sources are available.
     fn refill(&mut self, proxy: usize, member: usize) {
         let Proxy { state, connections, .. } = &self.proxies[proxy];
         let order = state.refill_order(node(member), Moment::from_micros(self.now));
@@ -289,8 +286,8 @@ impl Race {
         }
     }
 
-    /// Runs random events for less than a quarantine (the time for which a primary's votes are ignored after a data
-    /// loss), in bursts during which only one proxy acts. Returns the locks that each of the two proxies was granted.
+    /// Runs random events for less than a quarantine, in bursts during which only one proxy acts. Returns the locks
+    /// that each of the two proxies was granted.
     fn run(&mut self) -> [BTreeSet<usize>; 2] {
         for _ in 0..40 {
             let (proxy, steps) = (self.below(2), self.below(300));

@@ -8,7 +8,7 @@ use super::*;
 const RUN: &str = "run";
 const LINKS: usize = 4;
 
-/// A test fixture: three simulated primaries with their marker keys and membership records, and one proxy with several
+/// A test fixture: three simulated primaries with their markers and membership records, and one proxy with several
 /// connections to each.
 struct Wires {
     state: Membership,
@@ -22,8 +22,8 @@ struct Wires {
 #[derive(Default)]
 struct Link {
     is_admitted: bool,
-    /// The partial result of a connection's first probe: the marker (the key that detects data loss) has been read, and
-    /// the membership record is read in a later step.
+    /// The partial result of a connection's first probe: the marker has been read, and the membership record is read in
+    /// a later step.
     half: Option<Observation>,
     sent: VecDeque<Batch>,
     answered: VecDeque<Observation>,
@@ -182,8 +182,7 @@ impl Faults {
         usize::try_from(self.random >> 33).expect("31 bits") % limit
     }
 
-    /// Lets a random simulated proxy write the marker key (which detects data loss) of a random primary, if a write is
-    /// due, and then read it back.
+    /// Lets a random simulated proxy write the marker of a random primary, if a write is due, and then read it back.
     fn probe(&mut self) {
         self.now += 1_000 + self.below(20_000) as u64;
         let (proxy, index) = (self.below(2), self.below(PRIMARIES));

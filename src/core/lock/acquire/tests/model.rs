@@ -81,7 +81,7 @@ pub(super) const TAKE_OVER_VOTES: [TakeOverVote; 4] =
 pub(super) enum Seen {
     Nothing,
     Answered(Answer),
-    /// The primary was asked to replace the owner's previous token, and has not replied to that yet.
+    /// The primary was sent a take-over, and has not replied to that yet.
     Asked,
     TakingOver(TakeOverVote),
 }
@@ -231,8 +231,8 @@ impl Round {
         }
     }
 
-    /// Checks that duplicate votes, replies to take-overs (token replacements for the same `OWNER`) that were never
-    /// sent, and SET replies after a take-over are all ignored.
+    /// Checks that duplicate votes, replies to take-overs that were never sent, and SET replies after a take-over are
+    /// all ignored.
     fn check_stale_replies_are_ignored(&self) {
         let mut with_duplicates = self.machine.clone();
         for (index, seen) in self.seen.iter().enumerate() {

@@ -24,8 +24,7 @@ struct SearchScope {
     batches_and_disconnects: bool,
 }
 
-/// What an exhaustive search reached: the numbers of states, final states and take-overs (token replacements for the
-/// same `OWNER`), and the set of verdicts.
+/// What an exhaustive search reached: the numbers of states, final states and take-overs, and the set of verdicts.
 #[derive(Default)]
 struct Coverage {
     states: usize,

@@ -40,8 +40,7 @@ enum Command {
     Withdraw,
 }
 
-/// What a SET or a take-over (replacing the token of a lock that the same `OWNER` already holds) found under the lock's
-/// key on a primary.
+/// What a SET or a take-over found under the lock's key on a primary.
 #[derive(Debug, Clone, Copy)]
 enum Found {
     Granted,
@@ -304,8 +303,8 @@ impl World {
         Ok(())
     }
 
-    /// Ends the attempt `number` and deletes its records on all primaries. If it was not granted, records in which it
-    /// replaced the same owner's previous token are kept.
+    /// Ends the attempt `number` and deletes its records on all primaries. If it was not granted, records that it took
+    /// over are kept.
     fn end(&mut self, number: usize) {
         let attempt = &mut self.attempts[number];
         let spared = if attempt.granted_with.is_some() { NodeSet::EMPTY } else { attempt.taken_over };
