@@ -155,9 +155,8 @@ impl Admin {
         }
     }
 
-    /// Returns one line, with the address and the last error, for each configured primary that has not been made a
-    /// member of the voting set. Locking may still work without that primary, so nothing else would prompt an operator
-    /// to fix it.
+    /// Returns one line, with the address and the last error, for each configured primary that is not a member. Locking
+    /// may still work without that primary, so nothing else would prompt an operator to fix it.
     fn non_members(&self, now: Moment) -> String {
         let primaries = (self.service.server_view(now).primaries)().primaries;
         let outside = primaries.iter().filter(|primary| primary.state == PrimaryState::Outside);

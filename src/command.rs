@@ -64,15 +64,13 @@ pub enum LockCommand {
     Rprimaries,
     /// `RPRIMARIES CHECK`: rehearse a restart.
     CheckPrimaries,
-    /// `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`: changes which primaries are voting members, to match the configured
-    /// list.
+    /// `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`: changes the members to match the configured list.
     ApplyPrimaries(ApplyPrimaries),
     /// Lists the locks that are held.
     Rlocks(Rlocks),
     /// Forcibly releases a lock, whichever client holds it.
     Rbreak(Rbreak),
-    /// An application's own lock command, script or transaction, such as `SET … NX`, on a key that matches the `adopt`
-    /// setting.
+    /// A command, script or transaction on an adopted key.
     Adopted(Box<Adopted>),
 }
 
@@ -185,7 +183,7 @@ impl CommandLimits {
     }
 }
 
-/// Encodes a lock's validity (how long the holder may rely on it) as an integer reply in milliseconds.
+/// Encodes a lock's validity as an integer reply in milliseconds.
 fn milliseconds(validity: Validity) -> Reply {
     // Cannot overflow: a validity is at most the maximum TTL of one day.
     Reply::Integer(i64::try_from(validity.as_millis()).unwrap_or(i64::MAX))
@@ -278,8 +276,8 @@ impl<'a> ArgumentCursor<'a> {
         }
     }
 
-    /// Checks that `ttl` is at least `SESSION_TTL_MS` and the general minimum, so that a `SESSION` lock, which the
-    /// proxy renews while its client is connected, can be renewed in time.
+    /// Checks that `ttl` is at least `SESSION_TTL_MS` and the general minimum, so that a session lock can be renewed in
+    /// time.
     fn check_session_ttl(&self, ttl: Ttl, limits: &CommandLimits) -> Result<(), CommandError> {
         let smallest_ms = SESSION_TTL_MS.max(limits.smallest_ttl_ms);
         if ttl.as_millis() >= smallest_ms {

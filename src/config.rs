@@ -53,13 +53,11 @@ pub struct Config {
     pub listens_by_default: bool,
     /// `reuse_port`: whether to set `SO_REUSEPORT`, so that a new proxy can listen before the old one exits.
     pub reuse_port: bool,
-    /// `primaries`: the independent servers that vote on locks. One to nine distinct addresses, or none if the proxy
-    /// only relays.
+    /// `primaries`: one to nine distinct addresses, or none if the proxy only relays.
     pub primaries: Vec<PrimaryAddress>,
-    /// `upstream`: the server to which ordinary Redis commands are relayed. `None` if the proxy serves only locks.
+    /// `upstream`: `None` if the proxy serves only locks.
     pub upstream: Option<Upstream>,
-    /// `adopt` and `adopt_scripts`: the keys on which applications' own `SET NX` locks are served from the primaries.
-    /// `None` if there are no such keys.
+    /// `adopt` and `adopt_scripts`: the adopted keys and their scripts. `None` if no keys are adopted.
     pub adopt: Option<Arc<Adopt>>,
     /// `upstream_down`: whether a client is disconnected or gets an error while the upstream is unreachable.
     pub upstream_down: UpstreamDown,
@@ -101,17 +99,15 @@ pub struct Config {
     pub links_per_primary: usize,
     /// `fence_retention_ms`: how long the primaries keep the fencing counter of an unused key; at least `max_ttl_ms`.
     pub fence_retention: Duration,
-    /// `quarantine`: whether a primary that may have lost locks is temporarily excluded from voting.
+    /// `quarantine`: whether a primary that may have lost locks is quarantined.
     pub quarantine: Quarantine,
-    /// `refill`: whether a primary that may have lost locks gets copies from the other primaries, so that it can vote
-    /// again sooner.
+    /// `refill`: whether quarantined primaries are refilled.
     pub refill: Refill,
-    /// `refill_wait_ms`: how long the copying of locks to a primary that lost its data waits for lock attempts in
-    /// flight to end.
+    /// `refill_wait_ms`: how long a refill waits for lock attempts in flight to end.
     pub refill_wait: Duration,
     /// `new_set`: whether primaries that no proxy has used before vote immediately, or only after `max_ttl_ms`.
     pub new_set: NewSet,
-    /// `members_memory_ms`: how long the proxy trusts the list of voting primaries that a quorum last confirmed.
+    /// `members_memory_ms`: how long the proxy trusts the member list that a quorum last confirmed.
     pub members_memory: Duration,
     /// `shutdown_grace_ms`: how long a graceful shutdown waits for commands in flight.
     pub shutdown_grace: Duration,
@@ -124,7 +120,7 @@ pub struct Config {
     /// `auth.second_password`, or the content of `auth.second_password_file`: another password that clients may use,
     /// for password rotation. It requires `auth.password` to be set too.
     pub second_password: Option<Secret>,
-    /// `session.*`: how long `SESSION` locks, which are bound to client connections, are renewed.
+    /// `session.*`: how long session locks are renewed.
     pub session: SessionConfig,
     /// `rbreak`: whether clients may forcibly release other clients' locks with `RBREAK`.
     pub rbreak: bool,
@@ -230,8 +226,7 @@ impl From<Address> for Listen {
 /// `quarantine`: how a primary that may have lost locks is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quarantine {
-    /// A primary that may have lost locks does not vote until those locks have expired, or have been copied back to it
-    /// from the other primaries.
+    /// A primary that may have lost locks is quarantined until those locks have expired or it has been refilled.
     Auto,
     /// A primary keeps voting even after a restart or failover, because the operator guarantees that it never loses
     /// locks.
@@ -241,14 +236,14 @@ pub enum Quarantine {
 /// `refill`: whether a primary that may have lost locks gets copies of the other members' records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refill {
-    /// Locks are copied to a primary that may have lost them only if every key is recognized as a lock, no primary also
-    /// serves as an upstream, and no proxy of version 0.2 or older is connected.
+    /// A primary is refilled only if every key is recognized as a lock, no primary also serves as an upstream, and no
+    /// proxy of version 0.2 or older is connected.
     Auto,
-    /// Locks are copied to a primary that may have lost them, without first checking that its keys are all locks: the
-    /// operator guarantees that the primaries hold only locks under `key_prefix`.
+    /// A primary is refilled without first checking that its keys are all locks: the operator guarantees that the
+    /// primaries hold only locks under `key_prefix`.
     On,
-    /// Locks are never copied, so a primary that may have lost them does not vote until they have expired. This choice
-    /// is stored on the primaries, and applies to the other proxies too.
+    /// No primary is refilled, so a quarantine lasts until the lost locks have expired. This choice is stored on the
+    /// primaries, and applies to the other proxies too.
     Off,
 }
 

@@ -27,8 +27,8 @@ pub trait Entropy: Send + Sync + fmt::Debug {
     }
 }
 
-/// Computes the checksum that forms the last four bytes of a lock token. When locks are copied to a primary that lost
-/// data, it distinguishes a token from an application's SHA-1 digest of the same length.
+/// Computes the checksum that forms the last four bytes of a lock token. In a refill, it distinguishes a token from an
+/// application's SHA-1 digest of the same length.
 ///
 /// This is a stored format, and the Lua script that writes the copies computes it too: hence a polynomial hash whose
 /// products fit Lua's doubles. It covers bytes 1 to 15, as five words of three bytes.

@@ -87,8 +87,8 @@ pub struct Upstreams {
     health: UpstreamHealth,
     /// Whether the proxy answers `AUTH`, and has not yet warned that it lacks the upstream's password.
     needs_own_password: AtomicBool,
-    /// Warns if the upstream is in cluster mode, where clients would take their `SET NX` locks on the nodes directly
-    /// and bypass the proxy. `None` if `adopt` is not configured, so that the proxy serves no such locks.
+    /// Warns if the upstream is in cluster mode, where clients would take their locks on the nodes directly and bypass
+    /// the proxy. `None` if `adopt` is not configured.
     cluster_check: Option<ClusterCheck>,
     own_addresses: OnceLock<Vec<Address>>,
     counters: Arc<Counters>,
@@ -254,9 +254,7 @@ impl Upstreams {
         &self.learned
     }
 
-    /// Returns the check that warns if the upstream is in cluster mode, where clients would take their `SET NX` locks
-    /// on the nodes directly and bypass the proxy. Returns `None` if `adopt` is not configured, so that the proxy
-    /// serves no such locks.
+    /// Returns the check that warns if the upstream is in cluster mode, or `None` if `adopt` is not configured.
     pub fn cluster_check(&self) -> Option<&ClusterCheck> {
         self.cluster_check.as_ref()
     }
@@ -373,7 +371,7 @@ impl Upstreams {
         self.health.request_check();
     }
 
-    /// Background task that selects the upstream server and checks its health until graceful shutdown begins.
+    /// Background task that selects the upstream server and checks its health until the drain begins.
     ///
     /// A check runs at startup, after a lost connection or a refused write, when a sentinel announces a failover, and
     /// periodically.

@@ -113,17 +113,17 @@ struct Session {
     unconfirmed: Unconfirmed,
     idle: Idle,
     timer: ClientTimer,
-    /// The client's session locks, which the proxy renews for as long as this connection lasts.
+    /// The client's session locks.
     locks: SessionLocks,
-    /// An estimate of how many locks the client has acquired over this connection and still holds. It excludes those
-    /// that the proxy renews automatically (`SESSION`).
+    /// An estimate of how many locks the client has acquired over this connection and still holds. It excludes session
+    /// locks.
     held: HeldLocks,
     /// Whether the client has sent nothing yet, or last a setup command such as `HELLO` or `AUTH`, so that its first
     /// real command is still to come. With an upstream, the relay tracks this instead.
     is_in_handshake: bool,
     /// A client's `RESET` or change of user that is postponed until its lock commands in flight have completed.
     postponed: Option<LocalRequest>,
-    /// Forwards the client's ordinary commands to the upstream server. `None` if no upstream is configured.
+    /// `None` if no upstream is configured.
     relay: Option<Box<UpstreamRelay>>,
 }
 
@@ -457,8 +457,8 @@ impl Session {
         self.startable.extend(self.key_queues.enter(resources, blocking, queued));
     }
 
-    /// Prepares the connection for session locks, which are renewed for as long as it lasts. Limits how long sent data
-    /// may stay unacknowledged, so that a client that has vanished does not keep its locks.
+    /// Prepares the connection for session locks. Limits how long sent data may stay unacknowledged, so that a client
+    /// that has vanished does not keep its locks.
     fn begin_lock_session(&mut self, now: Moment) {
         if self.locks.lock_session().is_some() {
             return;
@@ -543,9 +543,8 @@ impl Session {
         }
     }
 
-    /// Borrows three parts of the client's session separately: the component that forwards its requests to the
-    /// upstream, its client stream, and read-only references to its other state. Returns `None` if no upstream is
-    /// configured.
+    /// Borrows three parts of the client's session separately: its relay, its client stream, and read-only references
+    /// to its other state. Returns `None` if no upstream is configured.
     fn relay_parts(&mut self) -> Option<(&mut UpstreamRelay, &mut ClientStream, SessionView<'_>)> {
         let Self { relay, client, service, connection, replies, locks, held, in_flight, .. } = self;
         let view = SessionView { service, connection, replies, locks, held, in_flight: *in_flight };
@@ -741,7 +740,7 @@ impl Session {
     }
 
     /// Whether to close the connection together with the reply that is about to be written, because the proxy is
-    /// shutting down gracefully.
+    /// draining.
     ///
     /// The client then sees EOF before it sends its next request, and connects to another proxy. A close between two
     /// requests would race with the next request, which would be lost.

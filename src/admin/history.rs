@@ -38,7 +38,7 @@ pub(super) struct Observation {
     refused: u64,
     /// The failures of acquisitions of one lock, including acquisitions of adopted locks.
     failed_acquisitions: u64,
-    /// The failures of all commands on adopted locks (applications' own `SET NX` locks).
+    /// The failures of all commands on adopted locks.
     failed_adopted: u64,
     failed_others: u64,
     relayed: u64,

@@ -120,8 +120,7 @@ fn queues(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
     coordinator.longest_queues(SHOWN_QUEUES).into_iter().map(queue).collect()
 }
 
-/// Returns a JSON array of up to `SHOWN_LOCKS` session locks: locks that this proxy renews while their clients stay
-/// connected.
+/// Returns a JSON array of up to `SHOWN_LOCKS` session locks.
 fn sessions(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
     let session = |lock: BoundLockView| {
         json!({

@@ -1,10 +1,9 @@
 //! `redlock-proxy dev`: runs a complete throwaway deployment on one machine.
 //!
-//! It starts real servers: the primaries, and one more as the upstream for all other commands. So it behaves as
-//! production does: the user can kill or stop a primary, and the locks keep working. All data is in memory and all
-//! ports are on loopback. One temporary folder holds the servers' logs and is removed on exit. The proxy is the
-//! ordinary one with the ordinary configuration: `dev` passes its choices as flags, so environment variables still set
-//! the rest.
+//! It starts real servers: the primaries, and one more as the upstream. So it behaves as production does: the user can
+//! kill or stop a primary, and the locks keep working. All data is in memory and all ports are on loopback. One
+//! temporary folder holds the servers' logs and is removed on exit. The proxy is the ordinary one with the ordinary
+//! configuration: `dev` passes its choices as flags, so environment variables still set the rest.
 //!
 //! Not for production: servers on one machine fail together, and the proxy has no password unless one is set.
 

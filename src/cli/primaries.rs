@@ -121,11 +121,10 @@ struct ListedPrimary {
     /// unknown or the same as the configured `address`.
     current_address: String,
     state: String,
-    /// The remaining quarantine (the time until the primary votes again after possible data loss), or zero if there is
-    /// none or it is unknown.
+    /// The remaining quarantine, or zero if there is none or it is unknown.
     quarantine: Duration,
     why: String,
-    /// The progress of copying the other primaries' locks to this primary, as text. Empty if no such refill is running.
+    /// The refill's progress, as text. Empty if none is running.
     refill: String,
 }
 
@@ -245,9 +244,8 @@ fn obstacle(answer: &Answer) -> io::Result<Obstacle> {
     Ok(Obstacle { cause, text: printable(text) })
 }
 
-/// Runs `primaries apply`, which repeats `RPRIMARIES APPLY` until the voting members are the proxy's configured
-/// primaries except those in `without`. Exits with 0 once they are, and with 1 if the change stays blocked for
-/// `BLOCKED_FOR`.
+/// Runs `primaries apply`, which repeats `RPRIMARIES APPLY` until the members are the proxy's configured primaries
+/// except those in `without`. Exits with 0 once they are, and with 1 if the change stays blocked for `BLOCKED_FOR`.
 async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
     let mut words = vec!["APPLY"];
     words.extend(without.first().map(|_| "WITHOUT").into_iter().chain(without.iter().map(String::as_str)));

@@ -205,8 +205,7 @@ impl Drop for WaitingFile<'_> {
     }
 }
 
-/// The state of `redlock-proxy run` while the user's command is running. The command's parent is the keeper, the child
-/// process of `run` that renews the lock.
+/// The state of `redlock-proxy run` while the user's command is running. The command's parent is the keeper.
 struct Supervision<'a> {
     run: &'a RunArgs,
     times: JobTimes,
@@ -219,13 +218,13 @@ struct Supervision<'a> {
     /// Whether the user's command has exited, although some of its descendants are still running.
     has_command_ended: bool,
     /// Whether `run` has already printed a message to the user, such as why the command is being terminated. If so, it
-    /// does not also report that the lock-renewing process is unresponsive.
+    /// does not also report that the keeper is unresponsive.
     has_notice: bool,
 }
 
 impl Supervision<'_> {
-    /// Forwards signals to the keeper (the child process that renews the lock and runs the command) and handles its
-    /// reports, until the command and all its descendants have exited. Returns how `run` must exit.
+    /// Forwards signals to the keeper and handles its reports, until the command and all its descendants have exited.
+    /// Returns how `run` must exit.
     async fn follow(&mut self) -> RunEnd {
         // This process may have been suspended while the lock was renewed, so allow time to read reports before killing
         // anything.
@@ -281,8 +280,8 @@ impl Supervision<'_> {
         self.keeper.send(Order::Signal { signal, from_terminal }).await;
     }
 
-    /// Handles a report from the keeper (the child process that runs the command). Returns how `run` must exit if the
-    /// command and its descendants have exited or the command could not be started, and otherwise `None`.
+    /// Handles a report from the keeper. Returns how `run` must exit if the command and its descendants have exited or
+    /// the command could not be started, and otherwise `None`.
     fn note(&mut self, report: Report) -> Option<RunEnd> {
         match report {
             Report::Renewed { until } => self.until = self.until.max(until),
@@ -306,8 +305,8 @@ impl Supervision<'_> {
         None
     }
 
-    /// Sends SIGKILL to the command and its descendants. This is the fallback for when the keeper (the child process
-    /// that normally does so) has died or stalled. Returns whether any of them were still running.
+    /// Sends SIGKILL to the command and its descendants. This is the fallback for when the keeper has died or stalled.
+    /// Returns whether any of them were still running.
     fn kill_remaining(&self) -> bool {
         reap();
         // If the keeper has died, its children have been reparented to this process.
@@ -322,8 +321,7 @@ impl Supervision<'_> {
     }
 }
 
-/// Reaps exited children without blocking: the keeper process that renews the lock and, when `run` is PID 1 of a
-/// container, any orphans.
+/// Reaps exited children without blocking: the keeper and, when `run` is PID 1 of a container, any orphans.
 fn reap() {
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
 }
@@ -333,8 +331,7 @@ fn stop_this_process() {
     let _ = kill_process(getpid(), Signal::STOP);
 }
 
-/// The handle through which `redlock-proxy run` talks to the keeper: its child process that acquires and renews the
-/// lock and runs the user's command.
+/// The handle through which `run` talks to the keeper.
 struct KeeperProcess {
     process: Pid,
     orders: OwnedWriteHalf,
@@ -397,9 +394,8 @@ impl KeeperProcess {
         let _ = self.orders.write_all(order.encode().as_bytes()).await;
     }
 
-    /// Implements `--hold`, the minimum time to keep the lock: waits until `end` while the keeper (the child process
-    /// that holds the lock) renews it. Returns early if the lock is lost, the keeper exits, or a terminating signal
-    /// arrives.
+    /// Implements `--hold`, the minimum time to keep the lock: waits until `end` while the keeper renews it. Returns
+    /// early if the lock is lost, the keeper exits, or a terminating signal arrives.
     async fn hold_until(&mut self, end: Moment, signals: &mut CommandSignals) {
         while !self.has_ended && !self.has_lost_lock {
             let left = end.since(Clock::System.now());
@@ -419,9 +415,9 @@ impl KeeperProcess {
         }
     }
 
-    /// Tells the keeper (the child process that renews the lock) that the lock is no longer needed. Waits up to
-    /// `RUN_RELEASE_TIMEOUT` until the keeper has released it, or arranged for it to last until `--hold` ends. A keeper
-    /// that needs longer finishes after `run` has exited.
+    /// Tells the keeper that the lock is no longer needed. Waits up to `RUN_RELEASE_TIMEOUT` until the keeper has
+    /// released it, or arranged for it to last until `--hold` ends. A keeper that needs longer finishes after `run` has
+    /// exited.
     async fn release(mut self) {
         self.send(Order::Release).await;
         let released = async { while !matches!(self.next().await, None | Some(Report::Released)) {} };

@@ -46,8 +46,8 @@ const NAME_BYTES: usize = 20;
 /// The commands that run a script.
 const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 
-/// The settings for adopted locks (applications' own `SET NX` locks, served from the primaries): the key patterns from
-/// `adopt`, and the operator's script descriptions from `adopt_scripts`.
+/// The settings for adopted locks: the key patterns from `adopt`, and the operator's script descriptions from
+/// `adopt_scripts`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Adopt {
     patterns: Arc<[Bytes]>,
@@ -64,8 +64,7 @@ impl Adopt {
         (!patterns.is_empty()).then_some(Self { patterns, scripts, protects_holder: false })
     }
 
-    /// Returns whether `key` matches a pattern of the `adopt` setting, and so is served as a lock on the primaries
-    /// instead of being relayed.
+    /// Returns whether `key` matches a pattern of the `adopt` setting.
     pub fn matches(&self, key: &[u8]) -> bool {
         glob_matches(&self.patterns, key)
     }
@@ -75,16 +74,15 @@ impl Adopt {
         shown(&self.patterns.join(&b","[..]))
     }
 
-    /// Returns the request's first argument that matches the `adopt` patterns, or an empty slice if there is none. A
-    /// script's text and key count are skipped.
+    /// Returns the request's first argument that is an adopted key, or an empty slice if there is none. A script's text
+    /// and key count are skipped.
     pub fn key_in<'a>(&self, request: &'a [Bytes]) -> &'a [u8] {
         let is_script = request.first().is_some_and(|name| name.to_ascii_lowercase().starts_with(b"eval"));
         request.iter().skip(if is_script { 3 } else { 1 }).find(|word| self.matches(word)).map_or(&[], |key| key)
     }
 
-    /// Parses a request on keys that the `adopt` setting makes locks. Returns one `LockCode` for each lock, which holds
-    /// the commands or script to run on it. Only a `DEL` or `UNLINK` of several such keys yields more than one; any
-    /// other request is parsed by [`Self::read`].
+    /// Parses a request on adopted keys. Returns one `LockCode` for each lock. Only a `DEL` or `UNLINK` of several such
+    /// keys yields more than one; any other request is parsed by [`Self::read`].
     pub fn read_all(
         &self,
         request: &[Bytes],
@@ -103,9 +101,8 @@ impl Adopt {
         }
     }
 
-    /// Parses a command or script call on a key that matches the `adopt` patterns. `longest_key` is the maximum key
-    /// length in bytes, and `texts` resolves `EVALSHA` digests. The result is a copy, and does not keep the read buffer
-    /// alive.
+    /// Parses a command or script call on an adopted key. `longest_key` is the maximum key length in bytes, and `texts`
+    /// resolves `EVALSHA` digests. The result is a copy, and does not keep the read buffer alive.
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
         let (command, key) = (request.first().ok_or(CommandError::Syntax)?, self.key_in(request));
         let words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
@@ -183,7 +180,7 @@ pub fn shown(word: &[u8]) -> String {
     printable(word, SHOWN_BYTES)
 }
 
-/// Builds the error for a command that is not supported on a key that the `adopt` setting makes a lock.
+/// Builds the error for a command that is not supported on an adopted key.
 fn refused(command: &[u8], key: &[u8]) -> CommandError {
     CommandError::AdoptedCommand { command: shown(command).to_ascii_uppercase(), key: shown(key) }
 }
@@ -363,8 +360,7 @@ impl PartialEq for LockWatch {
 
 impl Eq for LockWatch {}
 
-/// A request on adopted locks. These are keys that an application locks with ordinary commands such as `SET NX`, and
-/// that the proxy stores on a quorum of primaries instead of relaying the commands.
+/// A request on adopted locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Adopted {
     /// The request is a single command or script on one lock, outside a transaction.

@@ -102,10 +102,10 @@ pub enum CommandError {
     /// The lock token in the command is empty or too long.
     #[error("ERR invalid token: 1 to {TOKEN_BYTES} bytes")]
     Token,
-    /// The value that an application writes to a lock key that matches the `adopt` setting is too long.
+    /// The value that an application writes to an adopted key is too long.
     #[error("ERR value is too long for an adopted lock: at most {ADOPTED_VALUE_BYTES} bytes")]
     AdoptedValue,
-    /// The command is not supported on a key that the `adopt` setting makes a lock.
+    /// The command is not supported on an adopted key.
     #[error("ERR {command} is not run on '{key}': the proxy's setting `adopt` makes that a lock over its primaries")]
     AdoptedCommand {
         /// The name of the refused command, in upper case.
@@ -113,13 +113,12 @@ pub enum CommandError {
         /// The lock key on which the command was refused.
         key: String,
     },
-    /// A write would leave this key, which the `adopt` setting makes a lock, without an expiry.
+    /// A write would leave this adopted key without an expiry.
     #[error(
         "ERR SET is not run on '{0}' without an expiry: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedNoExpiry(String),
-    /// A script on a key that the `adopt` setting makes a lock uses unsupported Lua, or does something other than a
-    /// lock operation.
+    /// A script on an adopted key uses unsupported Lua, or does something other than a lock operation.
     #[error(
         "ERR script {script} is not run on '{key}', which the proxy's setting `adopt` makes a lock over its primaries: {reason}"
     )]
@@ -142,15 +141,14 @@ pub enum CommandError {
         "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedHolder(String),
-    /// A transaction on a key that the `adopt` setting makes a lock is not supported. Contains the key, and a sentence
-    /// for the client that says why.
+    /// A transaction on an adopted key is not supported. Contains the key, and a sentence for the client that says why.
     #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
     AdoptedTransaction(String, &'static str),
     /// A command or script on a lock needs the wall-clock time, as `EXPIREAT` and `TIME` do, but no primary has
     /// reported it yet.
     #[error("TRYAGAIN NOQUORUM no primary has told the time yet")]
     AdoptedClock,
-    /// An application's command or script gives a lock that matches the `adopt` setting a ttl above `max_ttl_ms`.
+    /// A command or script gives an adopted lock a ttl above `max_ttl_ms`.
     #[error(
         "ERR invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \
          {RAISE}"
@@ -162,7 +160,7 @@ pub enum CommandError {
         largest_ms: u64,
     },
     /// The request exceeds this many bytes before all its keys have been read. It cannot be relayed, because a later
-    /// key might match the `adopt` setting and so be a lock.
+    /// key might be adopted.
     #[error(
         "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
     )]
@@ -276,8 +274,8 @@ impl CommandError {
         }
     }
 
-    /// Returns advice for the operator if the command was rejected only because the `adopt` setting makes its key a
-    /// lock. Returns `None` if a plain Redis server would reject it too.
+    /// Returns advice for the operator if the command was rejected only because its key is adopted. Returns `None` if a
+    /// plain Redis server would reject it too.
     pub fn remedy(&self) -> Option<&'static str> {
         Some(match self {
             Self::AdoptedCommand { .. } => {

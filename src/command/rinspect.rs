@@ -32,12 +32,11 @@ pub struct FoundLock<'a> {
     pub holders: usize,
     /// One holder's token and remaining TTL. The TTL is `None` if the record never expires.
     pub holder: Option<(&'a [u8], Option<Duration>)>,
-    /// A description of the client that holds the lock, if it is a `SESSION` lock bound to a connection of this proxy.
+    /// A description of the client that holds the lock, if it is a session lock on this proxy.
     pub session: Option<String>,
     /// The number of this proxy's clients that are waiting for the lock.
     pub waiters: usize,
-    /// Each primary's answer about the lock: free, held, quarantined (it may have lost locks, so its answer does not
-    /// count) or unknown.
+    /// Each primary's answer about the lock: free, held, quarantined or unknown.
     pub inspect: &'a InspectTally,
 }
 

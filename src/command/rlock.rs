@@ -40,8 +40,8 @@ impl Rlock {
         Ok(Self { resource, ttl, options })
     }
 
-    /// The reply on success: the lock's token, its validity (how many milliseconds the holder may rely on it), and the
-    /// fencing token if one was requested.
+    /// The reply on success: the lock's token, its validity in milliseconds, and the fencing token if one was
+    /// requested.
     pub fn granted(token: &Token, validity: Validity, fence: Option<u64>) -> Reply {
         Reply::Grant { token: token.clone(), validity, fence }
     }
@@ -102,11 +102,11 @@ pub struct Options {
     pub wait: Duration,
     /// The kind of lock, from FENCE, SHARED or PERMITS.
     pub kind: LockKind,
-    /// The `SESSION` option, if given: the proxy renews the lock for as long as the client stays connected.
+    /// The `SESSION` option, if given.
     pub session: Option<Binding>,
 }
 
-/// The options of a `SESSION` lock, which the proxy renews for as long as its client stays connected.
+/// The options of a session lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Binding {
     /// Whether the client asked with `NOTIFY` for a RESP3 push message if it loses the lock.

@@ -32,7 +32,7 @@ pub struct HeldLock {
     pub remaining: Option<Duration>,
     /// The holder's token.
     pub token: Bytes,
-    /// A description of the client that holds the lock, if it is a `SESSION` lock bound to a connection of this proxy.
+    /// A description of the client that holds the lock, if it is a session lock on this proxy.
     pub session: Option<String>,
     /// The number of this proxy's clients that are waiting for the lock.
     pub waiters: usize,

@@ -8,7 +8,7 @@ use super::{ArgumentCursor, CommandError, LockCommand};
 use crate::limits::{MEMBER_NAME_BYTES, PRIMARIES};
 use crate::protocol::Reply;
 
-/// A parsed `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`, the commands that change which primaries are voting members.
+/// A parsed `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyPrimaries {
     /// Address and name of the requesting client, for the log.
@@ -19,8 +19,7 @@ pub struct ApplyPrimaries {
 /// The requested membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembersChange {
-    /// Takes the next step in changing the voting members to this proxy's configured primaries, excluding those in
-    /// `without`.
+    /// Takes the next step in changing the members to this proxy's configured primaries, excluding those in `without`.
     Apply { without: Vec<String> },
     /// Forces a set of primaries that cannot regain a quorum by itself to start voting, for example when a member is
     /// permanently gone. Without `confirmation`, the reply only describes what would be done and gives a code; sending

@@ -12,8 +12,7 @@ use super::settings::quote;
 use crate::command::adopt::{Adopt, Form, ScriptDigest};
 
 impl Values {
-    /// Reads `adopt`, the patterns of the keys that applications use as `SET NX` locks, and `adopt_scripts`, which
-    /// describes their Lua scripts. Returns `None` if there are no patterns.
+    /// Reads `adopt` and `adopt_scripts`. Returns `None` if there are no patterns.
     pub(super) fn adopt(&mut self, has_upstream: bool) -> Option<Arc<Adopt>> {
         let patterns = self.words(&keys::ADOPT, "lock:*", check_pattern);
         let mut scripts = HashMap::new();

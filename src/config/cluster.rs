@@ -26,8 +26,8 @@ impl Cluster {
     }
 }
 
-/// Returns the default Redis Cluster hash slots for this many primaries, each of which is stored in one slot. The slot
-/// space is divided into `members` equal ranges, and the middle slot of each is chosen.
+/// Returns the default slots for this many primaries. The slot space is divided into `members` equal ranges, and the
+/// middle slot of each is chosen.
 ///
 /// They must not depend on the topology: two proxies that saw different topologies would choose different slots, and
 /// both grant the same lock.

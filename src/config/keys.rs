@@ -53,7 +53,7 @@ pub enum Kind {
     Listen(usize, &'static str),
     /// The list of primaries, with its maximum length.
     Primaries(usize),
-    /// The optional upstream, to which ordinary commands are relayed.
+    /// The optional upstream.
     Upstream,
     /// An optional mapping from the addresses that servers announce to those at which the proxy reaches them.
     AddressMap,

@@ -95,7 +95,7 @@ enum BodyKind {
     Chunk,
 }
 
-/// A RESP aggregate (such as an array or a map) whose elements are still being scanned.
+/// A RESP aggregate whose elements are still being scanned.
 #[derive(Debug, Clone, Copy)]
 enum Open {
     /// An aggregate of known length with `left` values remaining (at least one).

@@ -294,8 +294,7 @@ fn array_or_else(bytes: &[u8], wanted: impl Fn(&Head) -> bool) -> Result<Peeked,
     Ok(Peeked::Request(head))
 }
 
-/// Reads the word count and leading words of the inline command (a plain text line) at the front of `bytes`, without
-/// consuming it.
+/// Reads the word count and leading words of the inline command at the front of `bytes`, without consuming it.
 fn line(bytes: &[u8]) -> Peeked {
     let window = bytes.get(..=LINE_BYTES).unwrap_or(bytes);
     let Some(end) = window.iter().position(|byte| *byte == b'\n') else {

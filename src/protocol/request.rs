@@ -138,7 +138,7 @@ enum DecoderState {
     /// The next byte begins a request, or a blank line.
     #[default]
     Start,
-    /// The decoder is reading an inline command (a line of plain text).
+    /// The decoder is reading an inline command.
     Inline,
     /// The decoder is reading the `*N` line, which gives the request's number of elements.
     Count,

@@ -10,8 +10,7 @@ use crate::lock::Resource;
 /// What one user may do. The rights are independent: none implies another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rights {
-    /// The locks that the user may acquire, extend and release. This also covers every command on an adopted lock (an
-    /// application's own `SET NX` lock).
+    /// The locks that the user may acquire, extend and release. This also covers every command on an adopted lock.
     pub lock: Patterns,
     /// The locks that `RINSPECT` and `RLOCKS` show to the user.
     pub inspect: Patterns,
@@ -66,8 +65,8 @@ impl Rights {
         }
     }
 
-    /// Checks that these rights allow commands or scripts on adopted locks (applications' own `SET NX` locks). Each
-    /// `LockCode` can read and change only its own lock, so a script's text need not be examined.
+    /// Checks that these rights allow commands or scripts on adopted locks. Each `LockCode` can read and change only
+    /// its own lock, so a script's text need not be examined.
     pub fn check_adopted<'a>(&self, codes: &'a [LockCode]) -> Result<(), Denied<'a>> {
         codes.iter().try_for_each(|code| self.lock.require("lock", &code.resource))
     }

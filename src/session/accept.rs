@@ -23,8 +23,8 @@ use crate::tls::{Failure, ServerTls};
 /// Minimum interval between two log messages about accept failures.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Accepts clients until graceful shutdown begins, including those that are connecting at that moment, then waits for
-/// all sessions to end. Dropping the future aborts the sessions.
+/// Accepts clients until the drain begins, including those that are connecting at that moment, then waits for all
+/// sessions to end. Dropping the future aborts the sessions.
 pub(crate) async fn accept_loop(
     services: watch::Receiver<Arc<Service>>,
     listener: Listener,
@@ -53,7 +53,7 @@ struct Accepted {
 }
 
 impl Accepted {
-    /// Accepts connections until graceful shutdown has begun and `listener` can be closed without resetting any pending
+    /// Accepts connections until the drain has begun and `listener` can be closed without resetting any pending
     /// connection.
     async fn accept_until_drained(&mut self, listener: &Listener) {
         let service = Arc::clone(&self.services.borrow());

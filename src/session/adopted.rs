@@ -18,8 +18,7 @@ use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, U
 use crate::lock::Moment;
 use crate::protocol::Reply;
 
-/// The outcome of a command or transaction on adopted locks (applications' own `SET NX` locks, which the proxy serves
-/// from the primaries).
+/// The outcome of a command or transaction on adopted locks.
 #[derive(Debug)]
 pub(super) struct AdoptedReply {
     /// The outcome of the request for each of the locks that it names: the replies, and the change made to that lock.
@@ -35,8 +34,7 @@ enum ReplyShape {
     Exec(Vec<ExecElement>),
 }
 
-/// The outcome of a request's commands on one adopted lock (an application's own `SET NX` lock): their replies, and the
-/// change that they made.
+/// The outcome of a request's commands on one adopted lock: their replies, and the change that they made.
 #[derive(Debug)]
 struct KeyOutcome {
     /// One reply for each of the request's commands on this lock, or a single error reply that stands for all of them.
@@ -132,8 +130,8 @@ fn try_again(reason: NoQuorum) -> Reply {
     Reply::Error(format!("TRYAGAIN {}", reason.into_text()).into())
 }
 
-/// Runs a command or transaction on adopted locks (applications' own `SET NX` locks) against the primaries, and returns
-/// its outcome. Its locks are processed concurrently.
+/// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
+/// processed concurrently.
 pub(super) async fn run(
     command: Adopted,
     service: Arc<Service>,

@@ -41,8 +41,8 @@ pub(super) struct ClientStream {
     /// Whether all of the client's buffered input has been examined, so that no progress is possible until more
     /// arrives.
     pub(super) needs_input: bool,
-    /// Whether the client's deadline for graceful shutdown has passed. No further requests are then accepted, and the
-    /// connection is closed once the accepted ones have been answered.
+    /// Whether the client's drain deadline has passed. No further requests are then accepted, and the connection is
+    /// closed once the accepted ones have been answered.
     pub(super) is_closing: bool,
     has_received: bool,
     decoder: RequestDecoder,

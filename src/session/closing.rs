@@ -175,7 +175,7 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
     }
 }
 
-/// The idle timeout of a client connection, and its deadline during a drain (graceful shutdown).
+/// The idle timeout of a client connection, and its deadline during a drain.
 ///
 /// A client that waits for a lock or holds a session lock is not idle. A client that neither sends nor reads is idle,
 /// even if replies are pending. The connection's idle timer is not reset on every request: when it fires, the session
@@ -190,8 +190,7 @@ pub(super) struct Idle {
     connected_at: Instant,
     /// Time of the last activity on the connection. Updated only if an idle timeout applies.
     active_at: Instant,
-    /// During graceful shutdown, the time at which the connection is closed even if it is active. `None` until shutdown
-    /// begins.
+    /// During a drain, the time at which the connection is closed even if it is active. `None` until the drain begins.
     drain_deadline_at: Option<Instant>,
     /// When to check next whether the connection has been idle for too long or has reached its shutdown deadline.
     /// `None` if neither applies.
@@ -219,7 +218,7 @@ impl Session {
         }
     }
 
-    /// Sets the connection's idle timeout and final deadline for graceful shutdown.
+    /// Sets the connection's idle timeout and final deadline for the drain.
     pub(super) fn start_drain(&mut self) {
         self.locks.must_announce_shutdown = true;
         let quiet = self.service.drain_idle_timeout;
@@ -232,7 +231,7 @@ impl Session {
     }
 
     /// Called when the connection's idle timer fires. Closes the connection if it has been idle for its whole idle
-    /// timeout or has reached its deadline for graceful shutdown, and otherwise schedules the next check.
+    /// timeout or has reached its drain deadline, and otherwise schedules the next check.
     pub(super) fn check_idle(&mut self) {
         let Some(limit) = self.idle.limit else { return };
         let now = Instant::now();

@@ -96,8 +96,7 @@ pub(super) enum LockReply {
     },
     Extended(Extension),
     ExtendedSeveral(Vec<Extension>),
-    /// The outcome of a request on adopted locks (applications' own `SET NX` locks). Boxed, since it is larger than the
-    /// more common variants.
+    /// The outcome of a request on adopted locks. Boxed, since it is larger than the more common variants.
     Adopted(Box<AdoptedReply>),
 }
 
@@ -134,7 +133,7 @@ impl Timed for LockReply {
 
 impl LockReply {
     /// Returns how long after `now` the lock that this reply grants or extends remains valid, or `None` if it does not.
-    /// For adopted locks (applications' own `SET NX` locks), returns the longest requested ttl.
+    /// For adopted locks, returns the longest requested ttl.
     pub(super) fn validity(&self, now: Moment) -> Option<Duration> {
         let validity = match self {
             Self::Granted { grant, .. } => grant.validity(now),
@@ -247,7 +246,7 @@ impl QueuedCommand {
     }
 }
 
-/// Runs an `RLOCK` that lacks the `SESSION` option, so that the proxy does not renew the lock.
+/// Runs an `RLOCK` without `SESSION`.
 fn acquire_unbound(
     Rlock { resource, ttl, options }: Rlock,
     read_at: Option<Moment>,
@@ -376,8 +375,8 @@ async fn run(
     }
 }
 
-/// Runs a request on adopted locks (applications' own `SET NX` locks), and records its duration. Whether a script
-/// acquires, extends or releases is known only once it has run.
+/// Runs a request on adopted locks, and records its duration. Whether a script acquires, extends or releases is known
+/// only once it has run.
 async fn run_adopted(
     command: Adopted,
     read_at: Option<Moment>,
@@ -424,13 +423,13 @@ fn acquired<G>(acquired: Acquired<G>, granted: impl FnOnce(G) -> LockReply) -> S
     }
 }
 
-/// Returns the error reply to a request for a lock during graceful shutdown.
+/// Returns the error reply to a request for a lock during a drain.
 pub(super) fn shutting_down() -> Reply {
     Reply::Error("ERR the proxy is shutting down".into())
 }
 
-/// Returns the error reply to a request for a lock during graceful shutdown. Commands on adopted locks (applications'
-/// own `SET NX` locks) get `TRYAGAIN`, which client libraries treat as retryable.
+/// Returns the error reply to a request for a lock during a drain. Commands on adopted locks get `TRYAGAIN`, which
+/// client libraries treat as retryable.
 pub(super) fn refuse_while_draining(command: &LockCommand) -> Reply {
     match command {
         LockCommand::Adopted(_) => Reply::Error("TRYAGAIN the proxy is shutting down".into()),

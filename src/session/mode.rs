@@ -120,7 +120,7 @@ impl Mode {
     }
 
     /// Whether counting replies cannot show that all commands sent so far have run, because the count may be wrong or
-    /// some commands get no reply. The proxy must then send an `ECHO` as a barrier and wait for its reply.
+    /// some commands get no reply. The proxy must then send a barrier and wait for its reply.
     pub(super) fn needs_barrier(&self) -> bool {
         self.lost_count || self.expected.has_silence()
     }
@@ -191,7 +191,7 @@ impl Mode {
         }
     }
 
-    /// Records that the proxy has sent an `ECHO` as a barrier: its reply will show that all earlier commands have run.
+    /// Records that the proxy has sent a barrier.
     pub(super) fn sent_barrier(&mut self) {
         self.expected.push(ExpectedReply::Barrier);
     }
@@ -253,8 +253,8 @@ impl Mode {
         self.expected.pop();
     }
 
-    /// Records the reply to the `ECHO` that the proxy sent as a barrier. All earlier commands have then run, and the
-    /// count of outstanding replies is exact again.
+    /// Records the reply to a barrier. All earlier commands have then run, and the count of outstanding replies is
+    /// exact again.
     pub(super) fn passed_barrier(&mut self) {
         self.expected.pass_barrier();
         self.lost_count = false;
@@ -773,8 +773,8 @@ impl ExpectedReplies {
         self.answerable < self.queue.len()
     }
 
-    /// Handles the reply to an `ECHO` that the proxy sent as a barrier: removes the oldest such `ECHO` from the queue
-    /// of outstanding commands, and all commands before it.
+    /// Handles the reply to a barrier: removes the oldest barrier from the queue of outstanding commands, and all
+    /// commands before it.
     pub(super) fn pass_barrier(&mut self) {
         while let Some(front) = self.front() {
             let times = self.queue.front().map_or(0, |run| run.times);
@@ -862,8 +862,8 @@ impl ReplyPreview<'_> {
         [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&self.bytes) || contains(self.bytes, b"for 'REPLY'")
     }
 
-    /// Whether this reply is an error with which a server can refuse the `ECHO` that the proxy sends as a barrier, such
-    /// as `NOAUTH` or `BUSY`. Any other error belongs to a different command.
+    /// Whether this reply is an error with which a server can refuse a barrier, such as `NOAUTH` or `BUSY`. Any other
+    /// error belongs to a different command.
     pub(super) fn refuses_barrier(&self) -> bool {
         let refusals: [&[u8]; 4] = [b"-NOAUTH", b"-NOPERM", b"-BUSY", b"-ERR Can't execute 'echo'"];
         self.is_error() && refusals.iter().any(|start| self.bytes.starts_with(start))

@@ -24,8 +24,7 @@ use crate::telemetry::text;
 
 const NO_PRIMARIES: &str = "ERR this proxy has no primaries of its own";
 
-/// Runs RPRIMARIES APPLY or BEGIN, the operator commands that change which servers are the primaries for locks, and
-/// logs any change. If there is a user, steps that change nothing are logged too.
+/// Runs RPRIMARIES APPLY or BEGIN, and logs any change. If there is a user, steps that change nothing are logged too.
 pub(super) async fn apply_primaries(command: &ApplyPrimaries, user: Option<&User>, service: &Service) -> Reply {
     let Some(primaries) = &service.applicable else {
         return Reply::Error(NO_PRIMARIES.into());

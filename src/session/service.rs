@@ -43,9 +43,9 @@ pub struct Service {
     pub(crate) connection_permits: Arc<ConnectionPermits>,
     pub(crate) latency: Arc<Latency>,
     pub(crate) drain: Drain,
-    /// How long an idle client without pending replies stays connected once graceful shutdown has begun.
+    /// How long an idle client without pending replies stays connected once the drain has begun.
     pub(crate) drain_idle_timeout: Duration,
-    /// How long even an active client may stay connected once graceful shutdown has begun.
+    /// How long even an active client may stay connected once the drain has begun.
     pub(crate) drain_deadline: Duration,
     pub(crate) limits: Limits,
     command_limits: CommandLimits,
@@ -63,8 +63,7 @@ pub struct Service {
     /// Whether the configuration allows `RBREAK`, the operator command that ends another client's lock.
     pub(super) rbreak: bool,
     pub(super) log_once: Arc<LogOnce>,
-    /// The `adopt` configuration: the keys on which applications' own `SET NX` locks are served from the primaries
-    /// instead of the upstream. `None` if there are none.
+    /// The `adopt` configuration. `None` if no keys are adopted.
     pub(super) adopt: Option<Arc<Adopt>>,
     /// A cache of the Lua scripts that clients have sent, so that the text of an `EVALSHA` is known.
     pub(super) scripts: Arc<ScriptTexts>,
@@ -73,8 +72,8 @@ pub struct Service {
     pub(super) users: watch::Sender<Arc<Users>>,
     server_info: ServerInfo,
     primaries: Arc<dyn Fn() -> Snapshot + Send + Sync>,
-    /// The connections to this proxy's configured primaries (the lock servers). `RLOCKS` scans them, and `RPRIMARIES
-    /// APPLY` makes them the servers that vote on locks. `None` if they have not been set.
+    /// The connections to this proxy's configured primaries. `RLOCKS` scans them, and `RPRIMARIES APPLY` makes them the
+    /// members. `None` if they have not been set.
     pub(super) applicable: Option<Arc<Primaries>>,
 }
 
@@ -138,8 +137,7 @@ impl Service {
         })
     }
 
-    /// Returns a copy of this service with access to `primaries`, the connections to the lock servers, which
-    /// `RPRIMARIES APPLY` and `RLOCKS` need.
+    /// Returns a copy of this service with access to `primaries`, which `RPRIMARIES APPLY` and `RLOCKS` need.
     #[must_use]
     pub fn with_primaries(&self, primaries: Arc<Primaries>) -> Arc<Self> {
         Arc::new(Self { applicable: Some(primaries), ..self.clone() })
@@ -246,8 +244,8 @@ pub(super) struct LogOnce {
     /// When a `NOPERM` error was last logged.
     no_permission: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
-    /// The commands and scripts that the proxy has refused to run on an application's own `SET NX` lock, and for which
-    /// it has logged a warning. They are grouped by the advice that the warning gave.
+    /// The commands and scripts that the proxy has refused to run on an adopted lock, and for which it has logged a
+    /// warning. They are grouped by the advice that the warning gave.
     refused: Mutex<HashMap<&'static str, HashSet<String>>>,
 }
 
@@ -271,8 +269,7 @@ impl Service {
     }
 
     /// Counts and logs a forwarded request that takes a lock on the single upstream server, without the protection of
-    /// Redlock. Either its key does not match the `adopt` setting, which moves such locks to the primaries, or a script
-    /// uses a matching key without declaring it in `KEYS`.
+    /// Redlock. Either its key is not adopted, or a script uses an adopted key without declaring it in `KEYS`.
     pub(super) fn report_relayed_lock(&self, lock: &RelayedLock, client: &Client) {
         match lock {
             RelayedLock::Unadopted(idiom) => {
@@ -328,8 +325,8 @@ impl Service {
         }
     }
 
-    /// Counts and logs a command or script that the proxy refused to run on an adopted lock (an application's own `SET
-    /// NX` lock). The application may not report the error: many treat any error as a lock held by another client.
+    /// Counts and logs a command or script that the proxy refused to run on an adopted lock. The application may not
+    /// report the error: many treat any error as a lock held by another client.
     pub(super) fn report_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
         let Some(remedy) = error.remedy() else { return };
         self.counters.adopted_refused.increment();

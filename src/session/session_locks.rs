@@ -22,20 +22,18 @@ use crate::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, Reserv
 use crate::lock::Moment;
 use crate::protocol::{Reply, Version};
 
-/// The session locks of one client: those requested with `SESSION`, which the proxy renews for as long as the
-/// connection lasts.
+/// The session locks of one client.
 pub(super) struct SessionLocks {
     coordinator: Arc<Coordinator>,
-    /// The coordinator's record of the locks that it renews for this connection. `None` until the client first requests
-    /// a lock with `SESSION`.
+    /// The coordinator's record of this connection's session locks. `None` until the client first requests one.
     lock_session: Option<Arc<LockSession>>,
     end: ClientEnd,
     /// Whether the client has yet to be told of a shutdown.
     pub(super) must_announce_shutdown: bool,
 }
 
-/// How the client has ended its connection, if it has. This determines whether its automatically renewed locks are
-/// released or left to expire.
+/// How the client has ended its connection, if it has. This determines whether its session locks are released or left
+/// to expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ClientEnd {
     /// The client has not ended the connection.
@@ -58,8 +56,7 @@ impl SessionLocks {
         std::mem::replace(self, nothing)
     }
 
-    /// Creates the record of the locks that are renewed for the connection of the client with this ID. Called before
-    /// its first lock with `SESSION`.
+    /// Creates the record of the session locks of the client with this ID. Called before its first one.
     pub(super) fn begin(&mut self, client: u64, now: Moment) {
         self.lock_session = Some(LockSession::new(client, now));
     }
@@ -79,8 +76,7 @@ impl SessionLocks {
         self.lock_session.as_ref().is_some_and(|lock_session| lock_session.has_locks())
     }
 
-    /// Waits until one of the connection's automatically renewed locks has been lost and the client is to be notified.
-    /// Cancel safe.
+    /// Waits until one of the connection's session locks has been lost and the client is to be notified. Cancel safe.
     pub(super) async fn lock_lost(&self) {
         match &self.lock_session {
             Some(lock_session) => lock_session.lock_lost().await,
@@ -88,8 +84,8 @@ impl SessionLocks {
         }
     }
 
-    /// Marks a granted lock as delivered to the client, so that it is not released on drop. If the grant replaced an
-    /// earlier one with the same `OWNER` that was being renewed for this connection, stops renewing that one.
+    /// Marks a granted lock as delivered to the client, so that it is not released on drop. If the grant took over a
+    /// session lock of this connection, stops renewing that one.
     pub(super) fn hand_over(&self, grant: Grant) {
         if let Some(lock_session) = &self.lock_session {
             grant
@@ -148,8 +144,8 @@ impl Drop for SessionLocks {
     }
 }
 
-/// Capacity that a command has reserved under the maximum number of session locks (locks renewed for as long as the
-/// connection lasts), with one slot for each lock that it requests.
+/// Capacity that a command has reserved under the maximum number of session locks, with one slot for each lock that it
+/// requests.
 pub(super) struct LockSlots {
     slots: Vec<LockSlot>,
     notify: bool,
@@ -171,8 +167,8 @@ impl LockSlots {
         Ok(Self { slots, notify })
     }
 
-    /// If capacity for session locks was reserved, makes the granted lock a session lock, which is renewed for as long
-    /// as the connection lasts. Otherwise returns the grant unchanged.
+    /// If capacity for session locks was reserved, makes the granted lock a session lock. Otherwise returns the grant
+    /// unchanged.
     pub(super) fn bind(self, mut grant: Grant) -> Grant {
         grant.bind(self.slots, Binding { notify: self.notify });
         grant

@@ -31,7 +31,7 @@ use crate::primary::{LockNode, MaxTtl, NoVoteReason, Operation, Ticket, Vote, Wa
 /// Timeout for expected events. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Three fake in-memory primaries (lock servers) that reply immediately, or when the test tells them to.
+/// Three fake in-memory primaries that reply immediately, or when the test tells them to.
 pub(super) struct FakePrimaries {
     state: Mutex<State>,
     submissions: watch::Sender<usize>,
@@ -194,8 +194,8 @@ impl FakePrimaries {
     }
 }
 
-/// Calls `vote` to perform a lock operation on a fake primary, and reports the result through `ticket`, the handle for
-/// that primary's vote. If the operation is no longer needed, skips it and reports it as not sent.
+/// Calls `vote` to perform a lock operation on a fake primary, and reports the result through `ticket`. If the
+/// operation is no longer needed, skips it and reports it as not sent.
 fn answer<V: Vote>(ticket: Ticket<V>, vote: impl FnOnce() -> V) {
     if ticket.may_send() {
         let vote = vote();
@@ -259,7 +259,7 @@ pub(super) struct Proxy {
     pub(super) service: Arc<Service>,
     pub(super) primaries: Arc<FakePrimaries>,
     pub(super) address: Address,
-    /// The task of the accept loop, which ends once graceful shutdown has begun and all sessions have ended.
+    /// The task of the accept loop, which ends once the drain has begun and all sessions have ended.
     pub(super) accepting: JoinHandle<()>,
     renewals: JoinHandle<()>,
 }

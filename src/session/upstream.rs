@@ -57,12 +57,11 @@ use crate::protocol::{ProtocolError, Reply, RequestDelimiter, Version};
 use crate::relay::{ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams};
 use crate::router::{LocalRequest, Route};
 
-/// An action that the session must perform for its relay, the component that forwards requests to the upstream. Replies
-/// already received from the upstream go to the client before any reply that the event produces.
+/// An action that the session must perform for its relay. Replies already received from the upstream go to the client
+/// before any reply that the event produces.
 #[derive(Debug)]
 pub(super) enum RelayEvent {
-    /// The session must execute this request, which the proxy handles itself. All earlier requests to the upstream have
-    /// been dealt with.
+    /// The session must execute this local request. All earlier requests to the upstream have been dealt with.
     Routed(Route),
     /// The session must check the password in `request`, an `AUTH` or `HELLO`, against the proxy's own. `hello` holds
     /// the arguments of a `HELLO` that is to be forwarded to the upstream too if the password is accepted.
@@ -135,8 +134,8 @@ enum LastRequest {
     Command,
 }
 
-/// Forwards one client's requests to the upstream and receives the replies. It holds back each command that the proxy
-/// handles itself until all earlier ones have been answered, so that commands take effect in request order.
+/// Forwards one client's requests to the upstream and receives the replies. It holds back each local command until all
+/// earlier ones have been answered, so that commands take effect in request order.
 pub(super) struct UpstreamRelay {
     upstreams: Arc<Upstreams>,
     connection: UpstreamConnection,
@@ -159,8 +158,8 @@ pub(super) struct UpstreamRelay {
     uncounted: u64,
     mode: Mode,
     client_state: ClientState,
-    /// The `WATCH` and queued commands on adopted locks (applications' own `SET NX` locks) for the current or next
-    /// transaction. `None` if it involves no such lock.
+    /// The `WATCH` and queued commands on adopted locks for the current or next transaction. `None` if it involves no
+    /// such lock.
     transaction: Option<Box<adopting::LockTransaction>>,
     last_request: LastRequest,
     upstream_auth: UpstreamAuth,
@@ -268,8 +267,8 @@ impl UpstreamRelay {
         self.expects_replies() || self.mode.is_subscribed() || self.mode.state() == ConnectionState::Raw
     }
 
-    /// Returns whether the client's later requests are held back behind a command that the proxy handles itself, such
-    /// as a lock command. Its input is still read, up to the buffer limit.
+    /// Returns whether the client's later requests are held back behind a local command. Its input is still read, up to
+    /// the buffer limit.
     pub(super) fn is_gate_closed(&self) -> bool {
         matches!(
             self.gate,

@@ -1,9 +1,9 @@
 //! Applies reloaded users to a connection that is already open.
 //!
 //! Rights are checked when a command is read, so new rights cover all later commands without further work. What
-//! outlasts that check is handled here: a wait for a lock, a lock that the proxy renews, and queued commands. If the
-//! user may no longer have one of them, or no longer exists, the connection is closed. A client library then reports
-//! the loss and reconnects, as it does when Redis closes the connections of a deleted user.
+//! outlasts that check is handled here: a wait for a lock, a session lock, and queued commands. If the user may no
+//! longer have one of them, or no longer exists, the connection is closed. A client library then reports the loss and
+//! reconnects, as it does when Redis closes the connections of a deleted user.
 //!
 //! No lock is released, because its holder may still be working. Renewal stops, and the lock expires.
 

@@ -30,8 +30,7 @@ pub(super) struct Job<'a> {
     run: &'a RunArgs,
     variables: JobLock,
     command: CommandTree,
-    /// A duplicate of the user's command's stderr. The `--on-lost` shell command, which runs if the lock is lost,
-    /// writes its output there.
+    /// A duplicate of the user's command's stderr. The `--on-lost` command writes its output there.
     errors: OwnedFd,
     lock: &'a mut HeldLock,
     orders: &'a mut mpsc::Receiver<Order>,

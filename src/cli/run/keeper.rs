@@ -42,9 +42,8 @@ use crate::limits::RUN_ORDERS;
 use crate::lock::{JobTimes, Moment};
 use crate::telemetry::forward_notices;
 
-/// The entry point of the keeper: the child process of `redlock-proxy run` that holds the lock and runs the user's
-/// command. Reads the standard streams, the command line and then the orders of `run` from the socket that is its
-/// standard input.
+/// The entry point of the keeper. Reads the standard streams, the command line and then the orders of `run` from the
+/// socket that is its standard input.
 pub(in crate::cli) fn keep() -> Exit {
     let Ok(streams) = receive_streams(std::io::stdin()) else { return Exit::Usage };
     let mut first = String::new();
@@ -210,12 +209,12 @@ fn write_reports() -> (mpsc::UnboundedSender<Report>, oneshot::Receiver<()>) {
     (reports, all_written)
 }
 
-/// Returns the arguments that start this executable as the keeper, the child process of `run` that holds the lock.
+/// Returns the arguments that start this executable as the keeper.
 pub(super) fn arguments() -> [OsString; 1] {
     ["keep-lock".into()]
 }
 
-/// A message from `redlock-proxy run` to the keeper, its child process that holds the lock and runs the user's command.
+/// A message from `run` to the keeper.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     /// Start the user's command in the process group `group`, or in a new group if that is `None`.
@@ -223,11 +222,11 @@ pub(super) enum Order {
     /// Forward this signal to the user's command. `from_terminal` is true if the terminal sent it, so that the whole
     /// process group of `run` has already received it.
     Signal { signal: Signal, from_terminal: bool },
-    /// Tells the process that holds the lock for `redlock-proxy run` that the lock is no longer needed.
+    /// Tells the keeper that the lock is no longer needed.
     Release,
 }
 
-/// A message to `redlock-proxy run` from the keeper, its child process that holds the lock and runs the user's command.
+/// A message from the keeper to `run`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Report {
     /// The lock was acquired, and is guaranteed to be valid until this time.

@@ -27,14 +27,12 @@ pub(super) enum CommandTarget {
     /// The command writes other keys, so `write` is sent to the upstream after the script has run. `deletes_lock` is
     /// true for a `DEL` or `UNLINK` that also named the lock; the lock's key has been removed from `write`.
     Upstream { write: DeferredWrite, deletes_lock: bool },
-    /// The command is refused, because it would write this key, which is not the script's lock but also matches the
-    /// `adopt` patterns.
+    /// The command is refused, because it would write this adopted key, which is not the script's lock.
     OtherLock(Bytes),
 }
 
 impl CommandTarget {
-    /// Decides where the command `words`, called by a script on the key `lock`, runs: against that lock, later on the
-    /// upstream, or not at all because it writes another key that matches the `adopt` `patterns`.
+    /// Decides where the command `words`, called by a script on the key `lock`, runs. `patterns` are those of `adopt`.
     pub(super) fn of(words: &[Bytes], lock: &[u8], patterns: &[Bytes]) -> Self {
         let keys = match words {
             [name, keys @ ..] if deletes(name) => keys,

@@ -62,8 +62,7 @@ pub(super) struct Invocation {
     pub(super) arguments: Vec<Bytes>,
     /// Whether the script may write: `ReadOnly` if it was called with `EVAL_RO` or `EVALSHA_RO`.
     pub(super) access: Access,
-    /// The key patterns of the `adopt` setting. Matching keys are locks on the primaries, so the script must not write
-    /// them on the upstream.
+    /// The key patterns of the `adopt` setting. The script must not write adopted keys on the upstream.
     pub(super) patterns: Arc<[Bytes]>,
 }
 

@@ -56,7 +56,7 @@ pub(super) fn deletes(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink")
 }
 
-/// A held lock as an application's own commands and scripts see it: a key with a value and a remaining ttl.
+/// A held lock as lock code sees it: a key with a value and a remaining ttl.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeldKey {
     value: Bytes,
@@ -93,8 +93,8 @@ impl HeldKey {
     }
 }
 
-/// The net effect that an application's Redis command, script or transaction has on a lock key. The proxy computes it
-/// in memory, and then applies it on the primaries.
+/// The net effect that lock code has on a lock key. The proxy computes it in memory, and then applies it on the
+/// primaries.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyChange {
     Nothing,

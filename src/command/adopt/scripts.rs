@@ -17,16 +17,15 @@ use crate::command::{CommandError, integer};
 use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
 use crate::protocol::{Head, NextWord, Words};
 
-/// How often the proxy checks whether a script that it relays to the upstream uses a lock key (one that matches
-/// `adopt`) without declaring it in `KEYS`. This many initial calls of each script are checked, and then one call out
-/// of this many, so that scripts unrelated to locks rarely pay for the check.
+/// How often the proxy checks whether a relayed script uses an adopted key without declaring it in `KEYS`. This many
+/// initial calls of each script are checked, and then one call out of this many, so that scripts unrelated to locks
+/// rarely pay for the check.
 const UNDECLARED_SAMPLING: u64 = 64;
 
-/// How many initial script calls of certain kinds are checked for using a lock key (one that matches `adopt`) without
-/// declaring it in `KEYS`. The kinds are relayed calls that the proxy has no other reason to inspect: `EVAL_RO`,
-/// `EVALSHA_RO`, and `EVALSHA` with fewer than two keys and arguments. After this many, one call in
-/// `SEARCH_ONLY_SAMPLING` is checked. That number is prime, so that the sampling does not synchronize with a client's
-/// loop.
+/// How many initial script calls of certain kinds are checked for using an undeclared adopted key. The kinds are
+/// relayed calls that the proxy has no other reason to inspect: `EVAL_RO`, `EVALSHA_RO`, and `EVALSHA` with fewer than
+/// two keys and arguments. After this many, one call in `SEARCH_ONLY_SAMPLING` is checked. That number is prime, so
+/// that the sampling does not synchronize with a client's loop.
 const SEARCH_ONLY_FIRST: u64 = 128;
 const SEARCH_ONLY_SAMPLING: u64 = 61;
 
@@ -42,8 +41,7 @@ const HEX_VALUES: [u8; 256] = {
     values
 };
 
-/// Maximum number of a script call's keys and arguments that are examined when checking whether the script uses an
-/// `adopt` key without declaring it in `KEYS`.
+/// Maximum number of a script call's keys and arguments that are examined for an undeclared adopted key.
 const UNDECLARED_WORDS: usize = 32;
 
 /// The SHA-1 digest of a script's text, as used by EVALSHA.
@@ -139,9 +137,8 @@ impl CachedScript {
         }
     }
 
-    /// Checks whether the script call at the start of `request` appears to use a key that matches the `adopt` patterns
-    /// without declaring it in `KEYS`, and returns that key. Calls are sampled, and a key is returned at most once per
-    /// script.
+    /// Checks whether the script call at the start of `request` appears to use an adopted key without declaring it in
+    /// `KEYS`, and returns that key. Calls are sampled, and a key is returned at most once per script.
     fn undeclared_lock(&self, adopt: &Adopt, request: &[u8]) -> Option<Vec<u8>> {
         if self.is_search_over.load(Ordering::Relaxed) {
             return None;
@@ -287,11 +284,10 @@ impl ScriptTexts {
 /// primaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RelayedLock {
-    /// A relayed request uses a single-server lock, such as `SET … NX`, on a key that matches no pattern of the `adopt`
-    /// setting. So the lock lives only on the upstream.
+    /// The lock's key is not adopted.
     Unadopted(Idiom),
-    /// The lock's key matches the `adopt` patterns, but the script was relayed because it does not declare that key in
-    /// `KEYS`. `key` has a `*` for each part that is not known.
+    /// The lock's key is adopted, but the script was relayed because it does not declare that key in `KEYS`. `key` has
+    /// a `*` for each part that is not known.
     Undeclared { script: ScriptDigest, key: Vec<u8> },
 }
 

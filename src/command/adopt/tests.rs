@@ -375,8 +375,7 @@ fn passing(texts: &ScriptTexts, line: &str) -> Option<(&'static str, Vec<u8>)> {
     Some((idiom.how, idiom.key))
 }
 
-/// Relays `EVAL` of `script` with the arguments `call`. Returns the key, if any, that is reported as matching the
-/// `adopt` patterns without being declared in `KEYS`.
+/// Relays `EVAL` of `script` with the arguments `call`. Returns the undeclared adopted key that is reported, if any.
 fn undeclared(texts: &ScriptTexts, script: &str, call: &str) -> Option<String> {
     let adopt = Adopt::new(vec!["lock:*".to_owned(), "jobs:*:lock".to_owned()], HashMap::new());
     match relayed(texts, &format!("EVAL \"{script}\" {call}"), adopt.as_ref())? {

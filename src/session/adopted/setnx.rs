@@ -80,10 +80,9 @@ impl SetnxLocks {
         })
     }
 
-    /// Updates the tracking of locks without an expiry (`SETNX`), which serves to warn if one runs into the proxy's
-    /// maximum ttl. Called after a request that began at `started` made `change` to the lock `resource`. Taking a lock
-    /// without an expiry starts tracking it, and any other change stops that. `lifetime` is how long the lock lasts,
-    /// if the request took it.
+    /// Updates the tracking of `SETNX` locks after a request that began at `started` made `change` to the lock
+    /// `resource`. Taking a lock without an expiry starts tracking it, and any other change stops that. `lifetime` is
+    /// how long the lock lasts, if the request took it.
     pub(super) fn note(
         self: &Arc<Self>,
         resource: &Resource,

@@ -189,12 +189,12 @@ enum ModelReply {
     Reply(Vec<u8>),
     /// The simulated server's reply to a command that the proxy sent on its own behalf. It must not reach the client.
     Answer(Vec<u8>),
-    /// The reply to an `ECHO` that the proxy sent as a barrier, to learn that all earlier commands have run.
+    /// The reply to a barrier.
     Barrier,
 }
 
-/// Both ends of a simulated upstream connection: the proxy's tracker of the connection's protocol state (`Mode`), and a
-/// simulated server whose actual state the tracker must match.
+/// Both ends of a simulated upstream connection: the proxy's `Mode` tracker, and a simulated server whose actual state
+/// the tracker must match.
 #[derive(Debug, Default)]
 pub(super) struct SimulatedConnection {
     mode: Mode,

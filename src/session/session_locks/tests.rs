@@ -1,7 +1,6 @@
 use super::super::tests_support::{Client, Proxy, eventually};
 
-/// Returns a client that has acquired the lock `a` with `SESSION`, replacing the grant of an earlier client with the
-/// same `OWNER`.
+/// Returns a client that has taken over the lock `a` from an earlier client, with `SESSION`.
 async fn taken_over(proxy: &Proxy) -> Client {
     let mut previous = proxy.connect().await;
     previous.send("RLOCK a 60000 OWNER me\r\n").await;
@@ -12,9 +11,9 @@ async fn taken_over(proxy: &Proxy) -> Client {
     client
 }
 
-/// A lock that replaced an earlier grant to the same `OWNER` must not be deleted from the primaries when its client
-/// sends `QUIT`. `QUIT` does not prove that the client has read this grant, and the owner may instead be relying on
-/// another grant, requested later but answered earlier, that depends on the same keys.
+/// The records of a take-over must not be deleted from the primaries when its client sends `QUIT`. `QUIT` does not
+/// prove that the client has read this grant, and the owner may instead be relying on another grant, requested later
+/// but answered earlier, that depends on the same keys.
 #[tokio::test]
 async fn quit_keeps_the_records_of_a_take_over() {
     let proxy = Proxy::start(|_| {}).await;
@@ -37,8 +36,8 @@ async fn quit_releases_a_take_over_whose_token_was_used() {
     assert_eq!(proxy.primaries.records("a").len(), 0);
 }
 
-/// A lock request from a client that has already disconnected must not replace an earlier grant to the same `OWNER`.
-/// Simulates a request that was delayed in a load balancer and arrives together with its EOF.
+/// A lock request from a client that has already disconnected must not take over the lock. Simulates a request that was
+/// delayed in a load balancer and arrives together with its EOF.
 #[tokio::test]
 async fn request_of_a_disconnected_client_takes_nothing_over() {
     let proxy = Proxy::start(|_| {}).await;

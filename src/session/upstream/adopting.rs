@@ -22,7 +22,7 @@ use crate::session::mode::ConnectionState;
 
 const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
 
-/// A `MULTI`/`EXEC` transaction that uses adopted locks (applications' own `SET NX` locks, served from the primaries).
+/// A `MULTI`/`EXEC` transaction that uses adopted locks.
 #[derive(Debug, Default)]
 pub(super) struct LockTransaction {
     stage: TransactionStage,
@@ -40,7 +40,7 @@ enum TransactionStage {
     /// holds back only its commands on locks.
     #[default]
     Relayed,
-    /// The client has sent `WATCH` for a lock that the proxy serves, and has not sent `MULTI` yet.
+    /// The client has sent `WATCH` for an adopted lock, and has not sent `MULTI` yet.
     Watching,
     /// The client has sent `MULTI` after watching a lock, so the proxy itself queues the transaction's commands.
     Queuing,
@@ -102,15 +102,13 @@ impl LockTransaction {
 }
 
 impl UpstreamRelay {
-    /// Returns the adopted locks (applications' own `SET NX` locks) that the client's open transaction watches or has
-    /// queued commands for.
+    /// Returns the adopted locks that the client's open transaction watches or has queued commands for.
     pub(in crate::session) fn transaction_locks(&self) -> &[LockCode] {
         self.transaction.as_ref().map_or(&[], |transaction| &transaction.codes)
     }
 
-    /// Intercepts the request that starts with `head` if it belongs to a transaction on adopted locks (applications'
-    /// own `SET NX` locks) and the proxy must handle it. Returns the next processing step, or `None` if the request is
-    /// routed as usual.
+    /// Intercepts the request that starts with `head` if it belongs to a transaction on adopted locks and the proxy
+    /// must handle it. Returns the next processing step, or `None` if the request is routed as usual.
     pub(super) fn take_transactional(&mut self, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
         let stage = self.transaction.as_ref()?.stage;
         let is_intercepted = match (stage, head.word(0)) {
@@ -136,9 +134,8 @@ impl UpstreamRelay {
         Some(self.begin_reading(ReadFor::Adopted))
     }
 
-    /// Intercepts a request that names the key of an adopted lock (an application's own `SET NX` lock, served from the
-    /// primaries), or is incomplete and still might. Returns the next processing step, or `None` if the request should
-    /// be forwarded to the upstream.
+    /// Intercepts a request that names the key of an adopted lock, or is incomplete and still might. Returns the next
+    /// processing step, or `None` if the request should be forwarded to the upstream.
     pub(super) fn take_adopted(
         &mut self,
         client: &mut ClientStream,
@@ -174,8 +171,7 @@ impl UpstreamRelay {
     }
 
     /// Refuses a request whose keys do not all appear within its first `request_bytes` bytes, so that the proxy cannot
-    /// tell whether it names an adopted lock (an application's own `SET NX` lock, which the proxy serves from the
-    /// primaries).
+    /// tell whether it names an adopted lock.
     fn refuse_unseen(&mut self, session: &SessionView<'_>, head: &Head, state: ConnectionState) -> RelayStep {
         let error = CommandError::AdoptedKeysUnseen(session.service.limits.request_bytes);
         session.service.report_refused(Some(session.connection.client()), &shown(head.word(0)), b"", &error);
@@ -184,8 +180,8 @@ impl UpstreamRelay {
         if state == ConnectionState::Muted { RelayStep::Continue } else { RelayStep::Event(RelayEvent::refuse(error)) }
     }
 
-    /// Handles a complete request that was intercepted because of an adopted lock (an application's own `SET NX` lock).
-    /// Returns the event for the session, or `None` if the request must first wait for the upstream.
+    /// Handles a complete request that was intercepted because of an adopted lock. Returns the event for the session,
+    /// or `None` if the request must first wait for the upstream.
     pub(super) fn take_lock_code(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Option<RelayEvent> {
         let (service, name) = (session.service, shown(words.first()?).to_ascii_lowercase());
         let adopt = service.adopt.as_ref()?;
@@ -244,9 +240,9 @@ impl UpstreamRelay {
         Ok(standalone_event(vec![code]))
     }
 
-    /// Handles the request `words`, whose command is `name`, from a client that has sent `WATCH` for one of its own
-    /// `SET NX` locks. The proxy then runs the whole transaction itself. `key` is the lock key that the request names,
-    /// or empty, and `read` parses the request as commands on locks.
+    /// Handles the request `words`, whose command is `name`, from a client that has sent `WATCH` for an adopted lock.
+    /// The proxy then runs the whole transaction itself. `key` is the lock key that the request names, or empty, and
+    /// `read` parses the request as commands on locks.
     fn take_while_watching(
         &mut self,
         name: &str,

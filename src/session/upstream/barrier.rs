@@ -38,8 +38,8 @@ pub(super) enum ReadFor {
     /// The request is a lock command, `INFO redlock` or a `COMMAND` subcommand, and the connection's state allows the
     /// proxy to run it.
     Running,
-    /// The request is a command or script on an adopted lock (an application's own `SET NX` lock) that may run now, or
-    /// is part of a transaction with such a lock.
+    /// The request is a command or script on an adopted lock that may run now, or is part of a transaction with such a
+    /// lock.
     Adopted,
     /// The request is a lock command that cannot run in this connection state: in a transaction or subscription, or
     /// while replies are switched off.
@@ -81,15 +81,15 @@ pub(super) enum InternalRequest {
 pub(super) const NONCE_BYTES: usize = 40;
 
 /// Whether a client's next request may be forwarded to the upstream and, if not, what it is waiting for. This keeps
-/// forwarded commands and those that the proxy handles itself in request order.
+/// relayed and local commands in request order.
 #[derive(Debug)]
 pub(super) enum RequestGate {
     /// Nothing holds the client's requests back, so they are forwarded to the upstream.
     Open,
     /// The request at the front of the input is being decoded, because the proxy handles it instead of relaying it.
     Reading(ReadFor),
-    /// A command that the proxy handles itself is waiting for an upstream connection, over which the proxy must first
-    /// send a query, such as an authentication check.
+    /// A local command is waiting for an upstream connection, over which the proxy must first send a query, such as an
+    /// authentication check.
     Holding(Route),
     /// The client's requests are held back until the upstream answers this request from the proxy.
     AwaitingReply(InternalRequest),
@@ -103,8 +103,8 @@ pub(super) enum RequestGate {
     TimedOut,
 }
 
-/// Progress of the final barrier: an `ECHO` sent after the client's EOF to confirm that all of its requests have run.
-/// It is needed only if the proxy cannot tell how many replies are outstanding.
+/// Progress of the final barrier, which is sent after the client's EOF to confirm that all of its requests have run. It
+/// is needed only if the proxy cannot tell how many replies are outstanding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LastBarrier {
     NotNeeded,
@@ -226,10 +226,10 @@ impl UpstreamRelay {
         self.admit(session, pending)
     }
 
-    /// Decides whether `pending`, a command that the proxy handles itself, can run now. It can if the client is known
-    /// to be authenticated and its earlier requests are known to have run, and the event that runs it is then returned.
-    /// Otherwise it is held back until the upstream has confirmed both, and `None` is returned. If the upstream is slow
-    /// or down, the command may be run or refused without that confirmation.
+    /// Decides whether the local command `pending` can run now. It can if the client is known to be authenticated and
+    /// its earlier requests are known to have run, and the event that runs it is then returned. Otherwise it is held
+    /// back until the upstream has confirmed both, and `None` is returned. If the upstream is slow or down, the command
+    /// may be run or refused without that confirmation.
     pub(super) fn admit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
         let knows = self.upstream_auth.state == AuthState::Confirmed
             || session.connection.is_authenticated_by_proxy()

@@ -236,8 +236,8 @@ impl UpstreamRelay {
             && !self.has_deliverable()
     }
 
-    /// Returns whether a lock release (`RUNLOCK` or `RMUNLOCK`) is held back until the upstream answers an `ECHO` from
-    /// the proxy, or that times out. The release must run even if the client disconnects in the meantime.
+    /// Returns whether a lock release (`RUNLOCK` or `RMUNLOCK`) is held back until the upstream answers a barrier, or
+    /// that times out. The release must run even if the client disconnects in the meantime.
     pub(in crate::session) fn holds_release(&self) -> bool {
         use LockCommand::{Rmunlock, Runlock};
         let RequestGate::AwaitingReply(InternalRequest::Barrier { pending: Route::Lock(command), .. }) = &self.gate

@@ -1,5 +1,5 @@
 //! The request path of the relay: decides whether the proxy or the upstream handles each request, and when it may pass
-//! the gate (the ordering barrier between the two).
+//! the gate.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -186,8 +186,8 @@ impl UpstreamRelay {
         }
     }
 
-    /// Whether a command that the proxy handles may be read now: all earlier requests to the upstream have been
-    /// answered, and there is capacity for its reply.
+    /// Whether a local command may be read now: all earlier requests to the upstream have been answered, and there is
+    /// capacity for its reply.
     pub(super) fn can_accept_local(&self, session: &SessionView<'_>) -> bool {
         let limits = &session.service.limits;
         let has_capacity =
