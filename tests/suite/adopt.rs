@@ -21,8 +21,7 @@ mod transactions;
 /// The usual release script: deletes the lock's key if its value equals `ARGV[1]`.
 const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 
-/// Options for a proxy that serves applications' own `SET NX` locks on `lock:*` from these primaries, and relays the
-/// rest to `upstream`.
+/// Options for a proxy that adopts `lock:*` on these primaries, and relays the rest to `upstream`.
 fn adopting<A: Into<String>>(primaries: impl IntoIterator<Item = A>, upstream: &Server) -> ProxyOptions {
     patient(primaries).argument("--upstream").argument(upstream.address()).set("adopt", "lock:*")
 }

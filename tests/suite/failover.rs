@@ -79,7 +79,7 @@ async fn a_proxy_on_the_old_server_moves_to_the_promoted_replica() {
 }
 
 /// After a failover, one proxy uses the primary's new server while another still reaches the old one, as with an
-/// outdated DNS cache. The old server must not vote until the current locks have been copied to it.
+/// outdated DNS cache. The old server must not vote until it has been refilled.
 #[tokio::test]
 async fn a_superseded_server_votes_again_only_after_a_refill() {
     let set = Failover::start(Kind::any()).await;

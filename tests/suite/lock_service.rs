@@ -57,8 +57,8 @@ async fn redis_cli_reports_errors_in_its_exit_code() {
     assert!(printed_error.contains("ERR value is not an integer or out of range"), "{printed_error}");
 }
 
-/// Runs `script` with the interpreter `program`, once for each shared test setup (primaries and a proxy). The script's
-/// arguments are `arguments`, the proxy's port, a key, and the primaries' ports.
+/// Runs `script` with the interpreter `program`, once for each shared rig. The script's arguments are `arguments`, the
+/// proxy's port, a key, and the primaries' ports.
 async fn run_script(program: &str, script: &str, arguments: &[&str], environment: &[(&str, &str)]) {
     for rig in every_rig().await {
         let (fleet, proxy) = (rig.fleet, &rig.proxy);

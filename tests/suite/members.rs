@@ -17,8 +17,8 @@ use tokio::process::Command;
 
 use crate::common::{PROXY, patient, start};
 
-/// The maximum TTL in milliseconds, which is also how long a primary that lost data may not vote: short enough to wait
-/// for, and long enough for a busy machine.
+/// The maximum TTL in milliseconds, which is also the length of a quarantine: short enough to wait for, and long enough
+/// for a busy machine.
 const LONGEST: &str = "2000";
 
 /// Options for a proxy with the primaries at these indexes.

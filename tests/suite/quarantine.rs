@@ -13,10 +13,10 @@ use support::{Fleet, Proxy, ProxyOptions};
 
 use crate::common::{patient, primary_field};
 
-/// The key of the marker, by which proxies detect that a primary has lost data.
+/// The key of the marker.
 const MARKER: &str = "redlock-proxy:marker";
 
-/// The `quarantine` setting: whether primaries that may have lost locks are excluded from voting.
+/// The `quarantine` setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Quarantine {
     Auto,
@@ -26,8 +26,8 @@ enum Quarantine {
 impl Quarantine {
     const BOTH: [Self; 2] = [Self::Auto, Self::Off];
 
-    /// Options for a proxy that checks often for data loss and never copies locks back to a primary (refill), so that a
-    /// quarantine ends only when its time is up.
+    /// Options for a proxy that checks often for data loss and never refills, so that a quarantine ends only when its
+    /// time is up.
     fn options<A: Into<String>>(self, primaries: impl IntoIterator<Item = A>) -> ProxyOptions {
         let mode = if self == Self::Auto { "auto" } else { "off" };
         patient(primaries).set("quarantine", mode).set("refill", "off").set("probe_interval_ms", 100)
@@ -44,7 +44,7 @@ async fn state(proxy: &Proxy, index: usize) -> String {
     primary_field(proxy, index, "state").await
 }
 
-/// Reads the marker (the key by which proxies detect data loss) directly from each primary. `None` where it is missing.
+/// Reads the marker directly from each primary. `None` where it is missing.
 async fn markers(fleet: &Fleet) -> Vec<Option<String>> {
     fleet.get(MARKER).await
 }

@@ -24,8 +24,7 @@ fn options(addresses: Vec<String>) -> ProxyOptions {
     patient(addresses).set("max_ttl_ms", DAY).set("probe_interval_ms", 100)
 }
 
-/// Waits until RPRIMARIES reports a status containing `words` for the first primary's refill (the copying of locks back
-/// to it after a data loss).
+/// Waits until RPRIMARIES reports a status containing `words` for the first primary's refill.
 async fn wait_for_status(proxy: &Proxy, words: &str) {
     let is_said =
         async || format!("{:?}", proxy.command(&["RPRIMARIES"]).await.items()[0].field("refill")).contains(words);
@@ -217,8 +216,8 @@ async fn a_blocked_refill_reports_its_reason() {
     wait_for_status(&proxy, "it takes 2 others that vote, and there are 1").await;
 }
 
-/// The proxy's ACL user has the permissions that the manual lists, except for `CLIENT LIST`. Locks are then copied back
-/// to a primary that lost them only if the `refill` setting is `on`.
+/// The proxy's ACL user has the permissions that the manual lists, except for `CLIENT LIST`. A primary is then refilled
+/// only if the `refill` setting is `on`.
 #[tokio::test]
 async fn without_client_list_only_refill_on_proceeds() {
     let mut fleet = Fleet::start(Kind::Redis, 3).await;

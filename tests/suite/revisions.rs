@@ -52,9 +52,8 @@ async fn connect(server: &Server) -> Primaries {
     primaries
 }
 
-/// Returns a random record of an adopted lock (an application's own `SET NX` lock), belonging to one of a few grants.
-/// Its Paxos ballot numbers are in hex, and some contain letters, including an `E` that Lua could misread as an
-/// exponent.
+/// Returns a random record of an adopted lock, belonging to one of a few grants. Its Paxos ballot numbers are in hex,
+/// and some contain letters, including an `E` that Lua could misread as an exponent.
 fn record(random: &mut Random) -> AdoptedRecord {
     let (value, grant) = random.pick(&[("1", 'A'), ("1", 'A'), ("1", 'A'), ("1", 'A'), ("1", 'B'), ("", 'A')]);
     let legacy = AdoptedRecord::parse(&format!("{value}:{grant}{}", "7".repeat(39)).into()).expect("a record");

@@ -24,7 +24,7 @@ async fn service(password: Option<&str>, sentinel_password: Option<&str>) -> (Se
 }
 
 /// Proxy options with a very long silence timeout and maximum TTL. A failover can then only be learned from the
-/// sentinels, and the new master can only regain its vote by having the locks copied to it.
+/// sentinels, and the new master can only regain its vote by a refill.
 fn options(primaries: Vec<String>) -> ProxyOptions {
     patient(primaries).set("max_ttl_ms", HOUR).set("silence_timeout_ms", 600_000).set("probe_interval_ms", 100)
 }

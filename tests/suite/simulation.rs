@@ -300,9 +300,8 @@ async fn recovery_check(plan: &Plan, around: &Arc<TestBed>, phase: usize) {
 }
 
 /// Waits for the simulated primaries that lost data to vote again. Records a violation and returns `false` if that
-/// takes too long. The time limit allows for a second health probe, for writing the keys that record the loss, and for
-/// two quarantines, the periods without a vote. A clock jump that is detected during the first quarantine starts
-/// another.
+/// takes too long. The time limit allows for a second probe, for writing the keys that record the loss, and for two
+/// quarantines. A clock jump that is detected during the first quarantine starts another.
 async fn all_vote_again(plan: &Plan, around: &TestBed) -> bool {
     let world = &around.world;
     let latest = world.now() + SETTLING + 2 * (plan.pace.longest_ttl_ms() * 1_000 + plan.probe_interval);

@@ -12,9 +12,9 @@ use crate::stand::{Parts, Stand};
 
 const RLOCK: &str = "proxy, RLOCK";
 
-/// Benchmarks `SET … NX` locks with a compare-and-delete script, which the proxy serves from the primaries, against
-/// `RLOCK`. If `former` is the path of an earlier proxy build, also compares with that build, both for these locks and
-/// for ones that are only relayed to the upstream.
+/// Benchmarks adopted locks (`SET … NX` and a compare-and-delete script) against `RLOCK`. If `former` is the path of an
+/// earlier proxy build, also compares with that build, both for these locks and for ones that are only relayed to the
+/// upstream.
 pub fn measure(parts: &Parts, plan: &Plan, former: Option<&Path>) -> Section {
     // Its only primary is the upstream of the others.
     let upstream = Stand::start(&Parts { primaries: 1, ..parts.clone() });

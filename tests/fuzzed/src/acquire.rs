@@ -49,8 +49,7 @@ enum NodeVote {
     Held(Option<&'static [u8]>),
     Silent,
     Unsent,
-    /// The primary was asked to replace an earlier token of the same lock owner (a take-over). Holds its vote on that,
-    /// or `None` until it replies.
+    /// The primary was asked for a take-over. Holds its vote on that, or `None` until it replies.
     TakingOver(Option<TakeOverVote>),
 }
 

@@ -73,8 +73,8 @@ struct FenceModel {
     granted: NodeSet,
     /// The primaries that have refused the lock or have failed to reply.
     lost: NodeSet,
-    /// For each primary, the fencing number sent with its latest request to acquire the lock or to replace the same
-    /// owner's earlier token, and whether it accepted that number (`None` until it replies).
+    /// For each primary, the fencing number sent with its latest request to acquire the lock or take it over, and
+    /// whether it accepted that number (`None` until it replies).
     first: Vec<(FenceNumber, Option<bool>)>,
     rounds: Vec<RaiseRound>,
     /// The largest fencing number so far, whether reported by a primary or chosen by the proxy.

@@ -29,8 +29,7 @@ pub(crate) struct Stage {
     guarded: Proxy,
     pub(crate) upstream: Server,
     _guarded_upstream: Server,
-    /// Two proxies that serve applications' own locks on keys matching [`ADOPTED`], with TTLs of up to a day, and their
-    /// primaries.
+    /// Two proxies that adopt the keys matching [`ADOPTED`], with TTLs of up to a day, and their primaries.
     adopting: ([Proxy; 2], Fleet),
 }
 

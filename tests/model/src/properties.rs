@@ -53,8 +53,7 @@ impl Protocol {
         ]
     }
 
-    /// Returns the reachability properties (states that the search must find) that are possible within the configured
-    /// bounds.
+    /// Returns the reachability properties that are possible within the configured bounds.
     pub(crate) fn reachability_properties(&self) -> Vec<Property<Self>> {
         let Bounds { attempts, time, releases, extension, owner, losses, clocks, .. } = self.world.bounds;
         let mut reachability_properties: Vec<(&'static str, Predicate)> = vec![
@@ -105,8 +104,7 @@ impl Protocol {
     }
 
     /// Returns whether every record of a failed attempt is about to be deleted (the property `NOTHING_LEFT`). An
-    /// attempt that tried to replace earlier records of the same `OWNER` is exempt, because its records are never
-    /// deleted when it fails.
+    /// attempt that tried a take-over is exempt, because its records are never deleted when it fails.
     fn leaves_nothing(&self, state: &State) -> bool {
         self.primaries(state).iter().all(|primary| {
             let Some(record) = primary.record else { return true };

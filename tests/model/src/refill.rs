@@ -16,8 +16,8 @@ use stateright::{Model, Property};
 
 /// Safety property: no other client holds or can acquire a lock that is held.
 pub const KEPT: &str = "no other client holds or can acquire a held lock";
-/// Reachability property: a primary that lost its data votes again, and stores a record of a held lock that was copied
-/// back to it.
+/// Reachability property: a refilled primary votes again, and stores a record of a held lock that was copied back to
+/// it.
 pub const COPIED: &str = "a primary votes with the copy of a held lock";
 
 /// How long after sending a request the proxy still counts its votes, in ticks.
@@ -26,49 +26,41 @@ const WAIT: u8 = 2;
 const VALIDITY: u8 = 4;
 const TICK_MS: u64 = 100;
 
-/// Selects how the model copies locks back to a primary that lost its data (refill): by the real protocol, or with one
-/// deliberate bug.
+/// Selects how the model refills a primary: by the real protocol, or with one deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillRules {
     /// The model follows the real protocol, without a deliberate bug.
     Protocol,
-    /// Deliberate bug: a refill (copying locks to a primary that lost them) reads the other primaries as soon as the
-    /// loss is detected, without waiting for lock attempts in progress.
+    /// Deliberate bug: a refill reads the other primaries as soon as the loss is detected, without waiting for lock
+    /// attempts in progress.
     ReadAtOnce,
-    /// Deliberate bug: a refill (copying locks to a primary that lost them) waits too briefly, and reads the other
-    /// primaries while a lock attempt may still be counting votes.
+    /// Deliberate bug: a refill waits too briefly, and reads the other primaries while a lock attempt may still be
+    /// counting votes.
     ShortWait,
     /// Deliberate bug: a vote counts no matter how late it arrives.
     LateVotes,
-    /// Deliberate bug: a request counts as a vote although it ran while its primary was quarantined after a data loss.
-    /// This happens if the quarantine has ended by the time that the check at the end of the same pipeline runs.
+    /// Deliberate bug: a request counts as a vote although it ran while its primary was quarantined. This happens if
+    /// the quarantine has ended by the time that the check at the end of the same pipeline runs.
     TornBatches,
     /// Deliberate bug: an attempt that replaced its `OWNER`'s earlier records on some primaries, and then failed, still
     /// deletes the records that it created on the other primaries.
     TakeOverWithdrawn,
-    /// Deliberate bug: a refill (copying locks to a primary that lost them) reads only N - quorum other primaries, one
-    /// fewer than required.
+    /// Deliberate bug: a refill reads only N - quorum other primaries, one fewer than required.
     FewSources,
-    /// Deliberate bug: a refill (copying locks to a primary that lost them) may read from a primary that has lost its
-    /// data too.
+    /// Deliberate bug: a refill may read from a primary that has lost its data too.
     QuarantinedSource,
-    /// Deliberate bug: if the other primaries hold different values for a lock, the first value is copied to the
-    /// primary that lost its data.
+    /// Deliberate bug: if the other primaries hold different values for a lock, the first value is copied.
     OneOfSeveral,
-    /// Deliberate bug: copying a lock back to a primary that lost its data does not overwrite a record that exists
-    /// there.
+    /// Deliberate bug: a refill does not overwrite an existing record.
     SetIfAbsent,
-    /// Deliberate bug: locks are copied back to a primary without checking its marker (the key that detects data loss),
-    /// so a second loss goes unnoticed.
+    /// Deliberate bug: a primary is refilled without checking its marker, so a second loss goes unnoticed.
     PutUnguarded,
-    /// Deliberate bug: after locks have been copied back to a primary, its quarantine is ended without checking that it
-    /// has not lost its data again.
+    /// Deliberate bug: a refill ends the quarantine without checking that the primary has not lost its data again.
     MarkUnguarded,
-    /// Deliberate bug: a lock record that was copied back to a primary is deleted as stale after consulting only one
-    /// other primary.
+    /// Deliberate bug: a refilled record is deleted as stale after consulting only one other primary.
     SweepByOne,
-    /// Deliberate bug: a lock record that was copied back to a primary is deleted as stale, although the same `OWNER`
-    /// still holds the lock under a new token.
+    /// Deliberate bug: a refilled record is deleted as stale, although the same `OWNER` still holds the lock under a
+    /// new token.
     SweepTakenOver,
     /// Deliberate bug: a copied record gets its TTL from the first primary read, ignoring the others.
     FirstTime,
@@ -92,7 +84,7 @@ pub enum Clients {
     Extender,
 }
 
-/// The parameters of the model in which proxies copy lock records to a primary that has lost its data.
+/// The parameters of the refill model.
 #[derive(Debug, Clone, Copy)]
 pub struct Refill {
     /// Selects the real protocol or one deliberate bug.
@@ -101,15 +93,14 @@ pub struct Refill {
     pub clients: Clients,
     /// How many times in one modelled history a primary may lose its data.
     pub losses: u8,
-    /// Number of proxies, one or two, that may concurrently copy locks back to a primary.
+    /// Number of proxies, one or two, that may concurrently refill a primary.
     pub refillers: usize,
 }
 
 /// For each of the two attempts, the ticks until its lock record on a primary expires, or 0 if it has none there.
 type Records = [u8; 2];
 
-/// A state of the model of refills (copying locks to a primary that lost data): the primaries, the lock attempts and
-/// the refills in progress.
+/// A state of the model of refills: the primaries, the lock attempts and the refills in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct RefillState {
     servers: [Server; 3],
@@ -121,8 +112,7 @@ pub struct RefillState {
 struct Server {
     records: Records,
     epoch: u8,
-    /// Ticks since this primary lost its data, for as long as it may not vote because of that loss. `None` if it may
-    /// vote.
+    /// Ticks since this primary lost its data, while it is quarantined. `None` if it may vote.
     since_loss: Option<u8>,
     /// Whether this primary's clock has already gained a tick since the record was written, which is all that the drift
     /// allowance permits.
@@ -148,8 +138,7 @@ enum Phase {
     Granted,
     Extending,
     Extended,
-    /// The lock attempt was abandoned, released, or replaced by a request of the same `OWNER`, so its records may be
-    /// deleted.
+    /// The lock attempt was abandoned, released, or taken over, so its records may be deleted.
     Ended,
 }
 
@@ -165,24 +154,24 @@ enum Asked {
 struct RefillProgress {
     server: usize,
     epoch: u8,
-    /// The next step in copying the lock to the primary that lost it, as an index into [`STEPS`].
+    /// The next step of the refill, as an index into [`STEPS`].
     next: usize,
     found: [Records; 2],
     own: Records,
 }
 
-/// One step of a refill, which copies lock records back to a primary that lost its data.
+/// One step of a refill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillStep {
     /// Read the lock's record from one of the two other primaries (0 or 1).
     Read(usize),
-    /// Write the lock records that the other primaries agree on to the primary that lost its data.
+    /// Write the lock records that the other primaries agree on to the quarantined primary.
     Put,
     /// Read the lock's record back from the primary that it was copied to, in order to find stale copies.
     ReadOwn,
     /// Delete stale copies: the records on the primary being restored that none of the other primaries has.
     Sweep,
-    /// Let the restored primary vote again, by updating its marker (the key that detects data loss).
+    /// End the quarantine by updating the marker.
     Mark,
 }
 
@@ -191,14 +180,14 @@ const STEPS: [RefillStep; 8] = {
     [Read(0), Read(1), Put, ReadOwn, Read(0), Read(1), Sweep, Mark]
 };
 
-/// A transition of the model of copying locks back to a primary. In variants with two indices, the first is the lock
-/// attempt or the copying proxy, and the second is the primary.
+/// A transition of the refill model. In variants with two indices, the first is the lock attempt or the refiller, and
+/// the second is the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefillAction {
-    /// A primary (second field) runs the request of a lock attempt (first field): a `SET`, a replacement of the same
-    /// owner's record, or an extension.
+    /// A primary (second field) runs the request of a lock attempt (first field): a `SET`, a take-over, or an
+    /// extension.
     Ask(usize, usize),
-    /// A primary (second field) runs the data-loss check that ends a pipelined batch, long after it ran that batch's
+    /// A primary (second field) runs the marker check that ends a pipelined batch, long after it ran that batch's
     /// request from a lock attempt (first field).
     LateMarkerCheck(usize, usize),
     /// The client with this index requests an extension of its lock.
@@ -213,9 +202,9 @@ pub enum RefillAction {
     GainTick(usize),
     /// Simulated time advances by one tick.
     Tick,
-    /// A proxy (first field) starts to copy lock records to a primary (second field) that has lost its data.
+    /// A proxy (first field) starts to refill a primary (second field).
     Begin(usize, usize),
-    /// The proxy with this index runs its next step in copying lock records to a primary that has lost its data.
+    /// The proxy with this index runs the next step of its refill.
     Step(usize, RefillStep),
 }
 
@@ -298,8 +287,8 @@ impl Refill {
         }
     }
 
-    /// Runs the next step in copying lock records to a primary. `progress` is the progress so far. Returns the new
-    /// progress, or `None` if the copy has finished or must restart.
+    /// Runs the next step of a refill. `progress` is the progress so far. Returns the new progress, or `None` if the
+    /// refill has finished or must restart.
     fn step(&self, servers: &mut [Server; 3], mut progress: RefillProgress) -> Option<RefillProgress> {
         let (rules, server) = (self.rules, &mut servers[progress.server]);
         let is_same = server.since_loss.is_some() && server.epoch == progress.epoch;

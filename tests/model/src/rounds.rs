@@ -14,8 +14,7 @@ use crate::world::{ATTEMPTS, Rules, TTL, World, ttl_of};
 /// What the proxy decides after counting the primaries' votes on an acquisition, extension or release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The lock is granted. Holds the fencing number if one was requested, and whether the attempt replaced earlier
-    /// records of the same `OWNER`.
+    /// The lock is granted. Holds the fencing number if one was requested, and whether the attempt was a take-over.
     Granted {
         number: Option<u16>,
         took_over: bool,

@@ -103,7 +103,7 @@ struct Sent {
 struct Primary {
     /// One record per semaphore permit. Shared and exclusive locks use only the first.
     records: [Record; PERMITS],
-    /// Ticks until this primary may vote again after losing its data, or 0 if it may vote now.
+    /// Ticks until this primary's quarantine ends, or 0 if it may vote now.
     quarantine: u8,
     sent: [Sent; CLIENTS],
     /// Whether the primary voted for each client's latest request.

@@ -96,8 +96,8 @@ fn verdict(verdict: &Verdict) -> String {
     }
 }
 
-/// Formats a state: each primary's record with its minimum lifetime, its counter and its quarantine (its time without a
-/// vote after a data loss), then each holder with its remaining validity.
+/// Formats a state: each primary's record with its minimum lifetime, its counter and its quarantine, then each holder
+/// with its remaining validity.
 fn format_state(state: &State, primaries: usize) -> String {
     let mut text = String::new();
     for (index, one) in state.primaries[..primaries].iter().enumerate() {

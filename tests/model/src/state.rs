@@ -39,7 +39,7 @@ impl<A> Slot<A> {
 /// A primary's reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Answer {
-    /// The primary is quarantined because it may have lost locks, so the result does not count.
+    /// The primary is quarantined, so the result does not count.
     Unsound,
     /// The primary set, extended or deleted the record.
     Yes,
@@ -58,9 +58,8 @@ pub(crate) enum Raised {
     Over(Option<u16>),
 }
 
-/// One lock attempt's requests to one primary. Only `SET`, take-over (replacing the same owner's earlier record),
-/// fencing counter update and withdrawal (deleting the attempt's record) keep their order, because extensions and
-/// releases may go through other proxies.
+/// One lock attempt's requests to one primary. Only `SET`, take-over, fencing counter update and withdrawal keep their
+/// order, because extensions and releases may go through other proxies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Link {
     pub(crate) set: Slot<(Answer, Raised)>,
@@ -92,7 +91,7 @@ pub(crate) struct Record {
 pub(crate) struct Primary {
     pub(crate) record: Option<Record>,
     pub(crate) counter: Option<u16>,
-    /// Ticks until this primary may vote again after losing its data, or 0 if it may vote now.
+    /// Ticks until this primary's quarantine ends, or 0 if it may vote now.
     pub(crate) quarantine: u8,
     /// Whether the primary has ever lost its data.
     pub(crate) has_lost_data: bool,
@@ -111,10 +110,9 @@ pub(crate) enum Stage {
     #[default]
     NotStarted,
     Asking,
-    /// The first replies led to a follow-up request: a take-over of the same owner's records, or a retry with a larger
-    /// fencing number.
+    /// The first replies led to a follow-up request: a take-over, or a retry with a larger fencing number.
     FollowUp(Arc<Acquiring>),
-    /// The lock was granted. `took_over` is whether the attempt replaced earlier records of the same `OWNER`.
+    /// The lock was granted. `took_over` is whether the attempt was a take-over.
     Granted {
         took_over: bool,
     },

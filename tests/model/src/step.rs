@@ -170,8 +170,8 @@ impl State {
         }
     }
 
-    /// Moves the attempt on to a follow-up request, which replaces the same owner's records or proposes a new fencing
-    /// number. `acquiring` holds the votes counted so far; primaries without an outcome in `replies` are still awaited.
+    /// Moves the attempt on to a follow-up request, which takes over the lock or proposes a new fencing number.
+    /// `acquiring` holds the votes counted so far; primaries without an outcome in `replies` are still awaited.
     fn keep_waiting(&mut self, attempt: usize, acquiring: &Arc<Acquiring>, replies: &[Reply]) {
         self.attempts[attempt].stage = Stage::FollowUp(Arc::clone(acquiring));
         for (link, replies) in self.links(attempt).zip(replies).filter(|(_, replies)| **replies != Reply::Nothing) {

@@ -10,7 +10,7 @@ pub const ATTEMPTS: usize = 3;
 
 /// The TTL of every modelled lock, in ticks of simulated time. It also serves as the proxy's maximum TTL.
 pub const TTL: u8 = 3;
-/// How long a primary may not vote after a data loss, in ticks: `max_ttl` plus the drift allowance.
+/// The length of a quarantine, in ticks: `max_ttl` plus the drift allowance.
 const QUARANTINE: u8 = TTL + 1;
 
 const TICK_MS: u64 = 1_000;
@@ -147,7 +147,7 @@ impl World {
         }
     }
 
-    /// Returns how long a primary may not vote after a data loss, in ticks.
+    /// Returns the length of a quarantine, in ticks.
     pub(crate) fn quarantine(&self) -> u8 {
         match self.rules {
             Rules::NoQuarantine => 0,

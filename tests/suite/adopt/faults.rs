@@ -167,9 +167,9 @@ async fn a_refill_does_not_bring_a_released_lock_back() {
     assert_eq!(take(&proxy, &key, "me").await, Value::ok());
 }
 
-/// A primary loses its data while an application's own `SET NX` lock is held, and one of the other primaries lacks that
-/// lock. Copying the locks back must not wait for the others to agree on it. The lock can be renewed indefinitely, so
-/// waiting might leave the primary without a vote for the whole `max_ttl_ms` of a day.
+/// A primary loses its data while an adopted lock is held, and one of the other primaries lacks that lock. The refill
+/// must not wait for the others to agree on it. The lock can be renewed indefinitely, so waiting might leave the
+/// primary quarantined for the whole `max_ttl_ms` of a day.
 #[tokio::test]
 async fn a_held_lock_that_a_source_lacks_delays_no_refill() {
     let (fleet, upstream) =
@@ -192,8 +192,7 @@ async fn a_held_lock_that_a_source_lacks_delays_no_refill() {
     }
 }
 
-/// Flushes `server`, and waits until the proxy has completed this many refills (copying locks to a primary that lost
-/// data) and all primaries vote.
+/// Flushes `server`, and waits until the proxy has completed this many refills and all primaries vote.
 async fn refill(server: &Server, proxy: &Proxy, refills: u64) {
     server.command(&["FLUSHALL"]).await;
     eventually(async || proxy.counter("refills").await == refills, "the refill to end").await;
@@ -215,8 +214,8 @@ async fn a_watch_sees_a_lock_that_has_expired_since() {
     assert_eq!(watcher.call(&["EXEC"]).await, Value::NullArray);
 }
 
-/// Applications' own `SET NX` locks must exclude each other across proxies of the current and an earlier release.
-/// Release 0.1.0 cannot serve such locks, but they must still block its `RLOCK` on the same key.
+/// Adopted locks must exclude each other across proxies of the current and an earlier release. Release 0.1.0 cannot
+/// serve such locks, but they must still block its `RLOCK` on the same key.
 #[tokio::test]
 async fn adopted_locks_pass_between_the_proxies_of_an_upgrade() {
     let Front { primaries, upstream, proxy } = Front::start(Kind::any()).await;

@@ -7,8 +7,7 @@ use support::{Cluster, Kind, Proxy, Value, eventually, tag_for};
 use super::{DAY, SLOTS, field, hold, key_in, masters, options};
 use crate::common::{Lock, PROXY, start, voters};
 
-/// Waits until the proxy has copied locks back to a primary that lost them `refills` times in all, and checks that the
-/// first primary has the lock `job`.
+/// Waits until the proxy has completed `refills` refills in all, and checks that the first primary has the lock `job`.
 async fn is_refilled(cluster: &Cluster, proxy: &Proxy, lock: &Lock, refills: u64) {
     eventually(async || proxy.counter("refills").await >= refills, "a refill").await;
     voters(proxy, 3).await;
@@ -96,8 +95,7 @@ async fn an_abandoned_migration_is_not_forgotten_with_the_proxy_that_saw_it() {
     is_refilled(&cluster, &Proxy::start(PROXY, options(cluster.seeds())).await, &lock, 1).await;
 }
 
-/// Makes the first shard evict its keys that have an expiry, which leaves the marker (the key by which the proxy
-/// detects data loss) in place.
+/// Makes the first shard evict its keys that have an expiry, which leaves the marker in place.
 async fn evict(cluster: &mut Cluster) {
     cluster[0].config_set("maxmemory-policy", "volatile-lru").await;
     cluster[0].config_set("maxmemory", "1").await;

@@ -8,9 +8,8 @@ pub(crate) async fn every_primary_holds(fleet: &Fleet, key: &str, token: &str) {
     eventually(holds, format_args!("every primary to hold {key} for {token}")).await;
 }
 
-/// Waits until a quorum of the primaries stores `token` under `key`, and returns those primaries. A take-over
-/// (replacing the token for the same `OWNER`) may never reach the remaining primaries, because the proxy stops sending
-/// it once a quorum has decided.
+/// Waits until a quorum of the primaries stores `token` under `key`, and returns those primaries. A take-over may never
+/// reach the remaining primaries, because the proxy stops sending it once a quorum has decided.
 pub(crate) async fn a_quorum_holds<'a>(fleet: &'a Fleet, key: &str, token: &str) -> Vec<&'a Server> {
     let mut holders = Vec::new();
     let decided = async || {

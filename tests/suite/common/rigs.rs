@@ -49,8 +49,7 @@ impl Rig {
 }
 
 impl SharedRig {
-    /// Returns the rig (primaries and a proxy) that all tests of this process share. There is one for each server kind
-    /// and number of primaries.
+    /// Returns the rig that all tests of this process share. There is one for each server kind and number of primaries.
     pub(crate) async fn shared(kind: Kind, count: usize) -> &'static Self {
         type Rigs = Mutex<HashMap<(Kind, usize), &'static OnceCell<SharedRig>>>;
         static RIGS: OnceLock<Rigs> = OnceLock::new();
@@ -99,7 +98,7 @@ pub(crate) fn relays(fleet: &Fleet) -> Vec<Relay> {
     fleet.iter().map(|server| Relay::start(server.address())).collect()
 }
 
-/// Returns the shared rigs (primaries and a proxy) for every server kind, with three and with five primaries.
+/// Returns the shared rigs for every server kind, with three and with five primaries.
 pub(crate) async fn every_rig() -> Vec<&'static SharedRig> {
     let mut rigs = Vec::new();
     for &kind in Kind::all() {

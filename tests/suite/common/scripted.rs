@@ -3,8 +3,8 @@
 use support::scripted::Recorded;
 use support::{Action, ScriptedNode};
 
-/// Starts a mock primary that emulates the proxy's Lua scripts for writing the data-loss marker, releasing and
-/// extending. It tells the scripts apart by their arguments. Other commands get the mock's default behaviour.
+/// Starts a mock primary that emulates the proxy's Lua scripts for writing the marker, releasing and extending. It
+/// tells the scripts apart by their arguments. Other commands get the mock's default behaviour.
 pub(crate) fn scripted() -> ScriptedNode {
     let node = ScriptedNode::start();
     let told_by_arguments = |command: &Recorded| match command.arguments.len() {

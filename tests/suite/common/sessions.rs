@@ -1,4 +1,4 @@
-//! Helpers for session locks, which are bound to their client's connection.
+//! Helpers for session locks.
 
 use support::{ByteClient, Fleet, Kind, Proxy, Value, eventually};
 
@@ -8,8 +8,7 @@ use super::{Lock, Rig, every_primary_holds, granted, patient, start};
 /// to wait for expiry.
 pub(crate) const SESSION_TTL: &str = "3000";
 
-/// Takes a lock with `SESSION` (the proxy renews it while the client stays connected) and the additional `options`.
-/// Waits until every primary has its record.
+/// Takes a session lock with the additional `options`. Waits until every primary has its record.
 pub(crate) async fn bind(client: &mut ByteClient, fleet: &Fleet, key: &str, ttl: &str, options: &[&str]) -> Lock {
     let lock = granted(&client.call(&[&["RLOCK", key, ttl, "SESSION"], options].concat()).await);
     every_primary_holds(fleet, key, &lock.token).await;

@@ -8,7 +8,7 @@ use support::{Fleet, Kind, Proxy, Relay, eventually, unique_key};
 use super::{LONGEST, options, proxy, states};
 use crate::common::{PROXY, granted, reasons, relays, start};
 
-/// A wait that outlasts a quarantine, the period in which the votes of a primary that may have lost locks are ignored.
+/// A wait that outlasts a quarantine.
 const LONG: Duration = Duration::from_millis(3_500);
 
 /// Asserts that a proxy whose configuration omits two of the set's three members reports them as `not_configured`, and

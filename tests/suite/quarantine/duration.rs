@@ -7,8 +7,7 @@ use support::{Fleet, Kind, Proxy, Value, eventually, unique_key};
 use super::{MARKER, Quarantine, state};
 use crate::common::{LONGEST_TTL, PROXY, every_primary_holds, granted, outlive, reasons, settled, start, voters};
 
-/// The smallest allowed `max_ttl_ms`, so that a quarantine (a primary's time without a vote after a data loss) ends
-/// within a test.
+/// The smallest allowed `max_ttl_ms`, so that a quarantine ends within a test.
 const SHORT_TTL: &str = "1000";
 
 #[tokio::test]

@@ -94,7 +94,7 @@ impl Stage {
 }
 
 /// A lock is held on two of three primaries, and one of the two loses its data. A second client gets the lock only if
-/// quarantine (ignoring such a primary's votes for a while) is turned off.
+/// quarantine is turned off.
 #[tokio::test]
 async fn primary_that_lost_its_data_grants_no_second_holder() {
     for &kind in Kind::all() {
@@ -122,8 +122,8 @@ async fn primary_that_lost_its_data_grants_no_second_holder() {
     }
 }
 
-/// After a primary is flushed, another proxy writes a new marker (the key that detects data loss) to it. The first
-/// proxy must still notice the flush, which it would miss if it only checked that the key exists.
+/// After a primary is flushed, another proxy writes a new marker to it. The first proxy must still notice the flush,
+/// which it would miss if it only checked that the key exists.
 #[tokio::test]
 async fn flush_is_seen_even_after_another_proxy_marked_again() {
     for &kind in Kind::all() {

@@ -11,8 +11,8 @@ use tokio::process::Command;
 use super::Quarantine;
 use crate::common::{LONGEST_TTL, Lock, PROXY, granted, start};
 
-/// The maximum TTL in milliseconds, which is also how long a restarted primary may not vote: short enough for many
-/// restarts, long enough for a busy machine.
+/// The maximum TTL in milliseconds, which is also the length of a quarantine: short enough for many restarts, long
+/// enough for a busy machine.
 const TTL: &str = "4000";
 
 /// Runs `redlock-proxy primaries` and returns its exit code and its combined output.

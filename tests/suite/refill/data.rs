@@ -85,10 +85,9 @@ async fn data_that_appears_just_before_a_copy_is_not_replaced() {
     join_all(cases.map(|(kind, lock)| keeps_late_data(kind, lock))).await;
 }
 
-/// Asserts that a refill (copying locks to a primary that lost them) does not overwrite application data written after
-/// the refill's last scan. The test pauses the refill after that scan by making the other two primaries disagree about
-/// the key, so only the script that writes the copy can notice the data. `lock` is the command that creates the lock to
-/// be copied.
+/// Asserts that a refill does not overwrite application data written after the refill's last scan. The test pauses the
+/// refill after that scan by making the other two primaries disagree about the key, so only the script that writes the
+/// copy can notice the data. `lock` is the command that creates the lock to be copied.
 async fn keeps_late_data(kind: Kind, lock: &str) {
     let mut fleet = Fleet::start(kind, 3).await;
     let proxy = start(options(fleet.addresses())).await;

@@ -10,8 +10,8 @@ use crate::common::{primary_field, start};
 const USER: &str = "ACL SETUSER redlock on >secret ~* &* -@all +info +time +client +eval +evalsha +set +get +mget +del +pttl \
                     +pexpire +scan +strlen +publish +subscribe +zadd +zcount +zrange +zrem +zremrangebyscore +zscore";
 
-/// Flushes the first primary until RPRIMARIES shows a refill (locks being copied back) in progress. Returns the proxy's
-/// estimate of the seconds until that primary votes again.
+/// Flushes the first primary until RPRIMARIES shows a refill in progress. Returns the proxy's estimate of the seconds
+/// until that primary votes again.
 async fn expected_seconds(fleet: &mut Fleet, proxy: &Proxy) -> u64 {
     let mut seconds = None;
     let is_observed = async || {

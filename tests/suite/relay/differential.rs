@@ -155,8 +155,8 @@ async fn generated_pipelines_are_answered_as_by_the_server() {
     .await;
 }
 
-/// With `adopt` set, the proxy inspects the keys of every request to find applications' own locks. Requests for other
-/// keys must still pass unchanged.
+/// With `adopt` set, the proxy inspects the keys of every request to find adopted locks. Requests for other keys must
+/// still pass unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_are_not_adopted_pass_unchanged() {
     let adopting = async |kind: Kind, upstream: &str| {

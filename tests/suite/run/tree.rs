@@ -215,7 +215,7 @@ fn log(tools: &Tools) -> String {
     tools.file("log").display().to_string()
 }
 
-/// Returns the PID of the keeper: the child process of `redlock-proxy run` that holds the lock.
+/// Returns the PID of the keeper of `redlock-proxy run`.
 pub(super) fn keeper(run: &Child) -> String {
     let parent = run.id().expect("it runs").to_string();
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten();

@@ -191,8 +191,8 @@ async fn broken_connection_leaves_session_locks_to_their_ttl() {
     }
 }
 
-/// After an `OWNER` request has replaced a lock's token, QUIT releases the lock only if the client has used the new
-/// token, which proves that it received it. Until then, another grant to the same owner may depend on the records.
+/// After a take-over, QUIT releases the lock only if the client has used the new token, which proves that it received
+/// it. Until then, another grant to the same owner may depend on the records.
 #[tokio::test]
 async fn quit_releases_a_taken_over_lock_whose_token_was_used() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;

@@ -103,11 +103,9 @@ pub(super) enum Canary {
     AbsenceCountedInQuarantine,
     /// Deliberate bug: a primary that has lost data votes again immediately, instead of after the maximum TTL.
     MaxTtlNotWaitedOut,
-    /// Deliberate bug: the proxy checks only that the marker (the key that detects data loss) exists, not that its
-    /// value is unchanged.
+    /// Deliberate bug: the proxy checks only that the marker exists, not that its value is unchanged.
     ExistsInsteadOfGet,
-    /// Deliberate bug: the marker (the key that detects data loss) is checked only by idle probes, not along with lock
-    /// commands.
+    /// Deliberate bug: the marker is checked only by idle probes, not along with lock commands.
     ProbesOnly,
     /// Deliberate bug: the server's run id is ignored, so a restart from a snapshot goes unnoticed.
     RunIgnored,
@@ -278,9 +276,9 @@ fn missed_wake_up_of_a_waiter_is_found() {
     must_be_caught(Canary::WaitsASecondLonger, Claim::Overdue, &[], 0..50);
 }
 
-/// The violation that the simulation tolerates when an application's own `SET NX` lock is released within microseconds
-/// of being extended. A slow primary may then keep a record of the lock until it expires, even without a deliberate
-/// bug, as docs/guarantees.md describes.
+/// The violation that the simulation tolerates when an adopted lock is released within microseconds of being extended.
+/// A slow primary may then keep a record of the lock until it expires, even without a deliberate bug, as
+/// docs/guarantees.md describes.
 const LEFT_ON_A_MINORITY: &[Claim] = &[Claim::Leak];
 
 #[test]

@@ -25,8 +25,7 @@ pub(super) enum Claim {
     Exclusion,
     /// Violation: a lock was reported as lost or not held, although it was unreleased and within its validity.
     ValidityStands,
-    /// Violation: a token was successfully extended or released after it had been released, or replaced by a request of
-    /// the same owner.
+    /// Violation: a token was successfully extended or released after it had been released or taken over.
     ReleasedIsGone,
     /// Violation: a record remained on a primary after its lock was released or its failed attempt was cleaned up.
     Leak,

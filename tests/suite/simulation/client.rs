@@ -318,7 +318,7 @@ impl Client {
         }
     }
 
-    /// Extends or releases a token that a later request of the same owner has replaced, which must not succeed.
+    /// Extends or releases a token that a take-over has replaced, which must not succeed.
     async fn use_replaced_token(&mut self, replaced: &Held) {
         let proxy = self.random.below(self.around.proxies.count());
         if self.random.percent(50) {
@@ -389,9 +389,9 @@ impl Client {
         world.with(|state| state.checker.release_answered(state.now, key, client, token, (asked, deleted)));
     }
 
-    /// Returns whether `held` is an adopted lock (an application's own `SET NX` lock) that a refill could copy only as
-    /// a record that blocks other clients. An application's renewal or release then gets `TRYAGAIN`. This client sends
-    /// the lock's record to REXTEND and RUNLOCK instead, for which the blocking record is just a different token.
+    /// Returns whether `held` is an adopted lock that a refill could copy only as a record that blocks other clients.
+    /// An application's renewal or release then gets `TRYAGAIN`. This client sends the lock's record to REXTEND and
+    /// RUNLOCK instead, for which the blocking record is just a different token.
     fn is_blocked(&self, held: &Held) -> bool {
         let Some(own) = AdoptedRecord::of_token(&held.token) else { return false };
         self.around.world.with(|state| {

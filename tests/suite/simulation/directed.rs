@@ -26,7 +26,7 @@ use crate::common::Random;
 const TTL_MS: u64 = 600;
 
 /// The fixture of a scripted scenario: three primaries and two proxies with low latency between them, and a client that
-/// takes session locks (which its proxy renews).
+/// takes session locks.
 struct Stage {
     around: Arc<TestBed>,
     client: SessionClient,
@@ -173,8 +173,7 @@ pub(super) fn step_while_the_link_is_lost(canary: Option<Canary>) -> Option<Clai
     })
 }
 
-/// Scenario: a proxy must notice that the marker (the key that detects data loss) has been replaced. Returns the
-/// violated property, if any.
+/// Scenario: a proxy must notice that the marker has been replaced. Returns the violated property, if any.
 ///
 /// Two primaries grant a lock. One of them is flushed and gets a new marker while the second proxy is idle. Another
 /// client then requests the lock through the second proxy.
@@ -208,8 +207,7 @@ pub(super) fn flushed_between_probes(canary: Option<Canary>) -> Option<Claim> {
     })
 }
 
-/// Scenario: a marker (the key that detects a primary's data loss) that was loaded from a snapshot must not be trusted.
-/// Returns the violated property, if any.
+/// Scenario: a marker that was loaded from a snapshot must not be trusted. Returns the violated property, if any.
 ///
 /// Two primaries grant a lock, and one of them restarts from a snapshot that predates it.
 pub(super) fn restarted_from_a_snapshot(canary: Option<Canary>) -> Option<Claim> {

@@ -23,7 +23,7 @@ use super::primary::{Micros, Seen};
 /// can send its probes.
 const POSTPONED_TICK: Micros = 10_000;
 
-/// The simulation's state for one proxy's link (its pipelined, reconnecting connection) to one primary.
+/// The simulation's state for one proxy's link to one primary.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) proxy: usize,

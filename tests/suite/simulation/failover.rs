@@ -24,8 +24,8 @@ use super::primary::Micros;
 use super::{all_vote_again, begin, on_a_paused_clock, take_through_every_proxy};
 use crate::common::{Random, from_environment};
 
-/// The simulated length of a failover test. It covers the period in which the new server may not vote, the delay before
-/// the old server may be used again, and the period in which that one may not vote.
+/// The simulated length of a failover test. It covers the new server's quarantine, the delay before the old server may
+/// be used again, and that one's quarantine.
 const DURATION: Micros = 14_000_000;
 
 /// The data with which a server starts when it replaces a primary in a simulated failover.
@@ -55,8 +55,8 @@ impl State {
         self.checker.history.add_event(self.now, Actor::Proxy(self.links[link].proxy), "now dials", server as u64);
     }
 
-    /// Whether no server that a proxy dials or is connected to is quarantined (barred from voting after data loss),
-    /// according to the status key that the proxies store on it.
+    /// Whether no server that a proxy dials or is connected to is quarantined, according to the status key that the
+    /// proxies store on it.
     fn is_none_quarantined(&self) -> bool {
         let connected = self.links.iter().filter_map(|link| Some(self.connections[link.connection()?].server));
         connected.chain(self.links.iter().map(|link| link.primary)).all(|server| {

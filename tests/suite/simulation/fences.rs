@@ -67,7 +67,7 @@ pub(super) struct Fences {
     lost_at: Micros,
     needed: usize,
     canary: Option<Canary>,
-    /// Number of grants with a fencing number that replaced an earlier token of the same owner.
+    /// Number of take-overs with a fencing number.
     pub(super) of_take_overs: u64,
     /// Number of times that an attempt changed its fencing number in a third or later round trip to the primaries.
     pub(super) drawn_again: u64,

@@ -46,7 +46,7 @@ struct Referee {
     /// lock.
     holder: Mutex<(u64, Micros)>,
     commands: AtomicU64,
-    /// Number of times that a client released its `SET NX` lock while concurrently sending an extension of the same
+    /// Number of times that a client released its adopted lock while concurrently sending an extension of the same
     /// lock.
     released: AtomicU64,
 }
@@ -171,8 +171,8 @@ impl Worker {
     }
 }
 
-/// Simulates applications' own lock scripts with this seed. Returns the number of releases, or the violated guarantee
-/// with a description.
+/// Simulates scripts on adopted locks with this seed. Returns the number of releases, or the violated guarantee with a
+/// description.
 async fn world(seed: u64, canary: Option<Canary>) -> Result<u64, (Claim, String)> {
     let pace = Pace { late_messages: 10 * (seed % 2), ..ORDINARY };
     let plan =

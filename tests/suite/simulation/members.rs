@@ -30,8 +30,7 @@ use super::{network, on_a_paused_clock, permits, proxy};
 use crate::common::{Random, from_environment};
 
 const KEYS: usize = permits::LOCK;
-/// The maximum TTL: long enough for locks to outlive both the copying of records to a new primary and one membership
-/// change.
+/// The maximum TTL: long enough for locks to outlive both the refill of a new primary and one membership change.
 const MAX_TTL: Duration = Duration::from_secs(60);
 const MEMORY: Duration = Duration::from_secs(20);
 const PROBE: Duration = Duration::from_millis(500);
@@ -61,15 +60,14 @@ struct Proxy {
     first_link: usize,
 }
 
-/// A running simulated proxy. Dropping it stops its background tasks: its clients, and the tasks that copy locks to
-/// primaries that lost them.
+/// A running simulated proxy. Dropping it stops its background tasks: its clients and its refills.
 struct Running {
     proxy: Arc<Proxy>,
     _tasks: JoinSet<()>,
 }
 
-/// Gives a refill (the copying of locks to a primary that lost them) access to the simulated primaries. The fields are
-/// the proxy that runs the refill and the primary that is refilled.
+/// Gives a refill access to the simulated primaries. The fields are the proxy that runs the refill and the primary that
+/// is refilled.
 struct Sources(Arc<Proxy>, NodeId);
 
 fn names(list: &str) -> Vec<Name> {
@@ -228,8 +226,8 @@ fn key_named(name: &Bytes) -> usize {
 }
 
 impl Sources {
-    /// Simulates one round trip of a refill (copying locks to a primary), which runs `work` on `node`. Fails if `node`
-    /// is unreachable, or if locks are being copied from it and it may have lost data.
+    /// Simulates one round trip of a refill, which runs `work` on `node`. Fails if `node` is unreachable, or if it is a
+    /// source that may have lost data.
     async fn ask<T>(&self, node: NodeId, work: impl FnOnce(&mut Primary, Micros) -> Option<T>) -> Refilled<T> {
         let (world, link) = (&self.0.world, self.0.first_link + node.index());
         let asked = world.network.now();
@@ -289,7 +287,7 @@ impl RefillSet for Sources {
 
 /// Runs the scenario `story` with several seeds. Each run starts one proxy with the primaries named in `first` (one
 /// letter each), and passes it to the scenario. Returns the total number of grants of a lock that was still held, and
-/// the average number of refills (copies of all locks to a primary) per run.
+/// the average number of refills per run.
 fn worlds(first: &'static str, story: &impl AsyncFn(&Arc<World>, Running)) -> (u64, u64) {
     let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(1_000).div_ceil(100);
     let seeds = from_environment("REDLOCK_SEED").map_or(0..seeds, |seed| seed..seed + 1);

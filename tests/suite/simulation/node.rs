@@ -208,7 +208,7 @@ impl State {
 /// A primary's vote, paired with `None` if it counts or with the reason why it does not.
 type Cast<V> = (V, Option<NoVoteReason>);
 
-/// Wraps `ticket` (the handle for one primary's vote), so that the vote passes through `change` before it is cast.
+/// Wraps `ticket`, so that the vote passes through `change` before it is cast.
 fn tap<V: Vote + Send + 'static>(
     ticket: Ticket<V>,
     node: NodeId,
@@ -217,8 +217,7 @@ fn tap<V: Vote + Send + 'static>(
     Ticket::new(Arc::new(Tap { ticket: Mutex::new(ticket), change }), node)
 }
 
-/// Wraps `ticket` (the handle for one primary's vote), so that a vote equal to `real` is cast as `instead`, and counts.
-/// Other votes pass unchanged.
+/// Wraps `ticket`, so that a vote equal to `real` is cast as `instead`, and counts. Other votes pass unchanged.
 fn replace<V>(ticket: Ticket<V>, node: NodeId, real: V, instead: V) -> Ticket<V>
 where
     V: Vote + Clone + PartialEq + Send + Sync + 'static,

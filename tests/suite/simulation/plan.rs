@@ -120,7 +120,7 @@ pub(super) struct Plan {
     /// If set, primaries can lose data and proxies check for it. The value selects whether clocks also jump or proxies
     /// also crash.
     pub(super) memory_loss: Option<MemoryLoss>,
-    /// The interval at which a proxy checks a primary for data loss while its connection to that primary is idle.
+    /// The interval at which a proxy probes an idle link for data loss.
     pub(super) probe_interval: Micros,
     /// A proxy drops its connection to a primary when an expected reply takes this long.
     pub(super) silence_timeout: Micros,

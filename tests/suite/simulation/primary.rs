@@ -113,7 +113,7 @@ impl Done {
 const YES: Answer = Answer::Integer(1);
 const NO: Answer = Answer::Integer(0);
 
-/// A server's identity, role, clock and bookkeeping keys, as a proxy reads them in a handshake or while copying locks.
+/// A server's identity, role, clock and bookkeeping keys, as a proxy reads them in a handshake or a refill.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
     /// The Redis `run_id` of the server process, which changes at every restart.
@@ -300,9 +300,8 @@ impl Primary {
         Done::new(YES, what)
     }
 
-    /// Deletes the lock record that equals `token`, and returns whether one was deleted. For an application's own `SET
-    /// NX` lock, `token` may carry a "released" flag; it then matches any version of the record of the same
-    /// acquisition.
+    /// Deletes the lock record that equals `token`, and returns whether one was deleted. For an adopted lock, `token`
+    /// may carry a "released" flag; it then matches any version of the record of the same acquisition.
     fn delete(&mut self, key: usize, token: &Token, clock_ms: u64) -> bool {
         let ignores_ballots = self.canary == Some(Canary::ConfirmedGrantWithdrawn);
         let slot = self.slot(key, clock_ms);
@@ -325,8 +324,7 @@ impl Primary {
         self.clock(now)
     }
 
-    /// Returns the contents of the lock with index `key`, or of its fencing counter if `is_counter`, for copying to
-    /// another primary.
+    /// Returns the contents of the lock with index `key`, or of its fencing counter if `is_counter`, for a refill.
     pub(super) fn stored(&mut self, now: Micros, (key, is_counter): (usize, bool)) -> Stored {
         if is_counter {
             let text = |number: FenceNumber| Stored::Text(number.value().to_string().into(), u64::MAX);
@@ -336,7 +334,7 @@ impl Primary {
         self.slot(key, clock_ms).stored(clock_ms)
     }
 
-    /// Applies `edit` to the key, as the script that copies locks to a primary (a refill) would.
+    /// Applies `edit` to the key, as the refill script would.
     pub(super) fn edit(&mut self, now: Micros, key: usize, edit: &Edit) {
         let (clock_ms, token) = (self.clock_ms(now), |value: &Bytes| Token::new(value.clone()).expect("a token"));
         let slot = self.slot(key, clock_ms);
@@ -398,8 +396,8 @@ impl Primary {
         replaces
     }
 
-    /// Replaces the marker (the key that detects data loss) if it still equals `found` and this server is not a
-    /// replica. Returns whether it was replaced.
+    /// Replaces the marker if it still equals `found` and this server is not a replica. Returns whether it was
+    /// replaced.
     pub(super) fn mark(&mut self, found: Option<&Bytes>, marker: &Bytes) -> bool {
         let replaces = !self.is_replica && self.memory.marks.marker.as_ref() == found;
         if replaces {
@@ -445,7 +443,7 @@ impl Primary {
         self.lost_data_at = Some(now);
     }
 
-    /// Whether the marker (the key that detects data loss) exists and contains the server's current run id.
+    /// Whether the marker exists and contains the server's current run id.
     pub(super) fn is_marked(&self) -> bool {
         let marker = self.memory.marks.marker.as_ref().and_then(|marker| Marker::parse(marker));
         marker.is_some_and(|marker| marker.run == self.run())

@@ -41,8 +41,7 @@ fn names(total: usize) -> Vec<Name> {
     NAMES[..total].iter().map(|name| Name::new(name).expect("a letter")).collect()
 }
 
-/// Writes the marker (the key that detects data loss) and the membership keys that make `primary` a voting member of a
-/// long-established set.
+/// Writes the marker and the membership keys that make `primary` a voting member of a long-established set.
 pub(super) fn mark_as_sound(plan: &Plan, number: usize, primary: &mut Primary) {
     let MemberRules { set, max_ttl, .. } = rules(plan);
     let (total, run, epoch) = (plan.total, primary.run(), Epoch(0));
@@ -53,8 +52,8 @@ pub(super) fn mark_as_sound(plan: &Plan, number: usize, primary: &mut Primary) {
 }
 
 impl State {
-    /// Runs `change` on the state in which the link's proxy tracks which primaries may vote, and returns its result.
-    /// Returns `None` in simulations without data loss, which keep no such state.
+    /// Runs `change` on the membership state of the link's proxy, and returns its result. Returns `None` in simulations
+    /// without data loss, which keep no such state.
     pub(super) fn with_members<R>(
         &self,
         link: usize,
@@ -84,8 +83,8 @@ impl State {
         }
     }
 
-    /// Reports the server state `seen`, which was read after a batch of requests that copy locks between primaries, to
-    /// the proxy's data loss detection. Returns why the batch's replies must not be trusted, or `None` if they can be.
+    /// Reports the server state `seen`, which was read after a batch of refill requests, to the proxy's data loss
+    /// detection. Returns why the batch's replies must not be trusted, or `None` if they can be.
     pub(super) fn check_batch(&mut self, link: usize, asked: Micros, seen: &Seen) -> Option<NoVoteReason> {
         let observation = self.observation(asked, seen);
         self.with_members(link, |known, node, _| known.end_batch(node, &seen.run, &observation))?.err()
@@ -129,8 +128,7 @@ impl State {
             && self.proxies.iter().all(|proxy| proxy.primaries.voting() == self.plan.total)
     }
 
-    /// Returns the refill (copying of locks to a primary that lost them) that the link's proxy would run for the link's
-    /// primary, if any.
+    /// Returns the refill that the link's proxy would run for the link's primary, if any.
     pub(super) fn refill_order(&self, link: usize) -> Option<RefillOrder> {
         self.with_members(link, |known, node, now| known.refill_order(node, now))?
     }

@@ -66,7 +66,7 @@ impl Slot {
         self.set_end();
     }
 
-    /// Returns the key's contents in the form in which they are read for copying to another primary.
+    /// Returns the key's contents in the form in which a refill reads them.
     pub(super) fn stored(&self, clock_ms: u64) -> Stored {
         let read = |record: &Record| (record.value.as_bytes().to_vec().into(), record.expires_ms - clock_ms);
         match self.records.first() {

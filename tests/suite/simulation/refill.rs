@@ -36,8 +36,7 @@ const A: usize = 1;
 const B: usize = 2;
 const LONGEST_MS: u64 = 40_000;
 
-/// The kinds of request made by a refill (copying locks to a primary that lost them), so that a scenario can pause at
-/// one.
+/// The kinds of request made by a refill, so that a scenario can pause at one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Scan,
@@ -46,17 +45,17 @@ enum Step {
     Mark,
 }
 
-/// Lets a test pause and observe one proxy's refills (the copying of locks to a primary that lost them).
+/// Lets a test pause and observe one proxy's refills.
 #[derive(Debug, Default)]
 struct Controls {
-    /// If set, the copying of locks to a primary that lost them pauses before any request of this kind.
+    /// If set, a refill pauses before any request of this kind.
     stops_at: Mutex<Option<Step>>,
     stops: AtomicU64,
     marks: AtomicU64,
 }
 
-/// Gives one proxy's refill (the copying of locks to a primary that lost them) access to the simulated primaries. Real
-/// proxies let only one of them refill a primary; here all proxies do so concurrently.
+/// Gives one proxy's refill access to the simulated primaries. Real proxies let only one of them refill a primary; here
+/// all proxies do so concurrently.
 struct RefillAccess {
     world: Arc<World>,
     first_link: usize,
@@ -67,8 +66,8 @@ struct RefillAccess {
 }
 
 impl RefillAccess {
-    /// Simulates one round trip of a refill (the copying of locks to a primary that lost them): applies `run` to
-    /// `node`, then checks `node` for data loss. Waits first while the test has paused requests of the kind `step`.
+    /// Simulates one round trip of a refill: applies `run` to `node`, then checks `node` for data loss. Waits first
+    /// while the test has paused requests of the kind `step`.
     async fn ask<T>(
         &self,
         node: NodeId,
@@ -165,7 +164,7 @@ impl RefillSet for RefillAccess {
     fn show(&self, _node: NodeId, _status: Option<RefillStatus>) {}
 }
 
-/// A simulation in which every proxy copies locks back to primaries that have lost them.
+/// A simulation in which every proxy runs refills.
 struct Stage {
     plan: Plan,
     around: Arc<TestBed>,
@@ -325,8 +324,8 @@ fn play(history: impl AsyncFnOnce(&Stage)) {
     on_a_paused_clock(async { history(&Stage::set().await).await });
 }
 
-/// Runs clients of every kind over a faulty network while one primary after another loses its data. Returns how many
-/// times the locks were copied back to such a primary.
+/// Runs clients of every kind over a faulty network while one primary after another loses its data. Returns the number
+/// of refills.
 async fn under_load(seed: u64) -> u64 {
     let stage = Stage::of(Plan::new(seed, None)).await;
     let (mut random, end) = (Random::stream(seed, 9), stage.around.world.now() + 36_000_000);
@@ -632,8 +631,8 @@ fn data_that_appears_after_the_survey_is_left_alone() {
     }
 }
 
-/// Returns a write that stores `value` as a string. Its TTL is ten times the longest lock's, so that it outlives the
-/// period in which a primary that lost data may not vote.
+/// Returns a write that stores `value` as a string. Its TTL is ten times the longest lock's, so that it outlives a
+/// quarantine.
 fn put(value: &[u8]) -> Edit {
     Edit::Put(Bytes::copy_from_slice(value), 10 * LONGEST_MS)
 }

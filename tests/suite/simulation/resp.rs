@@ -23,7 +23,7 @@ pub(super) enum Command<'a> {
     Role,
     Time,
     Publish(Bytes),
-    /// `GET` of one of the proxies' bookkeeping keys: the data-loss marker, the member list or the failover record.
+    /// `GET` of one of the proxies' bookkeeping keys: the marker, the member list or the failover record.
     GetMark(Mark),
     /// A call of the Lua script that does a compare-and-set of the proxies' bookkeeping keys on a primary.
     SetMarks {

@@ -1,5 +1,4 @@
-//! Simulated clients with session locks, which the proxy renews. The clients poll the proxy to see whether a lock is
-//! still held.
+//! Simulated clients with session locks. The clients poll the proxy to see whether a lock is still held.
 //!
 //! They release through their own proxy or another one, quit, get disconnected by a load balancer or a network failure,
 //! or keep the lock. A renewal that the proxy has confirmed counts like any other validity: no other client may hold
@@ -26,13 +25,13 @@ use super::primary::Micros;
 use super::test_bed::{Guard, TestBed};
 use crate::common::Random;
 
-/// What the simulation tracks in order to check session locks, which a proxy renews while their client is connected.
+/// What the simulation tracks in order to check session locks.
 #[derive(Debug, Default)]
 pub(super) struct SessionStates {
     of_tokens: HashMap<Token, SessionState>,
     /// Number of successful renewals of session locks that the simulated clients have observed.
     pub(super) renewals: u64,
-    /// Number of requests with which a proxy tried to write a session lock back to a primary that lacked it.
+    /// Number of requests with which a proxy tried to repair a session lock.
     pub(super) restored_records: u64,
 }
 
@@ -72,7 +71,7 @@ impl State {
     }
 }
 
-/// A session lock that a simulated client holds. Its proxy renews it for as long as the client's connection lasts.
+/// A session lock that a simulated client holds.
 pub(super) struct Bound {
     key: usize,
     proxy: usize,

@@ -54,8 +54,7 @@ pub(super) struct TestBed {
 
 impl TestBed {
     /// Does nothing unless this deliberate bug is enabled: a grant whose reply never reached the client is deleted on
-    /// all primaries. That is wrong if the grant replaced the same owner's earlier token, because the owner may still
-    /// rely on the lock.
+    /// all primaries. That is wrong if the grant was a take-over, because the owner may still rely on the lock.
     pub(super) fn withdraw_wrongly(&self, proxy: usize, key: usize, token: &Token) {
         if self.canary == Some(Canary::TakeOverWithdrawnWhereSigned) {
             tokio::spawn(self.proxies.get(proxy).release(resource_of(key), token.clone()));
@@ -63,8 +62,7 @@ impl TestBed {
     }
 }
 
-/// The current `Coordinator` (the part that runs lock commands) of each simulated proxy. Restarting a proxy replaces
-/// its entry.
+/// The current `Coordinator` of each simulated proxy. Restarting a proxy replaces its entry.
 pub(super) struct Proxies(Mutex<Vec<Arc<Coordinator>>>);
 
 impl Proxies {

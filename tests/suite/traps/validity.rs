@@ -69,8 +69,8 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
 }
 
 /// Replies from primaries that reach a suspended proxy in time, but are read after `node_timeout_ms`, must not count.
-/// The time for which a primary that lost data may not vote is calculated on the assumption that a release never counts
-/// an older reply. So is the time after which a renewal may restore a missing record.
+/// The quarantine is calculated on the assumption that a release never counts an older reply. So is the time after
+/// which a renewal may restore a missing record.
 #[tokio::test]
 async fn replies_read_after_a_suspend_are_too_late() {
     for (kind, count) in three_and_five() {

@@ -7,8 +7,7 @@ use support::{Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, sh
 use super::{LONG, Watch, queued, release};
 use crate::common::{LONGEST_TTL, Lock, granted, patient, start};
 
-/// Starts an upstream (the Redis server for non-lock commands) for this test alone, and a proxy that uses it together
-/// with the primaries that all tests share.
+/// Starts an upstream for this test alone, and a proxy that uses it together with the primaries that all tests share.
 async fn before_an_upstream(kind: Kind) -> (Server, Proxy) {
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let fleet = shared(kind, 3).await;

@@ -41,8 +41,7 @@ pub enum Dialect {
     /// A plain Redis server, tested as a control to validate the checker's model of Redis. Clients send only commands
     /// that every supported server has.
     Redis,
-    /// The key is served by proxies, which emulate an application's single-server lock commands (`SET NX` and so on) on
-    /// a quorum of primaries.
+    /// The key is adopted by proxies.
     Adopted,
 }
 

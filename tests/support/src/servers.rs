@@ -36,7 +36,7 @@ pub use sentinel::Sentinel;
 pub use shared::shared;
 pub use tls::TlsPort;
 
-/// Prefix of the proxy's internal keys on a primary, such as the key that detects data loss and the fencing counters.
+/// Prefix of the proxy's internal keys on a primary, such as the marker and the fencing counters.
 const OWN_KEYS: &str = "redlock-proxy:";
 /// Prefix of the keys that store semaphore permits. They count as lock records, although they start with the internal
 /// prefix `OWN_KEYS`.

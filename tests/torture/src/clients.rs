@@ -23,11 +23,10 @@ pub(crate) fn key(number: usize) -> String {
     format!("torture:{}", number % KEYS)
 }
 
-/// The longest ttl that the proxies grant. It is short because a primary that has lost data may not vote for this long,
-/// and must recover within one phase of the test.
+/// The longest ttl that the proxies grant. It is short because a primary that has lost data is quarantined for this
+/// long, and must recover within one phase of the test.
 pub(crate) const LONGEST_TTL: u64 = 2_500;
-/// The longest ttl with `refill=on`, so that some locks last much longer than it takes to copy them back to a primary
-/// that has lost data.
+/// The longest ttl with `refill=on`, so that some locks last much longer than a refill takes.
 pub(crate) const LONG_TTL: u64 = 20_000;
 /// Number of locks that are acquired with `LONG_TTL`. Twice as many clients contend for them.
 pub(crate) const LONG_KEYS: u64 = 8;

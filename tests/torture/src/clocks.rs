@@ -53,8 +53,8 @@ impl Clocks {
     }
 
     /// Makes the fake clocks of `servers` jump, and waits until the proxies have reacted by rewriting each server's
-    /// marker (the key that detects data loss). The proxies must keep running until then, and must have read the clocks
-    /// beforehand; `before` holds the clock offsets that each proxy reported then.
+    /// marker. The proxies must keep running until then, and must have read the clocks beforehand; `before` holds the
+    /// clock offsets that each proxy reported then.
     pub(crate) async fn step(
         &self,
         record: &Record,

@@ -29,8 +29,8 @@ pub(crate) const PROXIES: usize = 2;
 /// The index of the proxy that an injected network partition isolates together with one of the cluster's masters.
 pub(crate) const ISOLATED_PROXY: usize = 1;
 /// The proxy settings for a run on a Redis Cluster, which the command line can override. `refill=on` makes the test add
-/// locks of 20 s, which survive several faults only if they are copied back to each primary that loses data. The
-/// timeouts are the proxy's defaults, so that a busy machine does not cause NOQUORUM.
+/// locks of 20 s, which survive several faults only if each primary that loses data is refilled. The timeouts are the
+/// proxy's defaults, so that a busy machine does not cause NOQUORUM.
 pub(crate) const SETTINGS: [(&str, &str); 4] =
     [("refill", "on"), ("node_timeout_ms", "500"), ("silence_timeout_ms", "1000"), ("connect_timeout_ms", "1000")];
 
@@ -104,8 +104,7 @@ async fn inject_and_judge(
     result
 }
 
-/// Injects one fault into the cluster and undoes it. Returns once the affected primaries, each of which is one hash
-/// slot, vote again.
+/// Injects one fault into the cluster and undoes it. Returns once the affected primaries vote again.
 async fn inject(rig: &Rig, cluster: &mut Cluster, fault: &PlannedFault) -> Result<(), String> {
     let (member, began) = (fault.primaries[0], Instant::now());
     let slot = SLOTS[member];

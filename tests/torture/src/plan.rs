@@ -198,7 +198,7 @@ impl Kind {
         }
     }
 
-    /// Whether the fault can make primaries lose locks, so that their votes are ignored until those locks have expired.
+    /// Whether the fault can make primaries lose locks, so that they are quarantined.
     pub(crate) fn loses_data(self) -> bool {
         self.loses_counters() || self.target() == Target::Clocks
     }
@@ -266,15 +266,14 @@ impl PlannedFault {
 pub(crate) enum FaultMix {
     /// The run injects every kind of fault except clock jumps, which need a server that supports a fake clock.
     Clockless,
-    /// The run injects every kind of fault, with clock jumps only in every second period of fault injection.
+    /// The run injects every kind of fault, with clock jumps only in every second fault phase.
     Alternately,
     /// The run injects only jumps of the primaries' clocks.
     OnlyClocks,
     /// The run's only fault is that one primary is slow.
     OnlySlow,
     /// The run injects all faults except clock jumps and a lastingly slow primary. Most test clients use plain Redis
-    /// commands instead of RLOCK: they send random ones, such as `SET NX`, to keys that the proxies' `adopt` setting
-    /// turns into locks on the primaries.
+    /// commands instead of RLOCK: they send random ones, such as `SET NX`, to adopted keys.
     OnlyAdopted,
     /// The run injects only failovers in which a promoted replica takes over a primary's address while the old server
     /// keeps running.
@@ -287,7 +286,7 @@ pub(crate) enum FaultMix {
 }
 
 impl FaultMix {
-    /// Whether the primaries' clocks jump in the fault phase (period of fault injection) with this number.
+    /// Whether the primaries' clocks jump in the fault phase with this number.
     pub(crate) fn moves_clocks(self, number: u64) -> bool {
         match self {
             FaultMix::Clockless
@@ -314,8 +313,8 @@ impl FaultMix {
         }
     }
 
-    /// Whether a primary is replaced by the spare server in the fault phase (period of fault injection) with this
-    /// number. That never happens in the first phase, in which one proxy may run an older release.
+    /// Whether a primary is replaced by the spare server in the fault phase with this number. That never happens in the
+    /// first phase, in which one proxy may run an older release.
     pub(crate) fn changes_members(self, number: u64) -> bool {
         !matches!(self, FaultMix::OnlyReplacements | FaultMix::OnlySentinels(_) | FaultMix::OnlyCluster)
             && !number.is_multiple_of(2)

@@ -35,8 +35,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// s.
 const MAX_DELAY: Duration = Duration::from_secs(6);
 
-/// The clients that send random commands to `SET NX` locks during one period of fault injection, with one history per
-/// key that is then checked for linearizability.
+/// The clients that send random commands to adopted locks during one fault phase, with one history per key that is then
+/// checked for linearizability.
 #[derive(Debug)]
 pub(crate) struct Programs {
     addresses: Vec<String>,

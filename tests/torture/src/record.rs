@@ -26,7 +26,7 @@ pub(crate) struct SeenFault {
     pub(crate) to: Option<Duration>,
 }
 
-/// The lock attempts and faults observed during one period of fault injection and the fault-free period after it.
+/// The lock attempts and faults observed during one fault phase and the fault-free period after it.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     pub(crate) attempts: Vec<Attempt>,
@@ -42,8 +42,8 @@ pub(crate) struct Round {
     pub(crate) excused: Vec<&'static str>,
 }
 
-/// A NOQUORUM reply that a test client received. A TRYAGAIN reply counts too, since that is what a plain `SET NX` lock
-/// gets when there is no quorum.
+/// A NOQUORUM reply that a test client received. A TRYAGAIN reply counts too, since that is what an adopted lock gets
+/// when there is no quorum.
 #[derive(Debug)]
 pub(crate) struct NoQuorum {
     pub(crate) at: Duration,
@@ -190,8 +190,8 @@ impl Record {
         self.report_violation(format!("{violation}\n{}", stories.concat()));
     }
 
-    /// Starts a new period of fault injection, and returns the attempts and faults recorded in the previous one. The
-    /// history of grants must have been checked, and no lock may still be held.
+    /// Starts a new fault phase, and returns the attempts and faults recorded in the previous one. The history of
+    /// grants must have been checked, and no lock may still be held.
     pub(crate) fn next_round(&self) -> Round {
         let mut history = self.history();
         *history = history.carried_over();

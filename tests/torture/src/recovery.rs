@@ -15,8 +15,8 @@ use crate::clients::ClientPool;
 use crate::record::Record;
 use crate::rig::{MARKING, Rig};
 
-/// The time allowed after the faults end for proxies to reconnect and grant locks again, in addition to the time for
-/// which primaries that lost data may not vote. Includes a margin for a busy machine.
+/// The time allowed after the faults end for proxies to reconnect and grant locks again, in addition to the quarantine.
+/// Includes a margin for a busy machine.
 pub(crate) const RESUMES_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum time for a client to finish its current workload, including the replies.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);

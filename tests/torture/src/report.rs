@@ -65,7 +65,7 @@ pub(crate) struct Report {
     pub(crate) latest: Duration,
     pub(crate) counters: Vec<(&'static str, u64)>,
     /// The `(resident bytes, file descriptors)` of the proxy that is never restarted, measured while idle after the
-    /// first and after the last period of fault injection. `None` before the first measurement.
+    /// first and after the last fault phase. `None` before the first measurement.
     pub(crate) idle: Option<[(u64, usize); 2]>,
     pub(crate) violations: Vec<String>,
 }

@@ -30,8 +30,7 @@ const GRACE: u64 = 3_000;
 /// The gauges that must be zero on an idle proxy.
 const GAUGES: [&str; 5] = ["withdrawals_pending", "waiting_clients", "lines", "waiters", "session_locks"];
 
-/// The name of the marker, a key that the proxies store on each primary. If it is missing or changed, the primary may
-/// have lost data.
+/// The name of the marker key.
 pub(crate) const MARKER: &str = "redlock-proxy:marker";
 /// The name of the key in which each primary stores the list of the primaries that belong to its set.
 const MEMBERS: &str = "redlock-proxy:members";
@@ -45,8 +44,7 @@ pub(crate) struct Rig {
     pub(crate) servers: Vec<Mutex<Server>>,
     pub(crate) is_spare_in: AtomicBool,
     settings: Vec<(String, String)>,
-    /// The Redis server for non-lock commands, which the proxies need in order to serve `SET NX` locks. It gets almost
-    /// no requests, and no faults.
+    /// The upstream, which the proxies need in order to serve adopted locks. It gets almost no requests, and no faults.
     upstream: Server,
     /// The port of each server, which can be read while a fault holds the server's mutex.
     ports: Vec<AtomicU16>,
@@ -73,13 +71,13 @@ struct Counters {
     running: [BTreeMap<String, u64>; PROXIES],
 }
 
-/// Slightly more than the time for which the votes of a primary that has lost data are ignored.
+/// Slightly longer than a quarantine.
 pub(crate) const QUARANTINE: Duration = Duration::from_millis(LONGEST_TTL + LONGEST_TTL / 100 + 2 + NODE_TIMEOUT + 50);
 
-/// The time budgeted for a primary that has lost data to vote again when `refill=on` copies the locks back to it.
+/// The time budgeted for a quarantined primary to vote again with `refill=on`.
 pub(crate) const REFILL: Duration = Duration::from_secs(2);
 /// An upper bound on the time that the proxies need to detect a clock step, compare with the other primaries, and
-/// rewrite the primary's marker (the key that tracks data loss).
+/// rewrite the primary's marker.
 pub(crate) const MARKING: Duration = Duration::from_millis(PROBE_INTERVAL + SILENCE_TIMEOUT + 800);
 
 impl Rig {
@@ -149,8 +147,7 @@ impl Rig {
         self.ports[index].store(port, Ordering::SeqCst);
     }
 
-    /// Whether the proxies run with `refill=on`, and so copy locks back to a primary that has lost data instead of
-    /// waiting for those locks to expire.
+    /// Whether the proxies run with `refill=on`.
     pub(crate) fn refills(&self) -> bool {
         refills(&self.settings)
     }
@@ -160,8 +157,7 @@ impl Rig {
         max_ttl_ms(&self.settings)
     }
 
-    /// Returns an upper bound on how long a primary that has lost data may not vote, which also bounds the lifetime of
-    /// a lock record.
+    /// Returns an upper bound on the quarantine, which also bounds the lifetime of a lock record.
     pub(crate) fn quarantine(&self) -> Duration {
         QUARANTINE + Duration::from_millis(if self.refills() { LONG_TTL } else { 0 })
     }
@@ -252,8 +248,8 @@ impl Rig {
         true
     }
 
-    /// Formats, for a failure report, each primary's data-loss marker and list of members, and the state that each
-    /// proxy reports for it.
+    /// Formats, for a failure report, each primary's marker and list of members, and the state that each proxy reports
+    /// for it.
     pub(crate) async fn describe_primaries(&self) -> String {
         let mut lines = Vec::new();
         for (number, server) in self.servers.iter().enumerate() {

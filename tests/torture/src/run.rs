@@ -19,8 +19,8 @@ use crate::report::{COUNTERS, Report};
 use crate::rig::{MARKING, QUARANTINE, REFILL, Rig};
 use crate::score::Mode;
 
-/// Minimum number of fault phases (periods of fault injection). Detecting a memory or descriptor leak takes two idle
-/// measurements, one after each phase.
+/// Minimum number of fault phases. Detecting a memory or descriptor leak takes two idle measurements, one after each
+/// phase.
 const PHASES_AT_LEAST: usize = 2;
 /// The interval at which the recorded grants are checked for concurrent holders and out-of-order fencing numbers.
 const JUDGED_EVERY: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ impl RunOptions {
         if self.fault_mix == FaultMix::OnlyAdopted { 12 } else { 2 }
     }
 
-    /// Returns the length of the period of fault injection with this number, and of the fault-free period after it.
+    /// Returns the length of the fault phase with this number, and of the fault-free period after it.
     fn lengths(&self, number: u64) -> (Duration, Duration) {
         let (phase, quiet) = match (self.minutes <= 2, self.fault_mix.is_slow(number)) {
             (true, false) => (20, 5),
@@ -123,8 +123,7 @@ async fn phases(run_options: &RunOptions, began: Instant, rig: &Arc<Rig>, record
     }
 }
 
-/// Runs one period of fault injection and the fault-free period after it, checks the guarantees, and adds the results
-/// to `report`.
+/// Runs one fault phase and the fault-free period after it, checks the guarantees, and adds the results to `report`.
 async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut Report) {
     let number = report.phases as u64;
     let (length, quiet) = run_options.lengths(number);

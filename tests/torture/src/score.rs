@@ -170,8 +170,8 @@ impl Costs {
         self.longest_pause[0] = self.longest_pause[0].max(silence(attempts, quiet.0, quiet.1));
     }
 
-    /// Updates the longest gap between lock grants under faults, given the `attempts` of a period of fault injection
-    /// that lasted from `from` to `to`.
+    /// Updates the longest gap between lock grants under faults, given the `attempts` of a fault phase that lasted from
+    /// `from` to `to`.
     pub(crate) fn add_phase(&mut self, attempts: &[Attempt], from: Duration, to: Duration) {
         self.longest_pause[1] = self.longest_pause[1].max(silence(attempts, from, to));
     }

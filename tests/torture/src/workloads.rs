@@ -33,7 +33,7 @@ impl Client {
     }
 
     /// Holds a lock with a long ttl without extending it, so that a primary that loses the record gets it back only by
-    /// a refill (a copy from the other primaries). Returns whether the lock was acquired.
+    /// a refill. Returns whether the lock was acquired.
     pub(crate) async fn hold_for_long(&mut self) -> bool {
         let (proxy, keys) = (self.a_proxy(), [format!("torture:long:{}", self.random.random_range(0..LONG_KEYS))]);
         let concurrency =
@@ -230,8 +230,8 @@ impl Client {
         true
     }
 
-    /// Holds a session lock (one that the proxy renews while the connection lasts), then ends it with RUNLOCK, QUIT,
-    /// RESET or a disconnect. Returns whether the lock was acquired.
+    /// Holds a session lock, then ends it with RUNLOCK, QUIT, RESET or a disconnect. Returns whether the lock was
+    /// acquired.
     pub(crate) async fn run_session(&mut self) -> bool {
         let (ttl, keys, name) = (self.a_ttl(), self.keys(1), self.recorder.name.clone());
         let mut line = self.new_line();

@@ -21,8 +21,8 @@ pub const GRANTS: &str = "a proxy can grant locks";
 pub enum BootstrapRules {
     /// The model follows the real protocol, without a deliberate bug.
     Protocol,
-    /// Deliberate bug: a primary of a new set votes as soon as it has a marker (the key that detects data loss),
-    /// without waiting for the other primaries.
+    /// Deliberate bug: a primary of a new set votes as soon as it has a marker, without waiting for the other
+    /// primaries.
     WithoutTheOthers,
 }
 
@@ -31,8 +31,8 @@ pub enum BootstrapRules {
 pub struct Bootstrap {
     /// Each proxy's configured primaries, one letter per primary.
     pub lists: [&'static str; 2],
-    /// The primaries, one letter each, that start with a valid marker (the key that detects data loss) but no
-    /// membership record, as an older proxy version left them.
+    /// The primaries, one letter each, that start with a valid marker but no membership record, as an older proxy
+    /// version left them.
     pub marked: &'static str,
     /// Whether a proxy may find a primary unreachable and proceed without it. This matters only for a set that predates
     /// membership records: a new set treats unreachable and unread primaries alike.
@@ -43,9 +43,9 @@ pub struct Bootstrap {
 
 /// The simulated time at which proxies read the primaries. It is constant, to keep the model's state space finite.
 const START: Moment = Moment::from_micros(0);
-/// The simulated time at which proxies decide what to write to the primaries. It is late enough that a quarantine (a
-/// primary's time without a vote after a data loss) has ended. It is also within the `members_memory` period after
-/// their reads, so a quorum seen in those reads still counts.
+/// The simulated time at which proxies decide what to write to the primaries. It is late enough that a quarantine has
+/// ended. It is also within the `members_memory` period after their reads, so a quorum seen in those reads still
+/// counts.
 const LATER: Moment = Moment::from_micros(10_000_000);
 
 /// A state of the bootstrap model: the contents of each primary, in alphabetical order, and what both proxies know
@@ -59,13 +59,12 @@ pub struct World {
 /// An action by a proxy (first field) on a primary (second field).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// The proxy (first field) reads the marker (the key that detects data loss) and the membership record of the
-    /// primary (second field).
+    /// The proxy (first field) reads the marker and the membership record of the primary (second field).
     Read(usize, char),
     /// The proxy (first field) fails to reach the primary (second field).
     Miss(usize, char),
-    /// The proxy (first field) writes the marker (the key that detects data loss) and membership record that it has
-    /// decided on to the primary (second field), by compare-and-set.
+    /// The proxy (first field) writes the marker and membership record that it has decided on to the primary (second
+    /// field), by compare-and-set.
     Write(usize, char),
 }
 

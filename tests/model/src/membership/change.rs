@@ -19,8 +19,7 @@
 use redlock_proxy::primary::members::{Duty, Members, Memory, Name, Newest, Support, duty};
 use stateright::{Model, Property};
 
-/// The TTL of a lock and the length of a quarantine (the time without a vote of a primary that may lack locks), in
-/// ticks.
+/// The TTL of a lock and the length of a quarantine, in ticks.
 pub const TTL: u8 = 2;
 /// A proxy that has seen a quorum vote under a membership record may restore that record on a primary that has lost it.
 /// This is how long it may do so, in ticks of simulated time.
@@ -47,14 +46,14 @@ pub enum ChangeRules {
     /// Deliberate bug: a newly added primary is admitted to the set while the previous membership can still form a
     /// quorum.
     NewcomerFirst,
-    /// Deliberate bug: a primary with an outdated membership record gets the newest one without a quarantine (a waiting
-    /// period without a vote), however many changes it has missed.
+    /// Deliberate bug: a primary with an outdated membership record gets the newest one without a quarantine, however
+    /// many changes it has missed.
     OlderFollows,
-    /// Deliberate bug: the marker (the key that proxies check with every vote) keeps its value when a primary's
-    /// membership record changes, so a proxy that uses the old membership does not notice.
+    /// Deliberate bug: the marker keeps its value when a primary's membership record changes, so a proxy that uses the
+    /// old membership does not notice.
     EpochKept,
-    /// Deliberate bug: the marker (the key that proxies check with every vote) keeps its old format after a membership
-    /// change, so proxies that predate membership records keep granting locks.
+    /// Deliberate bug: the marker keeps its old format after a membership change, so proxies that predate membership
+    /// records keep granting locks.
     VersionKept,
     /// Deliberate bug: a vote counts regardless of which membership record its primary stores.
     RecordIgnored,
@@ -92,12 +91,11 @@ pub struct Changing {
 pub struct Primary {
     /// The generation (version number) of the membership record that this primary stores, or 0 if it has none.
     stored: u8,
-    /// Bitmask of the versions of the membership record that this primary has stored since its marker (the key that
-    /// proxies check with every vote) last changed. The primary's vote counts for a proxy that uses any of these
-    /// versions.
+    /// Bitmask of the versions of the membership record that this primary has stored since its marker last changed. The
+    /// primary's vote counts for a proxy that uses any of these versions.
     readable: u8,
-    /// Ticks until this primary's quarantine ends and it may vote. `None` if it has no marker key, because it is new or
-    /// has lost its data.
+    /// Ticks until this primary's quarantine ends and it may vote. `None` if it has no marker, because it is new or has
+    /// lost its data.
     quarantine: Option<u8>,
     /// The lock record on this primary, if any, as (index of the holding client, ticks until expiry).
     lock: Option<(u8, u8)>,
@@ -140,8 +138,8 @@ pub enum Event {
     /// The operators agree on the next change to the set of primaries. From now on, proxies may write the new
     /// membership record to primaries.
     Choose,
-    /// A proxy reads the primary `at`, and brings its marker (the key that proxies check with every vote) and
-    /// membership record up to version `generation` of the membership, if the rules allow that.
+    /// A proxy reads the primary `at`, and brings its marker and membership record up to version `generation` of the
+    /// membership, if the rules allow that.
     Write {
         /// The newest generation (version number) of the membership that the proxy knows.
         generation: u8,
@@ -185,8 +183,7 @@ impl Changing {
         Self { generations, rules, legacy_proxy: false, extension: false, losses: 0, loss_first: false, names }
     }
 
-    /// Returns the number of primaries that store the membership record of `generation` and are not quarantined (barred
-    /// from voting for a time).
+    /// Returns the number of primaries that store the membership record of `generation` and are not quarantined.
     fn voters(state: &Moment, generation: u8) -> usize {
         state.primaries.iter().filter(|primary| primary.stored == generation && primary.quarantine == Some(0)).count()
     }
@@ -250,9 +247,9 @@ impl Changing {
         }
     }
 
-    /// Returns whether the primary's vote counts for the client's attempt. The primary must be out of quarantine (its
-    /// waiting period without a vote), and belong to the version of the membership that the attempt uses. The primary's
-    /// marker (the key that proxies check with every vote) must not have changed since it stored that version.
+    /// Returns whether the primary's vote counts for the client's attempt. The primary must be out of quarantine, and
+    /// belong to the version of the membership that the attempt uses. The primary's marker must not have changed since
+    /// it stored that version.
     fn counts(&self, client: usize, attempt: Attempt, index: usize, primary: Primary) -> bool {
         let is_sound = primary.quarantine == Some(0) && self.is_member(index, attempt.under);
         if self.legacy_proxy && client == 0 {

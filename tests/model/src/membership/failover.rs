@@ -9,7 +9,7 @@ use stateright::{Model, Property};
 
 /// Safety property: at most one of the competing lock attempts is granted.
 pub const ONE_HOLDER: &str = "at most one holder";
-/// Reachability property: a grant counts the vote of a replacement server to which the lock records were copied.
+/// Reachability property: a grant counts the vote of a refilled replacement server.
 pub const REFILLED_VOTES: &str = "a refilled server votes for a grant";
 
 const MAX_MEMBERS: usize = 5;
@@ -19,7 +19,7 @@ const MAX_MEMBERS: usize = 5;
 pub enum FailoverRules {
     /// The model follows the real protocol, without a deliberate bug.
     Protocol,
-    /// Deliberate bug: a primary's new server copies lock records from the other primaries without telling them that it
+    /// Deliberate bug: a primary's new server is refilled from the other primaries without telling them that it
     /// replaces the old server.
     NoAnnouncement,
     /// Deliberate bug: each vote reports the latest known server of every primary, but these reports are not compared,
@@ -28,22 +28,21 @@ pub enum FailoverRules {
     /// Deliberate bug: the vote of a server that has been replaced is rejected only if an earlier reply revealed the
     /// replacement. If a later reply reveals it, the vote still counts.
     OnlyLaterVotesChecked,
-    /// Deliberate bug: a new server may vote after copying lock records from one server fewer than a majority.
+    /// Deliberate bug: a new server may vote after a refill from one server fewer than a majority.
     OneSourceFewer,
-    /// Deliberate bug: a new server may vote after copying lock records from N - quorum + 1 servers, which is less than
-    /// a majority if N is even.
+    /// Deliberate bug: a new server may vote after a refill from N - quorum + 1 servers, which is less than a majority
+    /// if N is even.
     BlockingSources,
-    /// Deliberate bug: a new server counts every server that it copied lock records from towards the required majority,
-    /// even one that another server reports as replaced.
+    /// Deliberate bug: a new server counts every source of its refill towards the required majority, even one that
+    /// another server reports as replaced.
     SourcesNotCompared,
-    /// Deliberate bug: a new server does not inherit, from the servers that it copied lock records from, their lists of
-    /// the latest known server of each primary.
+    /// Deliberate bug: a new server does not inherit, from the sources of its refill, their lists of the latest known
+    /// server of each primary.
     NotInherited,
     /// Deliberate bug: a primary's new server copies lock records from another primary first, and only later tells that
     /// primary that it replaces the old server.
     CopyBeforeAnnouncing,
-    /// Deliberate bug: a new server may copy lock records from another new server that has not finished its own
-    /// copying.
+    /// Deliberate bug: a new server may be refilled from another new server that has not finished its own refill.
     QuarantinedSource,
 }
 
@@ -60,7 +59,7 @@ pub struct Failover {
 /// For each primary, the latest server known to have held that role, as an index into [`World::servers`].
 type Vector = [u8; MAX_MEMBERS];
 
-/// The servers' replies collected so far, either by a lock attempt or by a new server that is copying lock records.
+/// The servers' replies collected so far by a lock attempt or a refill.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Replies {
     /// For each primary, the index of the server that replied in that role, or `None` if none has.
@@ -90,8 +89,7 @@ struct Server {
     member: usize,
     vector: Vector,
     has_record: bool,
-    /// While this new server is copying lock records, the replies of the servers that it has copied from. `None` once
-    /// it may vote.
+    /// While this new server is being refilled, the replies of its sources so far. `None` once it may vote.
     refill: Option<Replies>,
     /// For each primary, whether this new server has copied lock records from it without yet telling it about the
     /// failover.
@@ -122,7 +120,7 @@ pub enum Step {
     /// A new server (first field) tells another server (second field) that it has replaced its predecessor, after it
     /// has already copied lock records from that server.
     AnnounceLate(u8, u8),
-    /// The server with this index finishes copying lock records, and starts to vote.
+    /// The server with this index finishes its refill, and starts to vote.
     Finish(u8),
     /// A lock attempt (first field) sets its record on a server (second field), and gets that server's vote.
     Vote(usize, u8),
@@ -189,7 +187,7 @@ impl Failover {
 }
 
 /// Tells server `source` that the new server `target` has replaced its predecessor. In return, `target` learns of the
-/// replacements that `source` knows. Returns `None` if `target` is not copying lock records.
+/// replacements that `source` knows. Returns `None` if `target` is not being refilled.
 fn announce(world: &mut World, target: u8, source: u8) -> Option<()> {
     let member = world.servers[usize::from(target)].member;
     let vector = &mut world.servers[usize::from(source)].vector;

@@ -39,8 +39,8 @@ fn a_copy_outlives_an_extension() {
     holds(Extender, 1, 1);
 }
 
-/// Each deliberate bug in copying locks back to a primary must let a held lock become free. Each case uses bounds
-/// within which the real protocol is safe.
+/// Each deliberate bug in the refill must let a held lock become free. Each case uses bounds within which the real
+/// protocol is safe.
 #[test]
 fn each_simpler_rule_frees_a_held_lock() {
     for (rules, clients, losses, refillers) in [

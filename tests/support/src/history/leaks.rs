@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{GrantId, History};
 
-/// A lock record (a key that stores a holder's token) that was found on a primary.
+/// A lock record that was found on a primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     /// The index of the primary on which the lock's key was found.

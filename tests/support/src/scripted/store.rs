@@ -65,7 +65,7 @@ fn new_run_id() -> String {
     format!("{:016x}{:024x}", RUNS.fetch_add(1, Ordering::Relaxed), nanos)
 }
 
-/// The suffix of the marker key, with which proxies detect that a primary has lost data.
+/// The suffix of the marker key.
 const MARKER: &[u8] = b"redlock-proxy:marker";
 
 const COMMANDS: [&str; 26] = [
