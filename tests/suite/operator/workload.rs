@@ -72,7 +72,8 @@ impl Shared {
         assert!(matches!(renewed, Value::Integer(_)), "{key} is lost: {renewed:?}");
         let key = unique_key("taken");
         let lock = granted(&self.ask(&format!("RLOCK {key} 30000 OWNER me")).await);
-        self.ask(&format!("RUNLOCK {key} {}", lock.token)).await;
+        let release = format!("RUNLOCK {key} {}", lock.token);
+eventually(async || !self.ask(&release).await.is_error(), &release).await;
     }
 
     /// Moves on from a proxy that is stopping. The second pass covers a restart that moves on too.
@@ -92,7 +93,9 @@ impl Shared {
             client.try_send_raw(encode_command(&line.split(' ').collect::<Vec<_>>())).await.ok()?;
             last = match client.try_read_reply().await.ok()? {
                 Value::Error(error) if error.contains("shutting down") => return None,
-                Value::Error(error) => panic!("{line}: {error}"),
+                // A release that is in flight while the voters change has no verdict, and the manual says to repeat it.
+reply if line.starts_with("RUNLOCK") && reply.is_error_with("NOQUORUM") => Some(reply),
+Value::Error(error) => panic!("{line}: {error}"),
                 reply => Some(reply),
             };
         }
