@@ -1,4 +1,4 @@
-//! All of the proxy's limits, timeouts and intervals.
+//! The proxy's limits, timeouts and intervals. An algorithm's tuning constants stay with its code.
 //!
 //! There are two kinds: fixed constants, and the defaults and ranges of configurable values (`config/` reads them, and
 //! nothing else repeats them). Relations between them are asserted at compile time at the end of the file.
@@ -435,6 +435,10 @@ pub const LEFTOVER_BYTES: usize = 1024;
 pub const SPARE_BUFFERS: usize = 8;
 /// Number of one client's requests that are processed before yielding to other clients.
 pub const REQUESTS_PER_YIELD: usize = 256;
+/// Beyond this many runnable clients, a worker serves them in batches.
+pub const LOBBY_THRESHOLD: u64 = 512;
+/// Number of clients in such a batch.
+pub const LOBBY_BATCH: usize = 256;
 /// Maximum number of concurrent lingering closes for rejected clients. Further ones are closed immediately.
 pub const LINGERING_REJECTIONS: usize = 32;
 /// File descriptors reserved for purposes other than clients and primaries: listeners, rejected clients, standard

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Service;
 use super::closing::discard;
-use super::in_order::InOrder;
+use super::in_order::{InOrder, Lobby};
 use crate::limits::{ACCEPT_BACKOFF, HANDSHAKE, LINGERING_CLOSE, LINGERING_REJECTIONS, TLS_HANDSHAKE};
 use crate::net::{Listener, Peer, Socket};
 use crate::tls::{Failure, ServerTls};
@@ -30,7 +30,8 @@ pub(crate) async fn accept_loop(
     listener: Listener,
     tls: Option<Arc<ServerTls>>,
 ) {
-    let mut clients = Accepted { services, tls, sessions: JoinSet::new(), rejected: JoinSet::new() };
+    let mut clients =
+        Accepted { services, tls, sessions: JoinSet::new(), lobby: Arc::default(), rejected: JoinSet::new() };
     clients.accept_until_drained(&listener).await;
     drop(listener);
     while let Some(ended) = clients.sessions.join_next().await {
@@ -47,6 +48,7 @@ struct Accepted {
     /// The TLS configuration, if this listener requires TLS.
     tls: Option<Arc<ServerTls>>,
     sessions: JoinSet<()>,
+    lobby: Arc<Lobby>,
     /// Tasks that close the connections of clients rejected at the connection limit. Each discards input for a while,
     /// so that a TCP reset does not overtake the error reply.
     rejected: JoinSet<()>,
@@ -101,7 +103,7 @@ impl Accepted {
         service.counters.total_connections_received.increment();
         if let Some(permit) = service.connection_permits.take() {
             let tls = self.tls.clone();
-            self.sessions.spawn(InOrder::new(async move {
+            self.sessions.spawn(InOrder::new(Arc::clone(&self.lobby), async move {
                 let socket = match tls {
                     None => Some(socket),
                     // Boxed, so that the handshake's memory is freed before the session begins.

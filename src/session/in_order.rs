@@ -5,13 +5,19 @@
 //!
 //! So each wake-up takes a sequence number. A task whose number is not next yields once, which moves it to the back of
 //! the worker's queue, after the tasks woken before it.
+//!
+//! tokio has no priorities either, so a link's replies and a renewal's timer would wait behind every runnable client. While
+//! there are very many, they wait in a [`Lobby`] instead, and all other tasks get a turn after each batch.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use pin_project_lite::pin_project;
+
+use crate::limits::{LOBBY_BATCH, LOBBY_THRESHOLD};
 
 /// Per-thread counters for polling tasks in the order in which they were woken, as in a ticket lock: how many wake-ups
 /// the thread has issued, and how many of those tasks have since been polled.
@@ -66,6 +72,48 @@ fn mark_served(number: u64) {
     split(number).0.served.fetch_add(1, Ordering::Relaxed);
 }
 
+/// Whether the thread that gave out `number` has woken too many tasks that have yet to run.
+fn is_crowded(number: u64) -> bool {
+    let (counter, _) = split(number);
+    counter.taken.load(Ordering::Relaxed) > counter.served.load(Ordering::Relaxed) + LOBBY_THRESHOLD
+}
+
+/// Runnable tasks that are kept out of the scheduler's queues.
+#[derive(Default)]
+pub(super) struct Lobby {
+    waiting: Mutex<VecDeque<Arc<WakeUp>>>,
+    /// Whether a task is emptying it. Changes only while `waiting` is locked.
+    is_in_use: AtomicBool,
+}
+
+impl Lobby {
+    #[cold]
+    fn enter(self: &Arc<Self>, task: Arc<WakeUp>) {
+        task.is_in_lobby.store(true, Ordering::Relaxed);
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        waiting.push_back(task);
+        if !self.is_in_use.swap(true, Ordering::Relaxed) {
+            tokio::spawn(Arc::clone(self).empty());
+        }
+    }
+
+    async fn empty(self: Arc<Self>) {
+        let batch = LOBBY_BATCH * tokio::runtime::Handle::current().metrics().num_workers();
+        loop {
+            // This resumes once the worker has run out of tasks, and has polled its sockets and timers.
+            tokio::task::yield_now().await;
+            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            for next in std::iter::from_fn(|| waiting.pop_front()).take(batch) {
+                next.is_in_lobby.store(false, Ordering::Release);
+                next.wake();
+            }
+            if waiting.is_empty() {
+                return self.is_in_use.store(false, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
 pin_project! {
     /// Wraps a task so that it is polled in FIFO order of wake-ups relative to other wrapped tasks. By itself, tokio
     /// would first poll the task that was woken last.
@@ -74,6 +122,8 @@ pin_project! {
         task: F,
         wake_up: Arc<WakeUp>,
         waker: Waker,
+        lobby: Arc<Lobby>,
+        has_entered_lobby: bool,
         has_yielded: bool,
     }
 }
@@ -84,12 +134,21 @@ struct WakeUp {
     number: AtomicU64,
     /// The runtime's waker for the task.
     task: OnceLock<Waker>,
+    is_in_lobby: AtomicBool,
 }
 
 impl<F: Future> InOrder<F> {
-    pub(super) fn new(task: F) -> Self {
-        let wake_up = Arc::new(WakeUp { number: AtomicU64::new(0), task: OnceLock::new() });
-        Self { task, waker: Waker::from(Arc::clone(&wake_up)), wake_up, has_yielded: false }
+    pub(super) fn new(lobby: Arc<Lobby>, task: F) -> Self {
+        let wake_up =
+            Arc::new(WakeUp { number: AtomicU64::new(0), task: OnceLock::new(), is_in_lobby: AtomicBool::new(false) });
+        Self {
+            task,
+            waker: Waker::from(Arc::clone(&wake_up)),
+            wake_up,
+            lobby,
+            has_entered_lobby: false,
+            has_yielded: false,
+        }
     }
 }
 
@@ -129,6 +188,15 @@ impl<F: Future> Future for InOrder<F> {
         let wake_up = &**this.wake_up;
         wake_up.task.get_or_init(|| context.waker().clone());
         let number = wake_up.number.load(Ordering::Acquire);
+        if *this.has_entered_lobby {
+            if wake_up.is_in_lobby.load(Ordering::Acquire) {
+                return Poll::Pending;
+            }
+        } else if this.lobby.is_in_use.load(Ordering::Relaxed) || is_crowded(number) {
+            *this.has_entered_lobby = true;
+            this.lobby.enter(Arc::clone(this.wake_up));
+            return Poll::Pending;
+        }
         if !*this.has_yielded && has_others_before(number) {
             *this.has_yielded = true;
             // Waking a running task puts it at the back of the worker's queue.
@@ -136,6 +204,7 @@ impl<F: Future> Future for InOrder<F> {
             return Poll::Pending;
         }
         *this.has_yielded = false;
+        *this.has_entered_lobby = false;
         // From here on, a wake-up takes a new number. This poll also serves a number taken since the load above.
         let number = wake_up.number.swap(0, Ordering::Acquire);
         let result = this.task.poll(&mut Context::from_waker(this.waker));

@@ -11,7 +11,8 @@ use super::*;
 const TASKS: usize = 8;
 
 fn on_one_worker(work: impl Future<Output = ()> + Send + 'static) {
-    let runtime = Builder::new_multi_thread().worker_threads(1).build().expect("a runtime can be made");
+    let runtime =
+        Builder::new_multi_thread().worker_threads(1).event_interval(1_024).build().expect("a runtime can be made");
     runtime.block_on(runtime.spawn(work)).expect("no panic");
 }
 
@@ -24,7 +25,7 @@ fn tasks_run_in_wake_up_order() {
         let mut tasks = JoinSet::new();
         for (number, wake_up) in wake_ups.iter().cloned().enumerate() {
             let (ran, sleeping) = (Arc::clone(&ran), Arc::clone(&sleeping));
-            tasks.spawn(InOrder::new(async move {
+            tasks.spawn(InOrder::new(Arc::default(), async move {
                 for _ in 0..100 {
                     sleeping.wait().await;
                     wake_up.notified().await;
@@ -52,7 +53,7 @@ fn tasks_run_in_wake_up_order() {
 
 #[test]
 fn dropped_task_does_not_delay_others() {
-    let dropped = InOrder::new(std::future::pending::<()>());
+    let dropped = InOrder::new(Arc::default(), std::future::pending::<()>());
     dropped.waker.wake_by_ref();
     dropped.waker.wake_by_ref();
     let later = take_number();
@@ -68,7 +69,7 @@ fn dropped_task_does_not_delay_others() {
 #[test]
 fn no_number_is_lost_between_threads() {
     let runtime = Builder::new_multi_thread().worker_threads(1).build().expect("a runtime can be made");
-    let task = InOrder::new(std::future::pending::<()>());
+    let task = InOrder::new(Arc::default(), std::future::pending::<()>());
     let waker = task.waker.clone();
     let running = runtime.spawn(task);
     for _ in 0..1_000_000 {
@@ -80,4 +81,28 @@ fn no_number_is_lost_between_threads() {
     let later = take_number();
     assert!(!has_others_before(later));
     mark_served(later);
+}
+
+#[test]
+fn a_crowd_of_runnable_tasks_does_not_delay_other_work() {
+    const CROWD: usize = 5_000;
+    on_one_worker(async {
+        let (lobby, start, ran) = (Arc::<Lobby>::default(), Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
+        for _ in 0..CROWD {
+            let (start, ran) = (Arc::clone(&start).notified_owned(), Arc::clone(&ran));
+            tokio::spawn(InOrder::new(Arc::clone(&lobby), async move {
+                start.await;
+                ran.fetch_add(1, Ordering::Relaxed);
+            }));
+            yield_now().await;
+        }
+        start.notify_waiters();
+        let mut before = 0;
+        while before < CROWD {
+            yield_now().await;
+            let now = ran.load(Ordering::Relaxed);
+            assert!(now - before <= 2 * LOBBY_BATCH, "{} tasks ran in a row", now - before);
+            before = now;
+        }
+    });
 }
