@@ -208,9 +208,9 @@ async fn inspecting_a_free_lock_takes_few_commands() {
             for _ in 0..TIMES {
                 client.call(command).await;
             }
-            // The count includes the proxy's probes and this test's own queries.
+            // Six reads in five batches, each of which ends with three more commands. One more allows for the probes.
             let each = (rig.fleet[0].commands_processed().await - before) / TIMES;
-            assert!(each < 25, "{kind}: {each} commands for {command:?}");
+            assert!(each <= 6 + 5 * 3 + 1, "{kind}: {each} commands for {command:?}");
         }
     }
 }

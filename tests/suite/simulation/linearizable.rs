@@ -361,7 +361,8 @@ fn adopted_locks_are_linearizable_in_every_world() {
             Conditions::FaultFree => 1,
             Conditions::Delays => 10,
             Conditions::Faults => 50,
-            Conditions::MemoryLoss => 75,
+            // The faults alone fail 47%. Quarantines rightly leave these worlds without a quorum for longer: 64%.
+            Conditions::MemoryLoss => 70,
         };
         if seeds >= 100 {
             assert!(total.failed * 100 <= total.operations * max_failed_percent, "too many failures: {total:?}");

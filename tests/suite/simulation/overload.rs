@@ -277,8 +277,8 @@ async fn granted_under_load(stage: &Stage, load: Load, times: u64) -> (u64, Vec<
 }
 
 /// Offers `times` times the peak request rate, and asserts that throughput stays at or above 80% of the peak in every
-/// second. For RMLOCK the limit is 75%: one key that times out wastes the work on all of them. For semaphores with
-/// a ttl of 300 ms on three proxies it is 55%: both of their round trips must fit into a timeout of 30 ms.
+/// second. Semaphores with a ttl of 300 ms on three proxies reach only 74% in the first second: each of their two round
+/// trips must fit into a timeout of 30 ms.
 fn is_served(load: Load, times: u64) {
     on_a_paused_clock(async {
         let what = format!("{load:?}, {times} times as much as can be served");
@@ -286,8 +286,7 @@ fn is_served(load: Load, times: u64) {
         let (peak, granted) = granted_under_load(&stage, load, times).await;
         let peak = granted.iter().copied().max().unwrap_or_default().max(peak);
         let percent = match load {
-            Load { kind: Kind::Several, .. } => 75,
-            Load { kind: Kind::Permits, ttl_ms: 300, proxies: 3, .. } => 55,
+            Load { kind: Kind::Permits, ttl_ms: 300, proxies: 3, .. } => 70,
             _ => 80,
         };
         assert!(granted.iter().all(|granted| *granted * 100 >= peak * percent), "{what}: {granted:?}, at best {peak}");
@@ -362,5 +361,5 @@ fn ceiling_on_the_round_trip_keeps_throughput_with_a_hidden_queue() {
 #[test]
 fn throughput_collapses_without_the_window() {
     let (peak, granted) = granted_with_a_hidden_queue(200);
-    assert!(granted[2] * 2 < peak, "{granted:?}, at best {peak}");
+    assert!(granted[2] * 10 < peak, "{granted:?}, at best {peak}");
 }
