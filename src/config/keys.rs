@@ -299,9 +299,8 @@ keys! {
     KEY_PREFIX: Special = "key_prefix", "", Special(Kind::Text(limits::KEY_PREFIX_BYTES)),
         "Prefix of every key that the proxy stores on the primaries. Clients never see it.";
     MAX_TTL_MS: Integer = "max_ttl_ms", "milliseconds", Integer::within(limits::MAX_TTL_MS, limits::MAX_TTL_MS_DEFAULT),
-        "Maximum ttl that a client may request. A primary that may have lost locks is also barred from voting for \
-         this long, unless the proxy restores those locks from the other primaries. If set, it raises the value that \
-         the primaries store; the default never does.";
+        "Maximum ttl that a client may request. It also sets the length of a quarantine. If set, it raises the \
+         value that the primaries store; the default never does.";
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),
@@ -333,18 +332,15 @@ keys! {
         "How long the primaries keep the fencing counter of an unused key. Must be at least max_ttl_ms.";
     QUARANTINE: Choice<Quarantine> = "quarantine", "",
         Choice { words: &["auto", "off"], meanings: [Quarantine::Auto, Quarantine::Off] },
-        "Whether a primary that may have lost locks is excluded from voting. `off` is safe only if the primaries sync \
-         every write to disk before they reply.";
+        "`off` disables quarantines. That is safe only if the primaries sync every write to disk before they reply.";
     REFILL: Choice<Refill, 3> = "refill", "",
         Choice { words: &["auto", "on", "off"], meanings: [Refill::Auto, Refill::On, Refill::Off] },
-        "Whether the proxy restores a primary's lost locks from the other primaries (a refill). `auto` refills only \
-         if every key on the primaries looks like a lock. `on` treats every key as a lock. `off` on one proxy \
-         disables refills for all proxies that use these primaries.";
+        "`auto` refills only if every key on the primaries looks like a lock. `on` treats every key as a lock. `off` on \
+         one proxy disables refills for the whole set.";
     REFILL_WAIT_MS: Integer = "refill_wait_ms", "milliseconds",
         Integer::within(limits::REFILL_WAIT_MS, limits::REFILL_WAIT_MS_DEFAULT),
-        "How long the proxy waits for lock attempts in flight before it copies locks back to a primary that lost its \
-         data. Raise the value if a Redlock library uses the same primaries and one of its attempts may take longer \
-         than this wait.";
+        "How long a refill waits for attempts in flight. Raise it if a Redlock library uses the same primaries, and its \
+         attempts may take longer.";
     RECLAIM: Boolean = "reclaim", "", Boolean(true),
         "Whether holders keep their locks when a majority of the primaries loses its data.";
     NEW_SET: Choice<NewSet> = "new_set", "",
