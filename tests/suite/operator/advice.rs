@@ -144,7 +144,7 @@ async fn take_advice(seed: u64) {
 
     let has_accepted = cure_until_allowed(&proxy, &mut servers, &flaws).await;
     // Restarting the only flawed primary would cure it.
-let victim = if size == 3 { 2 } else { random.below(size) };
+    let victim = if size == 3 { 2 } else { random.below(size) };
     let victims = || (0..size).filter(|index| *index == victim || !has_accepted && machine(*index) == machine(victim));
     for index in victims() {
         servers[index].kill();

@@ -73,7 +73,7 @@ impl Shared {
         let key = unique_key("taken");
         let lock = granted(&self.ask(&format!("RLOCK {key} 30000 OWNER me")).await);
         let release = format!("RUNLOCK {key} {}", lock.token);
-eventually(async || !self.ask(&release).await.is_error(), &release).await;
+        while self.ask(&release).await.is_error() {}
     }
 
     /// Moves on from a proxy that is stopping. The second pass covers a restart that moves on too.
@@ -94,8 +94,8 @@ eventually(async || !self.ask(&release).await.is_error(), &release).await;
             last = match client.try_read_reply().await.ok()? {
                 Value::Error(error) if error.contains("shutting down") => return None,
                 // A release that is in flight while the voters change has no verdict, and the manual says to repeat it.
-reply if line.starts_with("RUNLOCK") && reply.is_error_with("NOQUORUM") => Some(reply),
-Value::Error(error) => panic!("{line}: {error}"),
+                reply if line.starts_with("RUNLOCK") && reply.is_error_with("NOQUORUM") => Some(reply),
+                Value::Error(error) => panic!("{line}: {error}"),
                 reply => Some(reply),
             };
         }
