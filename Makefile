@@ -138,8 +138,9 @@ deny: ## check licences, banned and duplicate crates, and sources; works offline
 	$(cached_tools)/cargo-deny --offline --locked check licenses bans sources
 
 .PHONY: lint
-lint: ## lint the Dockerfile, the release workflow, the Helm chart and the YAML files, and validate the Kubernetes manifests
-	@scripts/tools linters helm actionlint
+lint: ## lint the Dockerfile, the workflows, the Helm chart, the benchmark's Go and the YAML files, and validate the Kubernetes manifests
+	@scripts/tools linters helm actionlint go
+	cd bench/etcd && export PATH="$(cached_tools):$$PATH" && ! gofmt -l . | grep . && go vet ./...
 	PATH="$(cached_tools):$$PATH" actionlint .github/workflows/*.yaml
 	PATH="$(cached_tools):$$PATH" helm lint --strict --quiet deploy/helm/redlock-proxy --set dragonfly.enabled=true
 	$(REDLOCK_CACHE)/linters/bin/hadolint Dockerfile

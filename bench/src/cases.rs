@@ -15,6 +15,7 @@ pub mod dead;
 pub mod distinct;
 pub mod etcd;
 pub mod fan_in;
+pub mod keeping;
 pub mod memory;
 pub mod options;
 pub mod overload;

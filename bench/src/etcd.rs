@@ -13,33 +13,55 @@ use tempfile::TempDir;
 /// A running etcd cluster.
 pub struct Etcd {
     members: Vec<Listening>,
-    _data: TempDir,
+    /// The client port and the peer URL of every member, running or not.
+    addresses: Vec<(u16, String)>,
+    data: TempDir,
+}
+
+fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
 }
 
 impl Etcd {
     /// Starts `count` members of the `etcd` on PATH. They may not have elected a leader yet.
     pub async fn start(count: usize) -> Self {
         let data = TempDir::new_in("/dev/shm").expect("a temporary folder can be made in /dev/shm");
-        let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let peer_urls: Vec<String> = (0..count).map(|_| url(free_port())).collect();
-        let cluster: Vec<String> = peer_urls.iter().enumerate().map(|(index, url)| format!("m{index}={url}")).collect();
-        let mut members = Vec::new();
-        for (index, peer_url) in peer_urls.iter().enumerate() {
-            let arguments = |port| {
-                vec![
-                    format!("--name=m{index}"),
-                    format!("--data-dir={}/m{index}", data.path().display()),
-                    format!("--listen-client-urls={}", url(port)),
-                    format!("--advertise-client-urls={}", url(port)),
-                    format!("--listen-peer-urls={peer_url}"),
-                    format!("--initial-advertise-peer-urls={peer_url}"),
-                    format!("--initial-cluster={}", cluster.join(",")),
-                ]
-            };
-            let member = Listening::try_start(Path::new("etcd"), arguments, Stdio::null()).await;
-            members.push(member.unwrap_or_else(|reason| panic!("{reason}; `make bench` installs etcd")));
+        let addresses = (0..count).map(|_| (free_port(), url(free_port()))).collect();
+        let mut etcd = Self { members: Vec::new(), addresses, data };
+        for index in 0..count {
+            etcd.start_member(index).await;
         }
-        Self { members, _data: data }
+        etcd
+    }
+
+    /// Starts a member, with the data that it had.
+    pub async fn start_member(&mut self, index: usize) {
+        let cluster: Vec<_> =
+            self.addresses.iter().enumerate().map(|(index, (_, url))| format!("m{index}={url}")).collect();
+        let (port, peer_url) = &self.addresses[index];
+        let arguments = |port| {
+            vec![
+                format!("--name=m{index}"),
+                format!("--data-dir={}/m{index}", self.data.path().display()),
+                format!("--listen-client-urls={}", url(port)),
+                format!("--advertise-client-urls={}", url(port)),
+                format!("--listen-peer-urls={peer_url}"),
+                format!("--initial-advertise-peer-urls={peer_url}"),
+                format!("--initial-cluster={}", cluster.join(",")),
+            ]
+        };
+        let member = Listening::try_start_at(*port, Path::new("etcd"), arguments, Stdio::null()).await;
+        self.members.push(member.unwrap_or_else(|reason| panic!("{reason}; `make bench` installs etcd")));
+    }
+
+    /// Sends SIGKILL to a member.
+    pub fn kill_member(&mut self, index: usize) {
+        self.kill(self.addresses[index].0);
+    }
+
+    /// Returns the running members.
+    pub fn members(&self) -> &[Listening] {
+        &self.members
     }
 
     /// Returns the client ports of the running members.

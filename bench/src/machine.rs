@@ -20,6 +20,12 @@ pub struct Machine {
     load: String,
 }
 
+/// Returns the uncommitted changes, except to the report, which one run after another updates.
+pub async fn uncommitted_changes() -> String {
+    let status = ["-C", env!("CARGO_MANIFEST_DIR"), "status", "--porcelain", "--", ":/", ":!REPORT.md"];
+    output("git", &status, Stdio::null()).await
+}
+
 impl Machine {
     /// Collects the Git commit, this machine's CPU, kernel and load, and the version of `server`, for the benchmark
     /// report.
@@ -27,9 +33,9 @@ impl Machine {
         let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let model = cpus.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(": ")?.1));
         let folder = env!("CARGO_MANIFEST_DIR");
-        let commit = output("git", &["-C", folder, "describe", "--always", "--dirty"], Stdio::null()).await;
+        let commit = output("git", &["-C", folder, "describe", "--always"], Stdio::null()).await;
         Self {
-            commit: commit.trim().to_owned(),
+            commit: commit.trim().to_owned() + if uncommitted_changes().await.is_empty() { "" } else { "-dirty" },
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             processor: model.unwrap_or("?").to_owned(),
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned(),

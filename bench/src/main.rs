@@ -9,12 +9,12 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, memory, options,
-    overload, peers, relay, renewals, trouble,
+    Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping, memory,
+    options, overload, peers, relay, renewals, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
-use bench::machine::Machine;
+use bench::machine::{Machine, uncommitted_changes};
 use bench::panics::caught;
 use bench::programs::{output, release_build};
 use bench::report;
@@ -93,6 +93,8 @@ enum Case {
     Peers,
     /// etcd: distinct keys, one key, and a server that is killed
     Etcd,
+    /// Locks kept through troubles, with the proxy, etcd and redsync
+    Keeping,
     /// Commands and system calls of a lock
     Counts,
     /// GET and SET through the proxy and through a raw copy
@@ -126,6 +128,11 @@ fn main() -> ExitCode {
         bytes_per_second: None,
     };
     let stand = Stand::start(&parts);
+    let changes = stand.wait(uncommitted_changes());
+    if !changes.is_empty() && !arguments.print_only {
+        eprintln!("a report needs a clean tree; commit these changes, or add --print-only:\n{changes}");
+        return ExitCode::FAILURE;
+    }
     let date = stand.wait(output("date", &["-u", "+%Y-%m-%d"], Stdio::null()));
     let machine = stand.wait(Machine::observed(&stand.fleet[0]));
     let command: Vec<String> = ["bench".into()].into_iter().chain(env::args().skip(1)).collect();
@@ -169,6 +176,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Saturation => vec![overload::saturate(&stand(), plan)],
         Case::Peers => peers::measure(&stand(), plan),
         Case::Etcd => etcd::measure(parts, plan),
+        Case::Keeping => vec![keeping::measure(parts)],
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
         Case::Relay => relay::measure(&front(), plan),
         Case::FanIn => [fan_in::measure, fan_in::beside_a_slow_reader].map(|case| case(&front(), plan)).into(),

@@ -60,7 +60,16 @@ impl Listening {
         arguments: impl Fn(u16) -> Vec<String>,
         errors: Stdio,
     ) -> Result<Self, String> {
-        let port = free_port();
+        Self::try_start_at(free_port(), program, arguments, errors).await
+    }
+
+    /// Like [`try_start`](Self::try_start), on a given port.
+    pub async fn try_start_at(
+        port: u16,
+        program: &Path,
+        arguments: impl Fn(u16) -> Vec<String>,
+        errors: Stdio,
+    ) -> Result<Self, String> {
         let mut command = process::command(program);
         command.args(arguments(port)).stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors);
         let process = Process::spawn(format!("{} on port {port}", program.display()), command);
@@ -85,6 +94,16 @@ impl Listening {
     /// Returns the program's resource usage.
     pub fn footprint(&self) -> Footprint {
         self.process.footprint()
+    }
+
+    /// Stops the process with SIGSTOP.
+    pub fn pause(&self) {
+        self.process.pause();
+    }
+
+    /// Lets a paused process continue.
+    pub fn resume(&self) {
+        self.process.resume();
     }
 }
 
