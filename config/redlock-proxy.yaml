@@ -101,9 +101,8 @@ quorum: null # primaries, the majority to all
 # Prefix of every key that the proxy stores on the primaries. Clients never see it.
 key_prefix: "" # text, at most 256 bytes
 
-# Maximum ttl that a client may request. A primary that may have lost locks is also barred from voting for this long,
-# unless the proxy restores those locks from the other primaries. If set, it raises the value that the primaries store;
-# the default never does.
+# Maximum ttl that a client may request. It also sets the length of a quarantine. If set, it raises the value that the
+# primaries store; the default never does.
 # max_ttl_ms: 60000 # milliseconds, 1000 to 86400000
 
 # Maximum WAIT time that a client may request.
@@ -138,17 +137,15 @@ links_per_primary: 0 # connections, 0 to 16
 # How long the primaries keep the fencing counter of an unused key. Must be at least max_ttl_ms.
 fence_retention_ms: 604800000 # milliseconds, 1000 to 31536000000
 
-# Whether a primary that may have lost locks is excluded from voting. `off` is safe only if the primaries sync every
-# write to disk before they reply.
+# `off` disables quarantines. That is safe only if the primaries sync every write to disk before they reply.
 quarantine: auto # auto or off
 
-# Whether the proxy restores a primary's lost locks from the other primaries (a refill). `auto` refills only if every
-# key on the primaries looks like a lock. `on` treats every key as a lock. `off` on one proxy disables refills for all
-# proxies that use these primaries.
+# `auto` refills only if every key on the primaries looks like a lock. `on` treats every key as a lock. `off` on one
+# proxy disables refills for the whole set.
 refill: auto # auto or on or off
 
-# How long the proxy waits for lock attempts in flight before it copies locks back to a primary that lost its data.
-# Raise the value if a Redlock library uses the same primaries and one of its attempts may take longer than this wait.
+# How long a refill waits for attempts in flight. Raise it if a Redlock library uses the same primaries, and its
+# attempts may take longer.
 refill_wait_ms: 500 # milliseconds, 500 to 60000
 
 # Whether holders keep their locks when a majority of the primaries loses its data.

@@ -47,8 +47,9 @@ async fn unwritable_marker_is_logged_once_and_retried() {
     let tries = fleet[0].calls("eval").await;
     eventually(async || fleet[0].calls("eval").await >= tries + 2, "more to be tried").await;
     assert_eq!((told().await, proxy.log().matches("reason=NOREPLICAS").count()), (1, 1), "{}", proxy.log());
+    proxy.wait_for_log("refuses writes").await;
     let shown = format!("{:?}", proxy.command(&["RPRIMARIES"]).await);
-    assert!(shown.contains("the marker cannot be written: NOREPLICAS"), "{shown}");
+    assert!(shown.contains("refuses writes: NOREPLICAS"), "{shown}");
     assert_eq!(set("0").await, Value::ok());
     voters(&proxy, 3).await;
 }

@@ -22,7 +22,8 @@ async fn all_subcommands_use_the_first_proxy_that_answers() {
     for (words, shown) in [
         (&["ping"][..], "PONG"),
         (&["locks", "--match", &key], key.as_str()),
-        (&["primaries"], "PRIMARY"),
+        // Other tests leave their keys on these servers.
+        (&["primaries", "--accept", "no_refill"], "PRIMARY"),
         (&["break", "--yes", &key], "The lock is broken"),
     ] {
         for (more, url) in [
@@ -56,7 +57,7 @@ async fn all_subcommands_skip_a_proxy_without_a_quorum() {
         &["lock", &key],
         &["locks", "--match", &key],
         &["break", "--yes", &key],
-        &["primaries"],
+        &["primaries", "--accept", "no_refill"],
         &["ping", "--ready"],
     ] {
         let ran = ran(words, &proxies).await;

@@ -58,7 +58,7 @@ async fn clients_lock_over_tls_with_client_certificates() {
     let url = format!("rediss://127.0.0.1:{port}/?ca_file={ca}&cert_file={}&key_file={}", own.cert_file, own.key_file);
     let ping = run_program(PROXY, &["ping", "--ready", &url], &[]).await;
     assert_eq!(ping.stdout, b"PONG\n", "{ping:?}");
-    let table = run_program(PROXY, &["primaries", &url], &[]).await;
+    let table = run_program(PROXY, &["primaries", "--accept", "no_refill", &url], &[]).await;
     assert!(table.status.success(), "{table:?}");
     let run = run_program(PROXY, &["run", "--via", &url, &unique_key("run"), "--", "echo", "done"], &[]).await;
     assert_eq!(run.stdout, b"done\n", "{run:?}");

@@ -178,7 +178,8 @@ async fn locks_are_released_on_primaries_out_of_memory() {
             server.config_set("maxmemory", "1").await;
         }
         // No write succeeds on these primaries, not even that of a marker.
-        let proxy = start(patient(servers.addresses()).set("quarantine", "off")).await;
+        let proxy = Proxy::start(PROXY, patient(servers.addresses()).set("quarantine", "off")).await;
+        voters(&proxy, 0).await;
         assert!(proxy.command(&["REXTEND", &key, "token", LONGEST_TTL]).await.integer() > 50_000);
         assert_eq!(proxy.command(&["RUNLOCK", &key, "token"]).await, Value::Integer(1));
         let (_, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
