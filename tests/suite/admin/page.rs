@@ -35,7 +35,8 @@ fn has_event(state: &Json, text: &str) -> bool {
 #[tokio::test]
 async fn a_dead_upstream_has_a_card_a_verdict_and_an_event() {
     let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
-    let options = patient(shared(Kind::any(), 3).await.addresses()).set("upstream", upstream.address());
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let options = patient(fleet.addresses()).set("upstream", upstream.address());
     let proxy = start(options.set("admin.listen", "127.0.0.1:0")).await;
     let address = admin_address(&proxy).await;
     state_until(&address, |state| state["upstream"]["state"] == "up").await;
