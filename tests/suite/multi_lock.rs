@@ -139,20 +139,22 @@ async fn several_locks_cost_one_round_trip() {
     rig.settled().await;
     let mut client = rig.proxy.connect().await;
     let keys = keys(64);
-    let before: Vec<u64> = counts(&rig, "set").await;
+    let before = writes(&rig).await;
     let lock = granted(&call(&mut client, "RMLOCK", &keys, &["30000"]).await);
     for key in &keys {
         every_primary_holds(&rig.fleet, key, &lock.token).await;
     }
-    let after = counts(&rig, "set").await;
+    let after = writes(&rig).await;
     assert!(before.iter().zip(&after).all(|(before, after)| after - before == 64), "{before:?} {after:?}");
     assert_eq!(call(&mut client, "RMUNLOCK", &keys, &[&lock.token]).await, Value::Integer(64));
 }
 
-async fn counts(rig: &Rig, command: &str) -> Vec<u64> {
+/// Counts each primary's `SET` commands, except the one in each probe.
+async fn writes(rig: &Rig) -> Vec<u64> {
     let mut counts = Vec::new();
     for server in rig.fleet.iter() {
-        counts.push(server.calls(command).await);
+        let [writes, probes] = server.calls_of(["set", "role"]).await;
+        counts.push(writes - probes);
     }
     counts
 }
