@@ -207,6 +207,11 @@ impl<T: Transport> Conversation<T> {
     /// Sends one command and returns its decoded reply. RESP2 only.
     pub async fn ask(&mut self, words: &[&[u8]]) -> io::Result<Answer> {
         encode_request(words, &mut self.output);
+        self.answer_to(words).await
+    }
+
+    /// Waits for the next reply, which belongs to the command `words` that is already in `output` or sent.
+    pub async fn answer_to(&mut self, words: &[&[u8]]) -> io::Result<Answer> {
         Ok(match self.next_answer().await? {
             Answer::Error(error) => Answer::Error(naming_command(&error, words)),
             answer => answer,

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use support::{
-    Action, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Server, Value, eventually, unique_key,
+    Action, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Server, Value, eventually,
+    unique_key,
 };
 
 use crate::common::{
@@ -36,6 +37,21 @@ async fn links_per_primary_sets_the_number_of_connections() {
             }
         }
     }
+}
+
+/// A handshake that times out starts over, so a long one would keep a busy or distant proxy without a quorum.
+#[tokio::test]
+async fn a_handshake_takes_few_round_trips() {
+    const ROUND_TRIP_MS: u64 = 700;
+    let rig = Rig::relayed(Kind::any(), 3, &[("connect_timeout_ms", 7 * ROUND_TRIP_MS)]).await;
+    rig.relays[0].set(Direction::ToClient, Fault::latency(Duration::from_millis(ROUND_TRIP_MS)));
+    rig.relays[0].reset();
+    let reconnected = async || {
+        let status = rig.proxy.info("primary0").await.expect("it is listed");
+        assert!(!status.contains("timed out"), "{status}");
+        primary_field(&rig.proxy, 0, "reconnects").await != "0"
+    };
+    eventually(reconnected, "the link to reconnect").await;
 }
 
 /// Counts the proxy's lock connections (links) to `server`, recognized by their name in `CLIENT LIST`.
@@ -220,17 +236,18 @@ async fn idle_link_is_probed_every_probe_interval_ms() {
 async fn handshake_times_out_after_connect_timeout_ms() {
     for timeout in [200, 900] {
         let silent = ScriptedNode::start();
-        silent.on("CLIENT", Action::Silence);
+        silent.on("ROLE", Action::Silence);
         let others = [scripted(), scripted()];
         let addresses = [silent.address(), others[0].address(), others[1].address()];
         // Quarantine is off because the other primaries are new, and one member of their set is never reached.
         let options = patient(addresses).set("connect_timeout_ms", timeout).set("quorum", 3).set("quarantine", "off");
         let proxy = Proxy::start(PROXY, options).await;
         voters(&proxy, 2).await;
-        let tries = silent.wait_for("CLIENT", 3).await;
+        let tries = silent.wait_for("ROLE", 3).await;
+        assert!(silent.commands_named("PING").is_empty(), "the documented ACL does not allow PING");
         for pair in tries.windows(2) {
             let gap = pair[1].at - pair[0].at;
-            // Allow some slack: the timeout starts before the CLIENT command is sent.
+            // Allow some slack: the timeout starts before ROLE is sent.
             assert!(gap >= Duration::from_millis(timeout) * 9 / 10, "given up after {gap:?} of {timeout} ms");
         }
         let (_, shown) = reasons(&proxy.command(&["RLOCK", &unique_key("links"), LONGEST_TTL]).await);

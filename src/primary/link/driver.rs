@@ -123,7 +123,7 @@ fn internal_error() -> NoVoteReason {
     NoVoteReason::Other("internal error".into())
 }
 
-/// Opens a connection every `connect_timeout_ms`, until one is answered or refused. Returns the time that its PING took.
+/// Opens a connection every `connect_timeout_ms`, until one is answered or refused. Returns its round-trip time.
 ///
 /// The attempts overlap, so that both a slow server and the end of a partition are noticed. Each ends after a few of the
 /// longest round trips with which a primary could still vote.
@@ -133,7 +133,8 @@ async fn await_answer(settings: &Settings) -> Duration {
     let ping = async || {
         let mut wire = Wire::connect(&patient).await?;
         let asked = Instant::now();
-        wire.ask(&[b"PING"]).await.map(|_| asked.elapsed().min(SafetyBounds::ROUND))
+        // Unlike `PING`, this needs no further ACL permission.
+        wire.ask(&[b"TIME"]).await.map(|_| asked.elapsed().min(SafetyBounds::ROUND))
     };
     let mut attempts = FuturesUnordered::new();
     loop {

@@ -4,6 +4,9 @@
 //! connection's id (`CLIENT ID`, for a later `CLIENT KILL`), the server's process, that it is a primary, and that the
 //! same process does not already answer at another primary's address. `control` detects the server's capabilities.
 //!
+//! The commands are pipelined, because a handshake that exceeds `connect_timeout_ms` starts over, and every round trip
+//! of a busy proxy is slow.
+//!
 //! This module also has the permission checks, and ends the link's previous connections.
 
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +16,7 @@ use redis::{InfoDict, Pipeline, RedisResult, Value};
 
 use super::control::{Survey, reason_for};
 use super::pipeline::TailAnswers;
-use super::wire::Wire;
+use super::wire::{Wire, accepted};
 use super::{Peer, Settings};
 use crate::clock::Clock;
 use crate::limits::{CLUSTER_REPLY_BYTES, PRIMARY_REPLY_BYTES};
@@ -23,12 +26,18 @@ use crate::primary::eviction::Evictions;
 use crate::primary::members::{ServerId, process_of};
 use crate::primary::operation::{CHANNEL, Script};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
+use crate::primary::refill::servers::CLIENT_NAME;
 use crate::primary::{EvictionPolicy, NoVoteReason, shared_members};
 use crate::protocol::{Answer, info_field, parse_integer};
 
 /// Maximum number of `CLIENT KILL` commands that one handshake sends to close the link's previous connections. If any
 /// remain after that, the handshake fails.
 const MAX_KILLS: usize = 1_000;
+
+const SET_NAME: &[&[u8]] = &[b"CLIENT", b"SETNAME", CLIENT_NAME.as_bytes()];
+const CLIENT_ID: &[&[u8]] = &[b"CLIENT", b"ID"];
+const INFO: &[&[u8]] = &[b"INFO"];
+const TIME: &[&[u8]] = &[b"TIME"];
 
 /// The command used to check whether a server is a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,23 +106,7 @@ pub(crate) async fn admit(
     settings.links.settle(survey.threads);
     evictions.record(&mut wire, settings, &run).await.inspect_err(record_loss)?;
     kill_stale_connections(&mut wire, stale, &survey.run).await?;
-    let asked = clock.now();
-    let time = wire.demand(&[b"TIME"]).await?;
-    if let Some(members) = &settings.members {
-        let incarnations = wire.ask(&[b"GET", &settings.keys.incarnations]).await?;
-        let marker = wire.ask(&[b"GET", &settings.keys.marker]).await?;
-        // Read after the marker: a record that changes between the two reads does not belong to this marker.
-        let record = wire.ask(&[b"GET", &settings.keys.members]).await?;
-        let answers =
-            TailAnswers { clock: &time, asked, incarnations: &incarnations, marker: &marker, members: Some(&record) };
-        let observation = shared_members::parse_observation(&answers, clock.now())?;
-        if let Err(foreign @ NoVoteReason::OfAnotherSet(_)) =
-            members.change(|known| known.admitted(settings.node, &run, &observation))
-        {
-            return Err(foreign);
-        }
-    }
-    let time = unix_micros(&time).ok_or_else(unexpected)?;
+    let time = observe(&mut wire, settings, clock, &run).await?;
     Ok((
         wire,
         Peer {
@@ -129,11 +122,37 @@ pub(crate) async fn admit(
     ))
 }
 
+/// Reports the server's marker and membership to the set. Returns its clock, in microseconds of Unix time.
+async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) -> Result<u64, NoVoteReason> {
+    let Settings { members: Some(members), keys, .. } = settings else {
+        return unix_micros(&wire.demand(TIME).await?).ok_or_else(unexpected);
+    };
+    let asked = clock.now();
+    let [incarnations, marker, record] =
+        [&keys.incarnations, &keys.marker, &keys.members].map(|key| [b"GET", &key[..]]);
+    // The record is read after the marker: one that changes between the two reads does not belong to this marker. The
+    // second `TIME` keeps Dragonfly from reordering them.
+    wire.pipeline(&[TIME, &incarnations, &marker, TIME, &record]);
+    let time = accepted(wire.answer_to(TIME).await?)?;
+    let incarnations = wire.answer_to(&incarnations).await?;
+    let marker = wire.answer_to(&marker).await?;
+    wire.answer_to(TIME).await?;
+    let record = wire.answer_to(&record).await?;
+    let answers =
+        TailAnswers { clock: &time, asked, incarnations: &incarnations, marker: &marker, members: Some(&record) };
+    let observation = shared_members::parse_observation(&answers, clock.now())?;
+    match members.change(|known| known.admitted(settings.node, run, &observation)) {
+        Err(foreign @ NoVoteReason::OfAnotherSet(_)) => Err(foreign),
+        _ => unix_micros(&time).ok_or_else(unexpected),
+    }
+}
+
 /// Connects, and returns the connection, its id, how to query the server's role, and the result of [`read_run`].
 async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String, Evictions)), NoVoteReason> {
     let mut wire = Wire::connect(settings).await?;
-    let refusal = set_client_name(&mut wire).await?;
-    let client_id = match wire.demand(&[b"CLIENT", b"ID"]).await {
+    wire.pipeline(&[SET_NAME, CLIENT_ID, RoleQuery::Role.words(), INFO]);
+    let refusal = name_refusal(wire.answer_to(SET_NAME).await?)?;
+    let client_id = match wire.answer_to(CLIENT_ID).await.and_then(accepted) {
         Ok(Answer::Integer(id)) => id,
         Ok(_) => return Err(NoVoteReason::Other("CLIENT ID was not answered by a number".into())),
         Err(NoVoteReason::Other(text)) if text.contains("unknown command") => {
@@ -144,15 +163,17 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String,
         Err(lost @ NoVoteReason::ConnectionLost) => return Err(refusal.unwrap_or(lost)),
         Err(reason) => return Err(reason),
     };
-    let role_query = match require_primary(&mut wire).await {
+    let role = wire.answer_to(RoleQuery::Role.words()).await?;
+    let info = info_text(wire.answer_to(INFO).await?);
+    let role_query = match require_primary(&mut wire, role).await {
         Err(NoVoteReason::Replica) => {
-            let server = info(&mut wire).await.ok().and_then(|info| replica_id(&info));
+            let server = info.ok().and_then(|info| replica_id(&info));
             settings.record_loss(server.unwrap_or(ServerId::Unknown), &NoVoteReason::Replica);
             return Err(NoVoteReason::Replica);
         }
         other => other?,
     };
-    let run = read_run(&mut wire, settings).await?;
+    let run = check_run(&mut wire, settings, &info?).await?;
     Ok((wire, client_id, role_query, run))
 }
 
@@ -167,9 +188,13 @@ fn replica_id(info: &[u8]) -> Option<ServerId> {
 /// Returns the primary's run id, and its evictions so far. On a cluster, the id includes their count. It also names the
 /// slot, so that two primaries on one shard are not taken for one server under two addresses.
 pub(crate) async fn read_run(wire: &mut Wire, settings: &Settings) -> Result<(String, Evictions), NoVoteReason> {
-    let info = info(wire).await?;
-    let process = run_of(&InfoDict::new(&String::from_utf8_lossy(&info)))?;
-    let evictions = Evictions::parse(&info);
+    let info = info_text(wire.ask(INFO).await?)?;
+    check_run(wire, settings, &info).await
+}
+
+async fn check_run(wire: &mut Wire, settings: &Settings, info: &[u8]) -> Result<(String, Evictions), NoVoteReason> {
+    let process = run_of(&InfoDict::new(&String::from_utf8_lossy(info)))?;
+    let evictions = Evictions::parse(info);
     let (Some(slot), keys) = (settings.locator.address.slot(), &settings.keys) else { return Ok((process, evictions)) };
     require_own_cluster(wire, settings, slot).await?;
     if let Err(reason) = wire.demand(&[b"GET", &keys.trial]).await {
@@ -198,10 +223,10 @@ async fn require_own_cluster(wire: &mut Wire, settings: &Settings, slot: u16) ->
 }
 
 /// Returns a refusal that matters only if the server then closes the connection.
-async fn set_client_name(wire: &mut Wire) -> Result<Option<NoVoteReason>, NoVoteReason> {
+fn name_refusal(answer: Answer) -> Result<Option<NoVoteReason>, NoVoteReason> {
     // The name is for readers of `CLIENT LIST`, such as a refill. A server that does not support names may still vote.
     // But a server at its client limit sends its error in place of the first reply, and closes the connection.
-    match wire.ask(&[b"CLIENT", b"SETNAME", crate::primary::refill::servers::CLIENT_NAME.as_bytes()]).await? {
+    match answer {
         Answer::Error(error) => match classify(&error) {
             refusal @ NoVoteReason::Other(_) => Ok(Some(refusal)),
             reason => Err(reason),
@@ -210,9 +235,8 @@ async fn set_client_name(wire: &mut Wire) -> Result<Option<NoVoteReason>, NoVote
     }
 }
 
-async fn require_primary(wire: &mut Wire) -> Result<RoleQuery, NoVoteReason> {
-    let answer = wire.ask(RoleQuery::Role.words()).await?;
-    let (query, answer) = match answer {
+async fn require_primary(wire: &mut Wire, role: Answer) -> Result<RoleQuery, NoVoteReason> {
+    let (query, answer) = match role {
         Answer::Error(error) if matches!(classify(&error), NoVoteReason::Other(_)) => {
             (RoleQuery::Info, wire.demand(RoleQuery::Info.words()).await?)
         }
@@ -254,8 +278,8 @@ pub(crate) fn unix_micros(answer: &Answer) -> Option<u64> {
     number(seconds)?.checked_mul(1_000_000)?.checked_add(number(micros)?)
 }
 
-async fn info(wire: &mut Wire) -> Result<Bytes, NoVoteReason> {
-    match wire.demand(&[b"INFO"]).await? {
+fn info_text(answer: Answer) -> Result<Bytes, NoVoteReason> {
+    match accepted(answer)? {
         Answer::Bulk(text) => Ok(text),
         _ => Err(NoVoteReason::Other("INFO was not answered by a text".into())),
     }

@@ -45,5 +45,5 @@ async fn try_script(link: &Link, settings: &Settings) -> Option<()> {
 }
 
 async fn ping(wire: &mut Wire, limit: Duration) -> Option<()> {
-    timeout(limit, wire.ask(&[b"PING"])).await.ok()?.ok().map(drop)
+    timeout(limit, wire.ask(&[b"TIME"])).await.ok()?.ok().map(drop)
 }

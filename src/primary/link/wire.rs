@@ -14,7 +14,7 @@ use crate::net::{Conversation, Socket, Transport, connect};
 use crate::primary::NoVoteReason;
 use crate::primary::locator::Location;
 use crate::primary::reason::{classify, is_authentication, sanitized_text};
-use crate::protocol::Answer;
+use crate::protocol::{Answer, encode_request};
 use crate::tls::Failure;
 
 /// Number of bytes requested from the socket per read.
@@ -114,6 +114,17 @@ impl Wire {
         self.0.ask(command).await.map_err(|error| lost(&error))
     }
 
+    /// Queues `commands`, which then share one round trip. [`Self::answer_to`] reads their replies, in order.
+    pub(crate) fn pipeline(&mut self, commands: &[&[&[u8]]]) {
+        for command in commands {
+            encode_request(command, &mut self.output);
+        }
+    }
+
+    pub(crate) async fn answer_to(&mut self, command: &[&[u8]]) -> Result<Answer, NoVoteReason> {
+        self.0.answer_to(command).await.map_err(|error| lost(&error))
+    }
+
     /// Waits for the next reply. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Answer, NoVoteReason> {
         self.0.next_answer().await.map_err(|error| lost(&error))
@@ -133,10 +144,15 @@ impl Wire {
 
     /// Sends one command and waits for its reply. Unlike [`ask`](Self::ask), it turns an error reply into `Err`.
     pub(crate) async fn demand(&mut self, command: &[&[u8]]) -> Result<Answer, NoVoteReason> {
-        match self.ask(command).await? {
-            Answer::Error(error) => Err(classify(&error)),
-            answer => Ok(answer),
-        }
+        accepted(self.ask(command).await?)
+    }
+}
+
+/// Turns an error reply into `Err`.
+pub(super) fn accepted(answer: Answer) -> Result<Answer, NoVoteReason> {
+    match answer {
+        Answer::Error(error) => Err(classify(&error)),
+        answer => Ok(answer),
     }
 }
 
