@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use redlock_proxy::limits::PIPELINE_DEPTH_DEFAULT;
 use support::{ByteClient, Direction, Fault, Fleet, Kind, Proxy, Relay, Value, eventually, unique_key};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -12,7 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::common::{
-    Bystander, HEAVY, LONGEST_TTL, Rig, granted, need_descriptors, patient, start, take_with_retries, with_descriptors,
+    Bystander, HEAVY, LONGEST_TTL, Rig, granted, need_descriptors, patient, start, take_with_retries, voters,
+    with_descriptors,
 };
 
 /// Number of simultaneous clients in the flood test: as many as fit within a limit of 20,000 descriptors per process.
@@ -110,6 +112,7 @@ async fn descriptor_exhaustion_rejects_clients_not_the_proxy() {
     let (_folder, program) = with_descriptors(300);
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = Proxy::start(&program, patient(fleet.addresses()).await_ready()).await;
+    voters(&proxy, 3).await;
     let (before, prefix) = (proxy.footprint().descriptors, unique_key("flood"));
     let granted = lock_together(&proxy, 2_000, &prefix).await;
     assert!((20..300).contains(&granted), "{granted} of 2,000 had a lock");
@@ -154,8 +157,17 @@ async fn flooding_clients_use_bounded_memory_and_block_no_others() {
     assert!(taken < 32 * 8 * MIB, "{} MiB", taken / MIB);
     bystander.was_served().await;
     drop(full);
-    let back = async || proxy.footprint().descriptors <= descriptors;
-    eventually(back, format_args!("only {descriptors} descriptors to be open")).await;
+    // A connection stays open until the releases that it has accepted have run. Those of one lock run in sequence, so
+    // a full pipeline takes as many round trips, which a busy machine stretches beyond any fixed timeout.
+    let releases = async || proxy.counter("runlock_not_held").await + proxy.counter("runlock_noquorum").await;
+    let is_back = || proxy.footprint().descriptors <= descriptors;
+    let at_disconnect = releases().await;
+    while !is_back() {
+        let done = releases().await;
+        assert!(done - at_disconnect <= 8 * 2 * PIPELINE_DEPTH_DEFAULT, "it still reads from clients that are gone");
+        let advances = async || is_back() || releases().await > done;
+        eventually(advances, format_args!("only {descriptors} descriptors to be open")).await;
+    }
 }
 
 /// Throttles the traffic to each primary to a few tens of kilobytes per second, or about a hundred locks.

@@ -112,10 +112,13 @@ async fn password_added_by_the_upstream_applies_to_open_clients() {
     let listener = TcpListener::bind(front.upstream.address()).await.expect("its port is free");
     let guard = tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let mut received = [0; 512];
-            while let Ok(1..) = stream.read(&mut received).await {
-                stream.write_all(b"-NOAUTH Authentication required.\r\n").await.ok();
-            }
+            // Concurrently, since the proxy keeps an idle connection to notice restarts.
+            tokio::spawn(async move {
+                let mut received = [0; 512];
+                while let Ok(1..) = stream.read(&mut received).await {
+                    stream.write_all(b"-NOAUTH Authentication required.\r\n").await.ok();
+                }
+            });
         }
     });
     let refused = client.call(&["RLOCK", "comes-back", LONG]).await;

@@ -145,7 +145,7 @@ async fn hold_many(rig: &Rig) -> Vec<(ByteClient, Vec<String>)> {
     for number in 0..20 {
         let mut client = rig.proxy.connect().await;
         let keys: Vec<String> = (0..200).map(|index| format!("many:{number}:{index}")).collect();
-        // Admission refuses session locks while renewals queue, which a pause of the machine can cause.
+        // Admission and the links shed new locks while renewals queue, which a pause of the machine can cause.
         let mut pending: Vec<&String> = keys.iter().collect();
         let all_granted = async || {
             for key in &pending {
@@ -153,7 +153,7 @@ async fn hold_many(rig: &Rig) -> Vec<(ByteClient, Vec<String>)> {
             }
             let replies = client.read_replies(pending.len()).await;
             for (key, reply) in std::mem::take(&mut pending).into_iter().zip(replies) {
-                if reply.is_error_with("NOQUORUM busy") {
+                if reply.is_error_with("NOQUORUM") {
                     pending.push(key);
                 } else {
                     granted(&reply);
