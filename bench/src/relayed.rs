@@ -23,6 +23,8 @@ pub enum Command {
 pub struct Relayed {
     /// Each client's request and expected reply.
     exchanges: Vec<(Vec<u8>, Reply<'static>)>,
+    /// Whether an operation is two consecutive requests, like a lock and its release.
+    is_paired: bool,
 }
 
 impl Relayed {
@@ -42,7 +44,16 @@ impl Relayed {
             put_command(&mut written, words);
             (written, expected)
         };
-        Self { exchanges: (0..clients).map(exchange).collect() }
+        Self { exchanges: (0..clients).map(exchange).collect(), is_paired: false }
+    }
+
+    /// Creates clients whose operation is two consecutive `SET`s.
+    pub fn pairs(clients: usize) -> Self {
+        Self { is_paired: true, ..Self::new(clients, Command::Set) }
+    }
+
+    fn send(&self, tag: RequestTag, lines: &mut Lines) {
+        lines.send_encoded(tag.client % lines.count(), tag, &self.exchanges[tag.client].0);
     }
 }
 
@@ -52,14 +63,17 @@ impl Work for Relayed {
     }
 
     fn begin(&mut self, client: usize, lines: &mut Lines) {
-        lines.send_encoded(client % lines.count(), RequestTag { client, step: 0 }, &self.exchanges[client].0);
+        self.send(RequestTag { client, step: 0 }, lines);
     }
 
-    fn answered(&mut self, ask: RequestTag, reply: Reply<'_>, _: &mut Lines) -> Progress {
-        if reply == self.exchanges[ask.client].1 {
-            Progress::Done
-        } else {
+    fn answered(&mut self, ask: RequestTag, reply: Reply<'_>, lines: &mut Lines) -> Progress {
+        if reply != self.exchanges[ask.client].1 {
             Progress::Failed(format!("it is answered {reply:?}"))
+        } else if self.is_paired && ask.step == 0 {
+            self.send(RequestTag { step: 1, ..ask }, lines);
+            Progress::Pending
+        } else {
+            Progress::Done
         }
     }
 }

@@ -4,7 +4,7 @@ use super::Plan;
 use crate::connections::Connections;
 use crate::front::{Front, Route};
 use crate::lines::Lines;
-use crate::load::Pace;
+use crate::load::{Load, Pace};
 use crate::others;
 use crate::relayed::{Command, Relayed};
 use crate::results::Section;
@@ -71,15 +71,17 @@ fn of_command(
     }
     let load = plan.load(Pace::Closed);
     plan.try_turns(entrants, |&(connections, route)| {
-        let measure = || {
-            let mut lines = Lines::connect(vec![front.address(route); connections.count]);
-            let mut relayed = Relayed::new(connections.clients(), command);
-            let (measured, processor) = measure_run(&mut relayed, &mut lines, &load, || front.used(route));
-            Run::new(&measured, &measured.latencies, processor)
-        };
+        let measure = || run(front, route, connections, Relayed::new(connections.clients(), command), &load);
         match route {
             Route::Other(other) => other.measured(measure),
             Route::Server | Route::Proxy | Route::Adopting | Route::Sharing | Route::Splice => Ok(measure()),
         }
     })
+}
+
+/// Measures one run of `work` over `route`.
+pub(super) fn run(front: &Front, route: Route<'_>, connections: Connections, mut work: Relayed, load: &Load) -> Run {
+    let mut lines = Lines::connect(vec![front.address(route); connections.count]);
+    let (measured, processor) = measure_run(&mut work, &mut lines, load, || front.used(route));
+    Run::new(&measured, &measured.latencies, processor)
 }
