@@ -454,8 +454,9 @@ impl Upstreams {
                 return UPSTREAM_CHECK_INTERVAL.min(self.probe_interval);
             }
         };
-        self.health.record_success();
+        // In this order, or another thread could take the previous server's lack of a password as confirmed.
         self.health.set_auth_requirement(check.auth);
+        self.health.record_success();
         if check.auth == AuthRequirement::Password && self.needs_own_password.swap(false, Ordering::Relaxed) {
             tracing::warn!("{LACKS_PASSWORD}");
         }
@@ -553,7 +554,7 @@ impl UpstreamHealth {
         *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = None;
         *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.is_up.store(true, Ordering::Relaxed);
-        self.is_confirmed.store(true, Ordering::Relaxed);
+        self.is_confirmed.store(true, Ordering::Release);
     }
 
     fn record_failure(&self, error: &OpenError) {
@@ -586,7 +587,7 @@ impl UpstreamHealth {
 
     /// Returns whether the server is known to accept clients without a password.
     fn accepts_unauthenticated(&self) -> bool {
-        self.is_confirmed.load(Ordering::Relaxed) && self.auth_requirement() == AuthRequirement::NoPassword
+        self.is_confirmed.load(Ordering::Acquire) && self.auth_requirement() == AuthRequirement::NoPassword
     }
 
     /// Returns the error of the last attempt to connect that timed out or was turned away, if that was less than
