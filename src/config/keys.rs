@@ -312,7 +312,7 @@ keys! {
         Special(Kind::Share { range: limits::CLOCK_DRIFT_PPM, default: limits::CLOCK_DRIFT_PPM_DEFAULT }),
         "Allowance for clock drift. This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.";
     NODE_TIMEOUT_MS: Integer = "node_timeout_ms", "milliseconds", Integer::within(limits::NODE_TIMEOUT_MS, limits::NODE_TIMEOUT_MS_DEFAULT),
-        "How long an attempt waits for a primary's reply. Capped at a tenth of the lock's ttl.";
+        "How long an attempt waits for a primary's reply. Capped at a tenth of the lock's ttl, and at 5 s.";
     SILENCE_TIMEOUT_MS: Integer = "silence_timeout_ms", "milliseconds",
         Integer::within(limits::SILENCE_TIMEOUT_MS, limits::SILENCE_TIMEOUT_MS_DEFAULT),
         "A primary that has answered no request for this long counts as down. Its connection is replaced if a new one \
@@ -349,7 +349,7 @@ keys! {
          case the primaries have just lost their locks; `at_once` does not delay voting.";
     MEMBERS_MEMORY_MS: Integer = "members_memory_ms", "milliseconds",
         Integer::within(limits::MEMBERS_MEMORY_MS, limits::MEMBERS_MEMORY_MS_DEFAULT),
-        "How long a proxy trusts its list of voting primaries after a quorum last confirmed the list. Adding or \
+        "How long a proxy trusts its list of members after a quorum last confirmed the list. Adding or \
          removing a primary waits this long. Safe only if all proxies use the same value.";
     SHUTDOWN_GRACE_MS: Integer = "shutdown_grace_ms", "milliseconds",
         Integer::within(limits::SHUTDOWN_GRACE_MS, limits::SHUTDOWN_GRACE_MS_DEFAULT),
