@@ -303,7 +303,7 @@ impl Coordinator {
     }
 }
 
-/// A snapshot of a lock that is bound to a connection, for monitoring.
+/// A snapshot of a session lock, for monitoring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BoundLockView {
     pub resource: Resource,

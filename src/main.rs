@@ -70,7 +70,7 @@ fn serve(settings: SettingsArgs) -> Exit {
     let config = effective.config.clone();
     let (reloader, reloads) = Reloader::new(sources, effective, level);
     let exit = runtime.block_on(bind_and_run(config, inherited, reloader, reloads));
-    // Do not wait for remaining tasks: their grace period has elapsed, or a second signal has cut it short.
+    // Do not wait for remaining tasks: `shutdown_grace_ms` has elapsed, or a second signal has cut it short.
     runtime.shutdown_background();
     exit
 }

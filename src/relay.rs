@@ -1,4 +1,4 @@
-//! Connections to the upstream, the server that runs every command that the proxy does not handle itself.
+//! Connections to the upstream.
 //!
 //! Transactions, subscriptions, the selected database and blocked commands are per-connection state, so each client
 //! gets a dedicated raw connection, opened on first use ([`Upstreams::open`]). With `upstream_sharing` on, plain
@@ -269,8 +269,9 @@ impl Upstreams {
         if self.is_sharing { SHARED_NESTING } else { self.reply_nesting }
     }
 
-    /// Returns the upstream's generation, a number that increases with each failover or restart, and the server to
-    /// connect to. Waits for up to `connect_timeout` if no server has been selected yet, or a failover has just been
+    /// Returns the upstream's generation, and the server to connect to.
+    ///
+    /// Waits for up to `connect_timeout` if no server has been selected yet, or a failover has just been
     /// announced.
     async fn server(&self) -> Result<(u64, Arc<Endpoint>), OpenError> {
         let mut chosen = self.chosen.subscribe();

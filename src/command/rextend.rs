@@ -51,7 +51,7 @@ impl Rextend {
         Ok(command)
     }
 
-    /// The reply on success: the new validity, which is how many milliseconds the holder may rely on the lock.
+    /// The reply on success: the new validity in milliseconds.
     pub fn extended(validity: Validity) -> Reply {
         super::milliseconds(validity)
     }

@@ -16,7 +16,7 @@ use crate::protocol::{Reply, encode_push};
 ///
 /// - OWNER makes a retry safe: an owner that already holds the lock takes it over with a new token.
 /// - WAIT blocks until the lock is granted or the timeout expires.
-/// - FENCE returns a fencing token, a number that increases with each grant.
+/// - FENCE returns a fencing token.
 /// - SHARED lets all clients that pass SHARED hold the lock concurrently.
 /// - PERMITS lets up to `count` clients hold the lock concurrently, like a semaphore.
 /// - SESSION keeps the lock alive as long as the connection.

@@ -21,7 +21,7 @@ pub struct ApplyPrimaries {
 pub enum MembersChange {
     /// Takes the next step in changing the members to this proxy's configured primaries, excluding those in `without`.
     Apply { without: Vec<String> },
-    /// Forces a set of primaries that cannot regain a quorum by itself to start voting, for example when a member is
+    /// Forces a stuck set to start voting, for example when a member is
     /// permanently gone. Without `confirmation`, the reply only describes what would be done and gives a code; sending
     /// that code as `confirmation` carries it out.
     Begin { confirmation: Option<String> },

@@ -1,4 +1,4 @@
-//! Session locks, which are bound to a connection: their registry, their timers and their lifecycle.
+//! Session locks: their registry, their timers and their lifecycle.
 //!
 //! The registry is only local state: the primaries decide who holds a lock. Each lock has its own mutex, under which
 //! renewals are submitted. A release through this proxy ends the lease under the same mutex before it
@@ -48,7 +48,7 @@ impl Drop for LockSlot {
     }
 }
 
-/// A session lock: a lock that the proxy renews for as long as its client's connection is open.
+/// A session lock.
 #[derive(Debug)]
 pub(super) struct BoundLock {
     /// The key and the token, packed to save memory.

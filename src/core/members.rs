@@ -153,8 +153,7 @@ pub struct RefillOrder {
     pub needed: usize,
 }
 
-/// A plan for restarting, at an operator's request (`RPRIMARIES BEGIN`), a set of primaries that cannot regain a quorum
-/// by itself.
+/// A plan for restarting, at an operator's request (`RPRIMARIES BEGIN`), a stuck set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FreshStart {
     pub members: Members,
@@ -686,7 +685,7 @@ impl Membership {
         Some(RefillOrder { marker, since, members, quarantine: self.quarantine(), sources, needed })
     }
 
-    /// Plans the restart of a set that cannot regain a quorum by itself (`RPRIMARIES BEGIN`).
+    /// Plans the restart of a stuck set (`RPRIMARIES BEGIN`).
     pub fn fresh_start(&self, now: Moment) -> Result<FreshStart, NoFreshStart> {
         if self.peers.iter().any(|peer| peer.is_reached.is_none()) {
             return Err(NoFreshStart::Unreached);

@@ -200,7 +200,7 @@ impl Primaries {
         self.next_step(without).await.unwrap_or_else(Applied::Blocked)
     }
 
-    /// `RPRIMARIES BEGIN`: restarts a set of primaries that cannot regain a quorum by itself. Without `confirmation` it
+    /// `RPRIMARIES BEGIN`: restarts a stuck set. Without `confirmation` it
     /// only returns the plan; given that plan's [confirmation](Applied::confirmation) code, it executes the plan.
     pub fn begin(&self, confirmation: Option<&str>) -> Applied {
         let begun = self.shared().and_then(|shared| {

@@ -347,8 +347,7 @@ pub struct Attachment {
 
 #[derive(Debug)]
 struct AttachmentState {
-    /// The upstream's generation when the connection was opened. The generation is a number that increases with each
-    /// failover or restart.
+    /// The upstream's generation when the connection was opened.
     generation: u64,
     is_retired: AtomicBool,
     has_refused_write: AtomicBool,
@@ -367,8 +366,7 @@ pub(crate) enum UpstreamWrites {
 pub(crate) struct Attachments {
     states: DashMap<u64, Arc<AttachmentState>>,
     next: AtomicU64,
-    /// The upstream's latest generation, a number that increases with each failover or restart. Connections of an
-    /// earlier generation count as outdated, even if they are registered later.
+    /// The upstream's latest generation. Connections of an earlier one are outdated, even if registered later.
     generation: AtomicU64,
     /// Notified when a server has refused a write with `READONLY`, to trigger a health check.
     check_requested: Notify,
@@ -388,8 +386,9 @@ impl Attachments {
     }
 
     /// Signals the clients of outdated upstream connections to reconnect, and returns how many connections were newly
-    /// signalled. A connection is outdated if it was opened before `generation`, a number that increases with each
-    /// failover or restart. If the current upstream is known to accept writes, connections that got a `READONLY` error
+    /// signalled. A connection is outdated if it was opened before `generation`.
+    ///
+    /// If the current upstream is known to accept writes, connections that got a `READONLY` error
     /// are outdated too.
     pub(crate) fn retire(&self, generation: u64, writes: UpstreamWrites) -> usize {
         self.generation.fetch_max(generation, Ordering::SeqCst);

@@ -183,8 +183,8 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 ///
 /// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. That includes
 /// the holder of a plain lock, whose token works on any connection: waiting for it would only keep the next process
-/// from starting. A client with a session lock or a transaction is closed when it is idle, or near the end of the grace
-/// period. So no client is cut off in the middle of a reply when the grace period ends.
+/// from starting. A client with a session lock or a transaction is closed when it is idle, or near the end of the drain.
+/// So no client is cut off in the middle of a reply.
 pub(super) struct Idle {
     limit: Option<Duration>,
     connected_at: Instant,

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use core::fmt;
 use core::time::Duration;
 
-/// The shell command with which an operator restarts a set of primaries that cannot regain a quorum by itself. Error
+/// The shell command with which an operator restarts a stuck set. Error
 /// messages suggest it.
 pub const BEGIN: &str = "redlock-proxy primaries begin";
 /// The shell command with which an operator states that no lock is held, and so ends the wait of a whole set.

@@ -73,7 +73,7 @@ impl fmt::Display for SetWait {
 /// A plan for ending the current quarantines on an operator's word that no lock is held (`RPRIMARIES BEGIN NOW`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiver {
-    /// The restart that the set needs first, if it cannot regain a quorum by itself.
+    /// The restart that the set needs first, if it is stuck.
     pub start: Option<FreshStart>,
     /// The epoch of each primary, or `None` if this proxy has never seen the set in use. With these, a plan that was
     /// made before a further loss differs from the current one.

@@ -323,12 +323,15 @@ fn exists_instead_of_get_hides_a_new_marker() {
     assert_eq!(flushed_and_marked_by_another(Some(Canary::ExistsInsteadOfGet)), Some(Claim::Exclusion));
 }
 
+/// Scripted: a flush and a rival's request must fall between two probes, while a bare majority has the lock. Random
+/// worlds meet that too rarely to rely on.
 #[test]
 fn marker_checks_by_probe_only_come_too_late() {
     assert_eq!(flushed_between_probes(None), None);
     assert_eq!(flushed_between_probes(Some(Canary::ProbesOnly)), Some(Claim::Exclusion));
 }
 
+/// Scripted: in random worlds, the incarnation usually exposes an old snapshot even without the run id.
 #[test]
 fn ignored_run_id_trusts_an_old_snapshot() {
     assert_eq!(restarted_from_a_snapshot(None), None);
