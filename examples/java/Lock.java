@@ -12,7 +12,7 @@ import redis.clients.jedis.exceptions.JedisException;
 
 /**
  * A lock held through redlock-proxy, renewed until it is closed. Copy this file into your project;
- * it needs only Jedis, and a proxy newer than 0.4. Call isHeld before each step that must not run
+ * it needs only Jedis, and proxies of 0.5 or later. Call isHeld before each step that must not run
  * twice.
  */
 public final class Lock implements AutoCloseable {
