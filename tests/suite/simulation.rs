@@ -390,7 +390,7 @@ fn random_worlds_hold_no_lock_twice() {
         println!("seed {seed}:\n{}", run_all(seed..seed + 1));
         return;
     }
-    let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(600);
+    let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(1_000);
     let began = Instant::now();
     let tally = run_all(0..seeds);
     let per_second = u128::from(seeds) * 1_000 / began.elapsed().as_millis().max(1);

@@ -21,7 +21,7 @@ async fn run(spec: Spec, profile: Profile, addresses: &[String]) -> Summary {
     let seed = from_environment("REDLOCK_SEED").unwrap_or(0);
     let (key, workload) = (lock(), Workload::new(spec, profile, seed, addresses.len()));
     let client = |number| workload.client(number, MAX_PAUSE, TcpConnection::new(&key, addresses).sharing_the_clock());
-    let steps = if profile == Profile::Mixed { 200 } else { 50 };
+    let steps = if profile == Profile::Mixed { 400 } else { 100 };
     let program = async |number| {
         let mut client = client(number);
         for _ in 0..steps {

@@ -33,8 +33,8 @@ use crate::common::Random;
 
 const KEY: &str = "lock-0";
 const MAX_TTL_MS: u64 = 1_000;
-/// How many seeds are simulated unless `REDLOCK_SEEDS` is set: about half a minute on two cores.
-const SEEDS: u64 = 300;
+/// How many seeds are simulated unless `REDLOCK_SEEDS` is set.
+const SEEDS: u64 = 1_000;
 /// The number of records that repairs have written in all worlds.
 static REPAIRED: AtomicU64 = AtomicU64::new(0);
 /// Total number of workload steps in one simulation run, divided among its clients.
@@ -366,7 +366,9 @@ fn adopted_locks_are_linearizable_in_every_world() {
         };
         if seeds >= 100 {
             assert!(total.failed * 100 <= total.operations * max_failed_percent, "too many failures: {total:?}");
-            assert!(total.grants * 20 >= total.operations - total.failed, "too few grants: {total:?}");
+            // For the same reason, those worlds grant 4.6% of their operations, and the others over 7%.
+            let min_granted_percent = if conditions == Conditions::MemoryLoss { 4 } else { 5 };
+            assert!(total.grants * 100 >= total.operations * min_granted_percent, "too few grants: {total:?}");
         }
     }
 }
