@@ -17,15 +17,15 @@ fn retried(failures: &[(&str, &str)], programs: usize) -> Option<String> {
 
 #[test]
 fn only_failures_due_to_a_slow_machine_are_retried() {
-    let slow = ("shutdown::a", "took 3 s");
-    assert_eq!(retried(&[slow], 1).as_deref(), Some("shutdown::a\n"));
-    assert_eq!(retried(&[("owner::a", "-NOQUORUM busy: …")], 1).as_deref(), Some("owner::a\n"));
+    let listed = "links::handshake_times_out_after_connect_timeout_ms";
+    let slow = (listed, "took 3 s");
+    assert_eq!(retried(&[slow], 1), Some(format!("{listed}\n")));
     for other in [
-        ("owner::a", "left: 1"),
-        ("flood::a", "2 of 9 grants overlap"),
-        ("links::a", "the lock is lost"),
-        ("relay::outage::a", "no reply: the peer closed the connection"),
-        ("simulation::a", "NOQUORUM busy"),
+        ("links::handshake", "took 3 s"),
+        ("owner::a", "-NOQUORUM busy: …"),
+        (listed, "2 of 9 grants overlap"),
+        (listed, "the lock is lost"),
+        (listed, "no reply: the peer closed the connection"),
     ] {
         assert_eq!(retried(&[slow, other], 1), None, "{other:?}");
     }
