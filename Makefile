@@ -46,7 +46,7 @@ check: clippy ## the inner loop, without servers: `clippy`, unit tests, the fuzz
 
 .PHONY: test
 # Most tests wait for servers and use little CPU.
-test: export RUST_TEST_THREADS ?= 4
+test: export RUST_TEST_THREADS ?= 8
 test: setup ## all tests, on real servers (15 min); ONLY="name name" selects tests; SHARING=0 or 1 runs only the pass without or with upstream_sharing
 ifneq ($(SHARING),1)
 	$(test_environment) $(CARGO) test --locked --workspace --no-fail-fast $(if $(ONLY),-- --exact $(ONLY))
