@@ -112,7 +112,8 @@ async fn a_right_that_is_missing_is_named() {
                 proxy.wait_ready().await;
                 proxy.wait_for_log(&named).await;
                 let key = unique_key("rights");
-                let lock = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
+                // With the same ttl, an extension within a millisecond would have nothing to write.
+                let lock = granted(&proxy.command(&["RLOCK", &key, "50000"]).await);
                 let reply = proxy.command(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await;
                 assert!(matches!(&reply, Value::Error(text) if text.contains(&named)), "{reply:?}");
                 assert_eq!(proxy.command(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));

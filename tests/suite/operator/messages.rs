@@ -44,7 +44,7 @@ async fn hanging_scripts_are_named_and_cost_no_more_connections() {
     let proxy = Proxy::start(PROXY, ProxyOptions::new([node.address()]).set("probe_interval_ms", 100)).await;
     assert!(proxy.wait_for_log("but no script").await.contains("restart it"));
     node.forget_commands();
-    node.wait_for("PING", 30).await;
+    node.wait_for("TIME", 30).await;
     assert!(node.commands_named("EVAL").is_empty());
     assert!(field(&proxy, 0, "last_error").await.contains("SCRIPT FLUSH"));
     node.clear("EVAL");
