@@ -151,7 +151,7 @@ async fn shutdown_takes_at_most_the_grace_period() {
     ended(&proxy).await;
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(300) && took < TIMEOUT / 5, "{took:?}");
-    assert!(proxy.log().contains("shutdown_grace_ms"), "{}", proxy.log());
+    proxy.wait_for_log("shutdown_grace_ms").await;
     client.expect_closed().await;
 }
 
@@ -249,7 +249,7 @@ async fn second_signal_ends_the_proxy_at_once() {
         };
         eventually(ends, "another signal to end it").await;
         ended(&proxy).await;
-        assert!(proxy.log().contains("exiting immediately"), "{}", proxy.log());
+        proxy.wait_for_log("exiting immediately").await;
     }
 }
 

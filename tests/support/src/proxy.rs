@@ -309,7 +309,9 @@ impl Proxy {
 
     /// Waits for the process to exit.
     pub async fn wait_exit(&self) -> ExitStatus {
-        self.process.wait_exit().await
+        let status = self.process.wait_exit().await;
+        self.log.wait_for_end();
+        status
     }
 
     /// Returns the exit status, or `None` if the process is still running.
