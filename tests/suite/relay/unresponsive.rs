@@ -105,7 +105,9 @@ async fn refused_reset_does_not_bypass_the_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn password_added_by_the_upstream_applies_to_open_clients() {
     let mut front = Front::start(Kind::any()).await;
-    eventually(async || front.proxy.info("upstream").await.as_deref() == Some("up"), "it to be known").await;
+    // A server that dies during the first health check seems to turn connections away. Locks would then not ask it
+    // before the next check.
+    front.proxy.wait_for_log("the upstream is reachable").await;
     front.upstream.kill();
     let mut client = ByteClient::connect(front.proxy.address()).await;
     assert!(!client.call(&["HELLO", "3"]).await.is_error());
