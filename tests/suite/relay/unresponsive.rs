@@ -105,10 +105,9 @@ async fn refused_reset_does_not_bypass_the_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn password_added_by_the_upstream_applies_to_open_clients() {
     let mut front = Front::start(Kind::any()).await;
-    // A server that dies during the first health check seems to turn connections away. Locks would then not ask it
-    // before the next check.
     front.proxy.wait_for_log("the upstream is reachable").await;
     front.upstream.kill();
+    let failure = front.proxy.wait_for_log("the upstream is unreachable").await;
     let mut client = ByteClient::connect(front.proxy.address()).await;
     assert!(!client.call(&["HELLO", "3"]).await.is_error());
     let listener = TcpListener::bind(front.upstream.address()).await.expect("its port is free");
@@ -123,6 +122,11 @@ async fn password_added_by_the_upstream_applies_to_open_clients() {
             });
         }
     });
+    if !failure.contains("connection refused") {
+        // The dying server dropped a health check, as a full one does. Locks do not ask it before the next check.
+        let is_checked = async || front.proxy.log().matches("the upstream is reachable").count() == 2;
+        eventually(is_checked, "the next health check").await;
+    }
     let refused = client.call(&["RLOCK", "comes-back", LONG]).await;
     assert!(matches!(&refused, Value::Error(text) if text.contains("NOAUTH")), "{refused:?}");
     let mut stranger = ByteClient::connect(front.proxy.address()).await;
