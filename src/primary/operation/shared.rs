@@ -154,7 +154,8 @@ pub(super) fn taken(answer: Answer) -> Result<AcquireVote, NoVoteReason> {
 /// Converts an error from a shared-lock script to a reason for not voting. A permission error is reworded to name the
 /// sorted-set commands that these scripts need.
 pub(super) fn no_vote_reason(error: &[u8]) -> NoVoteReason {
-    if is_forbidden_in_script(error) {
+    // Dragonfly passes the error of a `pcall` on without mentioning the script.
+    if is_forbidden_in_script(error) || error.ends_with(b"has no ACL permissions") {
         // Redis does not report which command was denied.
         let rights = "'zadd', 'zcount', 'zrange', 'zrem', 'zremrangebyscore' or 'zscore'";
         return NoVoteReason::Other(format!("NOPERM its user may not run {rights}, which shared locks need").into());
