@@ -52,9 +52,11 @@ async fn keys_of_all_commands_are_where_servers_say() {
             let is_moving =
                 matches!(&parts[2], Value::Array(flags) if flags.iter().any(|flag| flag.text() == "movablekeys"));
             assert!(!is_moving || MOVING.contains(&name.as_str()), "{name} finds its keys in a way of its own");
-            // Dragonfly has no flag for moving keys, and lists the subcommands of ACL as commands.
+            // Dragonfly has no flag for moving keys, and lists the subcommands of ACL as commands. It omits the
+            // destination of CMS.MERGE.
             let is_skipped = |names: &[&str]| names.contains(&name.as_str());
-            let is_dragonfly_only = kind == Kind::Dragonfly && (is_skipped(&MOVING) || name.contains(' '));
+            let is_dragonfly_only =
+                kind == Kind::Dragonfly && (is_skipped(&MOVING) || name.contains(' ') || name == "cms.merge");
             if is_moving || is_dragonfly_only || is_skipped(&CHANNELS) || is_skipped(&CONTAINERS) {
                 continue;
             }
