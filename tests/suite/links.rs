@@ -47,7 +47,7 @@ async fn a_handshake_takes_few_round_trips() {
     rig.relays[0].set(Direction::ToClient, Fault::latency(Duration::from_millis(ROUND_TRIP_MS)));
     rig.relays[0].reset();
     let reconnected = async || {
-        let status = rig.proxy.info("primary0").await.expect("it is listed");
+        let status = format!("{:?}", rig.proxy.command(&["RPRIMARIES"]).await.items()[0]);
         assert!(!status.contains("timed out"), "{status}");
         primary_field(&rig.proxy, 0, "reconnects").await != "0"
     };
