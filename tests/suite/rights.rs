@@ -22,6 +22,9 @@ const FOR_LOOKUPS: &str = "mget";
 /// locks fail with an error that names the missing one.
 const FOR_SHARING: [&str; 6] = ["zadd", "zcount", "zrange", "zrem", "zremrangebyscore", "zscore"];
 
+/// For locks that are then extended to `LONGEST_TTL`. With equal ttls, an extension within a millisecond writes nothing.
+const SHORTER_TTL: &str = "50000";
+
 /// Returns the ACL rules that the manual gives for the proxy's user on a primary.
 fn documented() -> Vec<String> {
     documented_between("ACL SETUSER redlock ", "\n> done")
@@ -112,8 +115,7 @@ async fn a_right_that_is_missing_is_named() {
                 proxy.wait_ready().await;
                 proxy.wait_for_log(&named).await;
                 let key = unique_key("rights");
-                // With the same ttl, an extension within a millisecond would have nothing to write.
-                let lock = granted(&proxy.command(&["RLOCK", &key, "50000"]).await);
+                let lock = granted(&proxy.command(&["RLOCK", &key, SHORTER_TTL]).await);
                 let reply = proxy.command(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await;
                 assert!(matches!(&reply, Value::Error(text) if text.contains(&named)), "{reply:?}");
                 assert_eq!(proxy.command(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
@@ -151,7 +153,7 @@ async fn a_right_that_is_missing_is_named() {
 async fn shares_nothing(proxy: &Proxy, named: &str) -> bool {
     let key = unique_key("rights");
     let is_named = |reply: &Value| matches!(reply, Value::Error(text) if text.contains(named));
-    let reply = proxy.command(&["RLOCK", &key, LONGEST_TTL, "SHARED"]).await;
+    let reply = proxy.command(&["RLOCK", &key, SHORTER_TTL, "SHARED"]).await;
     if reply.is_error() {
         return is_named(&reply);
     }
