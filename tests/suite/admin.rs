@@ -9,7 +9,7 @@ use redlock_proxy::counters::{Counters, MetricKind};
 use support::{Fleet, Kind, Proxy, Value, run_program, shared, unique_key};
 
 use crate::common::{
-    Page, Rig, SESSION_TTL, admin_address, bind, bound, get, get_until, granted, patient, request, start, take,
+    Page, Rig, SESSION_TTL, admin_address, bind, bound, get, get_until, granted, patient, request, settled, start, take,
 };
 
 /// Starts a proxy with `admin.listen`, and returns it with its admin address.
@@ -38,6 +38,8 @@ async fn every_number_of_info_is_a_metric() {
     client.call(&["RLOCK", &key, "30000", "WAIT", "1"]).await;
     client.call(&["REXTEND", &key, &lock.token, "30000"]).await;
     client.call(&["RUNLOCK", &key, &lock.token]).await;
+    // The replies needed only a quorum, so the first primary may not have voted yet.
+    settled(&proxy).await;
 
     let metrics = get(&address, "/metrics").await;
     assert_eq!(metrics.status, 200);

@@ -104,7 +104,7 @@ async fn control_characters_in_logged_keys_are_escaped() {
 async fn decisions_are_not_logged_at_info() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let key = unique_key("decisions");
-    granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
+    granted(&rig.proxy.command(&["RLOCK", &key, "30000"]).await);
     assert!(!rig.proxy.log().contains(&key), "{}", rig.proxy.log());
 }
 

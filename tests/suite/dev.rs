@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::{TIMEOUT, redis_cli};
+use support::{TIMEOUT, eventually, redis_cli};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::net::TcpStream;
@@ -163,6 +163,9 @@ async fn sigint_and_sigterm_leave_no_server_and_no_folder() {
 #[tokio::test]
 async fn dev_reports_a_lost_primary_and_keeps_locking() {
     let mut dev = Dev::start().await;
+    // `dev` prints its addresses before it connects, and a new set begins only with all of its primaries.
+    let all_vote = async || lines_of(&dev, &["INFO", "redlock"]).await.iter().any(|line| line == "primaries_voting:3");
+    eventually(all_vote, "every primary to vote").await;
     let (victim, port) = dev.primaries[1].rsplit_once(':').map(|(_, port)| (&dev.primaries[1], port)).expect("a port");
     redis_cli(port.parse().expect("a number"), &["SHUTDOWN", "NOSAVE"]).await;
     loop {

@@ -140,7 +140,7 @@ async fn options_are_taken_in_any_order_and_case() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let mut client = proxy.connect().await;
     // The argument after OWNER is its value, even if it looks like an option. The minimum and maximum ttl are accepted.
-    for (owner, ttl) in [("OWNER", "4"), ("owner", "60000"), ("WAIT", "1000")] {
+    for (owner, ttl) in [("OWNER", "4"), ("owner", "60000"), ("WAIT", "30000")] {
         let key = support::unique_key("option");
         let reply = client.call(&["rLoCk", &key, ttl, "oWnEr", owner]).await;
         let fine = matches!(&reply, Value::Array(parts) if parts[0].text().starts_with(&format!("{owner}:")));

@@ -67,6 +67,8 @@ async fn restart_with_counters_is_unnoticed_by_clients() {
             let what = |state: &str| format!("{kind}, primary {victim} {state}");
             for proxy in &proxies {
                 passes_promptly(proxy, &key, &mut last, &what("well")).await;
+                // Grants need only a quorum, so the victim may not have stored the counter yet.
+                settled(proxy).await;
             }
             fleet[victim].kill();
             for proxy in &proxies {
