@@ -123,7 +123,7 @@ async fn a_right_that_is_missing_is_named() {
             }
             if FOR_SHARING.contains(&right) {
                 proxy.wait_ready().await;
-                let lock = granted(&proxy.command(&["RLOCK", "job", "1000"]).await);
+                let lock = granted(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);
                 assert_eq!(proxy.command(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
                 assert!(shares_nothing(&proxy, &named).await, "{kind}: {right} is not needed");
                 continue;

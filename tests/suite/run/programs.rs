@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::tree::Tools;
 use super::{Ended, another_proxy, ended, output, rig, run, signal, written};
-use crate::common::{PROXY, granted};
+use crate::common::{LONGEST_TTL, PROXY, granted};
 
 fn file(folder: &TempDir, name: &str) -> String {
     folder.path().join(name).display().to_string()
@@ -28,7 +28,7 @@ async fn command_sees_lock_and_its_status_is_returned() {
     let fenced = ended(run(&rig.proxy.address(), &["--fence", &key, "printenv", "REDLOCK_FENCE"])).await;
     assert!(fenced.output.trim().parse::<u64>().is_ok_and(|number| number > 1_000_000), "{fenced:?}");
     // The lock was released when the command exited, not left to expire.
-    granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
+    granted(&rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
 }
 
 #[tokio::test]
@@ -182,7 +182,7 @@ async fn commands_that_cannot_run_release_the_lock() {
     for (command, status) in [("no-such-command", 127), ("/etc", 126)] {
         let ended = ended(run(&rig.proxy.address(), &[&key, command])).await;
         assert_eq!((ended.status, ended.errors.contains(command)), (Some(status), true), "{ended:?}");
-        granted(&rig.proxy.command(&["RLOCK", &format!("{key}{status}"), "1000"]).await);
+        granted(&rig.proxy.command(&["RLOCK", &format!("{key}{status}"), LONGEST_TTL]).await);
     }
     assert_eq!(ended(run(&rig.proxy.address(), &[&key, "true"])).await.status, Some(0));
 }

@@ -6,7 +6,7 @@ use support::{Kind, unique_key};
 use tokio::process::Command;
 
 use super::{Ended, cut_off, output, rig};
-use crate::common::{PROXY, Rig, granted};
+use crate::common::{LONGEST_TTL, PROXY, Rig, granted};
 
 async fn ran(words: &[&str], url: &str) -> Ended {
     let mut command = Command::new(PROXY);
@@ -39,7 +39,7 @@ async fn all_subcommands_use_the_first_proxy_that_answers() {
         let none = ran(words, nowhere).await;
         assert_eq!((none.status, none.errors.contains(nowhere)), (Some(69), true), "{words:?}: {none:?}");
     }
-    granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
+    granted(&rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use super::tree::Tools;
 use super::{Ended, ended, output, queued, rig, signal};
-use crate::common::{PROXY, granted, patient, scripted, start};
+use crate::common::{LONGEST_TTL, PROXY, granted, patient, scripted, start};
 
 /// Builds a `redlock-proxy` command with the arguments `words` that uses `proxy`.
 fn command(proxy: &str, words: &[&str]) -> Command {
@@ -53,7 +53,7 @@ async fn a_lock_outlives_the_process_that_took_it() {
         fails(&step(&["unlock", &key, "another"]).await, 70, "this token does not hold the lock");
         assert_eq!(quietly(&step(&["unlock", &key, &token]).await), "");
         fails(&step(&["extend", &key, &token]).await, 70, "this token does not hold the lock");
-        granted(&rig.proxy.command(&["RLOCK", &key, "1000"]).await);
+        granted(&rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
     }
 }
 
