@@ -218,6 +218,8 @@ impl Held {
 async fn nothing_after_a_lock_command_is_sent_before_its_verdict() {
     for &kind in Kind::all() {
         let held = Held::start(kind).await;
+        // The first health check and the idle connection that follows it each send an ECHO through the same relay.
+        eventually(async || held.upstream.calls("echo").await >= 2, "the probes at startup").await;
         let mut client = held.proxy.connect().await;
         let [job, data] = ["job", "data"].map(unique_key);
         // Get the proxy's authorization check with the upstream done first, so that it adds no traffic later.

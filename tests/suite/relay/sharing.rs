@@ -83,7 +83,12 @@ async fn clients_with_handshakes_need_few_connections() {
 
 #[tokio::test]
 async fn client_has_its_own_connection_only_while_it_has_state() {
-    let (upstream, proxy) = front(Kind::any()).await;
+    let kind = Kind::any();
+    let upstream = Server::start(kind, ServerOptions::default()).await;
+    let options = options(shared(kind, 3).await.addresses(), &upstream.address()).set("upstream_sharing", true);
+    // Probes open connections of their own. Those at startup send two ECHOs; the third is a keep-alive a second later.
+    let proxy = Proxy::start(PROXY, options.set("probe_interval_ms", 60_000)).await;
+    eventually(async || upstream.calls("echo").await >= 3, "the probes at startup to end").await;
     let (mut one, mut other) = (proxy.connect().await, proxy.connect().await);
     for client in [&mut one, &mut other] {
         client.call(&["SET", "counter", "1"]).await;
