@@ -106,7 +106,7 @@ async fn every_proxy_tells_operators_and_clients_what_is_happening() {
     assert_eq!(get_until(&admin, "/ready", |page| page.body.contains(NEWS)).await.status, 200);
     assert!(get(&admin, "/state").await.body.contains(NEWS));
     assert_eq!(idle.counter("ready").await, 0, "the alert fires");
-    for command in [&["RPRIMARIES"][..], &["RLOCK", "new", "1000"]] {
+    for command in [&["RPRIMARIES"][..], &["RLOCK", "new", "60000"]] {
         let reply = format!("{:?}", idle.command(command).await);
         assert!(reply.contains(NEWS), "{reply}");
     }
@@ -116,7 +116,7 @@ async fn every_proxy_tells_operators_and_clients_what_is_happening() {
     assert!(output.status.success() && format!("{output:?}").contains("2 have been seen being renewed"), "{output:?}");
     voters(&idle, 3).await;
     assert_eq!(fleet[0].pttl("redlock-proxy:marker").await, -1);
-    assert!(idle.command(&["RLOCK", "a", "1000"]).await.is_null());
+    assert!(idle.command(&["RLOCK", "a", "60000"]).await.is_null());
 }
 
 #[tokio::test]

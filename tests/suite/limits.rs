@@ -291,7 +291,7 @@ async fn reply_nesting_bounds_what_a_primary_may_answer() {
         let proxy = start(options).await;
         let nested = format!("{}:1\r\n", "*1\r\n".repeat(levels)).into_bytes();
         node.once("SET", Action::Reply(nested));
-        let reply = proxy.command(&["RLOCK", "job", "1000"]).await.text();
+        let reply = proxy.command(&["RLOCK", "job", "30000"]).await.text();
         // An array is an invalid reply to SET at any depth, but only one that is nested too deeply closes the link.
         assert!(reply.starts_with("NOQUORUM 0 of 1 primaries answered, 1 needed: "), "{reply}");
         let reconnected = async || proxy.info("primary0").await.is_some_and(|line| line.contains(",reconnects=1,"));
@@ -341,5 +341,5 @@ async fn low_descriptor_limit_lowers_max_connections() {
     }
     let mut next = ByteClient::connect(proxy.address()).await;
     next.expect_bytes("-ERR max number of clients reached\r\n").await;
-    assert!(Lock::of(&clients_in[0].call(&["RLOCK", &support::unique_key("seated"), "1000"]).await).is_some());
+    assert!(Lock::of(&clients_in[0].call(&["RLOCK", &support::unique_key("seated"), "30000"]).await).is_some());
 }

@@ -104,7 +104,7 @@ async fn take_over_invalidates_the_previous_token() {
 async fn take_over_keeps_the_longer_ttl() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
-        for (previous, asked, left) in [("50000", "1000", 40_000..=50_000), ("2000", "50000", 40_000..=50_000)] {
+        for (previous, asked, left) in [("50000", "10000", 40_000..=50_000), ("2000", "50000", 40_000..=50_000)] {
             let key = unique_key("longer");
             let mut client = proxy.connect().await;
             client.call(&["RLOCK", &key, previous, "OWNER", "me"]).await;

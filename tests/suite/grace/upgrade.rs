@@ -23,7 +23,7 @@ async fn an_older_proxy_neither_refills_a_member_in_its_grace_period_nor_ends_th
     fleet[0].command(&["SET", "redlock-proxy:marker", &marker.replace("grace", "sound")]).await;
     voters(&old, 3).await;
     assert!(!old.log().contains("refilled from") && !proxy.log().contains("refilled from"));
-    assert!(old.command(&["RLOCK", "job", "1000"]).await.is_null());
+    assert!(old.command(&["RLOCK", "job", "18000"]).await.is_null());
     voters(&proxy, 3).await;
     assert_eq!(holder.call(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
 }

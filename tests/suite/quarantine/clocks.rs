@@ -63,17 +63,17 @@ async fn clock_step_on_all_primaries_stops_votes_without_marking() {
     let clock = WallClock::new();
     let servers = [shown(&clock).await, shown(&clock).await, shown(&clock).await];
     let addresses = || servers.iter().map(Server::address);
-    let proxy = start(Quarantine::Auto.options(addresses()).set("max_ttl_ms", 1_000)).await;
+    let proxy = start(Quarantine::Auto.options(addresses()).set("max_ttl_ms", 5_000)).await;
     let marker = servers[0].get(MARKER).await;
     clock.shift("+1h");
     voters(&proxy, 0).await;
     assert_eq!(servers[0].get(MARKER).await, marker);
     // A new proxy, which has not seen the step, counts their votes.
-    let fresh = start(Quarantine::Auto.options(addresses()).set("max_ttl_ms", 1_000)).await;
-    granted(&fresh.command(&["RLOCK", &unique_key("clock"), "1000"]).await);
+    let fresh = start(Quarantine::Auto.options(addresses()).set("max_ttl_ms", 5_000)).await;
+    granted(&fresh.command(&["RLOCK", &unique_key("clock"), "5000"]).await);
     voters(&proxy, 3).await;
     assert_eq!(servers[0].get(MARKER).await, marker);
     // A backward step is harmless.
     clock.shift("-1h");
-    granted(&proxy.command(&["RLOCK", &unique_key("clock"), "1000"]).await);
+    granted(&proxy.command(&["RLOCK", &unique_key("clock"), "5000"]).await);
 }
