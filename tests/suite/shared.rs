@@ -129,7 +129,14 @@ async fn take_with_retries(client: &mut ByteClient, key: &str) -> Lock {
 async fn expired_reader_is_not_revived_by_other_readers() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("shared"));
     let mut client = rig.proxy.connect().await;
-    let short = share(&mut client, &key, "500").await;
+    // Retry, because this ttl gives the primaries only 50 ms to answer.
+    let mut reply = Value::NullBulk;
+    let is_answered = async || {
+        reply = client.call(&["RLOCK", &key, "500", "SHARED"]).await;
+        !reply.is_error_with("NOQUORUM")
+    };
+    eventually(is_answered, "a quorum to answer").await;
+    let short = granted(&reply);
     let long = share(&mut client, &key, LONGEST_TTL).await;
     for server in rig.fleet.iter() {
         outlive(server, "500").await;

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use support::{ByteClient, Kind, Value, eventually, unique_key};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use crate::common::{
@@ -15,7 +15,7 @@ use crate::common::{
 /// Spawns a redis-cli that reads commands from its stdin.
 fn redis_cli(port: u16) -> Child {
     let mut command = Command::new("redis-cli");
-    command.args(["-p", &port.to_string()]).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
+    command.args(["-p", &port.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     command.spawn().expect("redis-cli is installed: run `make setup`")
 }
 
@@ -52,6 +52,8 @@ async fn release_on_close_covers_killed_clients() {
     input.write_all(format!("RLOCK {key} {LONGEST_TTL} SESSION\n").as_bytes()).await.expect("it reads");
     eventually(async || rig.fleet.holding(&key).await == 3, "the program to hold the lock").await;
     counted(&rig.proxy, "session_locks", 1).await;
+    // Killed with its reply unread, the client would reset the connection, which releases nothing.
+    client.stdout.as_mut().expect("it was requested").read_u8().await.expect("it prints the grant");
     client.start_kill().expect("it runs");
     no_primary_holds(&rig.fleet, &key).await;
     assert_eq!(rig.proxy.counter("session_released_on_close").await, 1);

@@ -83,11 +83,11 @@ async fn released_session_lock_is_not_pushed_as_lost() {
     let mut client = resp3(&rig.proxy).await;
     for elsewhere in [false, true] {
         let key = unique_key("back");
-        let lock = bind(&mut client, &rig.fleet, &key, "500", &["NOTIFY"]).await;
+        let lock = bind(&mut client, &rig.fleet, &key, SESSION_TTL, &["NOTIFY"]).await;
         let release = ["RUNLOCK", &key, &lock.token];
         let reply = if elsewhere { rig.proxy.command(&release).await } else { client.call(&release).await };
         assert_eq!(reply, Value::Integer(1));
-        crate::common::outlive(&rig.fleet[0], "1000").await;
+        crate::common::outlive(&rig.fleet[0], "3500").await;
         assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
     }
     assert_eq!(rig.proxy.counter("session_lost").await, 0);

@@ -123,6 +123,7 @@ async fn an_upstream_that_is_lost_leaves_the_lock_to_its_ttl() {
         let client = front.client(&key, SESSION_TTL).await;
         let token = front.fleet[0].get(&key).await.expect("it was set");
         front.relay.set(Direction::ToServer, Fault::Hold);
+        let read = front.relay.bytes_read(Direction::ToServer);
         let mut client = if closes {
             drop(send_and_end(client, &[&["SET", "data", "v"]]).await);
             None
@@ -131,7 +132,7 @@ async fn an_upstream_that_is_lost_leaves_the_lock_to_its_ttl() {
             client.send(&["SET", "data", "v"]).await;
             Some(client)
         };
-        eventually(async || front.relay.bytes_read(Direction::ToServer) > 0, "the command to leave").await;
+        eventually(async || front.relay.bytes_read(Direction::ToServer) > read, "the command to leave").await;
         front.relay.refuse();
         front.relay.cut();
         if let Some(client) = &mut client {

@@ -7,7 +7,7 @@ use support::{Action, Direction, Fault, ScriptedNode, Value, eventually, unique_
 
 use crate::common::{
     LONGEST_TTL, PROMPT, Rig, a_quorum_holds, every_primary_holds, every_rig, granted, no_primary_holds, occupy,
-    patient, settled, start, take, three_and_five,
+    patient, settled, start, take, take_with_retries, three_and_five,
 };
 
 /// Regression test for a bug in another lock library: an extension reported success although the key was missing or
@@ -44,7 +44,7 @@ async fn extending_an_expired_lock_answers_null_and_sets_no_key() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let key = &unique_key("trap2");
-        let lock = granted(&client.call(&["RLOCK", key, "500"]).await);
+        let lock = take_with_retries(&rig.proxy, key, "500").await;
         no_primary_holds(rig.fleet, key).await;
         assert_eq!(client.call(&["REXTEND", key, &lock.token, "30000"]).await, Value::NullBulk);
         rig.settled().await;

@@ -248,6 +248,8 @@ async fn an_extension_never_shortens_a_record() {
             assert!(server.pttl(&key).await > 30_000, "the record lives for the longer of both");
         }
 
+        // The slowest primary must have run that extension before its calls are counted.
+        rig.settled().await;
         // An extension that reaches only a minority is inconclusive, so the original validity must still hold.
         rig.relays[..2].iter().for_each(|relay| relay.set(Direction::ToServer, Fault::Hold));
         let calls = rig.fleet[2].calls("evalsha").await;

@@ -249,6 +249,8 @@ async fn refused_subscription_does_not_stop_waiters() {
         node.wait_for("SUBSCRIBE", 3).await;
         node.put("job", "somebody else's", None);
     }
+    let is_logged = async || proxy.log().matches("not subscribed to notices").count() >= 3;
+    eventually(is_logged, "a warning for each primary").await;
     let log = proxy.log();
     assert_eq!(log.matches("not subscribed to notices").count(), 3, "{log}");
     let mut watch = Watch::on(&proxy).await;
