@@ -556,9 +556,10 @@ impl Membership {
     /// `members_memory`, and when their locks have all expired or reached a quorum of the new members.
     fn watch_previous_generation(&mut self, now: Moment) {
         let Some(newest) = self.newest.as_ref().filter(|newest| !newest.is_settled) else { return };
-        let Some(stopped) = newest.previous_stopped.or_else(|| self.previous_blocked_for(self.memory_wait())) else {
-            return;
-        };
+        // A member that is probed late can prove an earlier time, from before an added member was admitted.
+        let is_open = newest.previous_stopped.is_none() || newest.is_addition();
+        let proven = is_open.then(|| self.previous_blocked_for(self.memory_wait())).flatten();
+        let Some(stopped) = newest.previous_stopped.into_iter().chain(proven).min() else { return };
         let newcomer = self.members().find(|peer| newest.members.is_newcomer(&peer.name));
         let votes = newcomer.is_some_and(|peer| self.holds_newest(peer) && peer.is_marked(MarkerState::Sound));
         // A newcomer that got its record after the previous generation's last grant has all of that generation's locks

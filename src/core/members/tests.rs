@@ -846,6 +846,25 @@ fn addition_is_immediate_and_the_next_change_waits() {
     }
 }
 
+#[test]
+fn order_of_probes_does_not_delay_the_next_change() {
+    const ADDED: &str = "1 2 a b c +d";
+    for order in [[0, 1, 2], [0, 2, 1], [1, 2, 0]] {
+        let mut world = with_long_locks();
+        // `d` is admitted before `c` has the new record.
+        for (index, memory, record) in
+            [(0, 's', ADDED), (1, 's', ADDED), (3, '-', ""), (3, 's', ADDED), (2, 's', ADDED)]
+        {
+            world.put(index, memory, record);
+        }
+        world.pass(Duration::from_secs(615));
+        for index in order {
+            assert_eq!(world.admit(index), Ok(()));
+        }
+        assert_eq!(world.known.next_change_in(world.at()), None, "{order:?}");
+    }
+}
+
 /// The set `a b c` has just added `d`. Then `a` has lost its data, and `c` is unreachable. `b` and `d` must not be
 /// enough for a refill, because `d` may lack locks that were granted under the previous membership.
 ///
