@@ -21,11 +21,13 @@ impl DataLoss {
     const ALL: [Self; 5] =
         [Self::RestartEmpty, Self::RestartFromSnapshot, Self::Flush, Self::Failover, Self::DemotedAndPromoted];
 
-    fn reason(self) -> &'static str {
+    fn reasons(self) -> &'static [&'static str] {
         match self {
-            Self::RestartEmpty | Self::RestartFromSnapshot | Self::Failover => "restarted",
-            Self::Flush => "flushed",
-            Self::DemotedAndPromoted => "role changed",
+            Self::RestartEmpty | Self::RestartFromSnapshot => &["restarted"],
+            // Uptime is in whole seconds, so a replica that has just started looks like a restart.
+            Self::Failover => &["failed over", "restarted"],
+            Self::Flush => &["flushed"],
+            Self::DemotedAndPromoted => &["role changed"],
         }
     }
 }
@@ -112,8 +114,8 @@ async fn primary_that_lost_its_data_grants_no_second_holder() {
                 let inspected = stage.rival.command(&["RINSPECT", &stage.key]).await;
                 assert!(format!("{inspected:?}").contains("quarantined"), "{inspected:?}");
                 let shown = stage.rival.command(&["RPRIMARIES"]).await;
-                let expected = format!("quarantined: {}", forgetting.reason());
-                assert!(format!("{shown:?}").contains(&expected), "{case}: {shown:?}");
+                let is_shown = |reason: &&str| format!("{shown:?}").contains(&format!("quarantined: {reason}"));
+                assert!(forgetting.reasons().iter().any(is_shown), "{case}: {shown:?}");
                 // The holder's release is still sent to the quarantined primary, but its vote does not count.
                 let answer = stage.holder.command(&["RUNLOCK", &stage.key, &stage.lock.token]).await;
                 assert!(answer.is_error_with("NOQUORUM"), "{answer:?}");
