@@ -55,6 +55,8 @@ impl Line {
                     Ok(Value::Push(items)) if items.first() == Some(&Value::bulk("rlock-lost")) => {
                         self.lost.push(items[2].text());
                     }
+                    // These clients do not resume their locks when a proxy shuts down.
+                    Ok(Value::Push(items)) if items.first() == Some(&Value::bulk("rlock-resume")) => {}
                     other => return other.ok(),
                 }
             }
