@@ -15,6 +15,9 @@
 //! In some worlds primaries lose data ([`memory_loss`]), and the production quarantine tracker decides which of them
 //! vote ([`quarantine`]). In the others, a record disappears only by expiry or release.
 //!
+//! [`invariants`] checks the primaries' contents after every command. The worlds of [`adversary`] have default timeouts,
+//! proxies with differing settings, and chosen delays instead of random ones.
+//!
 //! In [`failover`], a primary is replaced while the old server lives on.
 //!
 //! A separate world has no faults, but more load than the primaries can serve ([`overload`]). In [`keeping`], every
@@ -23,6 +26,7 @@
 //! One seed gives one history. `REDLOCK_SEED=7` runs that one alone; `REDLOCK_SEEDS=20000` runs more than usual.
 //! `--nocapture` shows a digest of all histories: a pure refactoring must not change it.
 
+mod adversary;
 mod canaries;
 mod checker;
 mod client;
@@ -35,6 +39,7 @@ mod fences;
 mod members;
 mod memory_loss;
 mod history;
+mod invariants;
 mod keeping;
 mod wait_queue;
 mod linearizable;
@@ -51,6 +56,7 @@ mod proxy;
 mod reclaim;
 mod record;
 mod refill;
+mod refill_access;
 mod repair;
 mod resp;
 mod server;
@@ -77,6 +83,7 @@ use self::client::{Client, LONGEST_TTL_MS, Ownership};
 use self::entropy::SeededEntropy;
 use self::history::History;
 use self::network::{State, World};
+use self::node::lock;
 use self::plan::Plan;
 use self::primary::Micros;
 use self::sessions::SessionClient;
@@ -105,17 +112,18 @@ struct Broken {
     plan: Plan,
     violation: Violation,
     history: History,
+    /// A filter for the test that replays it.
+    test: &'static str,
 }
 
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { plan, violation, history } = self;
+        let Self { plan, violation, history, test } = self;
         // Show the whole history when a single seed is run.
         let lines = from_environment("REDLOCK_SEED").map_or(150, |_| usize::MAX);
         writeln!(f, "{:?} is broken: {}", violation.claim, violation.what)?;
         writeln!(f, "{plan:?}\n\nThe history of key {}, at its end:", violation.key)?;
         writeln!(f, "{}", history.of_key(violation.key, lines))?;
-        let test = plan.canary.map_or("random_worlds", |_| "canaries");
         write!(f, "again: REDLOCK_SEED={} cargo test --test suite simulation::{test}", plan.seed)
     }
 }
@@ -175,6 +183,8 @@ async fn live(plan: Plan) -> Result<Outcome, Box<Broken>> {
     let (around, driver) = begin(&plan, &mut random, &counters);
     let mut keepers = run_renewals(&around);
     let world = Arc::clone(&around.world);
+    // These canaries test the checker of replies, which the invariants would pre-empt.
+    world.with(|state| state.checks_invariants = plan.canary.is_none());
     for phase in 0..2 {
         if !world.is_over() {
             fault_phase(&plan, &around, phase, &mut random, (&counters, &mut keepers)).await;
@@ -193,8 +203,9 @@ async fn live(plan: Plan) -> Result<Outcome, Box<Broken>> {
     }
     world.with(|state| {
         let history = std::mem::take(&mut state.checker.history);
+        let test = plan.canary.map_or("random_worlds", |_| "canaries");
         match state.checker.violation.take() {
-            Some(violation) => Err(Box::new(Broken { plan, violation, history })),
+            Some(violation) => Err(Box::new(Broken { plan, violation, history, test })),
             None => Ok(Outcome { history, tally: Tally::of(&counters, state) }),
         }
     })
@@ -347,27 +358,19 @@ async fn take_through_every_proxy(plan: &Plan, around: &Arc<TestBed>, number: us
     }
 }
 
-/// Runs one simulation per seed on all cores, and returns their combined statistics. Panics with the smallest seed that
-/// violates a guarantee.
-fn run_all(seeds: Range<u64>) -> Tally {
-    let (next, digest) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
-    let (total, first_broken) = (Mutex::new(Tally::default()), Mutex::new(None::<Box<Broken>>));
+/// Runs `world` for each seed, on all cores. Panics with the smallest seed that violates a guarantee.
+fn on_all_cores(seeds: Range<u64>, world: impl Fn(u64) -> Result<(), Box<Broken>> + Sync) {
+    let (next, first_broken) = (AtomicU64::new(seeds.start), Mutex::new(None::<Box<Broken>>));
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end || first_broken.lock().expect("the mutex is not poisoned").is_some() {
+            if seed >= seeds.end || lock(&first_broken).is_some() {
                 return;
             }
-            match run(Plan::new(seed, None)) {
-                Ok(outcome) => {
-                    digest.fetch_add(outcome.history.digest(), Ordering::Relaxed);
-                    total.lock().expect("the mutex is not poisoned").add(&outcome.tally);
-                }
-                Err(broken) => {
-                    let mut first = first_broken.lock().expect("the mutex is not poisoned");
-                    if first.as_ref().is_none_or(|first| first.plan.seed > seed) {
-                        *first = Some(broken);
-                    }
+            if let Err(broken) = world(seed) {
+                let mut first = lock(&first_broken);
+                if first.as_ref().is_none_or(|first| first.plan.seed > seed) {
+                    *first = Some(broken);
                 }
             }
         }
@@ -377,9 +380,20 @@ fn run_all(seeds: Range<u64>) -> Tally {
             scope.spawn(work);
         }
     });
-    if let Some(broken) = first_broken.into_inner().expect("the mutex is not poisoned") {
+    if let Some(broken) = lock(&first_broken).take() {
         panic!("{broken}");
     }
+}
+
+/// Runs one random world per seed, and returns their combined statistics.
+fn run_all(seeds: Range<u64>) -> Tally {
+    let (digest, total) = (AtomicU64::new(0), Mutex::new(Tally::default()));
+    on_all_cores(seeds, |seed| {
+        let outcome = run(Plan::new(seed, None))?;
+        digest.fetch_add(outcome.history.digest(), Ordering::Relaxed);
+        lock(&total).add(&outcome.tally);
+        Ok(())
+    });
     println!("digest of the histories: {:016x}", digest.into_inner());
     total.into_inner().expect("the mutex is not poisoned")
 }

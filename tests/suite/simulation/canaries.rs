@@ -119,6 +119,8 @@ pub(super) enum Canary {
     /// Deliberate bug: only the first proxy can read the record of failovers that the primaries keep, so the other
     /// proxies never learn that a server has been replaced.
     IncarnationsHidden,
+    /// Deliberate bug: the records of a session lock are deleted once it cannot be renewed.
+    LostSessionLockDeleted,
 }
 
 impl Canary {

@@ -16,6 +16,7 @@ use redlock_proxy::lock::{NodeId, NodeSet, Token, Validity};
 
 use super::client::Ownership;
 use super::history::{Actor, History, label};
+use super::invariants::Endings;
 use super::primary::Micros;
 
 /// A property that the checker verifies. Each variant describes its violation.
@@ -51,6 +52,8 @@ pub(super) struct Violation {
     pub(super) claim: Claim,
     pub(super) key: usize,
     pub(super) what: String,
+    /// The length of the history when it was found.
+    pub(super) events: usize,
 }
 
 /// Identifies an in-flight RLOCK, so that its outcome can be reported.
@@ -63,6 +66,7 @@ struct Request {
     client: usize,
     owner: bool,
     proxy: usize,
+    asked: Micros,
     /// Whether the same owner has had another request for this key in flight at any time since this one was sent.
     accompanied: bool,
 }
@@ -116,6 +120,7 @@ pub(super) struct Checker {
     tokens: HashMap<Token, TokenState>,
     /// For each key, the tokens that may still hold its lock.
     holders: Vec<Vec<Token>>,
+    pub(super) endings: Endings,
     pub(super) history: History,
     pub(super) violation: Option<Violation>,
     /// Number of commands whose client disconnected before the reply.
@@ -131,6 +136,7 @@ impl Checker {
             in_flight: Vec::new(),
             tokens: HashMap::new(),
             holders: vec![Vec::new(); keys],
+            endings: Endings::default(),
             history: History::default(),
             violation: None,
             left: 0,
@@ -181,7 +187,7 @@ impl Checker {
                 grant.accompanied = true;
             }
         }
-        self.requests.push(Request { key, client, owner, proxy, accompanied });
+        self.requests.push(Request { key, client, owner, proxy, asked: now, accompanied });
         self.in_flight.push(id);
         id
     }
@@ -208,7 +214,7 @@ impl Checker {
     /// Records that the grant's reply was written, so the client now relies on the lock.
     pub(super) fn acquired(&mut self, now: Micros, id: RequestId, token: &Token, validity: Validity) {
         self.in_flight.retain(|other| *other != id);
-        let Request { key, client, owner, accompanied, .. } = self.requests[id.0];
+        let Request { key, client, owner, asked, accompanied, .. } = self.requests[id.0];
         let validity_ms = validity.as_millis();
         self.history.add(now, key, Actor::Client(client), "RLOCK granted, ms:", Some(token), Some(validity_ms));
         let grant = Grant { client, owner, until: 0, standing: Standing::Kept, accompanied, releases: 0 };
@@ -216,6 +222,7 @@ impl Checker {
             let former = self.tokens.get_mut(other).and_then(|book| book.grant.as_mut());
             if let Some(former) = former.filter(|former| former.same_holder(&grant)) {
                 former.standing = Standing::Ended;
+                self.endings.replaced(asked, other, token);
             }
         }
         self.tokens.entry(token.clone()).or_default().grant = Some(grant);
@@ -299,6 +306,7 @@ impl Checker {
             Some(proxy as u64),
         );
         let may_succeed = self.may_succeed(now, key, token);
+        self.endings.release_asked(now, token);
         let book = self.tokens.entry(token.clone()).or_default();
         book.released_through |= 1 << proxy;
         let Some(grant) = &mut book.grant else {
@@ -335,6 +343,7 @@ impl Checker {
         match deleted {
             Some(true) => {
                 grant.standing = Standing::Gone;
+                self.endings.released(token);
                 if !asked.may_succeed {
                     self.violate(
                         Claim::ReleasedIsGone,
@@ -348,6 +357,25 @@ impl Checker {
             }
             _ => {}
         }
+    }
+
+    /// Records that a release has answered 1, without judging that reply.
+    pub(super) fn released(&mut self, now: Micros, key: usize, client: usize, token: &Token) {
+        self.release_answered(
+            now,
+            key,
+            client,
+            token,
+            (ReleaseAsked { held_until: None, may_succeed: true }, Some(true)),
+        );
+    }
+
+    /// Returns the grants that certainly hold the lock, each with the end of its validity.
+    pub(super) fn reliances(&self, now: Micros, key: usize) -> impl Iterator<Item = (&Token, Micros)> {
+        self.holders[key].iter().filter_map(move |token| {
+            let grant = self.tokens.get(token)?.grant.as_ref()?;
+            grant.certainly_holds(now).then_some((token, grant.until))
+        })
     }
 
     /// Reports a leak if `token`, which is still on the primary `node` after the system has become idle, should have
@@ -369,7 +397,7 @@ impl Checker {
     }
 
     pub(super) fn violate(&mut self, claim: Claim, key: usize, what: String) {
-        self.violation.get_or_insert(Violation { claim, key, what });
+        self.violation.get_or_insert(Violation { claim, key, what, events: self.history.length() });
     }
 
     /// Returns whether the owner of the grant `former` has since got the same lock under a new token, and certainly

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use redlock_proxy::config::Config;
 use redlock_proxy::limits::{PRIMARY_REPLY_BYTES, RECONNECT_FIRST};
 use redlock_proxy::lock::NodeId;
 use redlock_proxy::primary::members::ServerId;
@@ -31,6 +32,7 @@ pub(super) struct Link {
     pub(super) primary: usize,
     pub(super) node: NodeId,
     pub(super) production: Arc<production::Link>,
+    pub(super) silence_timeout: Micros,
     /// The Redis `run_id` of the server with which this link last completed a handshake; empty if there was none.
     pub(super) run: Arc<str>,
     /// How far the proxy's estimate of the primary's clock lags behind that clock.
@@ -68,12 +70,19 @@ struct Established {
 
 impl Link {
     /// Creates a disconnected link. An [`Event::Open`] connects it.
-    pub(super) fn new(proxy: usize, primary: usize, node: NodeId, production: Arc<production::Link>) -> Self {
+    pub(super) fn new(
+        proxy: usize,
+        primary: usize,
+        node: NodeId,
+        production: Arc<production::Link>,
+        config: &Config,
+    ) -> Self {
         Self {
             proxy,
             primary,
             node,
             production,
+            silence_timeout: micros(config.silence_timeout),
             run: "".into(),
             clock_lag: 0,
             blocked_until: 0,
@@ -167,7 +176,7 @@ impl State {
     /// Tries a new connection beside a suspended one.
     fn ping(&mut self, link: usize) {
         let slowness = self.slow[link].filter(|(until, _)| *until > self.now).map_or(0, |(_, by)| by);
-        let delay = 4 * (self.distance[link] + slowness) + self.random.between(0, self.plan.silence_timeout / 4);
+        let delay = 4 * (self.distance[link] + slowness) + self.random.between(0, self.links[link].silence_timeout / 4);
         self.schedule(self.now + delay, Event::Ping { link });
     }
 
@@ -179,7 +188,7 @@ impl State {
         if self.health[this.primary].stalled_until + micros(RECONNECT_FIRST) > self.now {
             return self.ping(link);
         }
-        self.close(link, &NoVoteReason::TimedOut(Duration::from_micros(self.plan.silence_timeout)));
+        self.close(link, &NoVoteReason::TimedOut(Duration::from_micros(self.links[link].silence_timeout)));
     }
 
     /// Handles a message from a server.
@@ -233,11 +242,11 @@ impl State {
     fn ask(&mut self, link: usize, connection: usize, request: Request) {
         self.links[link].phase = Phase::Handshake { connection, asked: self.now };
         self.send(connection, request);
-        self.schedule(self.now + self.plan.silence_timeout, Event::HandshakeTimeout { link });
+        self.schedule(self.now + self.links[link].silence_timeout, Event::HandshakeTimeout { link });
     }
 
     pub(super) fn on_handshake_timeout(&mut self, link: usize) {
-        let limit = self.plan.silence_timeout;
+        let limit = self.links[link].silence_timeout;
         if matches!(self.links[link].phase, Phase::Handshake { asked, .. } if asked + limit <= self.now) {
             self.close(link, &NoVoteReason::TimedOut(Duration::from_micros(limit)));
         }

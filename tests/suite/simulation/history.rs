@@ -51,6 +51,16 @@ impl History {
         hasher.finish()
     }
 
+    /// Drops the events after the first `length`.
+    pub(super) fn truncate(&mut self, length: usize) {
+        self.0.truncate(length);
+    }
+
+    /// Returns the description of each event.
+    pub(super) fn events(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().map(|line| line.what)
+    }
+
     pub(super) fn length(&self) -> usize {
         self.0.len()
     }

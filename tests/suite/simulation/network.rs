@@ -19,9 +19,11 @@ use redlock_proxy::primary::members::Marks;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::adversary::scheduler::Scheduler;
 use super::checker::Checker;
 use super::driver::Link;
 use super::fences::Fences;
+use super::invariants::Issued;
 use super::memory_loss::MemoryLoss;
 use super::node::lock;
 use super::notices::Notices;
@@ -86,6 +88,11 @@ pub(super) enum Event {
     },
     Open {
         link: usize,
+    },
+    /// A partition between a proxy and a primary begins or ends.
+    Partition {
+        link: usize,
+        is_cut: bool,
     },
     Wake {
         primary: usize,
@@ -190,6 +197,10 @@ pub(super) struct State {
     pub(super) links: Vec<Link>,
     pub(super) connections: Vec<Connection>,
     pub(super) checker: Checker,
+    pub(super) checks_invariants: bool,
+    /// The last fencing token of each lock, where the invariants follow it.
+    pub(super) issued: Vec<Option<Issued>>,
+    pub(super) scheduler: Option<Scheduler>,
     pub(super) fences: Arc<Mutex<Fences>>,
     pub(super) trackers: Trackers,
     pub(super) sessions: SessionStates,
@@ -243,6 +254,9 @@ impl State {
             links: Vec::new(),
             connections: Vec::new(),
             checker: Checker::new(plan.all_keys()),
+            checks_invariants: false,
+            issued: vec![None; plan.all_keys()],
+            scheduler: None,
             fences: Arc::new(Mutex::new(Fences::new(plan))),
             trackers: Trackers::default(),
             sessions: SessionStates::default(),
@@ -347,6 +361,7 @@ impl State {
                 Event::Timer { link } => self.on_timer(link),
                 Event::HandshakeTimeout { link } => self.on_handshake_timeout(link),
                 Event::Open { link } => self.open(link),
+                Event::Partition { link, is_cut } => self.set_cut(link, is_cut),
                 Event::Wake { primary } => self.wake(primary),
                 Event::Notice { link, notice } => self.deliver_notice(link, &notice),
                 Event::SubscriptionLost { link } => self.notices.unsubscribe(link),

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use redlock_proxy::lock::{
     AcquireVote, ExtendVote, Holder, Moment, NodeId, PERMIT_PREFIX, Quorum, RaiseVote, RecordCheck, ReleaseVote,
-    Resource, Token,
+    Resource, Token, Ttl,
 };
-use redlock_proxy::primary::operation::CounterRaise;
+use redlock_proxy::primary::members::Grace;
+use redlock_proxy::primary::operation::{CounterRaise, ReclaimStep};
 use redlock_proxy::primary::{Ballot, LockNode, NoVoteReason, Operation, Ticket, Vote, WallClock};
 use tokio::sync::Notify;
 
+use super::adversary::scheduler::Target;
 use super::canaries::Canary;
 use super::checker::Claim;
 use super::fences::Sent;
@@ -46,9 +48,14 @@ pub(super) fn nodes(world: &Arc<World>, proxy: usize) -> Vec<Arc<dyn LockNode>> 
 
 impl LockNode for Node {
     fn submit(&self, operation: Operation, timeout: Duration) {
+        if matches!(&operation, Operation::Reclaim(it) if matches!(it.details.1, ReclaimStep::Create(_, None))) {
+            // This is submitted while a vote is counted, so the world is locked already.
+            return self.production.submit(operation, timeout);
+        }
         let operation = self.world.with(|state| {
             let is_alive = state.trackers.lives[state.links[self.link].proxy] == self.life;
             is_alive.then(|| state.observe(self.link, &operation))?;
+            state.before_request(self.link, Target::of(&operation), index_of(operation.resource().as_bytes()));
             // This tap is the last one added, so it sees a vote before a canary alters it.
             self.inject_bug(state, operation).map(|operation| state.observe_raise(self.link, operation))
         });
@@ -93,6 +100,26 @@ impl LockNode for Node {
 
     fn quorum(&self) -> Option<Quorum> {
         self.production.quorum()
+    }
+
+    fn max_ttl(&self) -> Option<Ttl> {
+        self.production.max_ttl()
+    }
+
+    fn grace(&self) -> Option<Grace> {
+        self.production.grace()
+    }
+
+    fn has_grace(&self) -> bool {
+        self.production.has_grace()
+    }
+
+    fn reclaims(&self) -> bool {
+        self.production.reclaims()
+    }
+
+    fn want_grace(&self) {
+        self.production.want_grace();
     }
 }
 
@@ -260,7 +287,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Returns the lock name for the simulation's key index: `lock-<index>`, except that the indexes after `permits::LOCK`
 /// stand for the permits of that semaphore.
 pub(super) fn resource_of(key: usize) -> Resource {
-    if let Some(permit) = key.checked_sub(permits::LOCK + 1) {
+    if let Some(permit) = key.checked_sub(permits::LOCK + 1).filter(|permit| *permit < permits::COUNT) {
         return resource_of(permits::LOCK).permit(permit.try_into().expect("the count is small"));
     }
     Resource::new(format!("lock-{key}").into_bytes(), 64).expect("a short name")

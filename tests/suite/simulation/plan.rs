@@ -100,6 +100,8 @@ pub(super) struct Plan {
     pub(super) quorum: Quorum,
     pub(super) proxies: usize,
     pub(super) keys: usize,
+    /// Number of further locks, whose indexes follow those of the permits.
+    pub(super) more_keys: usize,
     pub(super) clients: usize,
     /// Number of clients that use session locks.
     pub(super) sessions: usize,
@@ -153,6 +155,7 @@ impl Plan {
             quorum: if canary == Some(Canary::QuorumOfHalf) { half } else { sound },
             proxies: random.pick(&[2, 2, 3]),
             keys: random.pick(&[1, 2, 2]),
+            more_keys: 0,
             clients: random.pick(&[3, 4, 5]),
             sessions: Random::stream(seed, 5).pick(&[0, 1, 2]),
             permit_clients: if canary.is_none() { Random::stream(seed, 8).pick(&[0, 0, 4]) } else { 0 },
@@ -225,10 +228,10 @@ impl Plan {
     }
 
     /// Returns the total number of keys: the contended locks, a spare one that is free when faults stop, the semaphore,
-    /// and one key per permit.
+    /// one key per permit, and any further locks.
     pub(super) fn all_keys(&self) -> usize {
         debug_assert!(self.keys < permits::LOCK);
-        permits::LOCK + 1 + permits::COUNT
+        permits::LOCK + 1 + permits::COUNT + self.more_keys
     }
 
     pub(super) fn rules(&self, proxy: usize) -> Rules {

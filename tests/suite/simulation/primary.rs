@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use redlock_proxy::lock::{AdoptedRecord, FenceNumber, Holder, Revision, Token};
-use redlock_proxy::primary::Marker;
-use redlock_proxy::primary::members::Marks;
+use redlock_proxy::primary::members::{Marks, Members};
 use redlock_proxy::primary::refill::{Edit, Stored};
+use redlock_proxy::primary::{Marker, MarkerState};
 use redlock_proxy::protocol::Answer;
 
 use super::canaries::Canary;
@@ -161,6 +161,10 @@ pub(super) struct Primary {
     /// When the primary last lost lock records, or got deleted ones back from a snapshot or another server; `None` if
     /// never.
     pub(super) lost_data_at: Option<Micros>,
+    /// When a proxy last marked it as having lost data.
+    pub(super) marked_at: Option<Micros>,
+    /// When it was last seen in quarantine after a long time without faults.
+    pub(super) calm_at: Option<Micros>,
     /// The primary's wall-clock time at the start of the simulation, plus all jumps of that clock since.
     offset: Micros,
     /// How far this primary's clock has been stepped backward.
@@ -190,6 +194,8 @@ impl Primary {
             restarts: 0,
             is_replica: false,
             lost_data_at: None,
+            marked_at: None,
+            calm_at: None,
             offset: EPOCH + offset,
             set_back: 0,
             rate: SECOND.checked_add_signed(parts_per_million).expect("a rate near one"),
@@ -447,6 +453,22 @@ impl Primary {
     pub(super) fn is_marked(&self) -> bool {
         let marker = self.memory.marks.marker.as_ref().and_then(|marker| Marker::parse(marker));
         marker.is_some_and(|marker| marker.run == self.run())
+    }
+
+    /// Whether a proxy could count its vote for a new lock. None does between a loss and its marking.
+    pub(super) fn may_vote(&self) -> bool {
+        let marker = self.memory.marks.marker.as_ref().and_then(|marker| Marker::parse(marker));
+        let is_sound = marker.is_some_and(|marker| marker.state == MarkerState::Sound && marker.run == self.run());
+        is_sound && !self.is_replica && self.lost_data_at <= self.marked_at
+    }
+
+    pub(super) fn members(&self) -> Option<Members> {
+        Some(Members::parse_kept(self.memory.marks.members.as_ref()?)?.0)
+    }
+
+    /// Returns the lock's fencing counter, or 0 if it has none.
+    pub(super) fn counter(&self, key: usize) -> u64 {
+        self.memory.counters[key].map_or(0, FenceNumber::value)
     }
 
     /// Steps the clock by `by` microseconds.

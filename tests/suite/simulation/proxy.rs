@@ -115,7 +115,7 @@ impl State {
                     world.with(|state| state.flush_soon(link));
                 }
             });
-            Link::new(number, primaries[node.index()], node, production)
+            Link::new(number, primaries[node.index()], node, production, config)
         });
         let links = links.collect();
         (Proxy { primaries: handles, first_link, _wakers: wakers }, links)

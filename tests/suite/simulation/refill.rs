@@ -4,29 +4,26 @@
 //! only it and [`A`] had. At the end `A` is unreachable, so only the refilled copy keeps a rival from winning the votes
 //! of `P` and [`B`].
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_proxy::coordinator::{AcquireRequest, Acquired, ClientPresence, Extended, Grant};
 use redlock_proxy::entropy::{Entropy as _, SystemEntropy};
 use redlock_proxy::limits::REFILL_WAIT_MS_DEFAULT;
-use redlock_proxy::lock::{FENCE_PREFIX, LockKind, NodeId, Owner, Quorum, Token, Ttl};
-use redlock_proxy::primary::refill::{
-    Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, Stored,
-};
-use redlock_proxy::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
+use redlock_proxy::lock::{LockKind, Owner, Quorum, Token, Ttl};
+use redlock_proxy::primary::refill::{Edit, RefillScope, Refiller};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::client::{Client, Ownership};
 use super::entropy::Command;
-use super::history::Actor;
 use super::memory_loss::MemoryLoss;
-use super::network::{State, World};
+use super::network::State;
 use super::node::resource_of;
 use super::plan::{ORDINARY, Pace, Plan};
 use super::primary::{Micros, Primary, RestartFrom};
+use super::refill_access::{Controls, RefillAccess, Step, sleep};
 use super::test_bed::{Proxies, TestBed};
 use super::{begin, on_a_paused_clock, permits};
 use crate::common::{Random, from_environment};
@@ -35,134 +32,6 @@ const P: usize = 0;
 const A: usize = 1;
 const B: usize = 2;
 const LONGEST_MS: u64 = 40_000;
-
-/// The kinds of request made by a refill, so that a scenario can pause at one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Scan,
-    Read,
-    Write,
-    Mark,
-}
-
-/// Lets a test pause and observe one proxy's refills.
-#[derive(Debug, Default)]
-struct Controls {
-    /// If set, a refill pauses before any request of this kind.
-    stops_at: Mutex<Option<Step>>,
-    stops: AtomicU64,
-    marks: AtomicU64,
-}
-
-/// Gives one proxy's refill access to the simulated primaries. Real proxies let only one of them refill a primary; here
-/// all proxies do so concurrently.
-struct RefillAccess {
-    world: Arc<World>,
-    first_link: usize,
-    /// The names of all lock records, followed by the names of all fencing counters.
-    names: Vec<Bytes>,
-    refilled: NodeId,
-    controls: Arc<Controls>,
-}
-
-impl RefillAccess {
-    /// Simulates one round trip of a refill: applies `run` to `node`, then checks `node` for data loss. Waits first
-    /// while the test has paused requests of the kind `step`.
-    async fn ask<T>(
-        &self,
-        node: NodeId,
-        step: Step,
-        run: impl FnOnce(&mut Primary, Micros) -> Option<T>,
-    ) -> Refilled<T> {
-        while *self.controls.stops_at.lock().expect("the mutex is not poisoned") == Some(step) {
-            self.controls.stops.fetch_add(1, Relaxed);
-            sleep(10).await;
-        }
-        let (link, asked) = (self.first_link + node.index(), self.world.now());
-        let failed = || RefillError::Failed(node.index().to_string(), NoVoteReason::ConnectionLost);
-        let one_way_delay = |state: &mut State| {
-            let longest = if state.has_faults && state.random.percent(10) { 300 } else { 3 };
-            state.random.between(0, longest)
-        };
-        sleep(self.world.with(one_way_delay)).await;
-        let ran = self.world.with(|state| {
-            state.links[link].up()?;
-            let primary = &mut state.primaries[node.index()];
-            (!primary.is_replica).then(|| (run(primary, state.now), primary.seen(state.now)))
-        });
-        let (answer, seen) = ran.ok_or_else(failed)?;
-        sleep(self.world.with(one_way_delay)).await;
-        let counts = self
-            .world
-            .with(|state| state.links[link].run == seen.run && state.check_batch(link, asked, &seen).is_none());
-        answer.filter(|_| counts || node == self.refilled).ok_or(RefillError::Changed)
-    }
-
-    /// Returns the lock's index for a key name, and whether the name is that of its fencing counter.
-    fn key(&self, name: &Bytes) -> (usize, bool) {
-        let (index, keys) =
-            (self.names.iter().position(|known| known == name).expect("it was scanned"), self.names.len() / 2);
-        (index % keys, index >= keys)
-    }
-}
-
-impl RefillSet for RefillAccess {
-    fn order(&self, node: NodeId) -> Option<RefillOrder> {
-        self.world.with(|state| state.refill_order(self.first_link + node.index()))
-    }
-
-    async fn check_users(&self, _node: NodeId, _sources: &[NodeId]) -> Refilled<Peers> {
-        Ok(Peers::Current)
-    }
-
-    async fn scan(&self, node: NodeId, cursor: u64) -> Refilled<(u64, Vec<Bytes>)> {
-        let mut pages = self.names.chunks(5).skip(usize::try_from(cursor).expect("the count is small"));
-        let (mut names, next) = (pages.next().expect("a page").to_vec(), pages.next().map_or(0, |_| cursor + 1));
-        self.ask(node, Step::Scan, |primary, now| {
-            names.retain(|name| primary.stored(now, self.key(name)) != Stored::Nothing);
-            Some((next, names))
-        })
-        .await
-    }
-
-    async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        self.ask(node, Step::Read, |primary, now| {
-            Some(names.iter().map(|name| primary.stored(now, self.key(name))).collect())
-        })
-        .await
-    }
-
-    async fn strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Bytes>>> {
-        let string = |stored| if let Stored::Text(value, _) = stored { Some(value) } else { None };
-        self.ask(node, Step::Scan, |primary, now| {
-            Some(names.iter().map(|name| string(primary.stored(now, self.key(name)))).collect())
-        })
-        .await
-    }
-
-    async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        self.ask(node, Step::Write, |primary, now| {
-            let is_same = primary.seen(now).marker == Some(marker.encode());
-            is_same.then(|| edits.iter().for_each(|(name, edit)| primary.edit(now, self.key(name).0, edit)))
-        })
-        .await
-    }
-
-    async fn claim(&self, _: NodeId, _: &Marker, _: RefillProgress) -> Refilled<Option<RefillProgress>> {
-        Ok(None)
-    }
-
-    async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
-        let sound = Marker { state: MarkerState::Sound, ..marker.clone() }.encode();
-        self.ask(node, Step::Mark, |primary, _| primary.mark(Some(&marker.encode()), &sound).then_some(())).await?;
-        self.controls.marks.fetch_add(1, Relaxed);
-        self.world
-            .with(|state| state.checker.history.add_event(state.now, Actor::Primary(node.index()), "is refilled", 0));
-        Ok(())
-    }
-
-    fn show(&self, _node: NodeId, _status: Option<RefillStatus>) {}
-}
 
 /// A simulation in which every proxy runs refills.
 struct Stage {
@@ -186,22 +55,11 @@ impl Stage {
             Pace { ttls_ms: [300, 1_000, 20_000, LONGEST_MS], shared: plan.pace.shared, retry_us: 300_000, ..ORDINARY };
         let plan = Plan { pace, memory_loss: Some(MemoryLoss::Steps), probe_interval: 200_000, ..plan };
         let (around, _) = begin(&plan, &mut Random::stream(plan.seed, 3), &Arc::default());
-        let with_prefix = |prefix: &'static [u8]| {
-            (0..plan.all_keys()).map(move |key| [prefix, resource_of(key).as_bytes()].concat().into())
-        };
         let controls: Vec<Arc<Controls>> = (0..plan.proxies).map(|_| Arc::default()).collect();
         let mut refillers = JoinSet::new();
         for (proxy, controls) in controls.iter().enumerate() {
             for node in plan.quorum.nodes() {
-                let (world, names) =
-                    (Arc::clone(&around.world), with_prefix(b"").chain(with_prefix(FENCE_PREFIX)).collect());
-                let set = RefillAccess {
-                    world,
-                    first_link: proxy * plan.total,
-                    names,
-                    refilled: node,
-                    controls: Arc::clone(controls),
-                };
+                let set = RefillAccess::new(&around.world, proxy, node, Arc::clone(controls));
                 let refiller = Refiller {
                     set,
                     clock: around.world.clock(),
@@ -302,10 +160,6 @@ impl Stage {
 
 fn plain() -> AcquireRequest {
     AcquireRequest::plain(resource_of(0), Ttl::from_millis(LONGEST_MS).expect("in range"))
-}
-
-async fn sleep(milliseconds: u64) {
-    tokio::time::sleep(Duration::from_millis(milliseconds)).await;
 }
 
 /// Waits until the condition holds, and returns the simulated milliseconds that took.

@@ -150,9 +150,13 @@ impl State {
         let done = self.primaries[server].execute(now, key, work);
         if let Some(token) = work.token().filter(|_| done.is_grant) {
             self.fences().recorded(self.links[link].node.index(), token);
+            if !matches!(work, Work::TakeOver { .. }) {
+                self.checker.endings.written_unguarded(self.now, token);
+            }
         }
         let proxy = self.links[link].proxy as u64;
         self.checker.history.add(self.now, key, Actor::Primary(server), done.what, work.token(), Some(proxy));
+        self.check_invariants(key, done.what);
         done.answer
     }
 
@@ -187,13 +191,23 @@ impl State {
         };
         let marker = written.marker.as_deref().and_then(Marker::parse).expect("what a proxy writes");
         let is_sound = skips_quarantine || marker.state == MarkerState::Sound;
+        let is_in_grace = marker.is_in_grace;
         if skips_quarantine {
             written.marker = Some(Marker { state: MarkerState::Sound, ..marker }.encode());
         }
+        let is_changed = written.marker != found.marker;
         let is_written = self.primaries[server].set_marks(found, written);
-        if is_written {
-            let what = if is_sound { "is marked sound by" } else { "is marked forgot by" };
+        if is_written && is_changed {
+            let what = match (is_sound, is_in_grace) {
+                (true, _) => "is marked sound by",
+                (false, true) => "is marked grace by",
+                (false, false) => "is marked forgot by",
+            };
+            if !is_sound && !is_in_grace {
+                self.primaries[server].marked_at = Some(self.now);
+            }
             self.checker.history.add_event(self.now, Actor::Primary(server), what, self.links[link].proxy as u64);
+            self.check_all_invariants(what);
         }
         is_written
     }
