@@ -25,8 +25,8 @@ use crate::clock;
 use crate::command::{Binding, Options, Resources};
 use crate::coordinator::release::WakeWaiters;
 use crate::lock::{
-    AcquireVerdict, Fence, FenceNumber, LockKind, Moment, NodeId, NodeSet, Owner, RaiseVote, Resource, Token, Ttl,
-    Validity,
+    AcquireVerdict, DeleteReason, Fence, FenceNumber, LockKind, Moment, NodeId, NodeSet, Owner, RaiseVote, Resource,
+    Token, Ttl, Validity,
 };
 use crate::primary::{Ticket, WallClock, operation};
 
@@ -442,8 +442,8 @@ impl Drop for Attempt {
             }
             self.coordinator.withdraw(
                 round.close(),
-                resource,
-                &self.token,
+                (resource, &self.token),
+                DeleteReason::Undelivered,
                 if round.was_won() { WakeWaiters::Yes } else { WakeWaiters::No },
             );
         }

@@ -40,7 +40,9 @@ use crate::command::CommandError;
 use crate::command::adopt::{Consulted, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME};
-use crate::lock::{GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl};
+use crate::lock::{
+    DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl,
+};
 use crate::primary::SingleRound;
 
 /// The result of successfully running an application's command, transaction or script on an adopted lock.
@@ -206,7 +208,8 @@ impl Execution<'_> {
             None => return self.wait_for_conclusion(&read).await,
             Some(KeyState::Adopted(state)) if state.is_chosen() && state.latest().is_released() => {
                 // The proxy that released it may have died before it deleted the records.
-                coordinator.submit_releases(read.quorum.nodes(), resource, &state.latest().token(), WakeWaiters::Yes);
+                let lock = (resource, &state.latest().token());
+                coordinator.submit_releases(read.quorum.nodes(), lock, DeleteReason::Requested, WakeWaiters::Yes);
                 return self.try_on_free().await;
             }
             Some(KeyState::Free) => return self.try_on_free().await,

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::{ClientPresence, Coordinator};
 use crate::lock::{
-    Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Quorum, Readers, ReadersVote, Resource, Token,
+    Holder, InspectTally, InspectVote, LockMode, LockState, Moment, NodeId, Quorum, Readers, ReadersVote, Resource,
+    Token,
 };
 use crate::primary::{Count, SingleRound, operation};
 
@@ -44,6 +45,7 @@ pub struct LockHolder {
 /// Collects the primaries' records of one lock.
 pub(super) struct Records {
     pub(super) inspect: InspectTally,
+    pub(super) asked: Moment,
     is_enough: IsEnough,
 }
 
@@ -98,7 +100,7 @@ impl Coordinator {
     /// Sends a read of the lock's record to all primaries, and returns the object that collects the replies. It has its
     /// result as soon as `is_enough` returns true.
     pub(super) fn read_records(&self, resource: &Resource, is_enough: IsEnough) -> Arc<SingleRound<Records>> {
-        let records = |quorum| Records { inspect: InspectTally::new(quorum), is_enough };
+        let records = |quorum| Records { inspect: InspectTally::new(quorum), asked: self.clock.now(), is_enough };
         self.submit_to_all(records, self.bounds().absence(), |ticket| operation::Inspect {
             resource: resource.clone(),
             ticket,

@@ -11,11 +11,9 @@
 //! then stops, and the locks expire with their last confirmed validity, unless `session.release_on_close` declares that
 //! clients connect directly.
 //!
-//! A lock that could not be renewed in time is left to expire: its holder may have resumed it through another proxy.
-//! A lock that is gone, or released for a client that may not know about it, is withdrawn from all primaries. The
-//! exception is a lock acquired by take-over, which is left to expire as long as another grant of the same owner may
-//! depend on its records. If a renewal finds a lock gone, a release through another proxy may be in progress. The
-//! withdrawal is delayed until that release has reached all records, or it would report that the lock was not held.
+//! A lost lock is left to expire. Its holder may have resumed it through another proxy, and even records that are too
+//! few for a renewal may still refuse every rival. A lock that is released for a client that may not know about it is
+//! deleted, unless it was acquired by take-over and another grant of the same owner may depend on its records.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -31,7 +29,9 @@ use super::round::AcquireRound;
 use super::{BoundLockView, Coordinator, NoQuorum};
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::RENEWAL_SLACK;
-use crate::lock::{Confirmed, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token};
+use crate::lock::{
+    Confirmed, DeleteReason, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token,
+};
 
 /// A reservation for one session lock. Until it is dropped, it counts towards the maximum numbers of such locks per
 /// proxy and per connection.
@@ -549,10 +549,13 @@ impl Coordinator {
             self.counters.session_released_on_close.increment();
             let (resource, token) = held.name.unpack();
             self.note_release(&resource, token.as_bytes(), ReleaseVerdict::Released);
+            let reason = DeleteReason::Requested;
             match self.deletable(held) {
                 // Only this kind of release bars a reclaim that is in flight.
-                targets if self.has_grace() && !targets.is_empty() => drop(self.submit_release(&resource, &token)),
-                targets => self.submit_releases(targets.iter(), &resource, &token, WakeWaiters::Yes),
+                targets if self.has_grace() && !targets.is_empty() => {
+                    self.submit_release(&resource, &token, reason);
+                }
+                targets => self.submit_releases(targets.iter(), (&resource, &token), reason, WakeWaiters::Yes),
             }
         }
     }
@@ -560,7 +563,7 @@ impl Coordinator {
     /// Returns the primaries on which the proxy may delete a session lock's record without an explicit release by its
     /// holder. Normally these are all of them. They are none if the lock was recently taken over, since another request
     /// of its owner may still rely on the record.
-    fn deletable(&self, held: &BoundLock) -> NodeSet {
+    pub(super) fn deletable(&self, held: &BoundLock) -> NodeSet {
         let spared = held.lock().lease.spared(self.clock.now());
         self.quorum().nodes().collect::<NodeSet>().without(spared)
     }
@@ -604,7 +607,6 @@ impl Coordinator {
     pub(super) fn lose_bound(&self, held: &Arc<BoundLock>) {
         if held.lock().lease.lose() {
             self.report_loss(held, GONE);
-            self.withdraw_lost(held);
         }
     }
 
@@ -630,12 +632,6 @@ impl Coordinator {
         }
         self.counters.session_lost.increment();
         self.loss_log.record(held.name.resource(), held.session.client(), reason);
-    }
-
-    /// Deletes the remaining records of a lost lock. A majority must lack it, or its holder must have released it.
-    pub(super) fn withdraw_lost(&self, held: &BoundLock) {
-        let (resource, token) = held.name.unpack();
-        self.withdraw(self.deletable(held), &resource, &token, WakeWaiters::Yes);
     }
 
     fn retire(&self, held: &Arc<BoundLock>) {

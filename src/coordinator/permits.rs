@@ -30,8 +30,8 @@ use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_SCAN_PAUSE};
 use crate::lock::{
-    AcquireVerdict, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote, Quorum,
-    Resource, Ttl,
+    AcquireVerdict, DeleteReason, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote,
+    Quorum, Resource, Ttl,
 };
 use crate::primary::{Count, operation};
 
@@ -207,7 +207,8 @@ impl Coordinator {
     /// start.
     fn end_turn(&self, mut turn: Attempt) {
         turn.kept = true;
-        self.submit_releases(turn.key.round.close().iter(), &turn.key.resource, &turn.token, WakeWaiters::No);
+        let lock = (&turn.key.resource, &turn.token);
+        self.submit_releases(turn.key.round.close().iter(), lock, DeleteReason::Requested, WakeWaiters::No);
     }
 
     /// Takes over the permit that the owner already holds, if any. The future is boxed because this recurses through

@@ -1,4 +1,4 @@
-//! Operations that delete records: RUNLOCK, RMUNLOCK, RBREAK, and the withdrawal of failed attempts and lost locks.
+//! Operations that delete records: RUNLOCK, RMUNLOCK, RBREAK, and the withdrawal of failed attempts.
 
 use std::sync::Arc;
 
@@ -8,11 +8,12 @@ use super::acquire::KeyAttempt;
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::clock;
 use crate::lock::{
-    AdoptedRecord, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
+    AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
     ReleaseVerdict, ReleaseVote, Resource, Token,
 };
 use crate::primary::operation::ReclaimStep;
 use crate::primary::{Count, NoVoteReasons, SingleRound, operation};
+use crate::telemetry::text;
 
 /// The result of [`Coordinator::release`].
 #[derive(Debug)]
@@ -68,7 +69,7 @@ impl Coordinator {
             && self.is_lost(&lease)
         {
             // Its records may have outlived its validity.
-            self.withdraw_lost(&lease);
+            self.withdraw(self.deletable(&lease), (&resource, &token), DeleteReason::Requested, WakeWaiters::Yes);
             self.counters.runlock_not_held.increment();
             return Released::NotHeld;
         }
@@ -109,14 +110,15 @@ impl Coordinator {
         }
     }
 
-    /// Deletes the lock's records that hold `token`. Waits for the verdict, and returns it together with each primary's
-    /// vote.
+    /// Deletes the lock's records that hold `token`, at the request of its holder or an operator. Waits for the verdict,
+    /// and returns it together with each primary's vote.
     pub(super) async fn release_round(
         &self,
         resource: &Resource,
         token: &Token,
     ) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
-        let (started, round) = clock::read_once(|| (self.clock.now(), self.submit_release(resource, token)));
+        let (started, round) =
+            clock::read_once(|| (self.clock.now(), self.submit_release(resource, token, DeleteReason::Requested)));
         let verdict = round.verdict().await;
         self.log_release(resource, token, &round, started, verdict);
         (verdict, round)
@@ -124,8 +126,13 @@ impl Coordinator {
 
     /// Asks all primaries to delete the lock's record if it holds `token`, and returns the object that collects their
     /// votes.
-    pub(super) fn submit_release(&self, resource: &Resource, token: &Token) -> Arc<SingleRound<ReleaseTally>> {
-        self.repairs.cancel(resource, token);
+    pub(super) fn submit_release(
+        &self,
+        resource: &Resource,
+        token: &Token,
+        reason: DeleteReason,
+    ) -> Arc<SingleRound<ReleaseTally>> {
+        self.before_delete(resource, token, reason);
         let quorum = self.quorum();
         let round = SingleRound::new(ReleaseTally::new(quorum), quorum);
         let now = self.clock.now();
@@ -152,11 +159,23 @@ impl Coordinator {
         round
     }
 
-    /// Deletes the records that an attempt may have left on `targets`.
-    pub(super) fn withdraw(&self, targets: NodeSet, resource: &Resource, token: &Token, wake: WakeWaiters) {
+    /// Precedes every delete that the coordinator submits.
+    fn before_delete(&self, resource: &Resource, token: &Token, reason: DeleteReason) {
+        tracing::trace!(key = text(resource.as_bytes()), ?reason, "delete");
+        self.repairs.cancel(resource, token);
+    }
+
+    /// Deletes the records that an attempt or a lost lock may have left on `targets`.
+    pub(super) fn withdraw(
+        &self,
+        targets: NodeSet,
+        (resource, token): (&Resource, &Token),
+        reason: DeleteReason,
+        wake: WakeWaiters,
+    ) {
         self.counters.withdrawals_sent.add(targets.len() as u64);
         self.log_withdrawal(targets, resource, token);
-        self.submit_releases(targets.iter(), resource, token, wake);
+        self.submit_releases(targets.iter(), (resource, token), reason, wake);
     }
 
     /// After a take-over, replaces the previous token on the primaries that have not confirmed the new one. If a link
@@ -182,11 +201,11 @@ impl Coordinator {
     pub(super) fn submit_releases(
         &self,
         targets: impl Iterator<Item = NodeId>,
-        resource: &Resource,
-        token: &Token,
+        (resource, token): (&Resource, &Token),
+        reason: DeleteReason,
         wake: WakeWaiters,
     ) {
-        self.repairs.cancel(resource, token);
+        self.before_delete(resource, token, reason);
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
         let until = now.after(self.longest());
@@ -263,7 +282,7 @@ impl Coordinator {
     async fn break_blocked(&self, resource: &Resource, token: Token) -> Released {
         // This form also matches the lock's own blockers.
         let token = AdoptedRecord::of_token(&token).map_or(token, |record| record.released(0).token());
-        let round = self.submit_release(resource, &token);
+        let round = self.submit_release(resource, &token, DeleteReason::Requested);
         round.complete().await;
         match round.verdict().await {
             ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),

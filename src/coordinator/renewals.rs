@@ -178,7 +178,7 @@ impl Coordinator {
         Renewed { held, extension, verdict }
     }
 
-    fn apply_verdict(self: &Arc<Self>, Renewed { held, extension, verdict }: &Renewed, load: &mut RenewalLoad) {
+    fn apply_verdict(&self, Renewed { held, extension, verdict }: &Renewed, load: &mut RenewalLoad) {
         let now = self.clock.now();
         if *verdict == ExtendVerdict::Extended {
             load.handle_success(extension.started, now);
@@ -203,16 +203,6 @@ impl Coordinator {
             return self.leases.set_timer(held, &mut state);
         }
         drop(state);
-        if *verdict != ExtendVerdict::Lost {
-            return self.report_loss(held, LAPSED);
-        }
-        self.report_loss(held, GONE);
-        let coordinator = Arc::clone(self);
-        let held = Arc::clone(held);
-        tokio::spawn(async move {
-            // A release through another proxy may be in progress, and must still find the remaining records.
-            sleep(coordinator.bounds().release()).await;
-            coordinator.withdraw_lost(&held);
-        });
+        self.report_loss(held, if *verdict == ExtendVerdict::Lost { GONE } else { LAPSED });
     }
 }

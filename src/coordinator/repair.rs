@@ -1,8 +1,8 @@
 //! Repairs a held lock: writes its record on the primaries that lack it, so that the lock survives any one failure.
 //!
 //! A grant or renewal that misses a primary starts a background task, which follows the core's [rules](RepairStep). The
-//! last thing that the task does is to read the lock again, and to delete its copies if a release through another proxy
-//! has overtaken them. A release through this proxy cancels the repair, or is queued after its write.
+//! last thing that the task does is to read the lock again, and to delete its copies if that proves that a release through
+//! another proxy has overtaken them. A release through this proxy cancels the repair, or is queued after its write.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -17,7 +17,8 @@ use super::release::WakeWaiters;
 use super::{ClientPresence, Coordinator};
 use crate::limits::{DRIFT_MARGIN_MS, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS};
 use crate::lock::{
-    AdoptedRecord, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairTally, RepairVote, Resource, SafetyBounds, Token,
+    AdoptedRecord, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairTally, RepairVote, Resource, SafetyBounds,
+    Sighting, Token,
 };
 use crate::primary::{Count, SingleRound, operation};
 
@@ -129,6 +130,14 @@ impl Count for RepairTally {
     }
 }
 
+/// The records that one write of a repair may have created.
+struct Copies {
+    nodes: NodeSet,
+    record: Token,
+    /// The quorum from which they were copied.
+    sighting: Sighting,
+}
+
 /// One lock's repair, which is registered until it is cancelled or dropped.
 struct Repair {
     lock: Repairable,
@@ -152,7 +161,7 @@ impl Repair {
 
     async fn restore_everywhere(self) {
         let Repairable { coordinator, resource, .. } = &self.lock;
-        let mut written = NodeSet::EMPTY;
+        let (mut written, mut copies) = (NodeSet::EMPTY, Vec::new());
         loop {
             let deadline = Instant::now() + SafetyBounds::ROUND;
             let admitted =
@@ -162,8 +171,13 @@ impl Repair {
             }
             let found = self.ask(NodeSet::ALL, RepairStep::Read, 0).await;
             let vacant = found.vacant().without(written);
-            if found.held_for().is_some() && !vacant.is_empty() && self.unless_cancelled(|| ()).is_some() {
-                written = written.union(self.restore(vacant).await);
+            if found.held_for().is_some()
+                && !vacant.is_empty()
+                && self.unless_cancelled(|| ()).is_some()
+                && let Some(made) = self.restore(vacant).await
+            {
+                written = written.union(made.nodes);
+                copies.push(made);
             }
             // After a renewal, the next renewal is the retry.
             let is_new = self.origin.is_some_and(|it| coordinator.clock.now() < it.started.after(REPAIR_RETRY_TIME));
@@ -173,12 +187,12 @@ impl Repair {
             sleep(REPAIR_DELAY).await;
         }
         if !written.is_empty() {
-            self.sweep(written).await;
+            self.sweep(copies).await;
         }
     }
 
-    /// Claims `nodes`, and writes the record there if the lock is still held. Returns those that were sent the write.
-    async fn restore(&self, nodes: NodeSet) -> NodeSet {
+    /// Claims `nodes`, and writes the record there if the lock is still held.
+    async fn restore(&self, nodes: NodeSet) -> Option<Copies> {
         let coordinator = &self.lock.coordinator;
         let wait = coordinator.bounds().remote_release();
         let guard = wait + SafetyBounds::ROUND;
@@ -187,24 +201,24 @@ impl Repair {
         let claimed_at = coordinator.clock.now();
 
         let verified = if claimed.is_empty() { None } else { self.verify(claimed, wait).await };
-        let write = verified.and_then(|(record, until)| {
+        let write = verified.and_then(|(record, until, sighting)| {
             // The copy must not outlive the quorum, or it could revive a lock that has expired.
             let life = until.since(claimed_at);
             let margin = coordinator.rules.drift.during(life.min(guard)) + Duration::from_millis(DRIFT_MARGIN_MS);
             let step = RepairStep::Write { after_guard_ms: millis(life) - millis(guard + margin) };
-            self.unless_cancelled(|| self.submit(claimed, &record, step, id))
+            let write = self.unless_cancelled(|| self.submit(claimed, &record, step, id))?;
+            Some((write, Copies { nodes: claimed, record, sighting }))
         });
         let written = if write.is_some() { claimed } else { NodeSet::EMPTY };
         self.submit(nodes.without(written), &self.lock.token, RepairStep::Abandon, id);
-        if let Some(write) = write {
-            write.complete().await;
-            coordinator.counters.rextend_records_restored.add(write.with(RepairTally::vacant).len() as u64);
-        }
-        written
+        let (write, copies) = write?;
+        write.complete().await;
+        coordinator.counters.rextend_records_restored.add(write.with(RepairTally::vacant).len() as u64);
+        Some(copies)
     }
 
     /// Returns the record to write and its expiry, unless a release may have deleted it on the primaries just `claimed`.
-    async fn verify(&self, claimed: NodeSet, wait: Duration) -> Option<(Token, Moment)> {
+    async fn verify(&self, claimed: NodeSet, wait: Duration) -> Option<(Token, Moment, Sighting)> {
         let Repairable { coordinator, resource, token } = &self.lock;
         let record = if let Some(record) = AdoptedRecord::of_token(token) {
             Box::pin(coordinator.confirm_for_repair(resource, &record)).await?.token()
@@ -222,19 +236,24 @@ impl Repair {
             token.clone()
         };
         let asked = coordinator.clock.now();
-        let left = self.submit(NodeSet::ALL, token, RepairStep::Read, 0).answer(|found| found.held_for()).await?;
-        Some((record, asked.after(left)))
+        let read = self.submit(NodeSet::ALL, token, RepairStep::Read, 0);
+        let left = read.answer(|found| found.held_for()).await?;
+        Some((record, asked.after(left), Sighting::new(read.quorum, asked, left, coordinator.rules.drift)))
     }
 
-    /// Deletes the copies on `written` if the lock has been released meanwhile.
-    async fn sweep(mut self, written: NodeSet) {
-        // This is the only step that takes an absence for proof.
-        self.timeout = self.lock.coordinator.bounds().absence();
+    /// Deletes the copies if the lock has been released meanwhile.
+    async fn sweep(self, copies: Vec<Copies>) {
         let Repairable { coordinator, resource, token } = &self.lock;
         sleep(coordinator.bounds().remote_release()).await;
-        if self.unless_cancelled(|| ()).is_some() && self.ask(NodeSet::ALL, RepairStep::Read, 0).await.is_gone() {
-            let token = AdoptedRecord::of_token(token).map_or_else(|| token.clone(), |it| it.released(0).token());
-            coordinator.submit_releases(written.iter(), resource, &token, WakeWaiters::No);
+        let Some(read) = self.unless_cancelled(|| self.submit(NodeSet::ALL, token, RepairStep::Read, 0)) else {
+            return;
+        };
+        if read.answer(|found| found.is_gone()).await {
+            for Copies { nodes, record, sighting } in copies {
+                if let Some(reason) = sighting.explain_absence(read.quorum, coordinator.clock.now()) {
+                    coordinator.submit_releases(nodes.iter(), (resource, &record), reason, WakeWaiters::No);
+                }
+            }
         }
     }
 

@@ -7,6 +7,7 @@
 mod acquire;
 mod adopted_record;
 mod bounds;
+mod deletion;
 mod extend;
 mod fence;
 mod forecast;
@@ -30,6 +31,7 @@ mod watch;
 pub use self::acquire::{AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Holder, TakeOverVote};
 pub use self::adopted_record::{AdoptedRecord, FORMAT, GRANT_DIGITS, KEY_BLOCKER, Revision, STATE_DIGITS};
 pub use self::bounds::SafetyBounds;
+pub use self::deletion::{DeleteReason, Premature, Sighting};
 pub use self::extend::{ExtendTally, ExtendVerdict, ExtendVote};
 pub use self::fence::{CounterBefore, Fence, FenceNumber, FenceStep, RaiseVote, RecordCheck};
 pub use self::forecast::Forecast;

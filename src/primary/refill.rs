@@ -53,8 +53,8 @@ use crate::limits::{
     REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH,
 };
 use crate::lock::{
-    AdoptedRecord, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX, Resource,
-    SafetyBounds,
+    AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
+    Resource, SafetyBounds,
 };
 
 /// The key, without the configured prefix, that holds one proxy's claim on a refill, so that other proxies do not
@@ -178,8 +178,8 @@ pub enum Edit {
     /// Sets the Paxos state for the next membership change, without an expiry.
     Promise(Bytes),
     /// Deletes the key if it has this value.
-    Delete(Bytes),
-    DeleteReader(Bytes),
+    Delete(Bytes, DeleteReason),
+    DeleteReader(Bytes, DeleteReason),
 }
 
 /// The progress of a refill, or the reason why it is not running.
@@ -905,7 +905,7 @@ impl Leftover {
         }
         let deletions = leftovers(&self.own, &[found]);
         if let Stored::Set(members, _) = &mut self.own {
-            let reader = |edit| if let Edit::DeleteReader(token) = edit { Some((token, 0)) } else { None };
+            let reader = |edit| if let Edit::DeleteReader(token, _) = edit { Some((token, 0)) } else { None };
             *members = deletions.into_iter().filter_map(reader).collect();
             return (!members.is_empty()).then_some(self);
         }
@@ -1007,10 +1007,13 @@ fn merged_promise(found: &[Stored], members: &Members) -> Option<Edit> {
 /// An exclusive lock stays if a source has another token of the same owner: that may be from a failed take-over, in
 /// which case the previous grant is still valid.
 pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
+    // The target's vote counts only for validities from before its loss. Each of those also has a record on a source,
+    // for its whole length, so the sources may be read at different moments.
+    let reason = DeleteReason::NoValidityLeft;
     let is_related = |value: &Bytes, other: &Bytes| owner(other) == owner(value) || may_succeed(value, other);
     match own {
         Stored::Text(value, _) if !found.iter().filter_map(Stored::text).any(|other| is_related(value, other)) => {
-            vec![Edit::Delete(value.clone())]
+            vec![Edit::Delete(value.clone(), reason)]
         }
         Stored::Set(members, _) if are_readers(members) => {
             let mut left: BTreeSet<&Bytes> = members.iter().map(|(token, _)| token).collect();
@@ -1022,7 +1025,7 @@ pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
                     Stored::Nothing | Stored::Data | Stored::Text(..) => {}
                 }
             }
-            left.into_iter().cloned().map(Edit::DeleteReader).collect()
+            left.into_iter().cloned().map(|token| Edit::DeleteReader(token, reason)).collect()
         }
         _ => Vec::new(),
     }
@@ -1037,8 +1040,10 @@ fn owner(value: &[u8]) -> &[u8] {
 /// Whether two consecutive edits both add, or both remove, a holder of the same shared lock. A run of such edits is
 /// applied with one command.
 fn is_same_group((name, edit): &(Bytes, Edit), (next_name, next): &(Bytes, Edit)) -> bool {
-    matches!((edit, next), (Edit::PutReader(..), Edit::PutReader(..)) | (Edit::DeleteReader(_), Edit::DeleteReader(_)))
-        && name == next_name
+    matches!(
+        (edit, next),
+        (Edit::PutReader(..), Edit::PutReader(..)) | (Edit::DeleteReader(..), Edit::DeleteReader(..))
+    ) && name == next_name
 }
 
 /// Splits edits into write requests of about equal cost. Consecutive edits of one shared lock's holders share a

@@ -6,6 +6,7 @@
 //! 2. *Accept*: the new record is written wherever no higher ballot was promised. It is chosen once a quorum has it. A
 //!    proposer that fails here cannot know whether a later one will adopt its record, so it answers with an error.
 
+use std::iter::once;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,8 +23,8 @@ use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{Coordinator, NoQuorum};
 use crate::limits::{ADOPTED_BACKOFF, DRIFT_MARGIN_MS, REPAIR_PROPOSALS, ROUND_MAX_DURATION};
 use crate::lock::{
-    AdoptedRecord, GrantState, KeyState, Moment, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, Resource,
-    Revision, TakeOverVote, Ttl,
+    AdoptedRecord, DeleteReason, GrantState, Holder, InspectVote, KeyState, Moment, NodeId, NodeSet, Quorum,
+    ReleaseTally, ReleaseVerdict, Resource, Revision, Sighting, TakeOverVote, Ttl,
 };
 use crate::primary::{Count, SingleRound, operation};
 
@@ -32,7 +33,8 @@ pub(super) enum Proposal {
     /// Have a quorum accept the lock's latest record unchanged. It can then no longer be rolled back, so replies to
     /// clients may depend on it.
     Confirm,
-    /// Set the lock's value and expiry.
+    /// Set the lock's value and expiry. No other operation can shorten a record, and only the holder's own code
+    /// requests this one.
     Write(Bytes, Expiry),
     /// Set the lock's value and keep its expiry. This is allowed only if a quorum has accepted the lock's latest
     /// record, so that a quorum has the expiry to keep.
@@ -45,6 +47,14 @@ pub(super) enum Proposed {
     Chosen(Option<AdoptedLock>),
     /// The Paxos proposal was not accepted and had no effect that a client can observe, so the command may be retried.
     Lost,
+}
+
+/// What all rounds of one proposal share.
+#[derive(Clone, Copy)]
+pub(super) struct Basis {
+    pub(super) started: Moment,
+    /// The records on which it builds.
+    pub(super) sighting: Sighting,
 }
 
 /// Tracks which primaries applied or rejected one conditional write to the record of an adopted lock.
@@ -91,17 +101,19 @@ impl Coordinator {
         read: &SingleRound<Records>,
         proposal: Proposal,
     ) -> Result<Proposed, NoQuorum> {
-        let (started, latest) = (self.clock.now(), state.latest());
+        let (asked, kept_for) = (read.with(|records| records.asked), state.kept_for().unwrap_or_default());
+        let sighting = Sighting::new(state.quorum(), asked, kept_for, self.rules.drift);
+        let (basis, latest) = (Basis { started: self.clock.now(), sighting }, state.latest());
         let Some(ballot) = state.next_ballot() else { return Ok(Proposed::Lost) };
         // The first proposal exposes the grant, so the watchers of the free key have to learn of it before.
         let is_first = latest.accepted() == 0 && !latest.is_released();
         let counters = OptionFuture::from(is_first.then(|| self.read_counters(resource)));
-        let (promised, counters) = tokio::join!(self.promise(resource, state, ballot, started), counters);
+        let (promised, counters) = tokio::join!(self.promise(resource, state, ballot, basis), counters);
         let Some(promised) = promised? else { return Ok(Proposed::Lost) };
         if let Some(counters) = counters
             && Box::pin(self.notify_of_grant(resource, latest, &counters?)).await? == Notified::GrantIsGone
         {
-            self.delete_if_dead(resource, latest);
+            self.delete_leftovers(resource, latest, sighting);
             return Ok(Proposed::Lost);
         }
         // A primary rounds the time to live down.
@@ -117,26 +129,26 @@ impl Coordinator {
                 // A primary that has this version keeps its expiry, or each confirmation would prolong the lock.
                 let has_expiry = |node| promised.contains(node) && state.is_current_on(node);
                 let ttl = |node| if has_expiry(node) { Ttl::clamped(1) } else { unchanged_ttl };
-                let confirmed = self.accept(resource, &latest.confirmed(ballot), ttl, started).await;
+                let confirmed = self.accept(resource, &latest.confirmed(ballot), ttl, basis).await;
                 Ok(confirmed.ok().flatten().map_or(Proposed::Lost, |_| Proposed::Chosen(None)))
             }
             Proposal::Write(value, expiry) => {
                 let (record, window) = (latest.written(&value, ballot), self.window(self.clock.now(), expiry.ttl));
-                let Some(renewed_on) = self.accept(resource, &record, |_| expiry.ttl, started).await? else {
+                let Some(renewed_on) = self.accept(resource, &record, |_| expiry.ttl, basis).await? else {
                     return Ok(Proposed::Lost);
                 };
                 self.lock_of_renewal(resource, &record, renewed_on, window, expiry).await.map(Proposed::Chosen)
             }
             Proposal::WriteValue(value) => {
                 let (found, record) = (latest.promising(ballot), latest.written(&value, ballot));
-                self.replace(resource, &found, &record, started).await.map(|()| Proposed::Chosen(None))
+                self.replace(resource, &found, &record, basis).await.map(|()| Proposed::Chosen(None))
             }
             Proposal::Release if state.is_idle() && is_everywhere() => {
                 self.delete_promised(resource, latest, ballot).await
             }
             Proposal::Release => {
                 let record = latest.released(ballot);
-                if self.accept(resource, &record, |_| unchanged_ttl, started).await?.is_none() {
+                if self.accept(resource, &record, |_| unchanged_ttl, basis).await?.is_none() {
                     return Ok(Proposed::Lost);
                 }
                 // RLOCK and older proxies take the key for held until the records are gone.
@@ -184,7 +196,7 @@ impl Coordinator {
         resource: &Resource,
         state: &GrantState,
         ballot: u32,
-        started: Moment,
+        Basis { started, sighting }: Basis,
     ) -> Result<Option<NodeSet>, NoQuorum> {
         let records = |node| (state.expected_on(node).clone(), state.expected_on(node).promising(ballot));
         let round = self.submit_revision(resource, state.quorum(), started, |node| {
@@ -203,7 +215,7 @@ impl Coordinator {
                 let (record, found) = records(node);
                 applied.contains(node).then_some(Revision::Replace { found, record })
             });
-            self.delete_if_dead(resource, state.latest());
+            self.delete_leftovers(resource, state.latest(), sighting);
         }
         let reason = self.explain_revision(&round);
         if applied.union(rejected).len() >= state.quorum().needed() || reason.is_transient() {
@@ -223,7 +235,7 @@ impl Coordinator {
         resource: &Resource,
         record: &AdoptedRecord,
         ttl: impl Fn(NodeId) -> Ttl,
-        started: Moment,
+        Basis { started, sighting }: Basis,
     ) -> Result<Option<NodeSet>, NoQuorum> {
         let mut membership_backoff = MembershipBackoff::default();
         let mut is_first = true;
@@ -250,7 +262,7 @@ impl Coordinator {
             }
             let reason = self.explain_revision(&round);
             if !(reason.is_transient() && membership_backoff.pause().await) {
-                self.delete_if_dead(resource, record);
+                self.delete_leftovers(resource, record, sighting);
                 return Err(reason);
             }
         }
@@ -263,14 +275,14 @@ impl Coordinator {
         resource: &Resource,
         found: &AdoptedRecord,
         record: &AdoptedRecord,
-        started: Moment,
+        Basis { started, sighting }: Basis,
     ) -> Result<(), NoQuorum> {
         let revision = |_| Some(Revision::Replace { found: found.clone(), record: record.clone() });
         let round = self.submit_revision(resource, self.quorum(), started, revision);
         if round.is_applied().await {
             return Ok(());
         }
-        self.delete_if_dead(resource, record);
+        self.delete_leftovers(resource, record, sighting);
         Err(self.explain_revision(&round))
     }
 
@@ -294,24 +306,32 @@ impl Coordinator {
         // The others may have missed the promise.
         let deleted = round.with(ReleaseTally::deleted);
         let others = round.quorum.nodes().filter(|node| !deleted.contains(*node));
-        self.submit_releases(others, resource, &latest.released(ballot).token(), WakeWaiters::No);
+        let lock = (resource, &latest.released(ballot).token());
+        self.submit_releases(others, lock, DeleteReason::Requested, WakeWaiters::No);
         Ok(Proposed::Chosen(None))
     }
 
-    /// Reads the key in the background and, if the lock of `record` is no longer on a quorum, deletes its leftover
-    /// records. A failed Paxos proposal can leave such records: it changed them so that a compare-and-delete missed
-    /// them, or it renewed a minority while the rest expired.
-    fn delete_if_dead(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord) {
+    /// Reads the key in the background and, if the lock of `record` was released or withdrawn meanwhile, deletes what is
+    /// left of it. A failed proposal can leave records, by changing them so that a compare-and-delete misses them.
+    ///
+    /// A record that has accepted a later ballot stays, and so does one that changes after the read. That ballot may
+    /// have shortened the lock, so that `sighting` proves nothing.
+    fn delete_leftovers(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord, sighting: Sighting) {
         let (coordinator, resource, record) = (Arc::clone(self), resource.clone(), record.clone());
         tokio::spawn(async move {
             let read = coordinator.read_key(&resource).await;
-            if read.with(|records| KeyState::rules_out(&records.inspect, read.quorum, &record)) {
-                coordinator.submit_releases(
-                    read.quorum.nodes(),
-                    &resource,
-                    &record.released(0).token(),
-                    WakeWaiters::No,
-                );
+            read.complete().await;
+            let found = read.with(|records| records.inspect.clone());
+            let reason = sighting.explain_absence(read.quorum, coordinator.clock.now());
+            let Some(reason) = reason.filter(|_| KeyState::rules_out(&found, read.quorum, &record)) else { return };
+            for node in read.quorum.nodes() {
+                if let InspectVote::Held(Holder::Value(value), _) = found.vote(node)
+                    && let Some(left) = AdoptedRecord::parse(value)
+                    && left.grant() == record.grant()
+                    && left.accepted() <= record.accepted()
+                {
+                    coordinator.submit_releases(once(node), (&resource, &left.token()), reason, WakeWaiters::No);
+                }
             }
         });
     }

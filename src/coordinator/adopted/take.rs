@@ -14,14 +14,17 @@ use bytes::Bytes;
 
 use super::Unserved;
 use super::expiry::{AdoptedLock, Expiry};
+use super::proposal::Basis;
 use super::watch::Notified;
 use crate::command::CommandError;
 use crate::command::adopt::{LockCode, Registration};
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::acquire::{Attempt, Decided};
 use crate::coordinator::retry::MembershipBackoff;
-use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum};
-use crate::lock::{AcquireVerdict, AdoptedRecord, Owner, ReleaseTally, Token, Ttl, WatchCounter, WatchTally};
+use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum, ValidityWindow};
+use crate::lock::{
+    AcquireVerdict, AdoptedRecord, DeleteReason, Owner, ReleaseTally, Sighting, Token, Ttl, WatchCounter, WatchTally,
+};
 use crate::primary::{SingleRound, operation};
 
 /// A request to acquire an adopted lock, whose value and ttl have been validated.
@@ -102,7 +105,10 @@ impl Coordinator {
         };
         // Deleting the reservation would delete the grant in any state. From here on it is withdrawn like any take.
         attempt.token = record.token();
-        self.replace(&attempt.key.resource, &record.reservation(), &record, attempt.key.round.window.started).await?;
+        let ValidityWindow { started, ttl, drift } = attempt.key.round.window;
+        let basis =
+            Basis { started, sighting: Sighting::new(attempt.key.round.quorum, started, ttl.as_duration(), drift) };
+        self.replace(&attempt.key.resource, &record.reservation(), &record, basis).await?;
         self.finish_take(request, attempt, &counters).await
     }
 
@@ -268,7 +274,7 @@ impl Coordinator {
         // A promise changes the record, so a primary that deletes it as it was written has not taken part in a
         // confirmation.
         self.counters.withdrawals_sent.add(may_hold.len() as u64);
-        let release = self.submit_release(resource, &attempt.token);
+        let release = self.submit_release(resource, &attempt.token, DeleteReason::Undelivered);
         attempt.kept = true;
         release.complete().await;
         may_hold.without(release.with(ReleaseTally::deleted)).len() < round.quorum.needed()

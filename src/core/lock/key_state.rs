@@ -169,6 +169,11 @@ impl GrantState {
         if self.is_chosen() { left_on_quorum(times.collect(), self.quorum) } else { times.flatten().max() }
     }
 
+    /// How long a quorum keeps a record of any version, or `None` if they have no expiry.
+    pub fn kept_for(&self) -> Option<Duration> {
+        left_on_quorum(self.replicas.iter().map(|replica| replica.left).collect(), self.quorum)
+    }
+
     /// The Paxos ballot for the next proposal, high enough to preempt one in flight. Returns `None` if all ballot
     /// numbers are used up.
     pub fn next_ballot(&self) -> Option<u32> {

@@ -73,7 +73,7 @@ pub enum LeaseStep {
     /// Renewal is paused because the client has been silent for too long. Poll the lease again at this moment, or as
     /// soon as the client sends anything.
     Pause(Moment),
-    /// The lease has just been lost: notify its holder and delete the lock's remaining records.
+    /// The lease has just been lost: notify its holder.
     Lose,
     /// The lease has ended and needs no further action.
     Over,

@@ -71,7 +71,8 @@ impl RepairTally {
         times[PRIMARIES - self.quorum.needed()]
     }
 
-    /// Whether the lock has certainly ended, so that no holder depends on its remaining records.
+    /// Whether too many primaries lacked the record for a quorum. That alone is [no reason](super::DeleteReason) to delete
+    /// the rest.
     pub fn is_gone(&self) -> bool {
         self.voters([RepairVote::Vacant, RepairVote::Occupied]).len() >= self.quorum.blocking()
     }

@@ -671,8 +671,8 @@ impl RefillSet for RefillWire {
                 Edit::PutReader(token, life_ms) => ("join", token, *life_ms),
                 Edit::Raise(number, life_ms) => ("raise", digits.format(*number).as_bytes(), *life_ms),
                 Edit::Promise(value) => ("keep", value, 0),
-                Edit::Delete(value) => ("delete", value, 0),
-                Edit::DeleteReader(token) => ("leave", token, 0),
+                Edit::Delete(value, _) => ("delete", value, 0),
+                Edit::DeleteReader(token, _) => ("leave", token, 0),
             };
             if index == 0 {
                 write_bulk([kind.as_bytes()], &mut call);

@@ -70,7 +70,9 @@ fn a_copy_of_a_copy_is_still_copied() {
 fn readers_are_merged_and_deleted_individually() {
     let found = [readers(&[(1, 100), (2, 1_000)]), readers(&[(2, 100)])];
     assert!(gets("job", &found) == Some(vec![Edit::PutReader(reader(1), 103), Edit::PutReader(reader(2), 1_012)]));
-    assert!(leftovers(&readers(&[(1, 9), (3, 9)]), &found) == [Edit::DeleteReader(reader(3))]);
+    assert!(
+        leftovers(&readers(&[(1, 9), (3, 9)]), &found) == [Edit::DeleteReader(reader(3), DeleteReason::NoValidityLeft)]
+    );
     assert!(leftovers(&readers(&[(3, 9)]), &[Stored::Other(9)]).is_empty());
 }
 

@@ -337,7 +337,7 @@ impl Refill {
                     server.records[usize::from(token == self.token(1))] = u8::try_from(ticks).expect("a few");
                     server.has_drifted = false;
                 }
-                Edit::Delete(token) | Edit::DeleteReader(token) => {
+                Edit::Delete(token, _) | Edit::DeleteReader(token, _) => {
                     server.records[usize::from(token == self.token(1))] = 0;
                 }
                 Edit::Raise(..) | Edit::Promise(_) => unreachable!("the name is a lock's"),

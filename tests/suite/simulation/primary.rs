@@ -346,7 +346,7 @@ impl Primary {
         let slot = self.slot(key, clock_ms);
         match edit {
             Edit::Put(value, life_ms) | Edit::PutReader(value, life_ms) => slot.put(token(value), clock_ms + life_ms),
-            Edit::Delete(value) | Edit::DeleteReader(value) => drop(slot.remove(&token(value))),
+            Edit::Delete(value, _) | Edit::DeleteReader(value, _) => drop(slot.remove(&token(value))),
             Edit::Raise(number, _) => {
                 self.memory.counters[key] = self.memory.counters[key].max(FenceNumber::new(*number));
             }

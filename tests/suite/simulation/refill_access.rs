@@ -94,7 +94,7 @@ impl RefillAccess {
         for (name, edit) in edits {
             let (what, value) = match edit {
                 Edit::Put(value, _) | Edit::PutReader(value, _) => ("refill: copied", Some(value)),
-                Edit::Delete(value) | Edit::DeleteReader(value) => ("refill: deleted", Some(value)),
+                Edit::Delete(value, _) | Edit::DeleteReader(value, _) => ("refill: deleted", Some(value)),
                 Edit::Raise(..) | Edit::Promise(_) => ("refill: counter copied", None),
             };
             let token = value.and_then(|value| Token::new(value.clone()).ok());
