@@ -15,6 +15,7 @@ mod notices;
 mod client_presence;
 mod decisions;
 mod extend;
+mod finality;
 mod admission;
 mod inspect;
 mod leases;
@@ -175,10 +176,6 @@ impl Coordinator {
         ValidityWindow { started, ttl, drift: self.rules.drift }
     }
 
-    fn bounds(&self) -> SafetyBounds {
-        SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift }
-    }
-
     fn lease_rules(&self) -> LeaseRules {
         let SessionRules { max_lifetime, client_silence, .. } = self.rules.sessions;
         LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest() }
@@ -228,6 +225,10 @@ pub struct Rules {
 }
 
 impl Rules {
+    fn bounds(&self) -> SafetyBounds {
+        SafetyBounds { node_timeout: self.node_timeout, drift: self.drift }
+    }
+
     /// Returns the maximum lifetime in milliseconds of a lock record that is not renewed: `max_ttl` plus the allowance
     /// for clock drift, or the lifetime of the record of an adopted lock if that is longer.
     fn longest(&self, max_ttl: Ttl) -> u64 {
@@ -237,12 +238,8 @@ impl Rules {
 
     /// Returns the maximum lifetime of the record of an adopted lock. It exceeds `max_ttl`, because the application
     /// counts on its whole ttl from the moment of the reply, whereas an RLOCK client is told a shorter validity.
-    ///
-    /// The extra time is safe: a quarantine lasts `max_ttl`, its drift and `node_timeout`. The client's reply came
-    /// within `node_timeout` of the SET, so a primary that executed the SET and then lost it does not vote again before
-    /// the client's lock has expired.
     fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
-        let taking_ms = u64::try_from(self.node_timeout.as_millis()).unwrap_or(u64::MAX);
+        let taking_ms = u64::try_from(self.bounds().adopted_reply().as_millis()).unwrap_or(u64::MAX);
         Ttl::from_millis(self.drift.life_for(max_ttl.as_millis(), taking_ms)).unwrap_or(max_ttl)
     }
 }

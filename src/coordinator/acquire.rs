@@ -231,6 +231,11 @@ impl Coordinator {
         let decided = match verdict {
             AcquireVerdict::Granted => {
                 self.log_attempt(attempt.keys(), &attempt.token, verdict);
+                if attempt.keys().any(|key| key.round.took_over())
+                    && let Err(reason) = Box::pin(self.revoke_repairs(&attempt)).await
+                {
+                    return Decided::Unsettled(AcquireVerdict::NoQuorum, reason);
+                }
                 return Decided::Granted(attempt);
             }
             AcquireVerdict::Held => Decided::Held,

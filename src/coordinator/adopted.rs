@@ -431,10 +431,11 @@ impl Execution<'_> {
         {
             coordinator.report_loss(&held, "its key was deleted");
         }
+        let started = coordinator.clock.now();
         let (verdict, round) = coordinator.release_round(resource, &token).await;
         coordinator.note_release(resource, token.as_bytes(), verdict);
         match verdict {
-            ReleaseVerdict::Released => Ok(true),
+            ReleaseVerdict::Released => Ok(coordinator.make_final(resource, &token, started).await.map(|()| true)?),
             // Once it has deleted anything it must not run again, or it would meet the next holder.
             ReleaseVerdict::NotHeld => Ok(round.with(|release| !release.deleted().is_empty())),
             ReleaseVerdict::NoQuorum => Err(coordinator.explain(round.report()).into()),

@@ -386,7 +386,7 @@ impl Coordinator {
         let extending = |quorum| Extending {
             votes: ExtendTally::new(quorum),
             window: self.window(now, ttl),
-            late_at: now.after(self.bounds().absence()),
+            late_at: now.after(self.rules.node_timeout),
             lock: Some(Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: token.clone() }),
             missing: NodeSet::EMPTY,
             is_denied: false,

@@ -101,7 +101,7 @@ impl Coordinator {
     /// result as soon as `is_enough` returns true.
     pub(super) fn read_records(&self, resource: &Resource, is_enough: IsEnough) -> Arc<SingleRound<Records>> {
         let records = |quorum| Records { inspect: InspectTally::new(quorum), asked: self.clock.now(), is_enough };
-        self.submit_to_all(records, self.bounds().absence(), |ticket| operation::Inspect {
+        self.submit_to_all(records, self.rules.node_timeout, |ticket| operation::Inspect {
             resource: resource.clone(),
             ticket,
         })

@@ -101,10 +101,14 @@ impl Coordinator {
     /// Deletes the lock's records that hold `token`, and returns whether the token held the lock. For a session lock,
     /// the caller must already have stopped its renewal.
     pub(super) async fn release_records(&self, resource: Resource, token: Token) -> Released {
+        let started = self.clock.now();
         let (verdict, round) = self.release_round(&resource, &token).await;
         self.note_release(&resource, token.as_bytes(), verdict);
         match verdict {
-            ReleaseVerdict::Released => Released::Released,
+            ReleaseVerdict::Released => self
+                .make_final(&resource, &token, started)
+                .await
+                .map_or_else(Released::NoQuorum, |()| Released::Released),
             ReleaseVerdict::NotHeld => Released::NotHeld,
             ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),
         }
@@ -147,12 +151,12 @@ impl Coordinator {
                     id,
                     (resource, token),
                     (grace, ReclaimStep::End(ticket.take())),
-                    self.bounds().release(),
+                    self.rules.node_timeout,
                 );
             }
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
             let release = operation::Release { resource, token, until, notice, successor: None, ticket };
-            node.submit(release.into(), self.bounds().release());
+            node.submit(release.into(), self.rules.node_timeout);
         }
         // Wake the head of the queue only now, so that its attempt is queued after the deletes.
         self.queues.released(&resource.client_name());

@@ -112,7 +112,7 @@ impl Repairable {
             _ => None,
         });
         // Two round trips must fit into the guard's lifetime.
-        let timeout = (SafetyBounds::ROUND / 2).max(self.coordinator.bounds().node_timeout);
+        let timeout = (SafetyBounds::ROUND / 2).max(self.coordinator.rules.node_timeout);
         let repair = number.map(|number| Repair { lock: self, name, number, origin, timeout });
         // Votes are also cast while the runtime is dropped.
         if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {
@@ -194,7 +194,7 @@ impl Repair {
     /// Claims `nodes`, and writes the record there if the lock is still held.
     async fn restore(&self, nodes: NodeSet) -> Option<Copies> {
         let coordinator = &self.lock.coordinator;
-        let wait = coordinator.bounds().remote_release();
+        let wait = coordinator.rules.bounds().remote_release();
         let guard = wait + SafetyBounds::ROUND;
         let id = coordinator.rules.sender.wrapping_add(coordinator.entropy.jitter());
         let claimed = self.ask(nodes, RepairStep::Claim { guard_ms: millis(guard) }, id).await.vacant();
@@ -226,8 +226,9 @@ impl Repair {
             // A primary that refused the attempt has had no record to delete, unless it was refilled or another proxy
             // has had the time for a repair.
             let never_had_it = self.origin.is_some_and(|Origin { started, quorum, refused }| {
+                let repair = coordinator.rules.bounds().remote_repair();
                 let is_early =
-                    coordinator.clock.now().after(2 * coordinator.rules.drift.during(wait)) < started.after(wait);
+                    coordinator.clock.now().after(2 * coordinator.rules.drift.during(repair)) < started.after(repair);
                 claimed.without(refused).is_empty() && quorum == coordinator.quorum() && is_early
             });
             if !never_had_it {
@@ -244,7 +245,7 @@ impl Repair {
     /// Deletes the copies if the lock has been released meanwhile.
     async fn sweep(self, copies: Vec<Copies>) {
         let Repairable { coordinator, resource, token } = &self.lock;
-        sleep(coordinator.bounds().remote_release()).await;
+        sleep(coordinator.rules.bounds().remote_release()).await;
         let Some(read) = self.unless_cancelled(|| self.submit(NodeSet::ALL, token, RepairStep::Read, 0)) else {
             return;
         };
@@ -292,6 +293,6 @@ impl Drop for Repair {
     }
 }
 
-fn millis(duration: Duration) -> i64 {
+pub(super) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

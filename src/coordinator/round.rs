@@ -214,6 +214,11 @@ impl AcquireRound {
         self.state.with(|state| state.core.granted().len() >= state.needed)
     }
 
+    /// Returns the primaries that have stored the token so far.
+    pub(super) fn granted(&self) -> NodeSet {
+        self.state.with(|state| state.core.granted())
+    }
+
     /// Returns whether any primary reported a shared lock.
     pub(super) fn saw_readers(&self) -> bool {
         self.state.with(|state| state.core.saw_readers())

@@ -46,6 +46,9 @@ pub const NODE_TIMEOUT_TTL_FRACTION: u64 = 10;
 /// Maximum duration of a round: a vote that is read later does not count. Every proxy's refills rely on this bound, so
 /// it can never be raised.
 pub const ROUND_MAX_DURATION: Duration = Duration::from_secs(5);
+/// The delay of a primary's reply for which repairs and quarantines allow, whatever the `node_timeout_ms` of the proxy that
+/// waits for it. All proxies rely on this value, so it can never change.
+pub const PROMPT_REPLY: Duration = Duration::from_millis(500);
 /// Maximum length of a lock key's value that is read as a holder, in bytes. A longer value cannot be a token, so its
 /// holder is unknown.
 pub const HOLDER_BYTES: usize = 4096;

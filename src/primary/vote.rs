@@ -34,9 +34,8 @@ pub trait Vote: Sized {
     /// Returns whether the vote still counts if it is read after the operation's timeout, for example because the proxy
     /// was paused.
     ///
-    /// That is safe if the lock command checks the lock's remaining validity. A late "key absent" reply must not count:
-    /// the primary may have lost its data and left quarantine since, because a quarantine outlasts the longest lock
-    /// only by the operation timeout.
+    /// That is safe if the lock command checks the lock's remaining validity. A late "key absent" reply does not count,
+    /// since a repair may have restored the record long before it is read.
     fn counts_late(&self) -> bool {
         false
     }
@@ -121,8 +120,8 @@ impl Vote for PaxosStateVote {
     const UNSENT: Self = Self::Unknown;
 }
 
-/// No late reply to a release counts, even if it confirms a deletion. A repair restores a record that
-/// has been missing for longer than a release can take, so a slower release could report success for a held lock.
+/// No late reply to a release counts, even if it confirms a deletion. The timeout
+/// [bounds](crate::lock::SafetyBounds::outlasts_repairs) how long a repair must wait for the release.
 impl Vote for ReleaseVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;

@@ -22,7 +22,7 @@ use crate::entropy::SystemEntropy;
 use crate::local::Snapshot;
 use crate::lock::{
     AcquireVote, ExtendVote, Holder, InspectVote, Moment, PermitsVote, RaiseVote, ReadersVote, RecordCheck,
-    ReleaseVote, Resource, TakeOverVote, Token, WatchVote,
+    ReleaseVote, RepairStep, RepairVote, Resource, TakeOverVote, Token, WatchVote,
 };
 use crate::net::Listener;
 use crate::primary::operation::{Acquire, Extend, Release, TakeOver};
@@ -164,6 +164,7 @@ impl FakePrimaries {
             }
             Operation::InspectReaders(inspect) => inspect.ticket.answer(ReadersVote::Readers(0, Vec::new())),
             Operation::ReadWatch(read) => read.ticket.answer(WatchVote::Counters { watched: None, changed: None }),
+            Operation::Repair(repair) if repair.step == RepairStep::Revoke => repair.ticket.answer(RepairVote::Related),
             Operation::Announce(_)
             | Operation::Query(_)
             | Operation::Reclaim(_)

@@ -8,8 +8,13 @@
 //! 3. *Read* the lock. If a quorum still has it, no such release has succeeded.
 //! 4. *Write* the record, if the guard is still there, and delete the guard.
 //!
-//! No other repair can write the record between the claim and the write, so no release can delete it in between. The
-//! tests search all interleavings, and show that each step is needed.
+//! No other repair can write the record between the claim and the write, so no release can delete it in between. Two
+//! operations take a further step of their own:
+//!
+//! - A release that took longer than the wait allows for *bars* repairs on a quorum.
+//! - A take-over *revokes* the claims for its owner's previous tokens, since its own release would not delete them.
+//!
+//! The tests search all interleavings, and show that each step is needed.
 
 use core::time::Duration;
 
@@ -30,6 +35,13 @@ pub enum RepairStep {
     },
     /// Deletes the guard.
     Abandon,
+    /// Replaces the guard, if any, with a *tombstone* that expires after this long. No repair can claim the primary
+    /// meanwhile.
+    Bar {
+        life_ms: i64,
+    },
+    /// Voids the claim for any token of this token's owner.
+    Revoke,
 }
 
 /// What a primary stored before it ran a [`RepairStep`]. A claim or write has succeeded if the key was vacant.

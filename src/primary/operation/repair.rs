@@ -47,24 +47,37 @@ const READ_ONE: &str = "return read(KEYS[1], ARGV[1], ARGV[2])";
 static READ: LazyLock<Script> = LazyLock::new(|| Script::new(&[&PRELUDE, READ_ONE].concat()));
 static READ_MANY: LazyLock<GroupScript> = LazyLock::new(|| GroupScript::each(&PRELUDE, READ_ONE, 2));
 
-/// KEYS: the record, the guard, the marker; on a cluster of one shard they precede the arguments instead. ARGV: the step,
-/// the token, its kind, the repair's id, the step's time. Returns what `read` does.
+/// KEYS: the record, the guard, the owner's guard, the marker; on a cluster of one shard they precede the arguments
+/// instead. ARGV: the step, the token, its kind, the repair's id, the step's time. Returns what `read` does.
 ///
-/// The guard includes the marker, because a refill may also write the record, and changes the marker afterwards. A
+/// The guard includes the marker, because a refill may also write the record, and changes the marker afterwards. The
+/// owner's guard is a copy of it under a name that a take-over knows; without an owner, the two are one key. A
 /// record that replaces a blocker keeps its expiry, on which the holder may rely. A shared lock replaces none, since
 /// the blocker may stand for other readers.
 static REPAIR: LazyLock<Script> = LazyLock::new(|| {
     Script::new(&format!(
-        "{}local key, guard, marker = unpack(KEYS[1] and KEYS or ARGV)
+        "{}local key, guard, owners_guard, marker = unpack(KEYS[1] and KEYS or ARGV)
          local step, token, kind, id, ms = unpack(ARGV, #ARGV - 4)
          local state = read(key, token, kind)
-         local is_vacant, claim = state == VACANT or state == BLOCKED, id .. ' ' .. (redis.call('get', marker) or '')
-         if step == 'claim' then return is_vacant and redis.call('set', guard, claim, 'nx', 'px', ms) and state or RELATED end
          local held = redis.call('get', guard) or ''
+         if step == 'revoke' then redis.call('del', owners_guard) return state end
+         if step == 'bar' then
+           local left = held == '{TOMBSTONE}' and redis.call('pttl', guard) or 0
+           if left < tonumber(ms) then redis.call('set', guard, '{TOMBSTONE}', 'px', ms) end
+           return state
+         end
+         local is_vacant, claim = state == VACANT or state == BLOCKED, id .. ' ' .. (redis.call('get', marker) or '')
+         if step == 'claim' then
+           if not is_vacant or held ~= '' then return RELATED end
+           redis.call('set', guard, claim, 'px', ms)
+           if owners_guard ~= guard then redis.call('set', owners_guard, claim, 'px', ms) end
+           return state
+         end
          if held:sub(1, #id + 1) ~= id .. ' ' then return RELATED end
          local life = math.floor(redis.call('pttl', guard) + ms)
-         redis.call('del', guard)
-         if step ~= 'write' or held ~= claim or not is_vacant or life < 1 then return RELATED end
+         local is_revoked = redis.call('get', owners_guard) ~= held
+         redis.call('del', guard, is_revoked and guard or owners_guard)
+         if step ~= 'write' or held ~= claim or is_revoked or not is_vacant or life < 1 then return RELATED end
          local longest = math.max(life, redis.call('pttl', key))
          if now then
            redis.call('zadd', key, now + life, token)
@@ -73,9 +86,18 @@ static REPAIR: LazyLock<Script> = LazyLock::new(|| {
            redis.call('set', key, token, 'px', longest)
          end
          return state",
-*PRELUDE
+        *PRELUDE
     ))
 });
+
+/// The value of a guard key that marks its token as released.
+pub(super) const TOMBSTONE: &str = "ended";
+
+/// Writes the name of the guard key for `part` of a token. A collision only makes two repairs take turns.
+pub(super) fn write_guard(resource: &Resource, part: &[u8], out: &mut Encoder<'_>) {
+    let hash = format!("{:016x}", xxh64(part, xxh64(resource.as_bytes(), 0)));
+    write_bulk([out.prefix, GUARD_PREFIX, hash.as_bytes()], out.output);
+}
 
 /// The operation that runs one step of a repair.
 #[derive(Debug)]
@@ -108,12 +130,14 @@ impl Exchange for Repair {
             RepairStep::Claim { guard_ms } => ("claim", guard_ms),
             RepairStep::Write { after_guard_ms } => ("write", after_guard_ms),
             RepairStep::Abandon => ("abandon", 0),
+            RepairStep::Bar { life_ms } => ("bar", life_ms),
+            RepairStep::Revoke => ("revoke", 0),
         };
-        // A collision only makes two repairs take turns.
-        let guard = format!("{:016x}", xxh64(Token::grant_in(token), xxh64(self.resource.as_bytes(), 0)));
-        out.multi_key_script(&REPAIR, 3, 5);
+        let owner = Token::owner_in(token).filter(|_| !self.token.is_shared());
+        out.multi_key_script(&REPAIR, 4, 5);
         out.key(&self.resource);
-        write_bulk([out.prefix, GUARD_PREFIX, guard.as_bytes()], out.output);
+        write_guard(&self.resource, Token::grant_in(token), out);
+        write_guard(&self.resource, owner.unwrap_or(Token::grant_in(token)), out);
         write_bulk([out.prefix, MARKER_KEY], out.output);
         out.bulk(step.as_bytes());
         self.encode_part(GroupPart::Arguments, out);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redlock_proxy::lock::{AdoptedRecord, FenceNumber, Holder, Revision, Token};
+use redlock_proxy::lock::{AdoptedRecord, FenceNumber, Holder, RepairStep, Revision, Token};
 use redlock_proxy::primary::members::{Marks, Members};
 use redlock_proxy::primary::refill::{Edit, Stored};
 use redlock_proxy::primary::{Marker, MarkerState};
@@ -86,7 +86,15 @@ impl Work {
 
     /// Whether this command may allocate memory, so that a server that is out of memory may refuse it.
     pub(super) fn allocates(&self) -> bool {
-        !matches!(self, Self::Get | Self::Ttl | Self::GetCounter | Self::Extend { .. } | Self::Release { .. })
+        !matches!(
+            self,
+            Self::Repair(RepairCall { step: RepairStep::Revoke, .. })
+                | Self::Get
+                | Self::Ttl
+                | Self::GetCounter
+                | Self::Extend { .. }
+                | Self::Release { .. }
+        )
     }
 }
 
@@ -143,7 +151,7 @@ impl Memory {
             records: vec![Slot::default(); keys],
             counters: vec![None; keys],
             marks: Marks::default(),
-            guards: Guards::new(),
+            guards: Guards::default(),
             notes: Notes::new(),
         }
     }

@@ -16,18 +16,36 @@ const RELATED: i64 = -4;
 pub(super) struct RepairCall {
     pub(super) token: Token,
     pub(super) guard: Vec<u8>,
+    pub(super) owners_guard: Vec<u8>,
     pub(super) id: u64,
     pub(super) step: RepairStep,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Guard {
-    id: u64,
-    marker: Option<Bytes>,
+    /// The ID of the repair and the marker at its claim; `None` in a tombstone.
+    claim: Option<(u64, Option<Bytes>)>,
     expires_ms: u64,
 }
 
-pub(super) type Guards = HashMap<Vec<u8>, Guard>;
+#[derive(Debug, Clone, Default)]
+pub(super) struct Guards(HashMap<Vec<u8>, Guard>);
+
+impl Guards {
+    fn get(&self, name: &[u8], clock_ms: u64) -> Option<Guard> {
+        self.0.get(name).filter(|guard| guard.expires_ms > clock_ms).cloned()
+    }
+
+    pub(super) fn has_tombstone(&self, name: &[u8], clock_ms: u64) -> bool {
+        self.get(name, clock_ms).is_some_and(|guard| guard.claim.is_none())
+    }
+
+    pub(super) fn set_tombstone(&mut self, name: &[u8], expires_ms: u64) {
+        if !self.has_tombstone(name, expires_ms) {
+            self.0.insert(name.to_vec(), Guard { claim: None, expires_ms });
+        }
+    }
+}
 
 impl RepairCall {
     /// Returns the script's reply, and a line for the history.
@@ -40,22 +58,29 @@ impl RepairCall {
     ) -> (i64, &'static str) {
         let state = self.read(slot, clock_ms);
         let is_vacant = matches!(state, VACANT | BLOCKED);
-        let guard = guards.get(&self.guard).filter(|guard| guard.expires_ms > clock_ms).cloned();
-        match (self.step, guard) {
+        let claim = Some((self.id, marker.cloned()));
+        let is_own = |guard: &Guard| guard.claim.as_ref().is_some_and(|(id, _)| *id == self.id);
+        match (self.step, guards.get(&self.guard, clock_ms)) {
             (RepairStep::Read, _) => return (state, "repair: read"),
+            (RepairStep::Revoke, _) => {
+                guards.0.remove(&self.owners_guard);
+                return (state, "repair: revoked");
+            }
+            (RepairStep::Bar { life_ms }, _) => {
+                guards.set_tombstone(&self.guard, clock_ms.saturating_add_signed(life_ms));
+                return (state, "repair: barred");
+            }
             (RepairStep::Claim { guard_ms }, None) if is_vacant => {
-                let guard = Guard {
-                    id: self.id,
-                    marker: marker.cloned(),
-                    expires_ms: clock_ms.saturating_add_signed(guard_ms),
-                };
-                guards.insert(self.guard.clone(), guard);
+                let guard = Guard { claim, expires_ms: clock_ms.saturating_add_signed(guard_ms) };
+                guards.0.extend([&self.guard, &self.owners_guard].map(|name| (name.clone(), guard.clone())));
                 return (state, "repair: claimed");
             }
-            (RepairStep::Write { after_guard_ms }, Some(guard)) if guard.id == self.id => {
-                guards.remove(&self.guard);
+            (RepairStep::Write { .. } | RepairStep::Abandon, Some(guard)) if is_own(&guard) => {
+                let is_revoked = guards.get(&self.owners_guard, clock_ms).as_ref() != Some(&guard);
+                guards.0.retain(|name, _| *name != self.guard && (is_revoked || *name != self.owners_guard));
+                let RepairStep::Write { after_guard_ms } = self.step else { return (RELATED, "repair: abandoned") };
                 let expires_ms = guard.expires_ms.saturating_add_signed(after_guard_ms);
-                if is_vacant && guard.marker.as_ref() == marker && expires_ms > clock_ms {
+                if is_vacant && !is_revoked && guard.claim == claim && expires_ms > clock_ms {
                     slot.put(
                         self.token.clone(),
                         if state == BLOCKED { expires_ms.max(slot.end_ms()) } else { expires_ms },
@@ -63,7 +88,6 @@ impl RepairCall {
                     return (state, "repair: written");
                 }
             }
-            (RepairStep::Abandon, Some(guard)) if guard.id == self.id => drop(guards.remove(&self.guard)),
             _ => {}
         }
         (RELATED, "repair: nothing written")

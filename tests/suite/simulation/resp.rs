@@ -159,16 +159,19 @@ fn command<'a>(words: &[&'a [u8]]) -> Command<'a> {
             let (found, written) = values.split_at(3);
             Command::SetMarks { found: marks(found), written: marks(written) }
         }
-        [b"EVAL" | b"EVALSHA", _, b"3", key, guard, MARKER_KEY, step, value, _, id, millis] => {
+        [b"EVAL" | b"EVALSHA", _, b"4", key, guard, owners_guard, MARKER_KEY, step, value, _, id, millis] => {
             let millis = String::from_utf8_lossy(millis).parse().expect("a number");
             let step = match step {
                 b"claim" => RepairStep::Claim { guard_ms: millis },
                 b"write" => RepairStep::Write { after_guard_ms: millis },
+                b"bar" => RepairStep::Bar { life_ms: millis },
+                b"revoke" => RepairStep::Revoke,
                 _ => RepairStep::Abandon,
             };
+            let (guard, owners_guard) = (guard.to_vec(), owners_guard.to_vec());
             Command::One(
                 key,
-                Work::Repair(RepairCall { token: token(value), guard: guard.to_vec(), id: number(id), step }),
+                Work::Repair(RepairCall { token: token(value), guard, owners_guard, id: number(id), step }),
             )
         }
         [b"EVAL" | b"EVALSHA", _, b"4", key, note, _, MARKER_KEY, marker, step, value, _, ttl, _] => {
@@ -201,7 +204,8 @@ fn call<'a>(script: Script, key: &'a [u8], arguments: &[&[u8]]) -> (&'a [u8], Wo
     let proposal = |word, ttl| (record(word).expect("a record"), Ttl::from_millis(number(ttl)).expect("a ttl"));
     let work = match (script, arguments) {
         (Script::ReadForRepair, [value, _]) => {
-            Work::Repair(RepairCall { token: token(value), guard: Vec::new(), id: 0, step: RepairStep::Read })
+            let (guard, owners_guard) = Default::default();
+            Work::Repair(RepairCall { token: token(value), guard, owners_guard, id: 0, step: RepairStep::Read })
         }
         (Script::TakeShared, [value, ttl]) => Work::TakeShared { token: token(value), ttl_ms: number(ttl) },
         (Script::TakeOver, [found, value, ttl]) => match (*ttl == b"1").then(|| record(found).zip(record(value))) {
