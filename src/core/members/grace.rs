@@ -22,6 +22,8 @@ pub struct Grace {
     pub epoch: Epoch,
     pub reason: QuarantineReason,
     pub left: Duration,
+    /// The whole length of a quarantine, which no validity exceeds.
+    pub quarantine: Duration,
 }
 
 impl Membership {
@@ -36,6 +38,7 @@ impl Membership {
             epoch: marker.epoch,
             reason: peer.reason,
             left: self.quarantine_left(peer, now),
+            quarantine: self.quarantine(),
         })
     }
 

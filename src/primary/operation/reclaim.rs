@@ -1,13 +1,15 @@
 //! *Reclaim*: renews or releases a lock on a primary in its grace period.
 //!
 //! There an absent record may have been lost or released. So each lock gets a *note*, `held` or `ended`, which expires
-//! with the grace period.
+//! with the grace period. A release also leaves a tombstone. That outlasts every validity, because a raise of
+//! `max_ttl_ms` or a change of the members begins a new grace period, with new notes, although no data is lost.
 
 use std::sync::LazyLock;
 
 use xxhash_rust::xxh64::xxh64;
 
 use super::exchange::is_script_missing;
+use super::repair::{TOMBSTONE, write_guard};
 use super::shared::IS_FOREIGN;
 use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
 use crate::lock::{ExtendVote, ReleaseVote, Resource, SafetyBounds, Token, Ttl};
@@ -24,19 +26,21 @@ const UNCLAIMED: i64 = -1;
 const OCCUPIED: i64 = -2;
 const CHANGED: i64 = -3;
 
-/// KEYS: the record, the note, the count of reclaimed locks, the marker; on a cluster of one shard they precede the
-/// arguments instead. ARGV: the expected marker, the step, the token, its kind, the ttl, the note's lifetime.
+/// KEYS: the record, the note, the count of reclaimed locks, the tombstone, the marker; on a cluster of one shard they
+/// precede the arguments instead. ARGV: the expected marker, the step, the token, its kind, the ttl of the record
+/// or tombstone, the note's lifetime.
 static RECLAIM: LazyLock<Script> = LazyLock::new(|| {
     Script::new(&format!(
-        "{IS_FOREIGN}local key, note, count, marker = unpack(KEYS[1] and KEYS or ARGV)
+        "{IS_FOREIGN}local key, note, count, tombstone, marker = unpack(KEYS[1] and KEYS or ARGV)
          local expected, step, token, kind, ttl, life = unpack(ARGV, #ARGV - 5)
          if redis.call('get', marker) ~= expected then return {CHANGED} end
          local noted, found = redis.call('get', note), redis.pcall('get', key)
-         if noted == 'ended' then return {ENDED} end
+         if noted == 'ended' or redis.call('get', tombstone) == '{TOMBSTONE}' then return {ENDED} end
          local ends = kind == 'shared' and redis.pcall('zscore', key, token)
          local is_occupied = found and found ~= token and (kind ~= 'shared' or type(ends) == 'table' or is_foreign(key))
          if step == 'end' then
            redis.call('set', note, 'ended', 'px', life)
+           redis.call('set', tombstone, '{TOMBSTONE}', 'px', ttl)
            if is_occupied then return {OCCUPIED} end
            if kind == 'shared' then redis.call('zrem', key, token) else redis.call('del', key) end
          else
@@ -98,14 +102,15 @@ impl Exchange for Reclaim {
         let (step, ttl_ms) = match step {
             ReclaimStep::Renew(ttl, _) => ("renew", ttl.as_millis()),
             ReclaimStep::Create(ttl, _) => ("create", ttl.as_millis()),
-            ReclaimStep::End(_) => ("end", 0),
+            ReclaimStep::End(_) => ("end", (grace.quarantine + SafetyBounds::ROUND).as_secs() * 1_000),
         };
         let count = count_key(grace);
         let note = format!(":{:016x}", xxh64(self.token.as_bytes(), xxh64(self.resource.as_bytes(), 0)));
-        out.multi_key_script(&RECLAIM, 4, 6);
+        out.multi_key_script(&RECLAIM, 5, 6);
         out.key(&self.resource);
         write_bulk([out.prefix, &count, note.as_bytes()], out.output);
         write_bulk([out.prefix, &count], out.output);
+        write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
         write_bulk([out.prefix, MARKER_KEY], out.output);
         let kind = if self.token.is_shared() { "shared" } else { "exclusive" };
         for word in [&grace.marker, step.as_bytes(), self.token.as_bytes(), kind.as_bytes()] {

@@ -23,7 +23,7 @@ const PARTNER: usize = 2;
 pub enum Scenario {
     /// Members are refilled.
     Refill,
-    /// The lock is released or broken. Its holder renews all the same, as after a break.
+    /// The lock is released or broken. Its holder renews all the same, as after a break. `max_ttl_ms` is raised.
     End,
     /// The holder's owner takes the lock over.
     TakeOver,
@@ -50,6 +50,8 @@ pub enum Shortcut {
     NothingStored,
     /// A release leaves no note.
     NoNote,
+    /// A note is valid for one grace period only.
+    NoteEndsWithGrace,
     /// Records live no longer than the validity.
     NoDriftAllowance,
 }
@@ -73,8 +75,8 @@ struct Member {
     records: Records,
     quarantine: u8,
     is_in_grace: bool,
-    /// Whether it has noted the end of the holder's lock.
-    has_note: bool,
+    /// The remaining life of its note that the holder's lock has ended.
+    note: u8,
     /// What a refill has read for it.
     refill: Option<Records>,
     /// Whether the rival's attempt has counted its vote. A loss does not undo that.
@@ -129,9 +131,10 @@ impl State {
             member.expire();
             member.refill.iter_mut().for_each(|records| count_down(records));
             member.has_voted &= self.attempt > 0;
+            member.note = member.note.saturating_sub(1);
             member.quarantine = member.quarantine.saturating_sub(1);
             if member.quarantine == 0 {
-                *member = Member { records: member.records, has_voted: member.has_voted, ..Member::default() };
+                (member.is_in_grace, member.refill) = (false, None);
             }
         }
     }
@@ -172,7 +175,7 @@ impl Grace {
         for member in state.reached(reached) {
             let has_record = member.records[client] > 0;
             let reclaims =
-                member.is_in_grace && self.admits(member.records, client) && !(client == HOLDER && member.has_note);
+                member.is_in_grace && self.admits(member.records, client) && !(client == HOLDER && member.note > 0);
             if has_record || (reclaims && !self.has(Shortcut::NothingStored)) {
                 member.records[client] = self.ttl();
             }
@@ -205,7 +208,7 @@ impl Grace {
         let mut votes = 0;
         for member in state.reached(reached) {
             let had_record = std::mem::take(&mut member.records[HOLDER]) > 0;
-            member.has_note = member.is_in_grace && !self.has(Shortcut::NoNote);
+            member.note = if member.is_in_grace && !self.has(Shortcut::NoNote) { QUARANTINE } else { 0 };
             votes += usize::from(member.is_in_grace || (had_record && member.quarantine == 0));
         }
         state.term = if votes >= QUORUM { Term::Ended } else { Term::Superseded };
@@ -231,6 +234,14 @@ impl Grace {
         state.losses -= 1;
         if state.term == Term::Ended {
             state.term = Term::Superseded;
+        }
+    }
+
+    /// Restarts a quarantine under a new epoch, without a loss.
+    fn raise(self, member: &mut Member) {
+        if member.quarantine > 0 {
+            (member.quarantine, member.is_in_grace) = (QUARANTINE, false);
+            member.note *= u8::from(!self.has(Shortcut::NoteEndsWithGrace));
         }
     }
 
@@ -299,6 +310,7 @@ impl Model for Grace {
         for index in 0..3 {
             add(true, &|state| self.ask_as_rival(state, index));
             add(true, &|state| self.enter(&mut state.members[index]));
+            add(self.scenario == Scenario::End, &|state| self.raise(&mut state.members[index]));
             add(state.losses > 0, &|state| self.lose(state, index));
             add(self.scenario == Scenario::Refill, &|state| self.refill(state, index));
             add(self.scenario == Scenario::Drift && !state.has_drifted, &|state| {

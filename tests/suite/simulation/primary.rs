@@ -251,9 +251,9 @@ impl Primary {
                 Done::new(Answer::Integer(reply), what)
             }
             Work::Reclaim(call) => {
-                let Memory { records, notes, marks, .. } = &mut self.memory;
+                let Memory { records, notes, guards, marks, .. } = &mut self.memory;
                 records[key].sweep(clock_ms);
-                let (reply, what) = call.run(&mut records[key], notes, marks.marker.as_ref(), clock_ms);
+                let (reply, what) = call.run(&mut records[key], (notes, guards), marks.marker.as_ref(), clock_ms);
                 Done::new(Answer::Integer(reply), what)
             }
             Work::Revise(revision) => self.revise(key, revision, clock_ms),

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use redlock_proxy::lock::{Holder, Token};
 
 use super::record::Slot;
+use super::repair::Guards;
 
 /// The arguments of one call.
 #[derive(Debug, Clone)]
 pub(super) struct ReclaimCall {
     pub(super) token: Token,
     pub(super) note: Vec<u8>,
+    pub(super) tombstone: Vec<u8>,
     pub(super) marker: Bytes,
     pub(super) step: Vec<u8>,
     pub(super) ttl_ms: u64,
@@ -25,7 +27,7 @@ impl ReclaimCall {
     pub(super) fn run(
         &self,
         slot: &mut Slot,
-        notes: &mut Notes,
+        (notes, guards): (&mut Notes, &mut Guards),
         marker: Option<&Bytes>,
         clock_ms: u64,
     ) -> (i64, &'static str) {
@@ -35,9 +37,10 @@ impl ReclaimCall {
             && slot.holder().is_some_and(|holder| holder != Holder::Shared || !self.token.is_shared());
         match &self.step[..] {
             _ if marker != Some(&self.marker) => (-3, "reclaim: another marker"),
-            _ if has_ended == Some(true) => (0, "reclaim: ended"),
+            _ if has_ended == Some(true) || guards.has_tombstone(&self.tombstone, clock_ms) => (0, "reclaim: ended"),
             b"end" => {
                 notes.insert(self.note.clone(), true);
+                guards.set_tombstone(&self.tombstone, clock_ms + self.ttl_ms);
                 slot.remove(&self.token);
                 slot.set_end();
                 (if is_occupied { -2 } else { 1 }, "reclaim: released")

@@ -174,11 +174,12 @@ fn command<'a>(words: &[&'a [u8]]) -> Command<'a> {
                 Work::Repair(RepairCall { token: token(value), guard, owners_guard, id: number(id), step }),
             )
         }
-        [b"EVAL" | b"EVALSHA", _, b"4", key, note, _, MARKER_KEY, marker, step, value, _, ttl, _] => {
+        [b"EVAL" | b"EVALSHA", _, b"5", key, note, _, tombstone, MARKER_KEY, marker, step, value, _, ttl, _] => {
             let marker = Bytes::copy_from_slice(marker);
             let call = ReclaimCall {
                 token: token(value),
                 note: note.to_vec(),
+                tombstone: tombstone.to_vec(),
                 marker,
                 step: step.to_vec(),
                 ttl_ms: number(ttl),

@@ -22,6 +22,7 @@ fn each_shortcut_is_caught() {
         (Shortcut::NothingStored, Scenario::Refill, "one holder"),
         (Shortcut::NoDriftAllowance, Scenario::Drift, "one holder"),
         (Shortcut::NoNote, Scenario::End, "an end is final"),
+        (Shortcut::NoteEndsWithGrace, Scenario::End, "an end is final"),
     ] {
         assert_eq!(Grace { scenario, losses: 3, shortcut: Some(shortcut) }.search().0, [property], "{shortcut:?}");
     }
