@@ -657,13 +657,22 @@ impl Membership {
 
     /// Returns the plan for refilling this primary.
     ///
-    /// Returns `None` unless the primary holds the newest membership record, is marked `forgot`, and stores an
-    /// up-to-date crash vector. Also returns `None` while a jump of any primary's clock relative to the proxy's is
+    /// Returns `None` unless the primary holds the newest membership record, is marked `forgot` outside a grace period,
+    /// and stores an up-to-date crash vector. Also returns `None` while a jump of any primary's clock relative to the proxy's is
     /// unexplained, since the faulty clock may be the proxy's own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
+        self.order(node, now).filter(|order| !order.marker.is_in_grace)
+    }
+
+    /// Returns the plan for copying only the fencing counters to this primary, if a grace period or too few sources rule
+    /// a refill out. Counters only grow, so any source may be copied at any time.
+    pub fn counters_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
+        self.order(node, now).filter(|order| order.marker.is_in_grace || order.sources.len() < order.needed)
+    }
+
+    fn order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let (peer, newest) = (&self.peers[node.index()], self.newest.as_ref()?);
-        let marker =
-            peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot && !marker.is_in_grace)?.clone();
+        let marker = peer.own_marker().filter(|marker| marker.state == MarkerState::Forgot)?.clone();
         let waits =
             peer.is_reachable_and_read() && peer.loss.is_none() && self.holds_newest(peer) && self.rival.is_none();
         if !waits || !self.has_current_incarnations(peer) || self.peers.iter().any(|peer| peer.distrusts_clock(now)) {

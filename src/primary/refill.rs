@@ -15,10 +15,11 @@
 //!
 //! Every write first compares the primary's marker. So any number of proxies may refill concurrently, pause at any
 //! point and resume an hour later; the claim stored on the primary only avoids duplicate work. If a refill cannot
-//! complete, the quarantine still ends after its full length.
+//! complete, the quarantine still ends after its full length, and only the fencing `counters` are copied.
 //!
 //! This module does no I/O: a [`RefillSet`] sends the requests, to real servers (`servers`) or to the simulation.
 
+mod counters;
 mod dispute;
 mod dry_run;
 pub(super) mod scope;
@@ -36,6 +37,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use tokio::time::sleep;
 
+use self::counters::CountersCopied;
 use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
 pub use self::scope::RefillScope;
 pub(crate) use self::scope::is_proxy_token;
@@ -68,6 +70,11 @@ pub(crate) const CLAIM_KEY: &[u8] = b"redlock-proxy:refill";
 pub trait RefillSet {
     /// Returns the marker and the sources of `node` if it should be refilled now.
     fn order(&self, node: NodeId) -> Option<RefillOrder>;
+
+    /// Likewise, if only its fencing counters can be copied now.
+    fn counters_order(&self, _node: NodeId) -> Option<RefillOrder> {
+        None
+    }
 
     /// Waits until the result of [`order`](Self::order) may have changed. Waits at most [`REFILL_POLL`].
     fn order_changed(&self) -> impl Future<Output = ()> + Send {
@@ -306,15 +313,17 @@ struct ScannedNames {
 impl<S: RefillSet> Refiller<S> {
     /// Refills `node` whenever it has lost data. Never returns.
     pub async fn run(&self, node: NodeId) {
+        let mut copied = CountersCopied::default();
         loop {
-            self.refill_while_quarantined(node).await;
+            self.refill_while_quarantined(node, &mut copied).await;
             self.set.show(node, None);
+            self.copy_counters(node, &mut copied).await;
             self.set.order_changed().await;
         }
     }
 
     /// Retries the refill of `node` until it no longer needs one.
-    async fn refill_while_quarantined(&self, node: NodeId) {
+    async fn refill_while_quarantined(&self, node: NodeId, copied: &mut CountersCopied) {
         let mut backoff = Backoff::between(REFILL_POLL, REFILL_RETRY_MAX);
         let mut failures = 0_usize;
         let mut unproven = None;
@@ -333,6 +342,7 @@ impl<S: RefillSet> Refiller<S> {
                     // Right after a loss this is normal: the sources have yet to store the new incarnation.
                     if began >= wait_ends {
                         self.set.show(node, Some(RefillStatus::Blocked(few)));
+                        self.copy_counters(node, copied).await;
                     }
                     self.set.order_changed().await;
                 }

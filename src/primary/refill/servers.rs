@@ -577,6 +577,10 @@ impl RefillSet for RefillWire {
         self.members.read(|known| known.refill_order(node, self.clock.now()))
     }
 
+    fn counters_order(&self, node: NodeId) -> Option<RefillOrder> {
+        self.members.read(|known| known.counters_order(node, self.clock.now()))
+    }
+
     async fn order_changed(&self) {
         let _ = timeout(REFILL_POLL, self.members_changed.notified()).await;
     }

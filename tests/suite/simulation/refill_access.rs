@@ -120,6 +120,11 @@ impl RefillSet for RefillAccess {
         self.world.with(|state| state.refill_order(self.first_link + node.index()))
     }
 
+    fn counters_order(&self, node: NodeId) -> Option<RefillOrder> {
+        let link = self.first_link + node.index();
+        self.world.with(|state| state.with_members(link, |known, node, now| known.counters_order(node, now)))?
+    }
+
     async fn check_users(&self, _node: NodeId, _sources: &[NodeId]) -> Refilled<Peers> {
         Ok(Peers::Current)
     }
