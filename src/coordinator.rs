@@ -46,7 +46,7 @@ use self::admission::Admission;
 pub use self::adopted::{AdoptedLock, Served, Unserved};
 use self::adopted::{KeyQueues, Prolonged};
 pub use self::client_presence::ClientPresence;
-pub use self::extend::{Extended, ExtendedSeveral, Extension, Within};
+pub use self::extend::{Extended, ExtendedSeveral, Extension, Retry, Within};
 pub use self::inspect::{Inspection, LockHolder};
 use self::leases::Leases;
 pub use self::leases::{LockSession, LockSlot, Loss, ReserveError};

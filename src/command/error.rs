@@ -217,6 +217,9 @@ pub enum CommandError {
     /// SHARED and PERMITS are mutually exclusive.
     #[error("ERR SHARED cannot be combined with PERMITS: a lock has either unlimited or counted holders")]
     SharedPermits,
+    /// An extension has both WITHIN and WAIT.
+    #[error("ERR WITHIN cannot be combined with WAIT: pass either your remaining validity or a timeout")]
+    WithinWait,
     /// NOTIFY was requested on a RESP2 connection, which has no push messages.
     #[error("ERR NOTIFY needs RESP3: send HELLO 3 first")]
     NotifyWithoutPushes,

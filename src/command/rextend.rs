@@ -12,7 +12,7 @@ use crate::limits::MAX_TTL_MS;
 use crate::lock::{Resource, Token, Ttl, Validity};
 use crate::protocol::Reply;
 
-/// `REXTEND key token ttl [WITHIN ms] [SESSION [NOTIFY]]`
+/// `REXTEND key token ttl [WITHIN ms | WAIT ms] [SESSION [NOTIFY]]`
 ///
 /// Sets the TTL of the lock that `token` holds on `key` to `ttl` milliseconds, unless its remaining TTL is longer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,8 +23,11 @@ pub struct Rextend {
     pub token: Token,
     /// The requested TTL, counted from now.
     pub ttl: Ttl,
-    /// How long the holder's present validity lasts, and so how long the proxy keeps trying.
+    /// The holder's remaining validity. The proxy keeps trying for that long, and may reclaim the lock. It cannot verify
+    /// the value, and mutual exclusion depends on its being true.
     pub within: Option<Duration>,
+    /// How long the proxy keeps trying, without reclaiming the lock. Excludes `within`.
+    pub wait: Option<Duration>,
     /// Whether to bind the lock to this connection.
     pub session: Option<Binding>,
 }
@@ -33,22 +36,19 @@ impl Rextend {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(REXTEND.name, arguments);
-        let mut command = Self {
-            resource: arguments.resource(limits)?,
-            token: arguments.token()?,
-            ttl: arguments.ttl(limits)?,
-            within: within(&mut arguments)?,
-            session: None,
-        };
+        let resource = arguments.resource(limits)?;
+        let token = arguments.token()?;
+        let ttl = arguments.ttl(limits)?;
+        let mut times = Times::default();
+        times.parse(&mut arguments, limits)?;
+        let mut session = None;
         if arguments.next_is(b"SESSION") {
-            arguments.check_session_ttl(command.ttl, limits)?;
-            command.session = Some(Binding { notify: arguments.next_is(b"NOTIFY") });
-            if command.within.is_none() {
-                command.within = within(&mut arguments)?;
-            }
+            arguments.check_session_ttl(ttl, limits)?;
+            session = Some(Binding { notify: arguments.next_is(b"NOTIFY") });
+            times.parse(&mut arguments, limits)?;
         }
         arguments.finish()?;
-        Ok(command)
+        Ok(Self { resource, token, ttl, within: times.within, wait: times.wait, session })
     }
 
     /// The reply on success: the new validity in milliseconds.
@@ -62,7 +62,7 @@ impl Rextend {
     }
 }
 
-/// `RMEXTEND numkeys key [key …] token ttl [WITHIN ms]`
+/// `RMEXTEND numkeys key [key …] token ttl [WITHIN ms | WAIT ms]`
 ///
 /// Sets the TTL of each lock that `token` holds to `ttl` milliseconds, unless its remaining TTL is longer. The replies
 /// are those of [`Rextend`]: null if any of the locks is lost.
@@ -74,39 +74,64 @@ pub struct Rmextend {
     pub token: Token,
     /// The requested TTL, counted from now.
     pub ttl: Ttl,
-    /// How long the holder's present validity lasts, and so how long the proxy keeps trying.
+    /// The holder's remaining validity. The proxy keeps trying for that long, and may reclaim the lock. It cannot verify
+    /// the value, and mutual exclusion depends on its being true.
     pub within: Option<Duration>,
+    /// How long the proxy keeps trying, without reclaiming the lock. Excludes `within`.
+    pub wait: Option<Duration>,
 }
 
 impl Rmextend {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RMEXTEND.name, arguments);
-        let command = Self {
-            resources: arguments.resources(limits)?,
-            token: arguments.token()?,
-            ttl: arguments.ttl(limits)?,
-            within: within(&mut arguments)?,
-        };
+        let resources = arguments.resources(limits)?;
+        let token = arguments.token()?;
+        let ttl = arguments.ttl(limits)?;
+        let mut times = Times::default();
+        times.parse(&mut arguments, limits)?;
         arguments.finish()?;
-        Ok(command)
+        Ok(Self { resources, token, ttl, within: times.within, wait: times.wait })
     }
 }
 
-/// Parses `[WITHIN ms]`. Zero leaves no time to wait, and is the same as no option.
-fn within(arguments: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
-    if !arguments.next_is(b"within") {
-        return Ok(None);
+/// `[WITHIN ms | WAIT ms]`. Zero leaves no time to wait, and is the same as no option.
+#[derive(Default)]
+struct Times {
+    within: Option<Duration>,
+    wait: Option<Duration>,
+}
+
+impl Times {
+    /// Parses the options at the cursor, if there are any.
+    fn parse(&mut self, arguments: &mut ArgumentCursor<'_>, limits: &CommandLimits) -> Result<(), CommandError> {
+        loop {
+            if self.within.is_none() && arguments.next_is(b"WITHIN") {
+                self.within = Some(validity(arguments)?).filter(|time| !time.is_zero());
+            } else if self.wait.is_none() && arguments.next_is(b"WAIT") {
+                self.wait = Some(arguments.wait(limits)?).filter(|time| !time.is_zero());
+            } else {
+                return Ok(());
+            }
+            if self.within.is_some() && self.wait.is_some() {
+                return Err(CommandError::WithinWait);
+            }
+        }
     }
+}
+
+/// Parses the value of `WITHIN`.
+fn validity(arguments: &mut ArgumentCursor<'_>) -> Result<Duration, CommandError> {
     let longest = *MAX_TTL_MS.end();
     match u64::try_from(integer(arguments.value()?).ok_or(CommandError::Timeout)?) {
         Err(_) => Err(CommandError::TimeoutNegative),
         Ok(millis) if millis > longest => Err(CommandError::TimeoutRange(Duration::from_millis(longest))),
-        Ok(millis) => Ok((millis > 0).then(|| Duration::from_millis(millis))),
+        Ok(millis) => Ok(Duration::from_millis(millis)),
     }
 }
 
 const WITHIN: Argument = Argument::new("validity", ArgumentKind::Integer).token("WITHIN").optional();
+const WAIT: Argument = Argument::new("timeout", ArgumentKind::Integer).token("WAIT").optional();
 
 /// The command table entry for REXTEND.
 pub(super) static REXTEND: Entry = Entry {
@@ -126,6 +151,7 @@ pub(super) static REXTEND: Entry = Entry {
         Argument::new("token", ArgumentKind::String),
         Argument::new("milliseconds", ArgumentKind::Integer),
         WITHIN,
+        WAIT,
         SESSION,
     ],
     subcommands: &[],
@@ -150,6 +176,7 @@ pub(super) static RMEXTEND: Entry = Entry {
         Argument::new("token", ArgumentKind::String),
         Argument::new("milliseconds", ArgumentKind::Integer),
         WITHIN,
+        WAIT,
     ],
     subcommands: &[],
 };

@@ -1,10 +1,11 @@
 //! Extends a lock, for REXTEND, RMEXTEND and the renewal of a session lock.
 //!
-//! An extension may have a *deadline*: the end of the holder's validity. A late success is as good as an early one, so
-//! it then waits and retries until that time instead of `node_timeout_ms`.
+//! An extension may have a *deadline*. A late success is as good as an early one, so it then waits and retries until that
+//! time instead of `node_timeout_ms`. Only a deadline that is the end of the holder's validity permits a reclaim.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -25,7 +26,24 @@ use crate::lock::{
 use crate::primary::operation::ReclaimStep;
 use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, operation};
 
-/// A client's `WITHIN` option.
+/// How long a client's extension keeps trying.
+#[derive(Debug, Clone)]
+pub enum Retry {
+    /// Only while the membership is in transition.
+    Briefly,
+    /// `WITHIN`: until the holder's validity ends. The lock may be reclaimed.
+    Within(Within),
+    /// `WAIT`: until a timeout. It says nothing about the validity, so the lock is never reclaimed.
+    Wait(Within),
+}
+
+impl From<Option<Within>> for Retry {
+    fn from(within: Option<Within>) -> Self {
+        within.map_or(Self::Briefly, Self::Within)
+    }
+}
+
+/// The limits on a client's retries.
 #[derive(Debug, Clone)]
 pub struct Within {
     pub deadline: Moment,
@@ -195,7 +213,7 @@ impl Coordinator {
         resource: Resource,
         token: Token,
         ttl: Ttl,
-        within: Option<Within>,
+        retry: impl Into<Retry>,
     ) -> Extended {
         let lease = self.leases.find(&resource, &token);
         if let Some(lease) = &lease {
@@ -205,7 +223,7 @@ impl Coordinator {
             self.counters.rextend_lost.increment();
             return Extended::Lost;
         }
-        let (round, verdict) = self.extend_records(&resource, &token, ttl, within).await;
+        let (round, verdict) = self.extend_records(&resource, &token, ttl, retry.into()).await;
         let window = round.with(|extending| extending.window);
         match verdict {
             ExtendVerdict::Extended => {
@@ -243,11 +261,12 @@ impl Coordinator {
         resources: Arc<[Resource]>,
         token: Token,
         ttl: Ttl,
-        within: Option<Within>,
+        retry: impl Into<Retry>,
     ) -> ExtendedSeveral {
+        let retry = retry.into();
         let extensions = resources
             .iter()
-            .map(|resource| Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, within.clone()));
+            .map(|resource| Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, retry.clone()));
         let (mut extended, mut is_lost, mut unsettled) = (Vec::new(), false, None);
         for outcome in join_all(extensions).await {
             match outcome {
@@ -269,18 +288,23 @@ impl Coordinator {
         resource: &Resource,
         token: &Token,
         ttl: Ttl,
-        within: Option<Within>,
+        retry: Retry,
     ) -> (ExtendRound, ExtendVerdict) {
-        let deadline = within.as_ref().map(|within| within.deadline);
+        let (within, valid_until) = match &retry {
+            Retry::Briefly => (None, None),
+            Retry::Within(within) => (Some(within), Some(within.deadline)),
+            Retry::Wait(within) => (Some(within), None),
+        };
         let submit = |pass| {
             // The command may have been parsed before the set's limit was known.
             let ttl = self.nodes.first().and_then(|node| node.max_ttl()).map_or(ttl, |max_ttl| max_ttl.min(ttl));
-            self.submit_extension((resource.clone(), token.clone()), ttl, deadline, pass)
+            let timeout = self.round_timeout(ttl, within.map(|within| within.deadline));
+            self.submit_round((resource.clone(), token.clone()), ttl, timeout, valid_until, pass)
         };
         let mut membership_backoff = MembershipBackoff::default();
         loop {
             let round = submit(Pass::First);
-            let (round, verdict) = match &within {
+            let (round, verdict) = match within {
                 Some(Within { deadline, client }) => {
                     let hedge = |pass| self.may_retry(client).then(|| submit(pass));
                     Box::pin(self.decide_extension(round, *deadline, hedge)).await
@@ -289,7 +313,7 @@ impl Coordinator {
             };
             self.log_extension(resource, token, &round, verdict);
             let should_retry = verdict == ExtendVerdict::NoQuorum
-                && match &within {
+                && match within {
                     Some(within) => Box::pin(self.pause_before_retry(ttl, within)).await,
                     None => self.explain(round.report()).is_transient() && membership_backoff.pause().await,
                 };
@@ -373,16 +397,31 @@ impl Coordinator {
     /// Starts a round. If it succeeds but finds the record missing somewhere, it starts a repair.
     pub(super) fn submit_extension(
         self: &Arc<Self>,
-        (resource, token): (Resource, Token),
+        lock: (Resource, Token),
         ttl: Ttl,
         deadline: Option<Moment>,
         pass: Pass,
     ) -> ExtendRound {
-        let now = self.clock.now();
-        let timeout = match deadline {
-            Some(deadline) => deadline.since(now).min(SafetyBounds::ROUND),
+        self.submit_round(lock, ttl, self.round_timeout(ttl, deadline), deadline, pass)
+    }
+
+    fn round_timeout(&self, ttl: Ttl, deadline: Option<Moment>) -> Duration {
+        match deadline {
+            Some(deadline) => deadline.since(self.clock.now()).min(SafetyBounds::ROUND),
             None => ttl.node_timeout(self.rules.node_timeout),
-        };
+        }
+    }
+
+    /// `deadline` must be the end of the holder's validity, since it permits a reclaim.
+    fn submit_round(
+        self: &Arc<Self>,
+        (resource, token): (Resource, Token),
+        ttl: Ttl,
+        timeout: Duration,
+        deadline: Option<Moment>,
+        pass: Pass,
+    ) -> ExtendRound {
+        let now = self.clock.now();
         let extending = |quorum| Extending {
             votes: ExtendTally::new(quorum),
             window: self.window(now, ttl),

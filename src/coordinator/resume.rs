@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use super::{Coordinator, Extended, LockSession, ReserveError, Within};
+use super::{Coordinator, Extended, LockSession, ReserveError, Retry};
 use crate::command::Binding;
 use crate::lock::{Lease, NodeSet, Packed, Resource, Token, Ttl};
 
@@ -13,10 +13,10 @@ impl Coordinator {
         resource: Resource,
         token: Token,
         ttl: Ttl,
-        within: Option<Within>,
+        retry: impl Into<Retry>,
         (session, Binding { notify }): (Arc<LockSession>, Binding),
     ) -> Result<Extended, ReserveError> {
-        let mut extended = Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, within).await;
+        let mut extended = Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, retry).await;
         let Extended::Extended(extension) = &mut extended else { return Ok(extended) };
 
         let _turn = self.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);

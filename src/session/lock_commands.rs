@@ -25,7 +25,7 @@ use crate::command::{
 use crate::config::User;
 use crate::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Extended, ExtendedSeveral, Extension, Grant, LockSession,
-    NoQuorum, Released, ReleasedSeveral, ReserveError, Within,
+    NoQuorum, Released, ReleasedSeveral, ReserveError, Retry, Within,
 };
 use crate::latency::{Durations, Histogram};
 use crate::local::Connection;
@@ -290,16 +290,16 @@ fn release(
 }
 
 async fn extend(
-    Rextend { resource, token, ttl, within, session }: Rextend,
+    Rextend { resource, token, ttl, within, wait, session }: Rextend,
     coordinator: Arc<Coordinator>,
     client: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
 ) -> Settled<LockReply> {
     let (resource, token) = record_of(resource, token);
-    let within = within.map(|time| Within { deadline: coordinator.clock().now().after(time), client });
+    let retry = retry(within, wait, &coordinator, client);
     let extended = match lock_session.zip(session) {
-        None => coordinator.extend(resource, token, ttl, within).await,
-        Some(target) => match Box::pin(coordinator.resume(resource, token, ttl, within, target)).await {
+        None => coordinator.extend(resource, token, ttl, retry).await,
+        Some(target) => match Box::pin(coordinator.resume(resource, token, ttl, retry, target)).await {
             Ok(extended) => extended,
             Err(error) => return unreserved(error),
         },
@@ -308,6 +308,21 @@ async fn extend(
         Extended::Extended(extension) => Settled::Timed(LockReply::Extended(extension)),
         Extended::Lost => Settled::Reply(Rextend::lost()),
         Extended::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
+    }
+}
+
+/// Converts an extension's `WITHIN` or `WAIT` to a deadline.
+fn retry(
+    within: Option<Duration>,
+    wait: Option<Duration>,
+    coordinator: &Coordinator,
+    client: Arc<ClientPresence>,
+) -> Retry {
+    let limit = |time| Within { deadline: coordinator.clock().now().after(time), client };
+    match (within, wait) {
+        (Some(validity), _) => Retry::Within(limit(validity)),
+        (None, Some(timeout)) => Retry::Wait(limit(timeout)),
+        (None, None) => Retry::Briefly,
     }
 }
 
@@ -337,9 +352,9 @@ async fn run(
                 ReleasedSeveral::NoQuorum(reason) => no_quorum_reply(reason),
             })
         }
-        LockCommand::Rmextend(Rmextend { resources, token, ttl, within }) => {
-            let within = within.map(|time| Within { deadline: service.clock.now().after(time), client: presence });
-            match coordinator.extend_several(resources, token, ttl, within).await {
+        LockCommand::Rmextend(Rmextend { resources, token, ttl, within, wait }) => {
+            let retry = retry(within, wait, &coordinator, presence);
+            match coordinator.extend_several(resources, token, ttl, retry).await {
                 ExtendedSeveral::Extended(extensions) => Settled::Timed(LockReply::ExtendedSeveral(extensions)),
                 ExtendedSeveral::Lost => Settled::Reply(Rextend::lost()),
                 ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),

@@ -93,6 +93,22 @@ async fn a_lock_that_a_surviving_primary_knows_to_have_ended_is_not_reclaimed() 
 }
 
 #[tokio::test]
+async fn wait_with_an_expired_token_takes_no_lock_from_its_holder() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet)).await;
+    let expired = granted(&proxy.command(&["RLOCK", "job", "2000"]).await).token;
+    let (holder, other) = (take(&proxy, "job", &["WAIT", "30000"]).await, take(&proxy, "other", &[]).await);
+    lose(&mut fleet, 3).await;
+    assert!(reclaim(&proxy, "other", &other).await.integer() > 0);
+    eventually(async || grace_periods(&proxy).await == 3, "every grace period").await;
+    for command in [&["REXTEND", "job"][..], &["RMEXTEND", "1", "job"]] {
+        let reply = proxy.command(&[command, &[&expired, "60000", "WAIT", "1000"]].concat()).await;
+        assert!(reply.is_error_with("NOQUORUM"), "{reply:?}");
+    }
+    assert!(reclaim(&proxy, "job", &holder).await.integer() > 0);
+}
+
+#[tokio::test]
 async fn every_proxy_tells_operators_and_clients_what_is_happening() {
     const NEWS: &str = "s, and 2 held locks have been reclaimed";
     let mut fleet = Fleet::start(Kind::any(), 3).await;

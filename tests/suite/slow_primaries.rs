@@ -30,6 +30,8 @@ async fn replies_that_are_two_seconds_late_count() {
     assert!(client.call(&["REXTEND", "a", &token, "30000"]).await.is_error_with("NOQUORUM"));
     assert!(client.call(&["REXTEND", "a", &token, "30000", "WITHIN", "20000"]).await.integer() > 0);
     assert!(client.call(&["RMEXTEND", "2", "a", "b", &token, "30000", "WITHIN", "20000"]).await.integer() > 0);
+    assert!(client.call(&["REXTEND", "a", &token, "30000", "WAIT", "20000"]).await.integer() > 0);
+    assert!(client.call(&["RMEXTEND", "2", "a", "b", &token, "30000", "WAIT", "20000"]).await.integer() > 0);
     let absent = client.call(&["REXTEND", "c", &token, "30000", "WITHIN", "3000"]).await;
     assert!(absent.is_error_with("NOQUORUM"), "a late absence proves nothing: {absent:?}");
     counted(&proxy, "session_renewals", 2).await;
@@ -47,6 +49,15 @@ async fn a_slow_primary_can_be_reconnected() {
 
 #[tokio::test]
 async fn within_outlasts_an_outage_but_not_a_shutdown() {
+    outlasts_an_outage_but_not_a_shutdown("WITHIN").await;
+}
+
+#[tokio::test]
+async fn wait_outlasts_an_outage_but_not_a_shutdown() {
+    outlasts_an_outage_but_not_a_shutdown("WAIT").await;
+}
+
+async fn outlasts_an_outage_but_not_a_shutdown(option: &str) {
     let (fleet, relays, proxy) = behind_relays(|options| options.set("shutdown_grace_ms", 60_000)).await;
     let mut client = proxy.connect().await;
     let token = bind(&mut client, &fleet, "job", "60000", &[]).await.token;
@@ -54,7 +65,7 @@ async fn within_outlasts_an_outage_but_not_a_shutdown() {
         relays.iter().for_each(Relay::refuse);
         relays.iter().for_each(Relay::reset);
         voters(&proxy, 0).await;
-        client.send(&["REXTEND", "job", &token, "60000", "WITHIN", "50000"]).await;
+        client.send(&["REXTEND", "job", &token, "60000", option, "50000"]).await;
         assert!(client.is_quiet_for(Duration::from_millis(700)).await);
         if shuts_down {
             proxy.terminate();

@@ -32,6 +32,22 @@ fn within_takes_up_to_a_day() {
 }
 
 #[test]
+fn wait_is_a_timeout_and_excludes_within() {
+    let times = |options| parse(&format!("job t 5000 {options}")).map(|command| (command.within, command.wait));
+    let second = Some(Duration::from_secs(1));
+    for options in ["wait 1000", "WAIT 1000 SESSION", "SESSION NOTIFY WAIT 1000", "WITHIN 0 WAIT 1000"] {
+        assert_eq!(times(options), Ok((None, second)), "{options}");
+    }
+    assert_eq!(times("WAIT 0"), Ok((None, None)));
+    for options in ["WAIT 1 WITHIN 1", "WITHIN 1 WAIT 1", "WITHIN 1 SESSION WAIT 1"] {
+        assert_eq!(times(options), Err(CommandError::WithinWait), "{options}");
+    }
+    assert_eq!(times("WAIT 86400001"), Err(CommandError::TimeoutRange(limits().max_wait)));
+    assert_eq!(times("WAIT -1"), Err(CommandError::TimeoutNegative));
+    assert_eq!(times("WAIT"), Err(CommandError::Syntax));
+}
+
+#[test]
 fn reply_is_the_validity_or_null_if_the_lock_is_lost() {
     let now = Moment::from_micros(5);
     let ttl = Ttl::from_millis(4).expect("in range");

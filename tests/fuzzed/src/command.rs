@@ -187,6 +187,11 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
     {
         words.extend(["WITHIN".into(), time.as_millis().to_string().into()]);
     }
+    if let LockCommand::Rextend(Rextend { wait: Some(time), .. })
+    | LockCommand::Rmextend(Rmextend { wait: Some(time), .. }) = command
+    {
+        words.extend(["WAIT".into(), time.as_millis().to_string().into()]);
+    }
     let Some(options) = command.options() else { return words };
     words.extend(options.kind.is_fenced().then(|| "FENCE".into()));
     if options.waits() {
