@@ -128,7 +128,7 @@ impl Keeper {
         let on_wait = |text| _ = names_holder.then(|| self.reports.send(Report::Notice { text }));
         let mut is_nested = false;
         let acquire = async {
-            let Some(lock) = join(&mut client, &request).await? else {
+            let Some(lock) = join(&mut client, &request, self.run.inherit_permit).await? else {
                 return take(&mut client, &request, on_wait).await;
             };
             is_nested = true;

@@ -55,8 +55,16 @@ fn inherited() -> Vec<JobLock> {
 
 /// Returns the requested lock if an inherited token still holds it. The caller renews it too, so that its job is
 /// protected even outside the outer job's process tree, but must not release it.
-pub(super) async fn join(client: &mut LockClient, request: &Request<'_>) -> Result<Option<HeldLock>, Failure> {
+pub(super) async fn join(
+    client: &mut LockClient,
+    request: &Request<'_>,
+    inherits_permit: bool,
+) -> Result<Option<HeldLock>, Failure> {
     let Request { key, times, options, .. } = *request;
+    // Parallel jobs under one permit would exceed the limit.
+    if options.permits.is_some() && !inherits_permit {
+        return Ok(None);
+    }
     for JobLock { token, fence, .. } in inherited().into_iter().filter(|lock| lock.key == key) {
         // A semaphore and a lock of the same name are different locks.
         let Some(parsed) = Token::new(&token).ok().filter(|it| it.is_permit() == options.permits.is_some()) else {

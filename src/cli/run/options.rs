@@ -16,7 +16,7 @@ redlock-proxy run [OPTIONS] <KEY> -- <COMMAND>...
 
 const AFTER_HELP: &str = "\
 The command's environment has REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. Signals are forwarded to it. \
-A nested `run` of the same lock runs under the outer one's lock.
+A nested `run` of the same lock runs under the outer one's lock; with --permits, it takes a permit of its own.
 
 Exit status: the command's own, and 128 + N when signal N ended it; 75 when another client holds the lock, 69 when no proxy \
 answers or no quorum of primaries does, 70 when the lock was lost and the command was terminated, 124 when --timeout expired, 64 when the \
@@ -44,6 +44,10 @@ pub struct RunArgs {
     /// The kind of lock, and what to do if it is held.
     #[command(flatten)]
     pub request: RequestArgs,
+    /// Inside a job that holds one of these permits, run under that permit instead of taking another. Jobs that share a
+    /// permit count as one
+    #[arg(long, requires = "permits")]
+    pub inherit_permit: bool,
     /// Keep the lock for at least this long, even if the command exits sooner; `run` exits when the lock ends
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub hold: Option<Duration>,

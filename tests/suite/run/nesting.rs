@@ -1,5 +1,7 @@
 //! A `run` inside the job of another `run`.
 
+use std::collections::HashSet;
+
 use support::unique_key;
 
 use super::{Ended, ended, rig, run};
@@ -29,7 +31,7 @@ async fn a_nested_run_joins_the_lock_and_releases_nothing() {
         ("--fence", "--fence --wait 1s"),
         ("--fence", "--shared"),
         ("--shared", "--shared"),
-        ("--permits 1", "--permits 1"),
+        ("--permits 1", "--permits 1 --inherit-permit"),
     ] {
         // If the first released the lock, the second would get a new token.
         let script = format!(r#"show; $RUN {inner} "$KEY" show; $RUN "$KEY-2" $RUN "$KEY-3" $RUN {inner} "$KEY" show"#);
@@ -37,6 +39,28 @@ async fn a_nested_run_joins_the_lock_and_releases_nothing() {
         let lines = lines(&ended);
         assert_eq!(lines, [lines[0]; 3], "{inner} under {outer}");
     }
+}
+
+#[tokio::test]
+async fn a_nested_run_takes_a_permit_of_its_own() {
+    let nested = |depth| format!("{} show", r#"$RUN --permits 3 "$KEY" "#.repeat(depth));
+    // The second would be refused if the first had kept its permits.
+    let ended = under_lock("--permits 3", &format!("show; {}; {}", nested(2), nested(2))).await;
+    let tokens: HashSet<&str> = lines(&ended).into_iter().collect();
+    assert_eq!(tokens.len(), 3, "{ended:?}");
+    let ended = under_lock("--permits 3", &nested(3)).await;
+    assert_eq!((ended.status, ended.output.as_str()), (Some(75), ""));
+}
+
+#[tokio::test]
+async fn inherit_permit_takes_one_if_there_is_none_to_inherit() {
+    let (rig, key) = (rig().await, unique_key("nested"));
+    let status =
+        async |options: &[&str]| ended(run(&rig.proxy.address(), &[options, &[&key, "true"]].concat())).await.status;
+    assert_eq!(status(&["--permits", "1", "--inherit-permit"]).await, Some(0));
+    granted(&rig.proxy.command(&["RLOCK", &key, "60000", "PERMITS", "1"]).await);
+    assert_eq!(status(&["--permits", "1", "--inherit-permit"]).await, Some(75));
+    assert_eq!(status(&["--inherit-permit"]).await, Some(64));
 }
 
 #[tokio::test]
