@@ -49,10 +49,13 @@ static int64_t left_ms(const Lock *lock) {
 LockResult lock_is_good_for(Lock *lock, int64_t ms) {
   if (left_ms(lock) >= ms) return LOCK_OK;
   int64_t asked = now_ms();
-  redisReply *reply =
-      checked(lock->redis, redisCommand(lock->redis, "REXTEND %s %s %d", lock->key, lock->token, lock->ttl_ms));
+  // WITHIN must be the remaining validity, and a success counts only before that ends.
+  int within = lock->end_ms > asked ? (int)(lock->end_ms - asked) : 0;
+  redisReply *reply = checked(
+      lock->redis, redisCommand(lock->redis, "REXTEND %s %s %d WITHIN %d", lock->key, lock->token, lock->ttl_ms, within));
   if (reply == NULL) return LOCK_ERROR;
-  lock->end_ms = reply->type == REDIS_REPLY_INTEGER ? asked + reply->integer : 0;
+  int is_late = within > 0 && left_ms(lock) <= 0;
+  lock->end_ms = reply->type == REDIS_REPLY_INTEGER && !is_late ? asked + reply->integer : 0;
   freeReplyObject(reply);
   return left_ms(lock) >= ms ? LOCK_OK : LOCK_NO;
 }

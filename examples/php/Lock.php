@@ -3,8 +3,8 @@
 declare(strict_types=1);
 
 /**
- * A lock held through redlock-proxy. Copy this file into your project; it needs only phpredis.
- * It does not renew by itself: extend it between steps, each shorter than the ttl.
+ * A lock held through redlock-proxy. Copy this file into your project; it needs only phpredis, and proxies of 0.5
+ * or later. It does not renew by itself: extend it between steps, each shorter than the ttl.
  */
 final class Lock
 {
@@ -39,8 +39,11 @@ final class Lock
     {
         if ($this->end - self::now() < $milliseconds) {
             $asked = self::now();
-            $validity = self::ask($this->redis, 'REXTEND', $this->key, $this->token, $this->ttl);
-            $this->end = $validity === false ? 0 : $asked + $validity;
+            // WITHIN must be the remaining validity, and a success counts only before that ends.
+            $within = max(0, (int) ($this->end - $asked));
+            $validity = self::ask($this->redis, 'REXTEND', $this->key, $this->token, $this->ttl, 'WITHIN', $within);
+            $isLate = $within > 0 && self::now() >= $this->end;
+            $this->end = $validity === false || $isLate ? 0 : $asked + $validity;
         }
         return $this->end - self::now() >= $milliseconds;
     }

@@ -1,5 +1,5 @@
 //! A guard that releases its lock when it is dropped. It does not renew by itself: extend it between steps, each shorter
-//! than the ttl. Copy this file into your project; it needs only redis-rs.
+//! than the ttl. Copy this file into your project; it needs only redis-rs, and proxies of 0.5 or later.
 
 use std::time::{Duration, Instant};
 
@@ -29,10 +29,13 @@ impl<'a> Lock<'a> {
     pub(crate) fn is_good_for(&mut self, time: Duration) -> RedisResult<bool> {
         let asked = Instant::now();
         if self.end < asked + time {
+            // WITHIN must be the remaining validity, and a success counts only before that ends.
+            let within = self.end.saturating_duration_since(asked).as_millis();
             let mut extend = redis::cmd("REXTEND");
-            extend.arg(self.key).arg(&self.token).arg(TTL.as_millis());
+            extend.arg(self.key).arg(&self.token).arg(TTL.as_millis()).arg("WITHIN").arg(within);
             let validity: Option<u64> = extend.query(self.connection)?;
-            self.end = asked + validity.map_or(Duration::ZERO, Duration::from_millis);
+            let is_late = within > 0 && Instant::now() >= self.end;
+            self.end = asked + validity.filter(|_| !is_late).map_or(Duration::ZERO, Duration::from_millis);
         }
         Ok(Instant::now() + time <= self.end)
     }

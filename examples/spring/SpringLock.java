@@ -11,7 +11,8 @@ import org.springframework.data.redis.core.RedisTemplate;
 
 /**
  * A lock held through redlock-proxy, for programs that use a RedisTemplate over Lettuce. Copy this
- * file into your project. It does not renew by itself: extend it between steps.
+ * file into your project; it needs proxies of 0.5 or later. It does not renew by itself: extend it
+ * between steps.
  *
  * <p>The template's own execute("RLOCK", …) expects a single string: it throws although the lock was
  * taken. So the command goes to Lettuce itself, with an output that takes any reply.
@@ -48,8 +49,12 @@ public final class SpringLock implements AutoCloseable {
   public boolean isGoodFor(long ms) {
     long asked = System.nanoTime();
     if (end - asked < ms * 1_000_000) {
-      var validity = call(template, "REXTEND", key, token, String.valueOf(ttlMs));
-      end = validity == null ? asked : asked + (Long) validity.get(0) * 1_000_000;
+      // WITHIN must be the remaining validity, and a success counts only before that ends.
+      long within = Math.max(0, (end - asked) / 1_000_000);
+      var validity =
+          call(template, "REXTEND", key, token, String.valueOf(ttlMs), "WITHIN", String.valueOf(within));
+      boolean isLate = within > 0 && System.nanoTime() - end >= 0;
+      end = validity == null || isLate ? asked : asked + (Long) validity.get(0) * 1_000_000;
     }
     return end - System.nanoTime() >= ms * 1_000_000;
   }

@@ -39,6 +39,25 @@ async fn example_keeps_its_lock_for_the_whole_group() {
 }
 
 #[tokio::test]
+async fn example_passes_its_remaining_validity_in_within() {
+    let tools = Tools::new();
+    // Grants 20 s, and fails every renewal.
+    let client = r#"#!/bin/sh
+case $4 in
+  RLOCK) printf 'token\n20000\n' ;;
+  REXTEND) echo "within $9" >> "${0%/*}/log"; exit 1 ;;
+esac
+"#;
+    tools.add("redis-cli", client);
+    let job = with_lock(&tools, "unused:1", "job", "tool");
+    let distinct = tools.wait_for("within", 2).await;
+    assert!(distinct.iter().all(|millis| millis.parse::<u64>().is_ok_and(|millis| millis < 20_000)), "{distinct:?}");
+    tools.finish();
+    signal(&job, Signal::TERM);
+    output(job).await;
+}
+
+#[tokio::test]
 async fn example_ends_the_whole_group_with_its_lock() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let first = with_lock(&tools, &rig.proxy.address(), &key, "tool & tool; true");
