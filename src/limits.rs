@@ -458,6 +458,18 @@ pub const SENTINEL_INTERVAL: Duration = Duration::from_secs(1);
 pub const SENTINEL_CONFIRMATION: Duration = Duration::from_secs(5);
 /// Maximum number of servers that are remembered for one Sentinel service.
 pub const SENTINEL_SERVERS: usize = 256;
+/// How often the host name of a connected primary or sentinel is resolved again.
+pub const NAME_INTERVAL: Duration = Duration::from_secs(2);
+/// For how long no answer must have the connected address before a name counts as moved.
+pub const NAME_RECHECK_TIME: Duration = Duration::from_secs(1);
+/// The pause between lookups during [`NAME_RECHECK_TIME`].
+pub const NAME_RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a name's new address may take to show that it leads to the connected server.
+pub const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a server may still vote after the resolver has begun to show that its name has moved.
+pub const NAME_MOVE_TIME: Duration = NAME_INTERVAL.saturating_add(NAME_RECHECK_TIME).saturating_add(NAME_PROBE_TIMEOUT);
+/// Maximum number of further addresses that are remembered for one server.
+pub const NAME_ALIASES: usize = 64;
 /// Number of hash slots of a Redis Cluster.
 pub const HASH_SLOTS: u16 = 16_384;
 /// Maximum number of seed addresses in `cluster`.

@@ -6,13 +6,15 @@
 //! closing the connection.
 //!
 //! `listener` has the listening sockets, including those inherited from a service manager. `encrypted` has TLS, which a
-//! socket uses either from its first byte or not at all. `sentinel` and `cluster` find out which server is a master.
+//! socket uses either from its first byte or not at all. `sentinel` and `cluster` find out which server is a master,
+//! and `names` whether a host name has moved.
 
 pub mod cluster;
 mod connect;
 pub mod discovery;
 mod encrypted;
 mod listener;
+pub(crate) mod names;
 mod own_address;
 pub mod sentinel;
 
@@ -29,6 +31,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::{TcpStream, UnixStream};
 
+pub(crate) use self::connect::connect_to;
 pub use self::connect::{Conversation, Transport, auth_command, connect, is_temporary, naming_command};
 pub use self::encrypted::EncryptedStream;
 pub use self::listener::{BindOptions, InheritError, Inherited, InheritedSocket, Listener};

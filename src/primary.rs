@@ -12,6 +12,7 @@ mod key_scan;
 mod link;
 mod listener;
 mod locator;
+mod names;
 mod logged;
 pub mod operation;
 mod own_keys;
@@ -210,6 +211,7 @@ impl Primaries {
         primaries.tasks.extend(follower.map(cluster::Follower::run));
         for settings in primaries.servers.iter() {
             primaries.tasks.spawn(sentinel::follow(Arc::clone(&settings.locator), clock));
+            primaries.tasks.spawn(names::follow(settings.clone()));
             if let Some(members) = settings.members.clone().filter(|_| config.refill == Refill::Off) {
                 primaries.tasks.spawn(publish_off(settings.clone(), members));
             }

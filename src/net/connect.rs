@@ -38,6 +38,15 @@ pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) ->
     encrypted.unwrap_or_else(|_| Err(Failure::TimedOut.into()))
 }
 
+/// Connects to `endpoint` at one of `addresses`, instead of resolving its name. The caller applies a timeout.
+pub(crate) async fn connect_to(endpoint: &Endpoint, addresses: Vec<SocketAddr>) -> io::Result<Socket> {
+    let socket = Socket::Tcp(connect_first(addresses).await?);
+    match &endpoint.tls {
+        Some(tls) => encrypt(socket, &endpoint.address, tls).await,
+        None => Ok(socket),
+    }
+}
+
 /// Performs the TLS handshake with a server, which must present a certificate for its name.
 async fn encrypt(socket: Socket, address: &Address, tls: &ClientTls) -> io::Result<Socket> {
     let (Socket::Tcp(stream), Address::Tcp { host, .. }) = (socket, address) else {

@@ -4,10 +4,11 @@
 //! outdated. Waiting for the connection to fail would not do: a replaced master may be frozen, or keep answering.
 //!
 //! One outdated location is caught like any other replaced server, by the incarnations. A majority of them is not, so a
-//! master under Sentinel also needs a recent confirmation.
+//! master under Sentinel also needs a recent confirmation, and [host names](super::names) are resolved periodically.
 
 use std::fmt;
 use std::future::pending;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use super::{NoVoteReason, QuarantineReason};
 use crate::config::{Address, Config, Endpoint, PrimaryAddress};
 use crate::lock::Moment;
-use crate::net::discovery;
+use crate::net::{discovery, names};
 
 /// Tracks which server currently acts as one primary, following failovers and moved hash slots. Displays as the primary's
 /// configured address, which never changes.
@@ -50,18 +51,28 @@ pub struct SlotOwner {
 pub(crate) struct Location {
     /// The server's endpoint, or the reason why the lookup failed. `None` until the first lookup has finished.
     server: Option<Result<Endpoint, NoVoteReason>>,
-    /// Set when a lookup replaces this location with a new one. `None` for a fixed address, so that its
+    /// Set when a lookup replaces this location with a new one. `None` for an address that cannot move, so that its
     /// connections need not watch for a failover.
     outdated: Option<SetOnce<()>>,
+    /// The server of the latest link that was admitted.
+    reached: Mutex<Option<Reached>>,
+}
+
+/// A server process, and an IP address at which it has answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Reached {
+    pub(crate) address: IpAddr,
+    pub(crate) process: String,
 }
 
 impl Locator {
     pub(crate) fn new(address: &PrimaryAddress, config: &Config) -> Self {
         let location = match address {
-            PrimaryAddress::Server(server) => Location { server: Some(Ok(server.clone())), outdated: None },
-            PrimaryAddress::Service { .. } | PrimaryAddress::Slot { .. } => {
-                Location { server: None, outdated: Some(SetOnce::new()) }
+            PrimaryAddress::Server(server) if names::movable(&server.address).is_none() => {
+                Location { outdated: None, ..Location::new(Some(Ok(server.clone()))) }
             }
+            PrimaryAddress::Server(server) => Location::new(Some(Ok(server.clone()))),
+            PrimaryAddress::Service { .. } | PrimaryAddress::Slot { .. } => Location::new(None),
         };
         // A link's first attempt includes the lookup, and must have time left for the handshake.
         let limit = config.connect_timeout / 2;
@@ -150,10 +161,23 @@ impl Locator {
             (None, Ok(at)) => tracing::info!(primary = %self, at = %at.address, "primary located"),
             (_, Err(_)) => {}
         }
-        let next = Arc::new(Location { server: Some(server), outdated: Some(SetOnce::new()) });
-        if let Some(outdated) = &std::mem::replace(&mut *current, next).outdated {
-            let _ = outdated.set(());
+        replace(&mut current, Some(server));
+    }
+
+    /// Ends the connections to `location`, so that they resolve its name again. Returns `false` if it is outdated already.
+    pub(super) fn renew(&self, location: &Arc<Location>) -> bool {
+        let mut current = locked(&self.current);
+        let is_current = Arc::ptr_eq(&current, location);
+        if is_current {
+            replace(&mut current, location.server.clone());
         }
+        is_current
+    }
+}
+
+fn replace(current: &mut Arc<Location>, server: Option<Result<Endpoint, NoVoteReason>>) {
+    if let Some(outdated) = &std::mem::replace(current, Arc::new(Location::new(server))).outdated {
+        let _ = outdated.set(());
     }
 }
 
@@ -164,6 +188,10 @@ impl fmt::Display for Locator {
 }
 
 impl Location {
+    fn new(server: Option<Result<Endpoint, NoVoteReason>>) -> Self {
+        Self { server, outdated: Some(SetOnce::new()), reached: Mutex::default() }
+    }
+
     /// The server to connect to, or the reason why none is known.
     pub(crate) fn endpoint(&self) -> Result<&Endpoint, NoVoteReason> {
         self.server.as_ref().ok_or(NoVoteReason::NotConnected)?.as_ref().map_err(Clone::clone)
@@ -174,7 +202,15 @@ impl Location {
         self.endpoint().ok().map(|endpoint| &endpoint.address)
     }
 
-    /// Whether the primary is located through Sentinel or a cluster, so that a failover can move it to another server.
+    pub(super) fn reached(&self) -> Option<Reached> {
+        locked(&self.reached).clone()
+    }
+
+    pub(crate) fn set_reached(&self, reached: Option<Reached>) {
+        *locked(&self.reached) = reached;
+    }
+
+    /// Whether the primary is located through Sentinel, a cluster or a host name, so that it can move to another server.
     pub(crate) fn can_move(&self) -> bool {
         self.outdated.is_some()
     }

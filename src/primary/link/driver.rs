@@ -84,6 +84,7 @@ impl Driver {
                     tracing::info!(primary = %settings.locator, server = peer.server, "connected");
                 }
                 *backoff = RECONNECT_BACKOFF;
+                wire.note_admission(&peer.run);
                 self.serve(wire, peer).await
             }
             Err(reason) => {

@@ -12,7 +12,8 @@ use super::Settings;
 use crate::limits::PRIMARY_REPLY_BYTES;
 use crate::net::{Conversation, Socket, Transport, connect};
 use crate::primary::NoVoteReason;
-use crate::primary::locator::Location;
+use crate::primary::locator::{Location, Reached};
+use crate::primary::members::process_of;
 use crate::primary::reason::{classify, is_authentication, sanitized_text};
 use crate::protocol::{Answer, encode_request};
 use crate::tls::Failure;
@@ -87,6 +88,13 @@ impl Wire {
             wire.demand(&[b"SELECT", endpoint.database.to_string().as_bytes()]).await?;
         }
         Ok(wire)
+    }
+
+    /// Records that this connection was admitted with the server whose run ID is `run`.
+    pub(super) fn note_admission(&self, run: &str) {
+        let PrimarySocket { socket, location } = &self.0.transport;
+        let reached = socket.peer_address().map(|peer| Reached { address: peer.ip(), process: process_of(run).into() });
+        location.set_reached(reached);
     }
 
     /// Waits until the socket is ready for `interest`.
