@@ -18,6 +18,7 @@ use crate::config::{Address, Endpoint, PrimaryAddress, SentinelService};
 use crate::limits::{SENTINEL_CONFIRMATION, SENTINEL_INTERVAL, SENTINEL_SERVERS};
 use crate::lock::Moment;
 use crate::net::discovery::Client;
+use crate::net::names::NameWatch;
 use crate::net::sentinel::Report;
 
 /// A sentinel's report and when it was requested, or the error.
@@ -46,6 +47,7 @@ impl Follower<'_> {
     /// Queries one sentinel periodically, and whenever it announces a failover.
     async fn follow(&self, index: usize, sentinel: &Endpoint) {
         let announced = Notify::new();
+        let name = NameWatch::default();
         let poll = async {
             let mut connection = None;
             let mut client = self.locator.discovery;
@@ -53,11 +55,16 @@ impl Follower<'_> {
                 let next = Instant::now() + SENTINEL_INTERVAL;
                 let reply = client.poll_master(sentinel, self.service, &mut connection, self.clock).await;
                 self.record(index, reply.map_err(|error| error.to_string()));
+                name.check(&mut connection);
                 client = self.patient_client();
                 let _ = timeout_at(next, announced.notified()).await;
             }
         };
-        tokio::join!(poll, self.locator.discovery.watch(sentinel, &self.service.name, &announced));
+        tokio::join!(
+            poll,
+            self.locator.discovery.watch(sentinel, &self.service.name, &announced),
+            name.run(&sentinel.address)
+        );
     }
 
     /// Only the first query delays the start. Later ones are useful for as long as a confirmation lasts.
