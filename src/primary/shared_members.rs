@@ -16,8 +16,9 @@ use super::{NoVoteReason, Primaries};
 use crate::config::{Config, NewSet, PrimaryAddress};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
-use crate::limits::SENTINEL_CONFIRMATION;
+use crate::limits::{NAME_MOVE_TIME, SENTINEL_CONFIRMATION};
 use crate::lock::{Moment, NodeId, Quorum, Ttl};
+use crate::net::names;
 use crate::protocol::Answer;
 use crate::telemetry::NOTICE;
 
@@ -99,7 +100,11 @@ pub(crate) struct SharedMembers {
 
 impl SharedMembers {
     pub(crate) fn new(config: &Config, counters: Arc<Counters>) -> Self {
-        let has_sentinels = config.primaries.iter().any(|primary| matches!(primary, PrimaryAddress::Service { .. }));
+        let votes_when_replaced = |primary: &PrimaryAddress| match primary {
+            PrimaryAddress::Service { .. } => SENTINEL_CONFIRMATION,
+            PrimaryAddress::Server(server) if names::movable(&server.address).is_some() => NAME_MOVE_TIME,
+            PrimaryAddress::Server(_) | PrimaryAddress::Slot { .. } => Duration::ZERO,
+        };
         let rules = MemberRules {
             set: config.set_name.as_str().into(),
             quorum: config.quorum,
@@ -111,7 +116,7 @@ impl SharedMembers {
             silence_timeout: config.silence_timeout,
             members_memory: config.members_memory,
             at_once: config.new_set == NewSet::AtOnce,
-            confirmation: if has_sentinels { SENTINEL_CONFIRMATION } else { Duration::ZERO },
+            confirmation: config.primaries.iter().map(votes_when_replaced).max().unwrap_or_default(),
         };
         let name = |primary: &PrimaryAddress| {
             let given = primary.name().and_then(Name::new);
