@@ -38,6 +38,7 @@ mod manual;
 mod members;
 mod monitoring;
 mod multi_lock;
+mod names;
 mod noquorum;
 mod operator;
 mod owner;
