@@ -7,6 +7,7 @@
 //! * [`proxy`] runs the real `redlock-proxy` binary and captures its log.
 //! * [`client`] sends exactly the given bytes and distinguishes replies byte for byte ([`resp`]).
 //! * [`relay`] forwards connections and injects faults: delays, dropped bytes, truncation and resets.
+//! * [`censor`] forwards connections and withholds fields and replies.
 //! * [`wall_clock`] fakes a program's wall-clock time.
 //! * [`scripted`] has a mock server that sends scripted replies and records its requests, and one that imitates
 //!   Dragonfly.
@@ -32,6 +33,7 @@ pub mod client;
 pub mod servers;
 pub mod proxy;
 pub mod relay;
+pub mod censor;
 pub mod wall_clock;
 pub mod scripted;
 pub mod excuses;
@@ -41,6 +43,7 @@ pub mod programs;
 pub mod driver;
 pub mod certificates;
 
+pub use censor::{Censor, Omission};
 pub use certificates::{Authority, Identity};
 pub use client::ByteClient;
 pub use driver::Driver;
