@@ -2,6 +2,7 @@
 //! failovers.
 
 use std::io;
+use std::str::FromStr;
 
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -24,10 +25,15 @@ pub struct Report {
     pub epoch: u64,
     /// The service's other servers, dead or alive. `None` if it has some, but the user may not list them.
     pub others: Option<Vec<Address>>,
+    /// Whether `others` has every replica that the sentinel counts. It does not list one with `replica-announced no`,
+    /// but may promote it.
+    pub is_complete: bool,
     /// Whether the sentinel sees no reason for a failover.
     pub is_healthy: bool,
-    /// Number of sentinels that monitor the service.
-    pub sentinels: usize,
+    /// Number of sentinels that monitor the service, if it is reported.
+    pub sentinels: Option<usize>,
+    /// Whether more sentinels may exist than are configured, and this one did not say that it reaches their majority.
+    pub is_quorum_unknown: bool,
 }
 
 impl Client {
@@ -52,9 +58,11 @@ impl Client {
             };
             let asked = clock.now();
             let mut report = query_master(&mut conversation, &service.name).await?;
-            if report.sentinels > service.sentinels.len() {
-                let check = conversation.ask(&[b"SENTINEL", b"CKQUORUM", service.name.as_bytes()]).await?;
-                report.is_healthy &= !matches!(check, Answer::Error(error) if error.starts_with(b"NOQUORUM"));
+            if report.sentinels.is_none_or(|known| known > service.sentinels.len()) {
+                match conversation.ask(&[b"SENTINEL", b"CKQUORUM", service.name.as_bytes()]).await? {
+                    Answer::Error(error) if error.starts_with(b"NOQUORUM") => report.is_healthy = false,
+                    check => report.is_quorum_unknown = matches!(check, Answer::Error(_)),
+                }
             }
             *connection = Some(conversation);
             Ok((report, asked))
@@ -127,26 +135,32 @@ impl Report {
         std::iter::once(&self.address).chain(self.others.iter().flatten())
     }
 
-    /// Parses a sentinel's description of a server, which alternates field names and values. Returns `None` if it has
-    /// no valid address.
+    /// Parses a sentinel's description of a server. Returns `None` if it has no valid address.
     fn parse(fields: &[Answer]) -> Option<Self> {
-        let field = |wanted: &str| {
-            fields.chunks_exact(2).find_map(|pair| match pair {
-                [Answer::Bulk(name), Answer::Bulk(value)] if name == wanted => Some(&value[..]),
-                _ => None,
-            })
-        };
-        let epoch = field("config-epoch").and_then(|epoch| str::from_utf8(epoch).ok()?.parse().ok());
-        let peers = field("num-other-sentinels").and_then(|count| str::from_utf8(count).ok()?.parse::<u16>().ok());
-        let mut flags = field("flags").unwrap_or_default().split(|byte| *byte == b',');
+        let has_no_replicas = number(fields, "num-slaves") == Some(0_usize);
+        let is_alarm = |flag: &[u8]| flag.ends_with(b"_down") || flag == b"failover_in_progress";
         Some(Self {
-            address: address(field("ip")?, field("port")?)?,
-            epoch: epoch.unwrap_or(0),
-            others: field("num-slaves").is_none_or(|count| count == b"0").then(Vec::new),
-            is_healthy: !flags.any(|flag| flag.ends_with(b"_down") || flag == b"failover_in_progress"),
-            sentinels: 1 + usize::from(peers.unwrap_or(0)),
+            address: address(field(fields, "ip")?, field(fields, "port")?)?,
+            epoch: number(fields, "config-epoch").unwrap_or(0),
+            others: has_no_replicas.then(Vec::new),
+            is_complete: has_no_replicas,
+            is_healthy: field(fields, "flags").is_some_and(|flags| !flags.split(|byte| *byte == b',').any(is_alarm)),
+            sentinels: number::<u16>(fields, "num-other-sentinels").map(|peers| 1 + usize::from(peers)),
+            is_quorum_unknown: false,
         })
     }
+}
+
+/// Looks up a value among alternating names and values. An empty one counts as absent.
+fn field<'a>(fields: &'a [Answer], wanted: &str) -> Option<&'a [u8]> {
+    fields.chunks_exact(2).find_map(|pair| match pair {
+        [Answer::Bulk(name), Answer::Bulk(value)] if name == wanted && !value.is_empty() => Some(&value[..]),
+        _ => None,
+    })
+}
+
+fn number<N: FromStr>(fields: &[Answer], name: &str) -> Option<N> {
+    str::from_utf8(field(fields, name)?).ok()?.parse().ok()
 }
 
 async fn query_master(conversation: &mut Conversation, service: &str) -> io::Result<Report> {
@@ -155,13 +169,12 @@ async fn query_master(conversation: &mut Conversation, service: &str) -> io::Res
     let commands =
         ["MASTER", "GET-MASTER-ADDR-BY-NAME", "REPLICAS"].map(|name| ["SENTINEL", name, service].map(str::as_bytes));
     let mut answers = pipeline(conversation, commands.into_iter()).await?.into_iter();
-    let mut report = match answers.next() {
-        Some(Answer::Array(fields)) => {
-            Report::parse(&fields).ok_or_else(|| io::Error::other("a reply without an address"))
-        }
-        Some(Answer::Error(error)) => Err(error_reply(&naming_command(&error, &commands[0]))),
-        _ => Err(io::Error::other("not a sentinel's reply")),
-    }?;
+    let fields = match answers.next() {
+        Some(Answer::Array(fields)) => fields,
+        Some(Answer::Error(error)) => return Err(error_reply(&naming_command(&error, &commands[0]))),
+        _ => return Err(io::Error::other("not a sentinel's reply")),
+    };
+    let mut report = Report::parse(&fields).ok_or_else(|| io::Error::other("a reply without an address"))?;
     let first = report.address.clone();
     // The user may lack permission for the other two commands.
     if let Some(Answer::Array(parts)) = answers.next()
@@ -175,6 +188,7 @@ async fn query_master(conversation: &mut Conversation, service: &str) -> io::Res
             Answer::Array(fields) => Some(Report::parse(fields)?.address),
             _ => None,
         });
+        report.is_complete = number(&fields, "num-slaves").is_some_and(|count| replicas.clone().count() >= count);
         report.others = Some(replicas.chain([first]).filter(|server| *server != report.address).collect());
     }
     Ok(report)

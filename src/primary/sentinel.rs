@@ -2,7 +2,8 @@
 //!
 //! One partition can cut off several masters together with a proxy, while Sentinel promotes their replicas on the other
 //! side. So a master votes only for `SENTINEL_CONFIRMATION` after enough sentinels to block a failover have named it, or
-//! after every replica that could have been promoted was still following it.
+//! after every replica that could have been promoted was still following it. The latter needs a list of replicas that is
+//! known to be complete.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NoVoteReason;
 use super::locator::{Locator, locked};
+use super::logged::Logged;
 use super::reason::sanitized_text;
 use crate::clock::Clock;
 use crate::config::{Address, Endpoint, PrimaryAddress, SentinelService};
@@ -28,7 +30,8 @@ type Reply = Result<(Report, Moment), String>;
 pub(super) async fn follow(locator: Arc<Locator>, clock: Clock) {
     let PrimaryAddress::Service { service, .. } = &locator.address else { return };
     let reports = Mutex::new(Reports::new(service.sentinels.len()));
-    let follower = Follower { locator: &locator, service, clock, reports, is_in_doubt: Notify::new() };
+    let follower =
+        Follower { locator: &locator, service, clock, reports, is_in_doubt: Notify::new(), logged: Logged::default() };
     // The sentinels are queried independently, so that an unresponsive one does not delay a failover.
     let sentinels: Vec<_> =
         service.sentinels.iter().enumerate().map(|(index, it)| follower.follow(index, it)).collect();
@@ -41,6 +44,7 @@ struct Follower<'a> {
     clock: Clock,
     reports: Mutex<Reports>,
     is_in_doubt: Notify,
+    logged: Logged,
 }
 
 impl Follower<'_> {
@@ -73,7 +77,22 @@ impl Follower<'_> {
         Client { timeout, connect_timeout: timeout / 2, ..self.locator.discovery }
     }
 
+    fn warn_of_gaps(&self, report: &Report) {
+        const REPLICAS: &str = "a sentinel does not list all replicas, so this primary cannot vote while most sentinels \
+                                are down: set replica-announced yes, and allow SENTINEL REPLICAS";
+        const QUORUM: &str = "a sentinel refuses SENTINEL CKQUORUM, so a partition can give a lock two holders: allow \
+                              it, or configure all sentinels";
+        for (applies, warning) in [(!report.is_complete, REPLICAS), (report.is_quorum_unknown, QUORUM)] {
+            if applies && self.logged.is_new_finding(warning) {
+                tracing::warn!(primary = %self.locator, "{warning}");
+            }
+        }
+    }
+
     fn record(&self, index: usize, reply: Reply) {
+        if let Ok((report, _)) = &reply {
+            self.warn_of_gaps(report);
+        }
         let mut reports = locked(&self.reports);
         let was_failing = reports.errors().is_some();
         reports.record(index, reply);
@@ -123,11 +142,14 @@ struct Reports {
     /// It is kept while no sentinel replies.
     master: Option<Report>,
     confirmed_at: Option<Moment>,
+    /// Whether half of the sentinels have named the master, or one has met that many. A sentinel that was started behind
+    /// a partition knows neither the sentinels nor the replicas beyond it.
+    is_informed: bool,
 }
 
 impl Reports {
     fn new(sentinels: usize) -> Self {
-        Self { replies: vec![None; sentinels], master: None, confirmed_at: None }
+        Self { replies: vec![None; sentinels], master: None, confirmed_at: None, is_informed: false }
     }
 
     /// Records the reply of the sentinel at `index`, and selects the master.
@@ -156,15 +178,17 @@ impl Reports {
         let confirmed_at = times.into_iter().nth_back(half - 1);
         // A restarted sentinel does not know the replicas yet, so only a confirmation may drop one.
         let earlier = self.master.as_ref().filter(|_| confirmed_at <= self.confirmed_at);
+        let is_complete = related.iter().copied().chain(earlier).all(|report| report.is_complete);
+        self.is_informed |= confirmed_at.is_some() || related.iter().any(|report| report.sentinels >= Some(half));
         let others = other_servers(related.into_iter().chain(earlier), &newest.address);
         self.confirmed_at = confirmed_at.max(self.confirmed_at.filter(|_| is_current(&newest.address)));
-        self.master = Some(Report { others, ..newest.clone() });
+        self.master = Some(Report { others, is_complete, ..newest.clone() });
     }
 
-    /// Returns the master and its replicas, if the last confirmation is overdue.
+    /// Returns the master and its replicas, if the last confirmation is overdue and all replicas are known.
     fn in_doubt(&self, now: Moment) -> Option<(Address, Vec<Address>)> {
         let is_overdue = self.confirmed_at.is_none_or(|at| now.since(at) > SENTINEL_INTERVAL * 3 / 2);
-        let master = self.master.as_ref().filter(|_| is_overdue)?;
+        let master = self.master.as_ref().filter(|master| is_overdue && master.is_complete && self.is_informed)?;
         Some((master.address.clone(), master.others.clone()?))
     }
 

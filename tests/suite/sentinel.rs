@@ -2,9 +2,10 @@
 
 use std::net::TcpListener;
 
+use futures_util::future::join_all;
 use support::{
-    Authority, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Sentinel, Server, ServerOptions, TlsPort, Value,
-    eventually, free_port, run_program,
+    Authority, Censor, Fault, Fleet, Kind, Omission, Proxy, ProxyOptions, Relay, Sentinel, Server, ServerOptions,
+    TlsPort, Value, eventually, free_port, run_program,
 };
 
 use crate::common::{PROXY, granted, patient, reasons, start, voters};
@@ -138,6 +139,66 @@ async fn without_sentinels_a_master_votes_only_while_its_replicas_follow_it() {
     drop(sentinel);
     assert_eq!(replica.command(&["REPLICAOF", "NO", "ONE"]).await, Value::ok());
     eventually(&is_refused, "the promotion to be noticed").await;
+}
+
+#[tokio::test]
+async fn replicas_that_are_not_listed_confirm_no_master() {
+    let table: [(&str, &[Omission]); 4] = [
+        ("no", &[]),
+        ("yes", &[Omission::Reply("SENTINEL REPLICAS", "*0\r\n")]),
+        ("yes", &[Omission::denied("SENTINEL REPLICAS"), Omission::Absent("num-slaves")]),
+        ("no", &[Omission::Absent("num-slaves")]),
+    ];
+    join_all(table.map(async |(announced, omissions)| {
+        let (_master, mut replica, sentinel) = service(None, None).await;
+        replica.config_set("replica-announced", announced).await;
+        let listed = async || sentinel.command(&["SENTINEL", "REPLICAS", "locks"]).await.items().len();
+        eventually(async || listed().await == usize::from(announced == "yes"), "the sentinel to notice").await;
+        let censor = Censor::start(sentinel.address(), omissions);
+        let proxy = start(options(vec![format!("{{sentinels: ['{}'], service: locks}}", censor.address())])).await;
+        let lock = granted(&proxy.command(&["RLOCK", "job", HOUR]).await);
+
+        drop(censor);
+        assert_eq!(replica.command(&["REPLICAOF", "NO", "ONE"]).await, Value::ok());
+        let is_refused = async || is_unconfirmed(&proxy.command(&["REXTEND", "job", &lock.token, HOUR]).await);
+        eventually(is_refused, format_args!("the master to stop voting: {announced}, {omissions:?}")).await;
+        proxy.wait_for_log("a sentinel does not list all replicas").await;
+    }))
+    .await;
+}
+
+fn is_unconfirmed(reply: &Value) -> bool {
+    reply.is_error() && reply.text().contains("may have been replaced")
+}
+
+#[tokio::test]
+async fn one_sentinel_of_three_counts_only_once_it_has_met_another() {
+    let (master, _replica, sentinel) = service(None, None).await;
+    let sentinels = [sentinel.address(), "127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+    let proxy = Proxy::start(PROXY, options(vec![format!("{{sentinels: {sentinels:?}, service: locks}}")])).await;
+    let take = async || proxy.command(&["RLOCK", "job", HOUR]).await;
+    eventually(async || is_unconfirmed(&take().await), "the master to be doubted").await;
+    let _peer = Sentinel::start("locks", &master, None).await;
+    eventually(async || !take().await.is_error(), "the replica to stand in").await;
+}
+
+#[tokio::test]
+async fn a_sentinel_that_withholds_its_health_is_not_believed() {
+    let (_master, _replica, sentinel) = service(None, None).await;
+    let no_list = Omission::denied("SENTINEL REPLICAS");
+    let no_peers = Omission::Absent("num-other-sentinels");
+    let censor = Censor::start(sentinel.address(), &[no_list, no_peers, Omission::denied("SENTINEL CKQUORUM")]);
+    let proxy = start(options(vec![format!("{{sentinels: ['{}'], service: locks}}", censor.address())])).await;
+    proxy.wait_for_log("a sentinel refuses SENTINEL CKQUORUM").await;
+    let lock = granted(&proxy.command(&["RLOCK", "job", HOUR]).await);
+    let extend = async || proxy.command(&["REXTEND", "job", &lock.token, HOUR]).await;
+    let no_quorum = Omission::Reply("SENTINEL CKQUORUM", "-NOQUORUM 1 usable Sentinels\r\n");
+    for omissions in [&[no_list, Omission::Absent("flags")][..], &[no_list, no_peers, no_quorum]] {
+        censor.set(omissions);
+        eventually(async || is_unconfirmed(&extend().await), "the master to stop voting").await;
+        censor.set(&[no_list]);
+        eventually(async || !extend().await.is_error(), "the master to vote again").await;
+    }
 }
 
 #[tokio::test]

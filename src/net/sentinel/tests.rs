@@ -7,7 +7,15 @@ fn sentinel_reply_is_read_by_field_name() {
     let address = Address::Tcp { host: "10.0.0.7".into(), port: 6380 };
     assert_eq!(
         Report::parse(&fields),
-        Some(Report { address, epoch: 12, others: Some(Vec::new()), is_healthy: true, sentinels: 1 })
+        Some(Report {
+            address,
+            epoch: 12,
+            others: None,
+            is_complete: false,
+            is_healthy: true,
+            sentinels: None,
+            is_quorum_unknown: false
+        })
     );
     assert_eq!(Report::parse(&fields[..4]), None);
     assert_eq!(Report::parse(&["ip", "", "port", "1"].map(bulk)), None);
@@ -20,7 +28,9 @@ fn newest_sentinel_epoch_wins() {
         epoch,
         others: None,
         is_healthy: true,
-        sentinels: 3,
+        is_complete: false,
+        sentinels: Some(3),
+        is_quorum_unknown: false,
     };
     assert_eq!(Report::newest(&[report(1, 3), report(2, 5), report(3, 5)], |_| false), Some(&report(2, 5)));
     assert_eq!(Report::newest(&[], |_| false), None);

@@ -42,7 +42,15 @@ fn older_epoch_takes_half_of_the_sentinels() {
 fn report(port: u16, epoch: u64) -> Report {
     let at = |port| Address::Tcp { host: "a".into(), port };
     let other = if port % 2 == 1 { port + 1 } else { port - 1 };
-    Report { address: at(port), epoch, others: Some(vec![at(other)]), is_healthy: true, sentinels: 3 }
+    Report {
+        address: at(port),
+        epoch,
+        others: Some(vec![at(other)]),
+        is_complete: true,
+        is_healthy: true,
+        sentinels: Some(3),
+        is_quorum_unknown: false,
+    }
 }
 
 #[test]
@@ -67,4 +75,26 @@ fn only_a_healthy_majority_confirms_and_only_its_own_master() {
     assert_eq!(record(2, Report { is_healthy: false, ..report(1, 4) }, 40), Some(10));
     assert_eq!(record(2, report(2, 5), 50), None);
     assert_eq!(record(0, report(2, 5), 60), Some(50));
+}
+
+#[test]
+fn replicas_stand_in_only_if_all_of_them_are_known() {
+    let whole = || Some(report(1, 4));
+    let gap = || Some(Report { is_complete: false, ..report(1, 4) });
+    let alone = || Some(Report { others: Some(Vec::new()), sentinels: Some(1), ..report(1, 4) });
+    for (replies, expected) in [
+        (vec![whole(), None, None], true),
+        (vec![gap(), None, None], false),
+        (vec![alone(), None, None], false),
+        (vec![alone(), alone(), None], true),
+        (vec![whole(), whole(), None, None, None, alone()], true),
+        (vec![gap(), gap(), None, None, None, whole()], false),
+        (vec![gap(), gap(), None, whole(), whole()], true),
+    ] {
+        let mut reports = Reports::new(3);
+        for (micros, (index, reply)) in (0..).zip((0..3).cycle().zip(&replies)) {
+            reports.record(index, reply.clone().map(|it| (it, Moment::from_micros(micros))).ok_or_else(String::new));
+        }
+        assert_eq!(reports.in_doubt(Moment::from_micros(60_000_000)).is_some(), expected, "{replies:?}");
+    }
 }
