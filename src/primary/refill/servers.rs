@@ -39,7 +39,7 @@ use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::link::wire::Wire;
 use crate::primary::members::ServerId;
 use crate::primary::operation::{Query, Script};
-use crate::primary::own_keys::OwnKeys;
+use crate::primary::own_keys::{MARKER_KEY, OwnKeys};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::shared_members::{SharedMembers, parse_observation};
 use crate::primary::slot;
@@ -78,6 +78,8 @@ pub(crate) struct RefillWire {
     /// For each primary, the key names that the current scan has yet to return, if the primary is one hash slot of a
     /// Redis Cluster and its keys were listed with a single command. An entry is `None` if the scan uses `SCAN`.
     listed: Vec<Mutex<Option<Vec<Bytes>>>>,
+    /// For each primary, whether the current scan has returned its marker.
+    has_shown_marker: Vec<AtomicBool>,
     members: Arc<SharedMembers>,
     /// Notified when the membership state changes.
     members_changed: Arc<Notify>,
@@ -161,6 +163,7 @@ pub(crate) fn refiller(
         inboxes: inboxes.to_vec(),
         over_links: Mutex::new(NodeSet::EMPTY),
         listed: servers.iter().map(|_| Mutex::default()).collect(),
+        has_shown_marker: servers.iter().map(|_| false.into()).collect(),
         members,
         members_changed,
         clock,
@@ -340,6 +343,7 @@ impl RefillWire {
             *locked(&self.listed[node.index()]) = match self.pipeline(node, &list, 1, REFILL_REPLY_BYTES).await?.pop() {
                 Some(Answer::Array(all)) => {
                     slot::own_names(all.into_iter().filter_map(bulk).collect(), &self.keys(node).prefix)
+                        .filter(|names| names.iter().any(|name| name == MARKER_KEY))
                 }
                 _ => None,
             };
@@ -630,7 +634,16 @@ impl RefillSet for RefillWire {
             };
             Some((str::from_utf8(&next).ok()?.parse().ok()?, keys.into_iter().map(name).collect::<Option<_>>()?))
         };
-        page(self.request(node, "SCAN", &scan).await?).ok_or_else(|| self.failed(node, unexpected()))
+        let (next, names): (u64, Vec<Bytes>) =
+            page(self.request(node, "SCAN", &scan).await?).ok_or_else(|| self.failed(node, unexpected()))?;
+        // A scan that misses the marker would miss locks too.
+        let shown = &self.has_shown_marker[node.index()];
+        let has_shown = (cursor != "0" && shown.load(Ordering::Relaxed)) || names.iter().any(|name| name == MARKER_KEY);
+        shown.store(has_shown, Ordering::Relaxed);
+        if next == 0 && !has_shown {
+            return Err(self.failed(node, NoVoteReason::Other("SCAN does not list all keys".into())));
+        }
+        Ok((next, names))
     }
 
     async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
