@@ -6,6 +6,7 @@ mod discovery;
 mod dragonfly;
 mod identity;
 mod losses;
+mod omissions;
 mod one_shard;
 
 use std::time::Duration;

@@ -40,6 +40,7 @@ mod monitoring;
 mod multi_lock;
 mod names;
 mod noquorum;
+mod omissions;
 mod operator;
 mod owner;
 mod permits;

@@ -25,9 +25,9 @@ use crate::net::cluster::Topology;
 use crate::primary::eviction::Evictions;
 use crate::primary::members::{ServerId, process_of};
 use crate::primary::operation::{CHANNEL, Script};
-use crate::primary::reason::{classify, sanitized_text, unexpected};
+use crate::primary::reason::{classify, unexpected};
 use crate::primary::refill::servers::CLIENT_NAME;
-use crate::primary::{EvictionPolicy, NoVoteReason, shared_members};
+use crate::primary::{NoVoteReason, shared_members};
 use crate::protocol::{Answer, info_field, parse_integer};
 
 /// Maximum number of `CLIENT KILL` commands that one handshake sends to close the link's previous connections. If any
@@ -299,11 +299,14 @@ async fn kill_stale_connections(wire: &mut Wire, stale: &mut StaleConnections, r
         let Some(client_id) = stale.next_to_kill(run) else { return Ok(()) };
         let ended = match wire.ask(&[b"CLIENT", b"KILL", b"ID", client_id.to_string().as_bytes()]).await? {
             Answer::Integer(ended) => Some(ended),
-            Answer::Error(error) => {
-                let reason = sanitized_text(&error);
-                tracing::warn!(%reason, "CLIENT KILL was refused: commands in flight on a lost connection may still run");
-                None
-            }
+            Answer::Error(error) => match classify(&error) {
+                NoVoteReason::Other(reason) => {
+                    tracing::warn!(%reason, "CLIENT KILL was refused: commands in flight on a lost connection may still run");
+                    None
+                }
+                // The server is busy or loading, for example. The next handshake tries again.
+                transient => return Err(transient),
+            },
             _ => None,
         };
         stale.killed(client_id, ended);
@@ -451,7 +454,7 @@ impl StaleConnections {
     }
 
     /// Records the reply to a kill: the number of connections `ended`, where zero confirms that the connection is gone.
-    /// `None` is an error reply, which confirms nothing but is not worth retrying.
+    /// `None` is a refusal, which confirms nothing but is not worth retrying.
     pub fn killed(&mut self, client_id: i64, ended: Option<i64>) {
         if ended.is_none_or(|ended| ended <= 0) {
             self.connections.retain(|stale| stale.client_id != client_id);
