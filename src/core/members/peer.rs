@@ -52,8 +52,8 @@ pub(super) struct KnownPrimary {
     /// This proxy ignores the primary's votes until this time. It is set instead of a quarantine when so many
     /// primaries' clocks seem to jump together that the proxy's own clock may be at fault.
     pub(super) ignored_until: Option<Moment>,
-    /// Whether the primary appears never to have been used: it had no marker when first probed, and has not lost one
-    /// since. `None` before the first probe.
+    /// Whether the primary appears never to have been used: it had neither a marker nor a membership record when first
+    /// probed, and has not lost a marker since. `None` before the first probe.
     pub(super) was_blank: Option<bool>,
     /// The epoch of a data loss that cannot have cost a lock: the primary joined a new, empty set with it, or an
     /// operator has stated that no lock is held. While its marker has this epoch, the primary skips its quarantine.
@@ -246,7 +246,7 @@ impl KnownPrimary {
             Some(marker) => self.read(marker, answered),
             None => self.on_missing_marker(),
         }
-        self.was_blank.get_or_insert(probe.marker.is_none());
+        self.was_blank.get_or_insert(probe.marker.is_none() && !matches!(probe.record, Some(Some(_))));
         let (mut first, mut record) = (answered, None);
         if let Some(MarkerObservation { marker: Some(previous), first: since, record: kept, .. }) =
             self.observation.take()
