@@ -65,6 +65,11 @@ impl EvictionPolicy {
     pub fn named(name: &[u8]) -> Self {
         Self((0..).zip(Self::NAMES).find(|(_, known)| known.as_bytes() == name).map_or(0, |(index, _)| index))
     }
+
+    /// Whether the policy is known to evict only keys that have an expiry.
+    pub fn spares_lasting_keys(self) -> bool {
+        Self::NAMES[usize::from(self.0)].starts_with("volatile-")
+    }
 }
 
 impl fmt::Display for EvictionPolicy {

@@ -44,6 +44,11 @@ impl Membership {
         peer.next_reason =
             cause.unwrap_or(if has_overlapped { QuarantineReason::FailedOver } else { QuarantineReason::Restarted });
     }
+
+    /// Notes that `node` may have evicted its marker, so that the lack of one does not show that it is unused.
+    pub fn suspect_earlier_use(&mut self, node: NodeId) {
+        self.peers[node.index()].was_blank = Some(false);
+    }
 }
 
 impl KnownPrimary {

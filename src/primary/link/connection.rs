@@ -464,7 +464,12 @@ impl Connection {
         let answers = self.pipeline.tail();
         debug_assert!(answers.is_some(), "invariant 16: every batch ends by reading the clock and the marker");
         let Some(answers) = answers else { return Err(unexpected()) };
-        self.pipeline.infos().try_for_each(|info| self.peer.evictions.check(info))?;
+        let mut infos = self.pipeline.infos().rev();
+        if let Some(count) = infos.next() {
+            infos.try_for_each(|policy| self.peer.evictions.update_policy(policy))?;
+            self.peer.evictions.check(count)?;
+        }
+        drop(infos);
         let observation = match shared_members::parse_observation(&answers, inbox.clock.now()) {
             Ok(observation) if settings.locator.is_confirmed(observation.clock.answered) => observation,
             Ok(_) => return Ok(Some(self.stand_by(NoVoteReason::Unconfirmed))),

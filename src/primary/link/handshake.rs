@@ -94,14 +94,13 @@ pub(crate) async fn admit(
             return Err(NoVoteReason::DuplicateOf(settings.addresses[other.index()].clone()));
         }
     }
-    if let Some(policy) = evictions.policy.filter(|policy| settings.logged.is_new_finding(policy.to_string())) {
-        let effect = if settings.members.is_some() { "stops voting" } else { "drops live locks" };
-        let remedy = if policy == EvictionPolicy::CACHE_MODE {
-            "start it without --cache_mode"
-        } else {
-            "set its policy to noeviction"
-        };
-        tracing::warn!(primary = %settings.locator, policy = policy.to_string(), "this primary may evict keys, and {effect} when it does: {remedy}");
+    if let Some((policy, warning)) = evictions.policy.zip(evictions.warning(settings.members.is_some()))
+        && settings.logged.is_new_finding(policy.to_string())
+    {
+        tracing::warn!(primary = %settings.locator, policy = policy.to_string(), "{warning}");
+    }
+    if let Some(members) = settings.members.as_ref().filter(|_| evictions.may_include_marker()) {
+        members.change(|known| known.suspect_earlier_use(settings.node));
     }
     settings.links.settle(survey.threads);
     evictions.record(&mut wire, settings, &run).await.inspect_err(record_loss)?;

@@ -236,7 +236,7 @@ impl Pipeline {
     }
 
     /// Returns the replies to `INFO` in the oldest batch, which must be fully answered.
-    pub(crate) fn infos(&self) -> impl Iterator<Item = &Answer> {
+    pub(crate) fn infos(&self) -> impl DoubleEndedIterator<Item = &Answer> {
         self.batches.front().map_or(0..0, |batch| batch.infos.clone()).filter_map(|index| self.answers.get(index))
     }
 
