@@ -9,7 +9,6 @@
 //! concurrent changes.
 
 use std::fmt::{self, Write as _};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,8 +50,8 @@ pub enum Applied {
     /// delay.
     Begun(Members, Duration),
     /// `RPRIMARIES BEGIN NOW` awaits confirmation of this plan for ending the quarantines.
-    /// With the number of reclaimed locks.
-    PlannedNow(Waiver, u64),
+    /// With the number of reclaimed locks, if it is known.
+    PlannedNow(Waiver, Option<u64>),
     /// `RPRIMARIES BEGIN NOW` has ended the quarantines, and a quorum votes.
     BegunNow,
     /// `RPRIMARIES BEGIN NOW` has nothing to do, because a quorum votes already.
@@ -133,10 +132,11 @@ impl fmt::Display for Applied {
             Self::PlannedNow(Waiver { start, losses }, reclaimed) => {
                 f.write_str("the set would grant locks immediately. ")?;
                 if losses.is_some() {
-                    write!(
-                        f,
-                        "The set was in use, and may have lost locks. {reclaimed} have been seen being renewed since. "
-                    )?;
+                    f.write_str("The set was in use, and may have lost locks. ")?;
+                    match reclaimed {
+                        Some(count) => write!(f, "{count} have been seen being renewed since. ")?,
+                        None => f.write_str("It is unknown how many are still being renewed. ")?,
+                    }
                 }
                 f.write_str("If a client still holds a lock from these primaries, it can get a second holder")?;
                 let Some(start) = start else { return Ok(()) };
@@ -230,6 +230,9 @@ impl Primaries {
     /// `RPRIMARIES BEGIN NOW`: ends the quarantines that keep the set from granting locks, and restarts the set first
     /// if [`begin`](Self::begin) would. It takes a `confirmation` as `begin` does, and then waits until a quorum votes.
     pub async fn begin_now(&self, confirmation: Option<&str>) -> Applied {
+        if confirmation.is_none() {
+            self.count_reclaimed().await;
+        }
         let waived = self.shared().and_then(|shared| {
             shared.change(|known| {
                 let waiver = match known.waiver(self.now()) {
@@ -237,7 +240,7 @@ impl Primaries {
                     Err(NoFreshStart::Needless) => return Ok(Applied::Granting),
                     Err(NoFreshStart::Unreached) => return Err(NO_PRIMARY.to_owned()),
                 };
-                let plan = Applied::PlannedNow(waiver.clone(), shared.reclaimed.load(Ordering::Relaxed));
+                let plan = Applied::PlannedNow(waiver.clone(), shared.reclaimed.get());
                 if !plan.is_confirmed(confirmation)? {
                     return Ok(plan);
                 }

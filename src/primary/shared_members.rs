@@ -12,6 +12,7 @@ use super::link::handshake::unix_micros;
 use super::link::pipeline::TailAnswers;
 use super::members::{ClockReading, Epoch, MarkerTask, MemberRules, Membership, Name, Observation, SetWait, WaitCause};
 use super::reason::{classify, is_wrong_type, unexpected};
+use super::waits::Reclaimed;
 use super::{NoVoteReason, Primaries};
 use crate::config::{Config, NewSet, PrimaryAddress};
 use crate::counters::Counters;
@@ -91,8 +92,7 @@ pub(crate) struct SharedMembers {
     revision: AtomicU64,
     /// Whether any marker shows a grace period.
     has_grace: AtomicBool,
-    /// Number of locks that all proxies have reclaimed in it.
-    pub(super) reclaimed: AtomicU64,
+    pub(super) reclaimed: Reclaimed,
     /// The setting `reclaim`.
     pub(super) reclaims: bool,
     counters: Arc<Counters>,
@@ -130,7 +130,7 @@ impl SharedMembers {
             oldest_valid_view: AtomicU32::new(known.oldest_valid_view()),
             revision: AtomicU64::new(1),
             has_grace: false.into(),
-            reclaimed: 0.into(),
+            reclaimed: Reclaimed::default(),
             reclaims: config.reclaim,
             known: Mutex::new(known),
             wakes: Mutex::default(),
@@ -172,7 +172,7 @@ impl SharedMembers {
     pub(super) fn wait(&self, now: Moment) -> Option<SetWait> {
         let mut wait = self.read(|known| known.wait(now))?;
         if let WaitCause::Grace(reclaimed) = &mut wait.cause {
-            *reclaimed = self.reclaimed.load(Ordering::Relaxed);
+            *reclaimed = self.reclaimed.get();
         }
         Some(wait)
     }

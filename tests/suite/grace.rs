@@ -4,7 +4,9 @@ mod balancer;
 mod crowd;
 mod upgrade;
 
-use support::{Fleet, Kind, Proxy, ProxyOptions, Value, eventually, run_program};
+use std::time::Duration;
+
+use support::{Fault, Fleet, Kind, Omission, Proxy, ProxyOptions, Relay, Value, eventually, run_program};
 
 use crate::common::{PROXY, admin_address, get, get_until, granted, no_primary_holds, patient, settled, start, voters};
 
@@ -133,6 +135,34 @@ async fn every_proxy_tells_operators_and_clients_what_is_happening() {
     voters(&idle, 3).await;
     assert_eq!(fleet[0].pttl("redlock-proxy:marker").await, -1);
     assert!(idle.command(&["RLOCK", "a", "60000"]).await.is_null());
+}
+
+#[tokio::test]
+async fn a_count_of_reclaimed_locks_that_is_not_read_is_not_zero() {
+    const UNREAD: [Omission; 1] = [Omission::denied("GET redlock-proxy:repair:")];
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let censors = crate::omissions::censors(&fleet, &UNREAD);
+    let relays: Vec<_> = censors.iter().map(|censor| Relay::start(censor.address())).collect();
+    let proxy = start(options(&fleet)).await;
+    let idle = start(patient(relays.iter().map(Relay::address)).set("node_timeout_ms", 100)).await;
+    let token = take(&proxy, "job", &[]).await;
+    lose(&mut fleet, 2).await;
+    assert!(reclaim(&proxy, "job", &token).await.integer() > 0);
+    eventually(async || grace_periods(&idle).await >= 2, "both grace periods").await;
+    let plan = async || idle.command(&["RPRIMARIES", "BEGIN", "NOW"]).await.items()[1].text();
+    let unknown = plan().await;
+    assert!(unknown.contains("It is unknown how many are still being renewed"), "{unknown}");
+    assert!(idle.command(&["RLOCK", "new", "60000"]).await.text().contains("an unknown number of held locks"));
+
+    // First every reply is later than `node_timeout_ms`, and then the count is withheld again.
+    for omissions in [&[][..], &UNREAD] {
+        for (relay, censor) in relays.iter().zip(&censors) {
+            relay.set_both(Fault::latency(Duration::from_millis(100)));
+            censor.set(omissions);
+        }
+        let plan = plan().await;
+        assert!(plan.contains("1 have been seen being renewed"), "{plan}");
+    }
 }
 
 #[tokio::test]

@@ -42,8 +42,8 @@ pub enum WaitCause {
     AtOnceTooLate,
     /// The set was in use, and its primaries may have lost locks.
     DataLoss,
-    /// After a data loss, holders have reclaimed this many locks.
-    Grace(u64),
+    /// After a data loss, holders have reclaimed at least this many locks. `None` if the count could not be read.
+    Grace(Option<u64>),
 }
 
 /// Formats the wait as one sentence for logs, errors and health checks, which ends with the command that ends the wait.
@@ -52,10 +52,11 @@ impl fmt::Display for SetWait {
         let seconds = self.left.as_millis().div_ceil(1_000);
         match self.cause {
             WaitCause::Grace(reclaimed) => {
-                return write!(
-                    f,
-                    "grace period after a data loss: new locks wait for {seconds} s, and {reclaimed} held locks have been reclaimed"
-                );
+                write!(f, "grace period after a data loss: new locks wait for {seconds} s, and ")?;
+                return match reclaimed {
+                    Some(count) => write!(f, "{count} held locks have been reclaimed"),
+                    None => f.write_str("an unknown number of held locks have been reclaimed"),
+                };
             }
             WaitCause::DataLoss => write!(f, "data loss: no lock is granted for {seconds} s, until lost locks expire")?,
             WaitCause::NewSet | WaitCause::AtOnceTooLate => write!(
@@ -98,7 +99,7 @@ impl Membership {
         }
         lefts.sort_unstable();
         let cause = match (self.has_seen_sound, self.rules.at_once) {
-            (true, _) if self.marked_for_grace().next().is_some() => WaitCause::Grace(0),
+            (true, _) if self.marked_for_grace().next().is_some() => WaitCause::Grace(None),
             (true, _) => WaitCause::DataLoss,
             (false, true) => WaitCause::AtOnceTooLate,
             (false, false) => WaitCause::NewSet,
