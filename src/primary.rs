@@ -6,6 +6,7 @@
 
 mod apply;
 mod cluster;
+mod durability;
 mod eviction;
 pub mod health;
 mod key_scan;
@@ -367,6 +368,7 @@ fn settings(config: &Config, members: Option<&Arc<SharedMembers>>, counters: &Ar
             members: members.cloned(),
             logged: Arc::default(),
             write_refusal: Arc::default(),
+            durability: Arc::default(),
         })
         .collect()
 }

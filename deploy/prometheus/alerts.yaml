@@ -24,7 +24,7 @@ groups:
           summary: "Prometheus finds no redlock-proxy to scrape"
 
       - alert: RedlockProxyRestartUnsafe
-        expr: redlock_proxy_restart_obstacle{cause=~"shared_host|no_access|no_refill"} == 1
+        expr: redlock_proxy_restart_obstacle{cause=~"shared_host|no_access|no_refill|no_sync"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:

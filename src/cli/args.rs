@@ -206,7 +206,7 @@ pub struct PrimariesArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
     /// Allow the restart despite this obstacle. May be repeated
-    #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = [Cause::SharedHost.name(), Cause::NoRefill.name()])]
+    #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = [Cause::SharedHost.name(), Cause::NoRefill.name(), Cause::NoSync.name()])]
     pub accept: Vec<String>,
 }
 

@@ -108,7 +108,14 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_he
             return Exit::Done;
         }
         Ok(()) => log("do not restart another one: the set has only just become healthy; wait longer"),
-        Err(reason) => log(format_args!("do not restart another one: {reason}")),
+        Err(reason) => {
+            // This one endangers locks even if nothing is restarted, so another obstacle must not hide it.
+            let is_hidden = |it: &&Obstacle| {
+                matches!(it.cause, Cause::NoSync | Cause::SyncUnknown) && !reason.starts_with(&it.text)
+            };
+            set.obstacles.iter().filter(is_hidden).for_each(|it| print(&format!("Note that {}.\n", it.text)));
+            log(format_args!("do not restart another one: {reason}"));
+        }
     }
     Exit::NotYet
 }
@@ -185,9 +192,11 @@ impl Set {
     /// Fails with the first obstacle that the operator has not accepted, by a flag or in the configuration.
     fn next_restart(&self, accepted: &[String]) -> Result<(), String> {
         self.obstacles.iter().try_for_each(|Obstacle { cause, text }| match cause {
-            Cause::RefillOff => Ok(()),
+            Cause::RefillOff | Cause::SyncUnknown => Ok(()),
             _ if accepted.iter().any(|name| name == cause.name()) => Ok(()),
-            Cause::SharedHost | Cause::NoRefill => Err(format!("{text}. To go ahead, add --accept {}", cause.name())),
+            Cause::SharedHost | Cause::NoRefill | Cause::NoSync => {
+                Err(format!("{text}. To go ahead, add --accept {}", cause.name()))
+            }
             Cause::FewVotes | Cause::NoAccess => Err(text.clone()),
         })
     }

@@ -5,7 +5,7 @@
 use std::io;
 use std::ops::RangeInclusive;
 
-use super::discovery::{Client, Error, address, error_reply};
+use super::discovery::{Client, Error, MAY_READ_CONFIG, address, error_reply};
 use crate::config::{Address, Endpoint};
 use crate::limits::CLUSTER_REPLY_BYTES;
 use crate::protocol::{Answer, info_field};
@@ -69,9 +69,6 @@ impl Client {
 
     /// Whether `master` has no replica, in a cluster that is not known to keep serving without it.
     pub async fn is_indispensable(&self, master: &Endpoint) -> bool {
-        // Test the permission first, because a refused command appears in the server's `ACL LOG`.
-        const MAY_ASK: &[u8] =
-            b"return (not redis.acl_check_cmd or redis.acl_check_cmd('config', 'get', '*')) and 1 or 0";
         let query = async {
             let mut conversation = self.connect(master).await?;
             let Answer::Bulk(info) = conversation.ask(&[b"INFO"]).await? else { return Ok(false) };
@@ -79,7 +76,7 @@ impl Client {
             if info_field(&info, "connected_slaves") != Some("0") || info_field(&info, "dragonfly_version").is_some() {
                 return Ok(false);
             }
-            if conversation.ask(&[b"EVAL", MAY_ASK, b"0"]).await? == Answer::Integer(0) {
+            if conversation.ask(MAY_READ_CONFIG).await? == Answer::Integer(0) {
                 return Ok(true);
             }
             let setting = conversation.ask(&[b"CONFIG", b"GET", b"cluster-require-full-coverage"]).await?;

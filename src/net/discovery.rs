@@ -11,6 +11,10 @@ use crate::config::{Address, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 use crate::protocol::{Answer, encode_request};
 
+/// Returns 1 unless the user is known to lack the right to `CONFIG GET`. A refused command would appear in `ACL LOG`.
+pub const MAY_READ_CONFIG: &[&[u8]] =
+    &[b"EVAL", b"return (not redis.acl_check_cmd or redis.acl_check_cmd('config', 'get', '*')) and 1 or 0", b"0"];
+
 /// A client for short queries to the servers that know where a master is: sentinels and cluster nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct Client {

@@ -23,6 +23,7 @@ impl Primaries {
         if obstacles.iter().all(|obstacle| obstacle.cause != Cause::FewVotes) {
             obstacles.extend(self.rehearsals.finding());
         }
+        obstacles.extend(self.durability_obstacle());
         Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles }
     }
 }
@@ -112,10 +113,22 @@ pub enum Cause {
     NoRefill,
     /// Likewise, as this proxy's configuration demands.
     RefillOff,
+    /// `quarantine` is off, and a primary does not sync every write.
+    NoSync,
+    /// `quarantine` is off, and a primary does not show whether it does.
+    SyncUnknown,
 }
 
 impl Cause {
-    pub const ALL: [Self; 5] = [Self::FewVotes, Self::SharedHost, Self::NoAccess, Self::NoRefill, Self::RefillOff];
+    pub const ALL: [Self; 7] = [
+        Self::FewVotes,
+        Self::SharedHost,
+        Self::NoAccess,
+        Self::NoRefill,
+        Self::RefillOff,
+        Self::NoSync,
+        Self::SyncUnknown,
+    ];
 
     /// The name in replies, labels and `--accept`.
     pub const fn name(self) -> &'static str {
@@ -125,6 +138,8 @@ impl Cause {
             Self::NoAccess => "no_access",
             Self::NoRefill => "no_refill",
             Self::RefillOff => "refill_off",
+            Self::NoSync => "no_sync",
+            Self::SyncUnknown => "sync_unknown",
         }
     }
 

@@ -35,6 +35,7 @@ use tokio::sync::watch;
 use self::control::{AcquireForm, DeleteForm, Dialect, ReadForm, ScriptForm};
 use self::handshake::{RoleQuery, ServerRuns};
 use self::inbox::Inbox;
+use super::durability::Durability;
 use super::eviction::Evictions;
 use super::locator::Locator;
 use super::logged::Logged;
@@ -208,6 +209,7 @@ pub(crate) struct Settings {
     pub(crate) members: Option<Arc<SharedMembers>>,
     pub(crate) logged: Arc<Logged>,
     pub(crate) write_refusal: Arc<WriteRefusal>,
+    pub(crate) durability: Arc<Durability>,
 }
 
 impl Settings {

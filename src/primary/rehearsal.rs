@@ -45,6 +45,9 @@ impl Primaries {
     pub async fn rehearse(&self) -> Vec<Obstacle> {
         let asked = Instant::now();
         let mut began = self.rehearsals.began.lock().await;
+        if *began <= Some(asked) {
+            self.update_durability().await;
+        }
         let obstacles = self.judge(false).obstacles;
         if *began > Some(asked) || lacks_votes(&obstacles) {
             return obstacles;
@@ -61,7 +64,7 @@ impl Primaries {
         loop {
             sleep(OBSTACLE_LOG_INTERVAL).await;
             let began = Instant::now();
-            if !lacks_votes(&self.rehearse().await) {
+            if !lacks_votes(&self.judge(false).obstacles) && !lacks_votes(&self.rehearse().await) {
                 sleep(REHEARSAL_INTERVAL.max(began.elapsed() * REHEARSAL_PAUSE_FACTOR)).await;
             }
         }

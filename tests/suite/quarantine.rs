@@ -7,6 +7,7 @@ mod clocks;
 mod duration;
 mod markers;
 mod memory_loss;
+mod off;
 mod restarts;
 
 use support::{Fleet, Proxy, ProxyOptions};

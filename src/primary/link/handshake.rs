@@ -172,7 +172,11 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String,
         }
         other => other?,
     };
-    let run = check_run(&mut wire, settings, &info?).await?;
+    let info = info?;
+    let run = check_run(&mut wire, settings, &info).await?;
+    if settings.members.is_none() {
+        settings.durability.update(&mut wire, &info).await?;
+    }
     Ok((wire, client_id, role_query, run))
 }
 
