@@ -11,7 +11,12 @@ const MEMBERS: &str = "locks:redlock-proxy:members";
 
 async fn caches() -> Fleet {
     let mut fleet = Fleet::start_with(Kind::any(), 3, ServerOptions { evicts: true, ..ServerOptions::default() }).await;
-    for server in fleet.iter_mut().filter(|server| server.kind() != Kind::Dragonfly) {
+    for server in fleet.iter_mut() {
+        if server.kind() == Kind::Dragonfly {
+            // Its limit applies to the whole process. The one that it needs to start takes too long to fill.
+            server.config_set("maxmemory", "80mb").await;
+            continue;
+        }
         // Unlike `allkeys-lru`, this spares the marker.
         server.config_set("maxmemory-policy", "volatile-lru").await;
         server.config_set("maxmemory", "8mb").await;
