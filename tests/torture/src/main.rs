@@ -28,6 +28,7 @@ mod cluster;
 mod crowd;
 mod holders;
 mod keeping;
+mod reclaim;
 mod stalls;
 mod line;
 mod replacement;
@@ -111,6 +112,10 @@ enum Only {
     Adopted,
     /// Holders of every kind, with default settings. Every lost lock needs an excuse
     Keeping,
+    /// Majorities lose their data, and holders reclaim their locks
+    Reclaim,
+    /// The same, but previous holders lie in WITHIN, and that must be found
+    ReclaimLying,
     /// A million session locks on one proxy, and then more than it can keep
     Crowd,
 }
@@ -145,7 +150,9 @@ fn main() -> ExitCode {
         (_, Some(Only::Cluster)) => FaultMix::OnlyCluster,
         (true, None) => FaultMix::Alternately,
         (true, Some(Only::Clock)) => FaultMix::OnlyClocks,
-        (false, None) | (_, Some(Only::Keeping | Only::Crowd)) => FaultMix::Clockless,
+        (false, None) | (_, Some(Only::Keeping | Only::Reclaim | Only::ReclaimLying | Only::Crowd)) => {
+            FaultMix::Clockless
+        }
         (false, Some(Only::Clock)) => Arguments::command()
             .error(ErrorKind::ArgumentConflict, format!("a {kind} server cannot be shown another time of day"))
             .exit(),
@@ -194,6 +201,8 @@ async fn run_and_report(
 ) -> (String, bool) {
     let (findings, has_passed) = match only {
         Some(Only::Keeping) => keeping::run(options, topology).await,
+        Some(Only::Reclaim) => reclaim::run(options, false).await,
+        Some(Only::ReclaimLying) => reclaim::run(options, true).await,
         Some(Only::Crowd) => crowd::run(options).await,
         _ => {
             Box::pin(run::run(options, report)).await;
