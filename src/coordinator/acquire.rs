@@ -132,7 +132,9 @@ impl Coordinator {
             };
             let should_retry = match &decided {
                 _ if client.has_left() => false,
-                Decided::Unsettled(_, reason) => reason.is_transient() && Box::pin(membership_backoff.pause()).await,
+                Decided::Unsettled(_, reason) => {
+                    reason.is_transient() && Box::pin(membership_backoff.pause()).await && !client.has_left()
+                }
                 Decided::Split if number < self.rules.attempts => {
                     Box::pin(sleep(backoff.next_with_full_jitter(self.entropy.jitter()))).await;
                     (number, membership_backoff) = (number + 1, MembershipBackoff::default());
