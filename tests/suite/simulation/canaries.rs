@@ -121,6 +121,14 @@ pub(super) enum Canary {
     IncarnationsHidden,
     /// Deliberate bug: the records of a session lock are deleted once it cannot be renewed.
     LostSessionLockDeleted,
+    /// Deliberate bug: a release answers 1 after one round, however long that took.
+    SlowReleaseBarsNothing,
+    /// Deliberate bug: a take-over leaves the repairs of the previous token in flight.
+    TakeOverRevokesNothing,
+    /// Deliberate bug: only the note of the current grace period bars a reclaim.
+    TombstoneIgnored,
+    /// Deliberate bug: fencing counters are copied only by a whole refill.
+    CountersNotCopied,
 }
 
 impl Canary {

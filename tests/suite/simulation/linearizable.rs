@@ -33,8 +33,8 @@ use crate::common::Random;
 
 const KEY: &str = "lock-0";
 const MAX_TTL_MS: u64 = 1_000;
-/// How many seeds are simulated unless `REDLOCK_SEEDS` is set.
-const SEEDS: u64 = 1_000;
+/// How many seeds are simulated unless `REDLOCK_SEEDS` is set. With half as many, the share of failures varies by 4 points.
+const SEEDS: u64 = 2_000;
 /// The number of records that repairs have written in all worlds.
 static REPAIRED: AtomicU64 = AtomicU64::new(0);
 /// Total number of workload steps in one simulation run, divided among its clients.

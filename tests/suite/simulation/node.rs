@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use redlock_proxy::lock::{
     AcquireVote, ExtendVote, Holder, Moment, NodeId, PERMIT_PREFIX, Quorum, RaiseVote, RecordCheck, ReleaseVote,
-    Resource, Token, Ttl,
+    RepairStep, RepairVote, Resource, Token, Ttl,
 };
 use redlock_proxy::primary::members::Grace;
-use redlock_proxy::primary::operation::{CounterRaise, ReclaimStep};
+use redlock_proxy::primary::operation::{CounterRaise, ReclaimStep, Repair};
 use redlock_proxy::primary::{Ballot, LockNode, NoVoteReason, Operation, Ticket, Vote, WallClock};
 use tokio::sync::Notify;
 
@@ -128,7 +128,7 @@ impl Node {
     /// acquire requests. Returns `None` if the operation is dropped.
     fn inject_bug(&self, state: &mut State, operation: Operation) -> Option<Operation> {
         let (node, is_down) = (state.links[self.link].node, state.links[self.link].up().is_none());
-        let loss = state.plan.lost_acquires;
+        let (proxy, loss) = (state.links[self.link].proxy, state.plan.lost_acquires);
         if loss > 0 && matches!(operation, Operation::Acquire(_)) && state.random.percent(loss) {
             return None;
         }
@@ -177,6 +177,18 @@ impl Node {
                 let outrun = RaiseVote::Raised(Some(raise.raise.number), RecordCheck::Lost);
                 raise.raise.ticket = replace(raise.raise.ticket, node, RaiseVote::Silent, outrun);
                 raise.into()
+            }
+            (Canary::SlowReleaseBarsNothing, Operation::Release(release))
+                if release.ticket.is_none() && state.checker.is_released_through(proxy, &release.token) =>
+            {
+                return None;
+            }
+            (Canary::SlowReleaseBarsNothing, Operation::Repair(bar)) if matches!(bar.step, RepairStep::Bar { .. }) => {
+                bar.ticket.answer(RepairVote::Vacant);
+                return None;
+            }
+            (Canary::TakeOverRevokesNothing, Operation::Repair(repair)) if repair.step == RepairStep::Revoke => {
+                Repair { step: RepairStep::Read, ..repair }.into()
             }
             (_, operation) => operation,
         })

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redlock_proxy::lock::{AdoptedRecord, FenceNumber, Holder, RepairStep, Revision, Token};
+use redlock_proxy::lock::{AdoptedRecord, FenceNumber, Holder, KEY_BLOCKER, RepairStep, Revision, Token};
 use redlock_proxy::primary::members::{Marks, Members};
 use redlock_proxy::primary::refill::{Edit, Stored};
 use redlock_proxy::primary::{Marker, MarkerState};
@@ -253,6 +253,8 @@ impl Primary {
             Work::Reclaim(call) => {
                 let Memory { records, notes, guards, marks, .. } = &mut self.memory;
                 records[key].sweep(clock_ms);
+                let guards =
+                    if self.canary == Some(Canary::TombstoneIgnored) { &mut Guards::default() } else { guards };
                 let (reply, what) = call.run(&mut records[key], (notes, guards), marks.marker.as_ref(), clock_ms);
                 Done::new(Answer::Integer(reply), what)
             }
@@ -260,6 +262,9 @@ impl Primary {
             Work::Extend { token, ttl_ms } => {
                 let shortens = self.canary == Some(Canary::ExtendWithoutGreaterThan);
                 let (slot, asked) = (self.slot(key, clock_ms), clock_ms + ttl_ms);
+                if slot.exclusive().is_some_and(|record| record.value.as_bytes() == KEY_BLOCKER.as_bytes()) {
+                    return Done::new(Answer::Integer(-1), "extension: blocked");
+                }
                 let Some(record) = slot.find(token) else { return Done::new(NO, "extension: lacking") };
                 record.expires_ms = if shortens { asked } else { asked.max(record.expires_ms) };
                 slot.set_end();

@@ -12,6 +12,7 @@ use redlock_proxy::primary::refill::{
 use redlock_proxy::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
 
 use super::adversary::scheduler::Target;
+use super::canaries::Canary;
 use super::history::Actor;
 use super::network::{State, World};
 use super::node::resource_of;
@@ -98,7 +99,9 @@ impl RefillAccess {
                 Edit::Raise(..) | Edit::Promise(_) => ("refill: counter copied", None),
             };
             let token = value.and_then(|value| Token::new(value.clone()).ok());
-            token.iter().for_each(|token| state.checker.endings.written_unguarded(state.now, token));
+            if let Some(token) = &token {
+                state.checker.endings.written_unguarded(state.now, token);
+            }
             state.checker.history.add(state.now, self.key(name).0, actor, what, token.as_ref(), None);
         }
         if step == Step::Mark {
@@ -122,7 +125,10 @@ impl RefillSet for RefillAccess {
 
     fn counters_order(&self, node: NodeId) -> Option<RefillOrder> {
         let link = self.first_link + node.index();
-        self.world.with(|state| state.with_members(link, |known, node, now| known.counters_order(node, now)))?
+        self.world.with(|state| {
+            let order = state.with_members(link, |known, node, now| known.counters_order(node, now))?;
+            order.filter(|_| state.plan.canary != Some(Canary::CountersNotCopied))
+        })
     }
 
     async fn check_users(&self, _node: NodeId, _sources: &[NodeId]) -> Refilled<Peers> {

@@ -16,7 +16,7 @@ use super::client::{Client, Ownership};
 use super::entropy::{COMMAND, Command};
 use super::network::Event;
 use super::node::resource_of;
-use super::plan::{ORDINARY, Plan};
+use super::plan::{ORDINARY, Pace, Plan};
 use super::primary::Micros;
 use super::test_bed::TestBed;
 use super::{begin, on_a_paused_clock};
@@ -97,7 +97,8 @@ fn in_worlds_without_faults(body: &impl AsyncFn(&Arc<TestBed>, Micros)) {
         on_a_paused_clock(async {
             let plan = Plan::new(seed, None);
             let quorum = Quorum::majority(plan.total).expect("the count is small");
-            let plan = Plan { notice_loss: 0, proxies: 2, quorum, pace: ORDINARY, ..plan };
+            let pace = Pace { ttls_ms: [30_000; 4], ..ORDINARY };
+            let plan = Plan { notice_loss: 0, proxies: 2, quorum, pace, ..plan };
             let (around, driver) = begin(&plan, &mut Random::stream(seed, 3), &Arc::default());
             // Wait until all links are up and subscribed.
             tokio::time::sleep(Duration::from_millis(100)).await;

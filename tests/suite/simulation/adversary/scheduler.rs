@@ -97,6 +97,10 @@ impl Scheduler {
         Self { random, targets, bounds, interval, calm_from: 0, struck: Arc::default(), struck_key: None }
     }
 
+    pub(super) fn aim_at(&mut self, target: Target) {
+        self.targets = vec![(target, 0)];
+    }
+
     pub(super) fn near_a_bound(&mut self) -> Micros {
         self.random.pick(&self.bounds) * self.random.between(50, 130) / 100
     }
