@@ -1,7 +1,7 @@
-//! An exhaustive search over one lock on three primaries, with two repairs and a release through different proxies.
+//! An exhaustive search over one lock on three primaries, with two repairs and an [`Ending`] through different proxies.
 //!
-//! Every request may run at any later point or never, and records and guards may expire at any point. Once the release
-//! has returned 1, no quorum may have the record.
+//! Every request may run at any later point or never, and records and guards may expire at any point. Once the ending
+//! has succeeded, no quorum may have the record.
 
 use std::collections::HashSet;
 
@@ -18,6 +18,20 @@ enum Omitted {
     Read,
     /// The guard stays valid when a refill changes the marker.
     Marker,
+    /// A slow release bars no repairs, or a take-over revokes none.
+    SecondRound,
+    /// The second round voids the claims, but prevents no new ones.
+    Tombstone,
+}
+
+/// What ends the lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Ending {
+    Release,
+    /// It outlasts the repairs' wait.
+    SlowRelease,
+    /// Likewise. Its own records remain at least until it has ended.
+    TakeOver,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,12 +53,17 @@ enum Repair {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct World {
+    ending: Ending,
     records: [bool; NODES],
     guards: [Option<usize>; NODES],
     repairs: [Repair; 2],
     release: Release,
     /// For each primary that has run the release, whether it counted as a deletion.
     deleted: [Option<bool>; NODES],
+    /// Whether a tombstone or the record of a take-over is in the way of repairs.
+    is_barred: [bool; NODES],
+    /// The votes for the second round.
+    is_confirmed: [bool; NODES],
 }
 
 impl World {
@@ -66,8 +85,12 @@ impl World {
                 world.guards[at].take_if(|_| omitted != Some(Omitted::Marker));
             });
             step(self.release != Release::NotBegun && self.deleted[at].is_none(), &|world| {
-                world.deleted[at] = Some(std::mem::take(&mut world.records[at]) && self.release == Release::Counting);
+                let is_won = std::mem::take(&mut world.records[at]) || self.ending == Ending::TakeOver;
+                world.deleted[at] = Some(is_won && self.release == Release::Counting);
+                world.is_barred[at] |= self.ending == Ending::TakeOver;
             });
+            step(self.ending != Ending::Release && self.is_deleted(), &|world| world.run_second_round(at, omitted));
+            step(self.release == Release::Ended, &|world| world.is_barred[at] = false);
             for proxy in 0..self.repairs.len() {
                 step(true, &|world| world.run_repair(proxy, at, omitted));
             }
@@ -75,13 +98,23 @@ impl World {
         next
     }
 
+    fn run_second_round(&mut self, at: usize, omitted: Option<Omitted>) {
+        if omitted != Some(Omitted::SecondRound) {
+            self.guards[at] = None;
+            self.is_barred[at] |= self.ending == Ending::SlowRelease && omitted != Some(Omitted::Tombstone);
+        }
+        let vote = if self.ending == Ending::TakeOver { self.deleted[at] == Some(true) } else { !self.records[at] };
+        self.is_confirmed[at] |= vote && self.release == Release::Counting;
+    }
+
     /// Runs the next request of a repair on the primary `at`, if it has one.
     fn run_repair(&mut self, proxy: usize, at: usize, omitted: Option<Omitted>) {
-        let has_guard = |guard| self.guards[at] == guard || omitted == Some(Omitted::Guard);
+        let has_guard = |guard| !self.is_barred[at] && (self.guards[at] == guard || omitted == Some(Omitted::Guard));
         self.repairs[proxy] = match self.repairs[proxy] {
             Repair::Idle if !self.records[at] && has_guard(None) => {
                 self.guards[at] = Some(proxy);
-                let must_wait = self.release == Release::Counting && omitted != Some(Omitted::Wait);
+                let must_wait = (self.ending, self.release) == (Ending::Release, Release::Counting)
+                    && omitted != Some(Omitted::Wait);
                 if must_wait { Repair::Waiting(at) } else { Repair::Reading(at, NodeSet::EMPTY) }
             }
             Repair::Waiting(claimed) if self.release == Release::Ended => Repair::Reading(claimed, NodeSet::EMPTY),
@@ -100,10 +133,21 @@ impl World {
         };
     }
 
-    fn is_revived(&self) -> bool {
-        let is_quorum = |flags: [bool; NODES]| flags.into_iter().filter(|flag| *flag).count() > NODES / 2;
-        is_quorum(self.deleted.map(|deleted| deleted == Some(true))) && is_quorum(self.records)
+    fn is_deleted(&self) -> bool {
+        is_quorum(self.deleted.map(|deleted| deleted == Some(true)))
     }
+
+    fn has_succeeded(&self) -> bool {
+        self.is_deleted() && (self.ending == Ending::Release || is_quorum(self.is_confirmed))
+    }
+
+    fn is_revived(&self) -> bool {
+        self.has_succeeded() && is_quorum(self.records)
+    }
+}
+
+fn is_quorum(flags: [bool; NODES]) -> bool {
+    flags.into_iter().filter(|flag| *flag).count() > NODES / 2
 }
 
 fn is_held(present: NodeSet) -> bool {
@@ -112,32 +156,47 @@ fn is_held(present: NodeSet) -> bool {
     tally.held_for().is_some()
 }
 
-fn reachable(omitted: Option<Omitted>) -> HashSet<World> {
+/// Returns the reachable worlds, up to the first in which the lock is revived.
+fn reachable(ending: Ending, omitted: Option<Omitted>) -> HashSet<World> {
     let mut open = vec![World {
+        ending,
         records: [true, true, false],
         guards: [None; NODES],
         repairs: [Repair::Idle; 2],
         release: Release::NotBegun,
         deleted: [None; NODES],
+        is_barred: [false; NODES],
+        is_confirmed: [false; NODES],
     }];
     let mut seen = HashSet::new();
-    while let Some(world) = open.pop() {
+    while let Some(world) = open.pop().filter(|world| !world.is_revived()) {
         open.extend(world.successors(omitted).into_iter().filter(|next| seen.insert(*next)));
     }
     seen
 }
 
 #[test]
-fn a_released_lock_is_never_held_again() {
-    let worlds = reachable(None);
-    assert_eq!(worlds.iter().find(|world| world.is_revived()), None);
-    assert!(worlds.iter().any(|world| world.repairs == [Repair::Done; 2] && world.deleted == [Some(true); NODES]));
+fn an_ended_lock_is_never_held_again() {
+    for ending in [Ending::Release, Ending::SlowRelease, Ending::TakeOver] {
+        let worlds = reachable(ending, None);
+        assert_eq!(worlds.iter().find(|world| world.is_revived()), None);
+        assert!(worlds.iter().any(|world| world.repairs == [Repair::Done; 2] && world.has_succeeded()), "{ending:?}");
+    }
 }
 
 #[test]
 fn every_rule_is_needed() {
-    for omitted in [Omitted::Guard, Omitted::Wait, Omitted::Read, Omitted::Marker] {
-        assert!(reachable(Some(omitted)).iter().any(World::is_revived), "{omitted:?}");
+    let rules = [
+        (Ending::Release, Omitted::Guard),
+        (Ending::Release, Omitted::Wait),
+        (Ending::Release, Omitted::Read),
+        (Ending::Release, Omitted::Marker),
+        (Ending::SlowRelease, Omitted::SecondRound),
+        (Ending::SlowRelease, Omitted::Tombstone),
+        (Ending::TakeOver, Omitted::SecondRound),
+    ];
+    for (ending, omitted) in rules {
+        assert!(reachable(ending, Some(omitted)).iter().any(World::is_revived), "{ending:?}, {omitted:?}");
     }
 }
 
