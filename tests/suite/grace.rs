@@ -81,6 +81,53 @@ async fn reclaims_and_releases(kind: Kind, lost: usize) {
 }
 
 #[tokio::test]
+async fn a_release_stays_final_when_max_ttl_is_raised() {
+    let markers = async |fleet: &Fleet| fleet.get("redlock-proxy:marker").await;
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let limited = options(&fleet).set("max_ttl_ms", 60_000);
+    let (proxy, other) = (start(limited.clone()).await, start(limited.clone()).await);
+    let (released, kept) = (take(&proxy, "job", &[]).await, take(&proxy, "kept", &[]).await);
+    lose(&mut fleet, 3).await;
+    assert!(reclaim(&proxy, "job", &released).await.integer() > 0);
+    eventually(async || grace_periods(&other).await == 3, "every grace period").await;
+    assert_eq!(other.command(&["RUNLOCK", "job", &released]).await, Value::Integer(1));
+    settled(&other).await;
+
+    let before = markers(&fleet).await;
+    let _raising = Proxy::start(PROXY, limited.set("max_ttl_ms", 61_000)).await;
+    eventually(async || markers(&fleet).await.iter().all(|it| !before.contains(it)), "new epochs").await;
+    assert!(reclaim(&proxy, "kept", &kept).await.integer() > 0);
+    assert!(reclaim(&proxy, "job", &released).await.is_null());
+}
+
+#[tokio::test]
+async fn fencing_tokens_keep_growing_after_the_only_survivor_stops() {
+    const COUNTER: &str = "redlock-proxy:fence:job";
+    let grows = async |setting| {
+        let mut fleet = Fleet::start(Kind::any(), 3).await;
+        let proxy = start(options(&fleet).set("reclaim", setting)).await;
+        let fence =
+            async || proxy.command(&["RLOCK", "job", "60000", "FENCE", "OWNER", "me"]).await.items()[2].integer();
+        // As if the clock of one primary were five minutes ahead.
+        let ahead = fence().await + 300_000_000;
+        settled(&proxy).await;
+        let token = fleet[2].get("job").await.expect("it is held");
+        assert_eq!(proxy.command(&["RUNLOCK", "job", &token]).await, Value::Integer(1));
+        fleet[2].command(&["SET", COUNTER, &ahead.to_string(), "KEEPTTL"]).await;
+        lose(&mut fleet, 2).await;
+        eventually(async || fleet.holding(COUNTER).await == 3, "copies of the counter").await;
+
+        let output =
+            run_program(PROXY, &["primaries", "begin", "--now", "--yes", "--via", &proxy.address()], &[]).await;
+        assert!(output.status.success(), "{output:?}");
+        voters(&proxy, 3).await;
+        fleet[2].kill();
+        assert!(fence().await > ahead, "reclaim: {setting}");
+    };
+    tokio::join!(grows("true"), grows("false"));
+}
+
+#[tokio::test]
 async fn a_lock_that_a_surviving_primary_knows_to_have_ended_is_not_reclaimed() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;

@@ -1,5 +1,7 @@
 //! A held lock is written to the primaries that lack it, so that it survives any one failure.
 
+mod races;
+
 use futures_util::future::join_all;
 use redlock_proxy::entropy::{Entropy as _, SystemEntropy};
 use redlock_proxy::lock::{KEY_BLOCKER, Token};

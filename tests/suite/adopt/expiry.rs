@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use support::{Kind, Value};
+use support::{Direction, Fault, Fleet, Kind, Relay, Value};
 
-use super::{Front, RELEASE, answered, lock, take};
+use super::{Front, RELEASE, adopting, answered, lock, take};
+use crate::common::{relays, start};
 
 #[tokio::test]
 async fn pttl_never_exceeds_the_ttl() {
@@ -28,5 +29,29 @@ async fn a_release_that_meets_the_expiry_is_no_error() {
         tokio::time::sleep(Duration::from_millis(left_ms.saturating_sub(early_ms))).await;
         let reply = client.call(&["EVAL", RELEASE, "1", &key, "me"]).await;
         assert!(matches!(reply, Value::Integer(0 | 1)), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn slow_replies_prolong_no_record_beyond_another_proxys_quarantine() {
+    /// `max_ttl_ms`, its drift, and the delay for which every proxy allows.
+    const SHORTEST_QUARANTINE: i64 = 30_000 + 302 + 500;
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let relays = relays(&fleet);
+    let options = adopting(relays[..3].iter().map(Relay::address), &fleet[3]);
+    let proxy = start(options.set("max_ttl_ms", 30_000).set("node_timeout_ms", 3_000)).await;
+    relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(750))));
+    assert_eq!(proxy.command(&["SET", "lock:short", "me", "NX", "PX", "25000"]).await, Value::ok());
+
+    let watch = async {
+        loop {
+            let left = fleet[0].pttl("lock:long").await;
+            assert!(left <= SHORTEST_QUARANTINE + 10, "the record lives for {left} ms");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        reply = proxy.command(&["SET", "lock:long", "me", "NX", "PX", "30000"]) => assert!(reply.is_error(), "{reply:?}"),
+        () = watch => {}
     }
 }

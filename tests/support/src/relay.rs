@@ -24,7 +24,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::background::Background;
 use crate::ports::free_port;
-use crate::waiting::TIMEOUT;
+use crate::waiting::{TIMEOUT, eventually};
 
 mod links;
 mod pump;
@@ -152,6 +152,16 @@ impl Relay {
         for direction in Direction::BOTH {
             self.set(direction, fault);
         }
+    }
+
+    /// Sets [`Fault::Hold`] for requests, starting with the first chunk that contains `trap`.
+    pub fn hold_from(&self, trap: impl AsRef<[u8]>) {
+        *self.shared.trap.lock().expect("the mutex is not poisoned") = Some(trap.as_ref().to_vec());
+    }
+
+    /// Waits until the relay holds requests.
+    pub async fn holding(&self) {
+        eventually(async || *self.shared.fault(Direction::ToServer).borrow() == Fault::Hold, "a held request").await;
     }
 
     /// Clears all faults and accepts connections again. Held data is delivered; discarded data stays lost.

@@ -19,6 +19,8 @@ pub(super) struct Shared {
     pub(super) seed: u64,
     /// If `Some`, the relay silently discards all data on new connections from this address.
     pub(super) swallowed_source: Mutex<Option<IpAddr>>,
+    /// The bytes at which the relay starts to hold requests.
+    pub(super) trap: Mutex<Option<Vec<u8>>>,
     faults: [watch::Sender<Fault>; 2],
     half_closes: [watch::Sender<u64>; 2],
     /// Broadcasts `(id, end)`: every connection with an ID up to `id` must close or reset, as `end` specifies.
@@ -34,6 +36,7 @@ impl Shared {
             target: target.into(),
             seed,
             swallowed_source: Mutex::default(),
+            trap: Mutex::default(),
             faults: [watch::Sender::default(), watch::Sender::default()],
             half_closes: [watch::Sender::default(), watch::Sender::default()],
             ends: watch::Sender::new((0, End::Close)),
@@ -44,6 +47,14 @@ impl Shared {
 
     pub(super) fn fault(&self, direction: Direction) -> &watch::Sender<Fault> {
         &self.faults[direction as usize]
+    }
+
+    /// Starts to hold requests if `request` contains the trap.
+    pub(super) fn check_trap(&self, request: &[u8]) {
+        let mut trap = self.trap.lock().expect("the mutex is not poisoned");
+        if trap.take_if(|trap| request.windows(trap.len()).any(|bytes| bytes == *trap)).is_some() {
+            self.fault(Direction::ToServer).send_replace(Fault::Hold);
+        }
     }
 
     pub(super) fn half_close(&self, direction: Direction) -> &watch::Sender<u64> {

@@ -36,6 +36,7 @@ enum Piece {
 
 /// Forwards the data of one direction of one relayed TCP connection, and applies the injected fault to it.
 pub(super) struct Pump<'a> {
+    shared: &'a Shared,
     link: &'a Link,
     direction: Direction,
     sink: WriteHalf<'a>,
@@ -55,7 +56,7 @@ pub(super) struct Pump<'a> {
 
 impl<'a> Pump<'a> {
     pub(super) fn new(
-        shared: &Shared,
+        shared: &'a Shared,
         link: &'a Link,
         direction: Direction,
         sink: WriteHalf<'a>,
@@ -63,6 +64,7 @@ impl<'a> Pump<'a> {
     ) -> Self {
         let stream = link.id * 2 + direction as u64;
         let mut pump = Self {
+            shared,
             link,
             direction,
             sink,
@@ -105,6 +107,9 @@ impl<'a> Pump<'a> {
                         Ok(length) => Piece::Bytes(buffer[..length].to_vec()),
                         Err(_) => Piece::Reset,
                     };
+                    if let (Direction::ToServer, Piece::Bytes(request)) = (self.direction, &piece) {
+                        self.shared.check_trap(request);
+                    }
                     // A fault that was set while these bytes were in flight applies to them.
                     self.apply_fault();
                     self.arrive(piece);
