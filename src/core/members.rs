@@ -90,7 +90,7 @@ pub struct MemberRules {
     /// Whether the primaries of a newly created set may vote immediately. Otherwise they are first quarantined, as if
     /// they had lost their data.
     pub at_once: bool,
-    /// How long a master that Sentinel has replaced may still vote. Zero without Sentinel.
+    /// How long a server may still vote after Sentinel has replaced it, or its host name has moved. Zero without either.
     pub confirmation: Duration,
 }
 
