@@ -301,12 +301,9 @@ async fn primary_that_does_not_read_delays_no_client() {
         rig.relays[0].heal();
         rig.settled().await;
         for server in rig.fleet.iter() {
-            let sample = server.command(&["RANDOMKEY"]).await.text();
-            assert_eq!(
-                server.command(&["DBSIZE"]).await,
-                Value::Integer(2),
-                "its marker, and the record of the members, but it has {sample:.60}"
-            );
+            // The tombstones of slow releases expire long before a lock would.
+            let is_empty = async || server.command(&["DBSIZE"]).await == Value::Integer(2);
+            eventually(is_empty, "only the marker and the record of the members to be left").await;
         }
     }
 }
