@@ -24,7 +24,7 @@ pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 pub(super) struct Proxy {
     pub(super) primaries: Primaries,
     /// The index, in the simulation's list of all proxy-to-primary links, of this proxy's link to its first primary.
-    /// Its other links follow in the order of its configuration.
+    /// Its other links follow in the order of its configuration, and then the second link to each primary, if any.
     pub(super) first_link: usize,
     /// One task per connection to a primary, which schedules a simulated write whenever the production code queues work
     /// on it.
@@ -106,8 +106,10 @@ impl State {
         let epochs: Arc<dyn Entropy> = Arc::new(Epochs(Mutex::new(Random::stream(self.random.bits(), 1))));
         let (handles, links) = Primaries::without_io(config, Clock::Runtime(self.began), &epochs, &self.counters);
         let mut wakers = JoinSet::new();
-        let links = config.quorum.nodes().zip(links.into_iter().flatten()).map(|(node, production)| {
-            let (link, world, notified) = (first_link + node.index(), self.world.clone(), Arc::clone(&production));
+        let lanes = (0..config.max_links()).flat_map(|lane| config.quorum.nodes().map(move |node| (lane, node)));
+        let links = lanes.zip(first_link..).map(|((lane, node), link)| {
+            let production = Arc::clone(&links[node.index()][lane]);
+            let (world, notified) = (self.world.clone(), Arc::clone(&production));
             wakers.spawn(async move {
                 loop {
                     notified.notified().await;

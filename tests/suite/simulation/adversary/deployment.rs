@@ -1,11 +1,13 @@
-//! A deployment whose proxies differ in every setting on which they need not agree.
+//! A deployment whose proxies differ in every locking setting on which they need not agree.
+//!
+//! `quarantine: off` and `new_set: at_once` are left out, since the manual calls them unsafe if data is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use redlock_proxy::config::Config;
-use redlock_proxy::coordinator::{Coordinator, Rules};
+use redlock_proxy::coordinator::{Coordinator, Rules, SessionRules};
 use redlock_proxy::counters::Counters;
 use redlock_proxy::lock::{Drift, Quorum, SafetyBounds};
 use redlock_proxy::primary::refill::{RefillScope, Refiller};
@@ -50,6 +52,12 @@ impl Deployment {
                 attempts: config.attempts,
                 retry_delay: config.retry_delay,
                 node_timeout: config.node_timeout,
+                fence_retention: config.fence_retention,
+                sessions: SessionRules {
+                    max_lifetime: random.percent(10).then(|| Duration::from_micros(2 * ttl)),
+                    client_silence: random.percent(10).then(|| Duration::from_micros(ttl)),
+                    ..plan.rules(number).sessions
+                },
                 ..plan.rules(number)
             };
             let entropy = Arc::new(SeededEntropy(AtomicU64::new(random.bits() >> 1)));
@@ -59,11 +67,11 @@ impl Deployment {
             proxies.push(coordinator);
             // One proxy suffices for refills.
             if number == 0 || random.percent(30) {
-                let wait = Duration::from_millis(random.pick(&[200, 500, 500, 1_500]));
+                let wait = Duration::from_millis(random.pick(&[500, 500, 1_500]));
+                let scope = random.pick(&[RefillScope::Proven, RefillScope::Everything]);
                 for node in config.quorum.nodes() {
                     let set = RefillAccess::new(&world, number, node, Arc::default());
-                    let (clock, scope) = (world.clock(), RefillScope::Proven);
-                    let refiller = Refiller { set, clock, drift: config.drift, scope, wait };
+                    let refiller = Refiller { set, clock: world.clock(), drift: config.drift, scope, wait };
                     tasks.spawn(async move { refiller.run(node).await });
                 }
             }
@@ -88,6 +96,8 @@ fn varied(config: Config, random: &mut Random) -> Config {
         drift: Drift::from_parts_per_million(random.pick(&[10_000, 10_000, 20_000, 50_000])),
         attempts: random.pick(&[1, 3, 5]),
         retry_delay: Duration::from_millis(random.pick(&[5, 25, 200])),
+        links_per_primary: random.pick(&[1, 1, 1, 2, 4]),
+        fence_retention: Duration::from_secs(random.pick(&[86_400, 604_800])),
         reclaim: random.percent(90),
         members_memory: Duration::from_secs(10),
         ..config

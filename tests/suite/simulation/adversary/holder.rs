@@ -120,7 +120,7 @@ impl Holder {
             self.pause(self.max_ttl().as_millis() * 1_000 / 3).await;
             self.burst.clear();
             for (proxy, session) in std::mem::take(&mut self.sessions) {
-                self.proxy(proxy).abandon_all(&session);
+                self.proxy(proxy).stream_ended(&session);
             }
         }
     }

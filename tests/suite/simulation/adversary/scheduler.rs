@@ -127,7 +127,8 @@ impl State {
             if share < 100 {
                 (delay, lasts) = (scheduler.random.pick(&Delay::ALL), scheduler.near_a_bound());
             }
-            if other == link && own == 0 || scheduler.random.percent(share) {
+            let is_target = self.links[other].proxy == proxy && self.links[other].node == self.links[link].node;
+            if is_target && own == 0 || scheduler.random.percent(share) {
                 self.delay(other, delay, lasts);
                 scheduler.calm_from = scheduler.calm_from.max(now + lasts);
             }
