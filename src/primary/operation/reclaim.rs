@@ -29,17 +29,19 @@ const CHANGED: i64 = -3;
 /// KEYS: the record, the note, the count of reclaimed locks, the tombstone, the marker; on a cluster of one shard they
 /// precede the arguments instead. ARGV: the expected marker, the step, the token, its kind, the ttl of the record
 /// or tombstone, the note's lifetime.
+///
+/// It avoids needless calls, since each is a hop between threads on Dragonfly.
 static RECLAIM: LazyLock<Script> = LazyLock::new(|| {
     Script::new(&format!(
         "{IS_FOREIGN}local key, note, count, tombstone, marker = unpack(KEYS[1] and KEYS or ARGV)
          local expected, step, token, kind, ttl, life = unpack(ARGV, #ARGV - 5)
          if redis.call('get', marker) ~= expected then return {CHANGED} end
          local noted, found = redis.call('get', note), redis.pcall('get', key)
-         if noted == 'ended' or redis.call('get', tombstone) == '{TOMBSTONE}' then return {ENDED} end
+         if (noted or redis.call('get', tombstone)) == '{TOMBSTONE}' then return {ENDED} end
          local ends = kind == 'shared' and redis.pcall('zscore', key, token)
          local is_occupied = found and found ~= token and (kind ~= 'shared' or type(ends) == 'table' or is_foreign(key))
          if step == 'end' then
-           redis.call('set', note, 'ended', 'px', life)
+           redis.call('set', note, '{TOMBSTONE}', 'px', life)
            redis.call('set', tombstone, '{TOMBSTONE}', 'px', ttl)
            if is_occupied then return {OCCUPIED} end
            if kind == 'shared' then redis.call('zrem', key, token) else redis.call('del', key) end
@@ -50,7 +52,8 @@ static RECLAIM: LazyLock<Script> = LazyLock::new(|| {
              redis.call('set', note, 'held', 'px', life)
              redis.call('set', count, tonumber(redis.call('get', count) or 0) + 1, 'px', life)
            end
-           if kind ~= 'shared' and redis.call('pttl', key) < tonumber(ttl) then redis.call('set', key, token, 'px', ttl) end
+           local is_longer = kind ~= 'shared' and (not found or redis.call('pttl', key) < tonumber(ttl))
+           if is_longer then redis.call('set', key, token, 'px', ttl) end
          end
          if kind == 'shared' then
            local time = redis.call('time')

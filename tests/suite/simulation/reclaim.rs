@@ -37,7 +37,7 @@ impl ReclaimCall {
             && slot.holder().is_some_and(|holder| holder != Holder::Shared || !self.token.is_shared());
         match &self.step[..] {
             _ if marker != Some(&self.marker) => (-3, "reclaim: another marker"),
-            _ if has_ended == Some(true) || guards.has_tombstone(&self.tombstone, clock_ms) => (0, "reclaim: ended"),
+            _ if has_ended.unwrap_or_else(|| guards.has_tombstone(&self.tombstone, clock_ms)) => (0, "reclaim: ended"),
             b"end" => {
                 notes.insert(self.note.clone(), true);
                 guards.set_tombstone(&self.tombstone, clock_ms + self.ttl_ms);
