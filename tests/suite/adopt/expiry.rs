@@ -40,7 +40,9 @@ async fn slow_replies_prolong_no_record_beyond_another_proxys_quarantine() {
     let relays = relays(&fleet);
     let options = adopting(relays[..3].iter().map(Relay::address), &fleet[3]);
     let proxy = start(options.set("max_ttl_ms", 30_000).set("node_timeout_ms", 3_000)).await;
-    relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(750))));
+    for relay in &relays {
+        relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(750)));
+    }
     assert_eq!(proxy.command(&["SET", "lock:short", "me", "NX", "PX", "25000"]).await, Value::ok());
 
     let watch = async {
