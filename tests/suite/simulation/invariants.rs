@@ -80,13 +80,14 @@ impl Endings {
 pub(super) struct Issued {
     number: u64,
     asked: Micros,
-    /// The primaries whose counters had reached it at the grant.
+    /// The voting primaries whose counters had reached it at the grant.
     known_to: Vec<usize>,
 }
 
 impl State {
     pub(super) fn fence_issued(&mut self, key: usize, number: u64, asked: Micros) {
-        let known_to = (0..self.primaries.len()).filter(|it| self.primaries[*it].counter(key) >= number).collect();
+        let knows = |primary: &Primary| primary.may_vote() && primary.counter(key) >= number;
+        let known_to = (0..self.primaries.len()).filter(|it| knows(&self.primaries[*it])).collect();
         self.issued[key] = Some(Issued { number, asked, known_to });
     }
 
