@@ -201,7 +201,10 @@ impl Repair {
         let claimed_at = coordinator.clock.now();
 
         let verified = if claimed.is_empty() { None } else { self.verify(claimed, wait).await };
-        let write = verified.and_then(|(record, until, sighting)| {
+        // The lock's own `SET` may have arrived meanwhile. A release could delete that record before the write.
+        let is_slow = verified.is_some() && coordinator.clock.now().since(claimed_at) >= wait;
+        let claimed = if is_slow { self.ask(claimed, RepairStep::Read, 0).await.vacant() } else { claimed };
+        let write = verified.filter(|_| !claimed.is_empty()).and_then(|(record, until, sighting)| {
             // The copy must not outlive the quorum, or it could revive a lock that has expired.
             let life = until.since(claimed_at);
             let margin = coordinator.rules.drift.during(life.min(guard)) + Duration::from_millis(DRIFT_MARGIN_MS);

@@ -116,3 +116,19 @@ async fn a_late_repair_does_not_revive_a_token_that_was_taken_over() {
     assert!(first.proxy.command(&["REXTEND", "job", &previous, TTL]).await.is_null());
     granted(&second.proxy.command(&["RLOCK", "job", TTL]).await);
 }
+
+/// Its write could otherwise follow the release of the record that has arrived.
+#[tokio::test]
+async fn a_repair_is_abandoned_when_the_delayed_set_arrives() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (granting, repairing) =
+        tokio::join!(Relayed::start(PROXY, &fleet, PATIENT_MS), Relayed::start(PROXY, &fleet, 2_000));
+    granting.relays[0].hold_from("job");
+    let token = granted(&granting.proxy.command(&["RLOCK", "job", TTL]).await).token;
+    repairing.relays[0].hold_from("\r\nabandon\r\n");
+    assert!(repairing.proxy.command(&["REXTEND", "job", &token, TTL]).await.integer() > 0);
+    let is_claimed = async || !fleet[0].command(&["KEYS", "redlock-proxy:repair:*"]).await.items().is_empty();
+    eventually(is_claimed, "the claim").await;
+    granting.relays[0].heal();
+    repairing.relays[0].holding().await;
+}
