@@ -9,9 +9,9 @@ mod random;
 mod wait;
 
 const SECOND: u64 = 1_000_000;
-/// The quarantine in these tests: a `max_ttl` of 60 s, plus 1 % and 2 ms for drift, plus 50 ms for the primaries'
-/// replies to one request.
-const QUARANTINE: Duration = Duration::from_millis(60_000 + 602 + 50);
+/// The quarantine in these tests: a `max_ttl` of 60 s, plus 1 % and 2 ms for drift, plus 500 ms for the replies to any
+/// proxy, whatever the timeout of this one.
+const QUARANTINE: Duration = Duration::from_millis(60_000 + 602 + 500);
 const ABC: &str = "1 1 a b c";
 const REPLACED: &str = "1 2 a b +d";
 
@@ -501,7 +501,7 @@ fn single_clock_step_is_a_loss_once_others_are_checked() {
     let _ = world.batch(0);
     assert_eq!(world.marker(0).state, MarkerState::Forgot);
     assert_ne!(world.marker(0).epoch, before.epoch);
-    world.live(62);
+    world.live(63);
     assert_eq!(world.votes(0), Ok(()));
 }
 

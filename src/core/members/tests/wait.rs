@@ -33,7 +33,7 @@ impl World {
 fn the_wait_is_reported_for_a_new_set_and_after_a_majority_loss() {
     let mut world = waiting(11);
     let wait = world.known.wait(world.at()).expect("the set waits");
-    assert_eq!((wait.cause, wait.left.as_secs()), (WaitCause::NewSet, 50));
+    assert_eq!((wait.cause, wait.left.as_secs()), (WaitCause::NewSet, 51));
     world.start_proxy("abc", InitialQuarantine::Skip);
     assert_eq!(world.cause(), Some(WaitCause::AtOnceTooLate));
     world.live(55);
