@@ -211,7 +211,7 @@ async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 #[tokio::test]
 async fn locks_and_break_subcommands_list_and_break_a_lock() {
     let fleet: &Fleet = shared(Kind::any(), 3).await;
-    let proxy = start(patient(fleet.addresses()).set("key_prefix", "cli:")).await;
+    let proxy = start(patient(fleet.addresses()).set("key_prefix", unique_key("listed") + ":")).await;
     let address = proxy.address();
     let (code, stdout, _) = run(&["locks", &address]).await;
     assert_eq!((code, stdout.as_str()), (Some(0), "No lock is held.\n"));
