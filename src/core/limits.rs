@@ -89,3 +89,6 @@ pub const NODE_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;
 pub const RENEWAL_GAP: Duration = Duration::from_millis(100);
 /// The time over which the load of renewals is averaged.
 pub const RENEWAL_LOAD_WINDOW: Duration = Duration::from_secs(1);
+
+/// Number of hex digits of a token's SHA-256 digest that are shown to identify a lock's holder.
+pub const HOLDER_DIGITS: usize = 12;

@@ -40,7 +40,7 @@ pub use self::inspect::{InspectTally, InspectVote, LockMode, LockState};
 pub use self::key_state::{GrantState, KeyState};
 pub use self::kind::LockKind;
 pub use self::lease::{Confirmed, Lease, LeaseRules, LeaseStep};
-pub use self::name::{FENCE_PREFIX, NameError, Owner, Packed, RESERVED_PREFIX, Resource, Token};
+pub use self::name::{FENCE_PREFIX, NameError, Owner, Packed, RESERVED_PREFIX, Resource, Token, fingerprint};
 pub use self::permit::{PERMIT_PREFIX, PermitChoice, Permits, PermitsSeen, PermitsVote, record_of};
 pub use self::release::{ReleaseTally, ReleaseVerdict, ReleaseVote};
 pub use self::renewal_load::RenewalLoad;

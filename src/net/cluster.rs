@@ -5,10 +5,12 @@
 use std::io;
 use std::ops::RangeInclusive;
 
-use super::discovery::{Client, Error, MAY_READ_CONFIG, address, error_reply};
-use crate::config::{Address, Endpoint};
+use redlock_resp::{Answer, info_field};
+
+use crate::address::mapped;
+use crate::discovery::{Client, Error, MAY_READ_CONFIG, address, error_reply};
 use crate::limits::CLUSTER_REPLY_BYTES;
-use crate::protocol::{Answer, info_field};
+use crate::{Address, Endpoint};
 
 /// What one node of a Redis Cluster knows about the cluster: whether it is up, and which shards own which hash slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -163,6 +165,23 @@ impl Node {
         let at = |host| address(host, port.to_string().as_bytes());
         let alias = asked.tls.as_ref().and(other("hostname")).filter(|name| *name != host).and_then(at);
         Some(Self { id: id.to_owned(), address: at(host)?, alias })
+    }
+}
+
+/// How to reach the nodes of a Redis Cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cluster {
+    /// The nodes from which the others are discovered; at least one. All have the same credentials and TLS settings.
+    pub seeds: Vec<Endpoint>,
+    /// Maps addresses that the cluster announces to those at which the proxy reaches the nodes.
+    pub address_map: Vec<(Address, Address)>,
+}
+
+impl Cluster {
+    /// Returns the endpoint for an address that the cluster announces: the mapped address, with the seeds' credentials
+    /// and TLS settings.
+    pub fn node(&self, announced: Address) -> Endpoint {
+        Endpoint { address: mapped(&self.address_map, announced), ..self.seeds[0].clone() }
     }
 }
 

@@ -9,16 +9,15 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use redlock_resp::{Answer, AnswerReader, ReplyScanner, encode_request};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{EncryptedStream, Socket};
-use crate::config::{Address, Endpoint, Tcp};
 use crate::limits::{CONNECTION_ATTEMPT_DELAY, PRIMARY_REPLY_BYTES, READ_AHEAD_BYTES};
-use crate::protocol::{Answer, AnswerReader, ReplyScanner, encode_request};
 use crate::tls::{ClientTls, Failure};
+use crate::{Address, EncryptedStream, Endpoint, Socket, Tcp};
 
 /// Connects to a server, resolving its name on every call, and applies the options in `tcp`. Short-lived connections
 /// pass `None` to keep the system defaults. Fails with `TimedOut` after at most `limit`.
@@ -39,7 +38,7 @@ pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) ->
 }
 
 /// Connects to `endpoint` at one of `addresses`, instead of resolving its name. The caller applies a timeout.
-pub(crate) async fn connect_to(endpoint: &Endpoint, addresses: Vec<SocketAddr>) -> io::Result<Socket> {
+pub async fn connect_to(endpoint: &Endpoint, addresses: Vec<SocketAddr>) -> io::Result<Socket> {
     let socket = Socket::Tcp(connect_first(addresses).await?);
     match &endpoint.tls {
         Some(tls) => encrypt(socket, &endpoint.address, tls).await,

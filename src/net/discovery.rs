@@ -3,13 +3,11 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use redlock_resp::{Answer, encode_request, printable};
 use tokio::time::timeout;
 
-use super::{Conversation, connect};
-use crate::command::printable;
-use crate::config::{Address, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
-use crate::protocol::{Answer, encode_request};
+use crate::{Address, Conversation, Endpoint, Tcp, connect};
 
 /// Returns 1 unless the user is known to lack the right to `CONFIG GET`. A refused command would appear in `ACL LOG`.
 pub const MAY_READ_CONFIG: &[&[u8]] =

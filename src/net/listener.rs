@@ -19,9 +19,10 @@ use listenfd::ListenFd;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::{Peer, Socket};
-use crate::config::{Address, Listen};
 use crate::limits::ACCEPT_BACKLOG;
+use crate::{Address, Peer, Socket};
+
+const LOG_TARGET: &str = "redlock_proxy::net::listener";
 
 /// A TCP or Unix listening socket.
 #[derive(Debug)]
@@ -67,6 +68,22 @@ impl Drop for SocketFile {
     }
 }
 
+/// An address to listen on.
+#[derive(Debug, Clone)]
+pub struct ListenAddress {
+    pub address: Address,
+    /// The permissions of a Unix socket's file; `None`: determined by the umask.
+    pub mode: Option<u32>,
+    /// The group id of a Unix socket's file; `None`: the process's own group.
+    pub group: Option<u32>,
+}
+
+impl From<&Address> for ListenAddress {
+    fn from(address: &Address) -> Self {
+        Self { address: address.clone(), mode: None, group: None }
+    }
+}
+
 /// Socket options for [`Listener::bind_with`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BindOptions {
@@ -81,11 +98,12 @@ impl Listener {
     /// Listens on `address`, with default options. If a host name has several addresses, uses the first that can be
     /// bound.
     pub async fn bind(address: &Address) -> io::Result<Self> {
-        Self::bind_with(&address.clone().into(), BindOptions::default()).await
+        Self::bind_with(address, BindOptions::default()).await
     }
 
-    /// Like [`bind`](Self::bind), for an entry of the `listen` configuration.
-    pub async fn bind_with(listen: &Listen, options: BindOptions) -> io::Result<Self> {
+    /// Like [`bind`](Self::bind), with options.
+    pub async fn bind_with(listen: impl Into<ListenAddress>, options: BindOptions) -> io::Result<Self> {
+        let listen = &listen.into();
         let socket = match &listen.address {
             Address::Tcp { host, port } => {
                 let mut bound = Err(io::Error::new(ErrorKind::NotFound, "the host name has no address"));
@@ -195,7 +213,7 @@ fn drop_syn_packets(listener: &TcpListener) {
         SockFilter::new(RETURN, 0, 0, u32::MAX),
     ];
     if let Err(error) = SockRef::from(listener).attach_filter(&program) {
-        tracing::debug!(%error, "cannot block new connections; a client that connects during the shutdown may be reset");
+        tracing::debug!(target: LOG_TARGET, %error, "cannot block new connections; a client that connects during the shutdown may be reset");
     }
 }
 
@@ -218,7 +236,7 @@ fn bind_tcp(address: SocketAddr, options: BindOptions) -> io::Result<TcpListener
     TcpListener::from_std(socket.into())
 }
 
-fn bind_unix(path: &Path, listen: &Listen, options: BindOptions) -> io::Result<ListeningSocket> {
+fn bind_unix(path: &Path, listen: &ListenAddress, options: BindOptions) -> io::Result<ListeningSocket> {
     let (listener, file) = match listen_unix(path, listen) {
         Err(error) if error.kind() == ErrorKind::AddrInUse && is_socket(path) && options.reuse_port => {
             replace_socket_file(path, listen)?
@@ -233,7 +251,7 @@ fn bind_unix(path: &Path, listen: &Listen, options: BindOptions) -> io::Result<L
 }
 
 /// Binds a Unix socket, and sets the file's group and mode before listening so that no client can connect earlier.
-fn listen_unix(path: &Path, listen: &Listen) -> io::Result<UnixListener> {
+fn listen_unix(path: &Path, listen: &ListenAddress) -> io::Result<UnixListener> {
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.bind(&SockAddr::unix(path)?)?;
@@ -253,7 +271,7 @@ fn listen_unix(path: &Path, listen: &Listen) -> io::Result<UnixListener> {
 
 /// Listens on a temporary path and atomically renames it over the existing socket file, so the path always exists.
 /// Clients that connected to the previous socket are still accepted by its owner.
-fn replace_socket_file(path: &Path, listen: &Listen) -> io::Result<(UnixListener, SocketFile)> {
+fn replace_socket_file(path: &Path, listen: &ListenAddress) -> io::Result<(UnixListener, SocketFile)> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{}", std::process::id()));
     let listener = listen_unix(beside.as_ref(), listen)?;

@@ -10,19 +10,20 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::Conversation;
-use crate::config::Address;
 use crate::limits::{NAME_INTERVAL, NAME_RECHECK_INTERVAL, NAME_RECHECK_TIME};
+use crate::{Address, Conversation};
+
+const LOG_TARGET: &str = "redlock_proxy::net::names";
 
 /// Returns the host and port if the host is a name that may move: neither an IP address nor `localhost`.
-pub(crate) fn movable(address: &Address) -> Option<(&str, u16)> {
+pub fn movable(address: &Address) -> Option<(&str, u16)> {
     let Address::Tcp { host, port } = address else { return None };
     let is_literal = host.split('%').next().is_some_and(|address| address.parse::<IpAddr>().is_ok());
     (!is_literal && !host.eq_ignore_ascii_case("localhost")).then_some((host, *port))
 }
 
 /// Returns the name's addresses if repeated lookups show none of `known`. Otherwise, or if lookups fail, returns `None`.
-pub(crate) async fn other_addresses(address: &Address, known: &[IpAddr]) -> Option<Vec<SocketAddr>> {
+pub async fn other_addresses(address: &Address, known: &[IpAddr]) -> Option<Vec<SocketAddr>> {
     let (host, port) = movable(address)?;
     other_addresses_by(|| lookup(host, port), known).await
 }
@@ -58,13 +59,13 @@ async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let name = (host.to_owned(), port);
     std::thread::Builder::new().spawn(move || sender.send(name.to_socket_addrs().map(Vec::from_iter)))?;
     let found = receiver.await.map_err(io::Error::other)?;
-    tracing::debug!(host, ?found, "name resolved");
+    tracing::debug!(target: LOG_TARGET, host, ?found, "name resolved");
     found
 }
 
 /// Replaces a polling connection whose name has moved. Lookups may take seconds, so they run beside the polls.
 #[derive(Debug, Default)]
-pub(crate) struct NameWatch(Mutex<Watched>);
+pub struct NameWatch(Mutex<Watched>);
 
 #[derive(Debug, Default)]
 struct Watched {
@@ -75,7 +76,7 @@ struct Watched {
 
 impl NameWatch {
     /// Resolves `address` periodically, forever. Returns immediately if it cannot move.
-    pub(crate) async fn run(&self, address: &Address) {
+    pub async fn run(&self, address: &Address) {
         while movable(address).is_some() {
             sleep(NAME_INTERVAL).await;
             let Some(peer) = self.with(|watched| watched.peer) else { continue };
@@ -86,7 +87,7 @@ impl NameWatch {
     }
 
     /// Closes `connection` if the name has moved away from its peer. Call it after each poll.
-    pub(crate) fn check(&self, connection: &mut Option<Conversation>) {
+    pub fn check(&self, connection: &mut Option<Conversation>) {
         let peer = connection.as_ref().and_then(|open| open.transport.peer_address()).map(|peer| peer.ip());
         let outdated = self.with(|watched| std::mem::replace(watched, Watched { peer, outdated: None }).outdated);
         if outdated.is_some() && outdated == peer {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::config::Address;
+use crate::Address;
 
 /// Returns whether `address` leads to one of the `bound` addresses. A lookup that exceeds `limit` proves nothing.
 pub async fn is_own_address(address: &Address, bound: &[Address], limit: Duration) -> bool {

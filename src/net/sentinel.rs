@@ -3,17 +3,19 @@
 
 use std::io;
 use std::str::FromStr;
+use std::sync::Arc;
 
+use redlock_resp::{Answer, info_field};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::discovery::{Client, Error, address, error_reply, pipeline, retain_most_related};
-use super::{Conversation, naming_command};
-use crate::clock::Clock;
-use crate::config::{Address, Endpoint, SentinelService};
+use crate::address::mapped;
+use crate::discovery::{Client, Error, address, error_reply, pipeline, retain_most_related};
 use crate::limits::SENTINEL_INTERVAL;
-use crate::lock::Moment;
-use crate::protocol::{Answer, info_field};
+use crate::tls::ClientTls;
+use crate::{Address, Conversation, Endpoint, Secret, naming_command};
+
+const LOG_TARGET: &str = "redlock_proxy::net::sentinel";
 
 /// The address and configuration epoch that one sentinel reports for a master or a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,19 +46,19 @@ impl Client {
 
     /// Like [`master`](Self::master), but keeps the `connection`, and also returns when the query was sent. If fewer
     /// sentinels are configured than exist, they may all be cut off, so one that reaches no majority reports ill health.
-    pub async fn poll_master(
+    pub async fn poll_master<Moment>(
         &self,
         sentinel: &Endpoint,
         service: &SentinelService,
         connection: &mut Option<Conversation>,
-        clock: Clock,
+        now: impl FnOnce() -> Moment,
     ) -> Result<(Report, Moment), Error> {
         let query = async {
             let mut conversation = match connection.take() {
                 Some(open) => open,
                 None => self.connect(sentinel).await?,
             };
-            let asked = clock.now();
+            let asked = now();
             let mut report = query_master(&mut conversation, &service.name).await?;
             if report.sentinels.is_none_or(|known| known > service.sentinels.len()) {
                 match conversation.ask(&[b"SENTINEL", b"CKQUORUM", service.name.as_bytes()]).await? {
@@ -210,11 +212,45 @@ async fn subscribe(mut conversation: Conversation, sentinel: &Address, service: 
             }
             Answer::Error(error) if error.starts_with(b"NOPERM") => {
                 let error = error_reply(&error).to_string();
-                tracing::warn!(address = %sentinel, error, "a sentinel refuses SUBSCRIBE: failovers are noticed later");
+                tracing::warn!(target: LOG_TARGET, address = %sentinel, error, "a sentinel refuses SUBSCRIBE: failovers are noticed later");
             }
             _ => return,
         }
         next = conversation.next_answer().await;
+    }
+}
+
+/// A service whose servers are monitored by Sentinel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentinelService {
+    /// The sentinels to ask for the service's current master, with their credentials; at least one.
+    pub sentinels: Vec<Endpoint>,
+    /// The service's name in Sentinel.
+    pub name: String,
+    /// The user name for authenticating to the service's servers.
+    pub user: Option<String>,
+    /// The password for authenticating to the service's servers.
+    pub password: Option<Secret>,
+    /// The database to SELECT.
+    pub database: u32,
+    /// Maps addresses that the sentinels announce to those at which the proxy reaches the servers.
+    pub address_map: Vec<(Address, Address)>,
+    /// The TLS settings for the service's servers; `None`: plain text.
+    pub tls: Option<Arc<ClientTls>>,
+}
+
+impl SentinelService {
+    /// Returns the endpoint for an address that the sentinels announce, after applying `address_map`.
+    pub fn server(&self, announced: Address) -> Endpoint {
+        let address = mapped(&self.address_map, announced);
+        let (user, password, tls) = (self.user.clone(), self.password.clone(), self.tls.clone());
+        Endpoint { address, user, password, database: self.database, tls, name: None }
+    }
+
+    /// Returns the TLS settings for each sentinel, followed by those for the service's Redis servers. `None` is an
+    /// unencrypted connection.
+    pub fn all_tls(&self) -> impl Iterator<Item = Option<&Arc<ClientTls>>> {
+        self.sentinels.iter().map(|sentinel| sentinel.tls.as_ref()).chain([self.tls.as_ref()])
     }
 }
 

@@ -43,11 +43,10 @@ impl Source {
         begin.unwrap_or(usize::MAX)
     }
 
-    /// Returns the top-level module that the file belongs to: the first component of its path below `src/`.
-    fn module(&self) -> Option<&str> {
-        let below = self.path.strip_prefix("src/")?;
-        let module = below.split('/').next()?;
-        Some(module.strip_suffix(".rs").unwrap_or(module))
+    /// Returns the top-level module of the crate in `src/{folder}` that the file belongs to.
+    fn module_in(&self, folder: &str) -> Option<&str> {
+        let module = self.path.strip_prefix(&format!("src/{folder}/"))?.split('/').next()?;
+        Some(module.strip_suffix(".rs").unwrap_or(module)).filter(|module| !["lib", "main"].contains(module))
     }
 }
 
@@ -74,14 +73,12 @@ fn sources(folders: &[&str]) -> Vec<Source> {
     sources
 }
 
-/// Returns the proxy's top-level modules in the dependency order that ARCHITECTURE.md gives.
-fn order() -> Vec<String> {
+/// Returns the modules of the crate in `src/{folder}` in the dependency order that ARCHITECTURE.md gives.
+fn order(folder: &str) -> Vec<String> {
     let text = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).expect("it exists");
-    let (_, list) = text.split_once("names only modules before it in this list:").expect("the list exists");
+    let (_, list) = text.split_once(&format!("- in `{folder}`:")).expect("the list exists");
     let (list, _) = list.split_once('.').expect("a sentence ends");
-    let order: Vec<String> = list.split('`').skip(1).step_by(2).map(str::to_owned).collect();
-    assert!(order.len() > 10, "{order:?}");
-    order
+    list.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 /// Returns the modules that a line of code refers to through `crate::`.
@@ -95,44 +92,53 @@ fn named(line: &str) -> Vec<String> {
     names.map(word).filter(|name| !name.is_empty()).collect()
 }
 
-#[test]
-fn the_list_of_modules_is_complete() {
-    let listed: BTreeSet<String> = order().into_iter().collect();
-    let modules = sources(&["src"]);
-    let modules = modules.iter().filter_map(Source::module).filter(|module| !["core", "lib", "main"].contains(module));
-    assert_eq!(listed, modules.map(str::to_owned).collect());
-}
-
+/// The compiler enforces the order of the crates, but not that of the modules in one.
 #[test]
 fn a_module_names_only_modules_before_it() {
-    let order = order();
-    let position = |module: &str| order.iter().position(|listed| listed == module);
-    let mut wrong = Vec::new();
-    let mut seen = 0;
-    for source in sources(&["src"]) {
-        let Some(own) = source.module().and_then(position) else { continue };
-        for (number, line) in source.program() {
-            for other in named(line) {
-                seen += 1;
-                match position(&other) {
-                    Some(other) if other <= own => {}
-                    None if ["backoff", "lock"].contains(&other.as_str()) => {}
-                    _ => wrong.push(format!("{}:{number}: {other}", source.path)),
+    let sources = sources(&["src"]);
+    for folder in ["locks", "proxy"] {
+        let order = order(folder);
+        let modules: BTreeSet<&str> = sources.iter().filter_map(|source| source.module_in(folder)).collect();
+        assert_eq!(modules, order.iter().map(String::as_str).collect());
+        // The modules of other crates have no position, which compares as the lowest.
+        let position = |module: &str| order.iter().position(|listed| listed == module);
+        let mut seen = 0;
+        for source in &sources {
+            let Some(own) = source.module_in(folder) else { continue };
+            for (number, line) in source.program() {
+                for other in named(line) {
+                    seen += 1;
+                    assert!(position(&other) <= position(own), "{}:{number}: {other}", source.path);
                 }
             }
         }
+        assert!(seen > 100, "only {seen} names were found");
     }
-    assert!(seen > 100, "only {seen} names were found");
-    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// An event's default target is its module's path, which `redlock_proxy=debug` would not select in another crate.
+#[test]
+fn events_of_the_lower_crates_name_their_target() {
+    let mut seen = 0;
+    for source in sources(&["src"]).iter().filter(|source| !source.path.starts_with("src/proxy/")) {
+        assert!(!source.text.contains("use tracing"), "{} hides its events from this test", source.path);
+        for call in source.text.split("tracing::").skip(1).filter(|call| call.starts_with(char::is_lowercase)) {
+            let arguments = call.split_once('(').expect("a macro call").1.trim_start();
+            let has_own = source.text.contains("const LOG_TARGET: &str = \"redlock_proxy::");
+            let is_named = arguments.starts_with("target: NOTICE") || has_own && arguments.starts_with("target: LOG_");
+            assert!(is_named, "{}: tracing::{}", source.path, call.lines().next().unwrap_or_default());
+            seen += 1;
+        }
+    }
+    assert!(seen > 40, "only {seen} events were found");
 }
 
 #[test]
 fn dependencies_are_named_only_in_their_places() {
     let allowed_paths = [
-        ("redis::", &["src/primary/"][..]),
-        ("redis_protocol::", &["src/protocol"]),
-        ("serde_yaml::", &["src/config/raw.rs"]),
-        ("tracing_subscriber::", &["src/telemetry.rs"]),
+        ("redis::", &["src/locks/primary/"][..]),
+        ("serde_yaml::", &["src/proxy/config/raw.rs"]),
+        ("tracing_subscriber::", &["src/proxy/telemetry.rs"]),
     ];
     for (name, allowed_paths) in allowed_paths {
         let mut found = 0;

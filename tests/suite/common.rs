@@ -8,9 +8,7 @@
 //! * `scripted`: mock primaries, for replies that a real server cannot be made to send.
 //! * `bystander`: a background client that must keep being served.
 //! * `descriptors`: file descriptor limits.
-//! * `random`: a deterministic random number generator.
 //! * `http`: a client for the admin endpoints.
-//! * `environment`: variables that scale tests up.
 //!
 //! A test that injects no faults only needs its own keys ([`unique_key`](support::unique_key)), and uses the servers
 //! and proxy that the whole test process shares ([`Rig::shared`]). A test that cuts connections needs its own relays
@@ -19,11 +17,9 @@
 
 mod bystander;
 mod descriptors;
-mod environment;
 mod http;
 mod locks;
 mod proxies;
-mod random;
 mod records;
 mod rigs;
 mod scripted;
@@ -31,15 +27,14 @@ mod sessions;
 
 pub(crate) use bystander::Bystander;
 pub(crate) use descriptors::{need_descriptors, with_descriptors};
-pub(crate) use environment::from_environment;
 pub(crate) use http::{Page, admin_address, get, get_until, request};
 pub(crate) use locks::{LONGEST_TTL, Lock, RAISE_MAX_TTL, drift, granted, reasons, take, take_with_retries};
 pub(crate) use proxies::{
     HEAVY, PATIENT_MS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3, settled, start, timed,
     voters,
 };
-pub(crate) use random::Random;
 pub(crate) use records::{a_quorum_holds, every_primary_holds, no_primary_holds, occupy, outlive};
 pub(crate) use rigs::{Rig, SharedRig, every_rig, relays, three_and_five};
 pub(crate) use scripted::{on_acquire, scripted};
 pub(crate) use sessions::{SESSION_TTL, bind, bound, counted, none_bound, quit, releasing_on_close};
+pub(crate) use support::{Random, from_environment};

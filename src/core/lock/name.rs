@@ -4,13 +4,17 @@
 //! the whole buffer alive for as long as a client waits or a release is pending.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::sync::Arc;
 use core::fmt;
+use core::fmt::Write as _;
+
+use sha2::{Digest as _, Sha256};
 
 use super::adopted_record::{AdoptedRecord, GRANT_DIGITS};
 use super::shared::without_suffix;
 use crate::limits::{
-    ADOPTED_VALUE_BYTES, HOLDER_BYTES, OWNER_BYTES, TOKEN_BYTES, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES,
+    ADOPTED_VALUE_BYTES, HOLDER_BYTES, HOLDER_DIGITS, OWNER_BYTES, TOKEN_BYTES, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES,
 };
 
 /// Prefix of the proxy's internal keys (after the configured prefix). Lock names must not start with it.
@@ -279,6 +283,16 @@ impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Token(<redacted>)")
     }
+}
+
+/// Returns a short digest of a token, which distinguishes holders without revealing the token needed to release the
+/// lock.
+pub fn fingerprint(token: &[u8]) -> String {
+    let mut digits = String::new();
+    for byte in Sha256::digest(token).iter().take(HOLDER_DIGITS / 2) {
+        let _ = write!(digits, "{byte:02x}");
+    }
+    digits
 }
 
 #[cfg(test)]

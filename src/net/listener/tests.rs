@@ -13,7 +13,7 @@ fn anywhere() -> Address {
 }
 
 async fn bind_shared(address: &Address) -> io::Result<Listener> {
-    Listener::bind_with(&address.clone().into(), BindOptions { reuse_port: true, only_v6: false }).await
+    Listener::bind_with(address, BindOptions { reuse_port: true, only_v6: false }).await
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! An exhaustive model check of the lock protocol, built on Stateright.
 //!
 //! The model has one lock, up to four primaries and up to three attempts. The decisions of acquisitions, extensions and
-//! releases are not modelled: they come from the production state machines (`redlock_proxy::lock`), which get the votes
+//! releases are not modelled: they come from the production state machines (`redlock_locks::lock`), which get the votes
 //! in order of arrival. The model supplies their environment: the primaries ([`State`]) and the possible transitions
 //! ([`Action`]).
 //!

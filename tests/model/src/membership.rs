@@ -9,7 +9,7 @@
 //!   set that predates membership records.
 //! - [`failover`]: there is never a second holder while replaced servers keep running.
 //!
-//! In the first three, all decisions are made by the production code in `redlock_proxy::primary::members`.
+//! In the first three, all decisions are made by the production code in `redlock_locks::primary::members`.
 //!
 //! `cargo run -p model --example membership` searches larger cases: an added member, a member that leaves and returns,
 //! two consecutive changes, and a data loss during a change.

@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
 
-use redlock_proxy::lock::{ExtendTally, NodeId, ReleaseTally};
+use redlock_locks::lock::{ExtendTally, NodeId, ReleaseTally};
 
 use crate::rounds::{Acquiring, Verdict};
 use crate::state::{self, Extension, Link, Stage, State};

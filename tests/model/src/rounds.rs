@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use redlock_proxy::lock::{
+use redlock_locks::lock::{
     AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, ExtendTally, ExtendVerdict, ExtendVote, Fence, FenceNumber,
     FenceStep, Holder, Moment, NodeId, NodeSet, RecordCheck, ReleaseTally, ReleaseVerdict, ReleaseVote, TakeOverVote,
 };

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use redlock_proxy::lock::{AcquireVerdict, ExtendVerdict, ReleaseVerdict};
+use redlock_locks::lock::{AcquireVerdict, ExtendVerdict, ReleaseVerdict};
 use stateright::Path;
 
 use crate::action::{Action, Request};

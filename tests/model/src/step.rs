@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use redlock_proxy::lock::{ExtendVerdict, NodeSet, ReleaseVerdict};
+use redlock_locks::lock::{ExtendVerdict, NodeSet, ReleaseVerdict};
 
 use crate::action::{Action, Request};
 use crate::outcomes::{Decision, Reply};

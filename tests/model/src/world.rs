@@ -1,7 +1,7 @@
 //! The parameters of the main model: its bounds and its rules.
 
 use clap::ValueEnum;
-use redlock_proxy::lock::{Drift, Moment, Owner, Quorum, Token, Ttl, Validity};
+use redlock_locks::lock::{Drift, Moment, Owner, Quorum, Token, Ttl, Validity};
 
 /// Maximum number of primaries that the model supports.
 pub const PRIMARIES: usize = 4;

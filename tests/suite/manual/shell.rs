@@ -33,7 +33,7 @@ done
 const CARGO: &str = r#"#!/bin/bash
 case $1 in
   build | install) ;;
-  test) module=${!#}; ls src/${module%%::*}* tests/suite/${module%%::*}* 2>/dev/null | grep -q . ;;
+  test) module=${!#}; ls src/*/${module%%::*}* tests/suite/${module%%::*}* 2>/dev/null | grep -q . ;;
   run) while [ "$1" != -- ]; do shift; done; shift; exec redlock-proxy "$@" ;;
   *) echo "these tests have no stand-in for cargo $1" >&2; exit 1 ;;
 esac

@@ -115,7 +115,7 @@ fn only_the_monotonic_clock_is_read() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = Vec::new();
     sources(&root, &mut found);
-    assert!(found.contains(&root.join("clock.rs")), "{found:?}");
+    assert!(found.contains(&root.join("locks/clock.rs")), "{found:?}");
     for path in found {
         let text = fs::read_to_string(&path).expect("text");
         // Tests that forbid these names have to mention them.
@@ -124,6 +124,6 @@ fn only_the_monotonic_clock_is_read() {
             assert!(is_test || !text.contains(word), "{word} in {}", path.display());
         }
         let asks_the_system = text.contains("clock_gettime") || text.contains("ClockId");
-        assert!(!asks_the_system || path == root.join("clock.rs"), "{} reads a clock by itself", path.display());
+        assert!(!asks_the_system || path == root.join("locks/clock.rs"), "{} reads a clock by itself", path.display());
     }
 }

@@ -1,14 +1,14 @@
 //! Bootstrap model: proxies with different lists of primaries start before any membership record has been written.
 //!
 //! Each proxy reads any primary at any time, or never. It then writes, by compare-and-set, what the production
-//! [`Membership`] from `redlock_proxy::primary::members` decides from those possibly stale reads. The length of a
+//! [`Membership`] from `redlock_locks::primary::members` decides from those possibly stale reads. The length of a
 //! quarantine does not matter here, so it may end at any time.
 
 use std::time::Duration;
 
-use redlock_proxy::lock::{Drift, Moment, NodeId, Quorum, Ttl};
-use redlock_proxy::primary::members::{MarkerTask, Marks, MemberRules, Membership, Name};
-use redlock_proxy::primary::{ClockReading, Epoch, Marker, MarkerState, Observation};
+use redlock_locks::lock::{Drift, Moment, NodeId, Quorum, Ttl};
+use redlock_locks::primary::members::{MarkerTask, Marks, MemberRules, Membership, Name};
+use redlock_locks::primary::{ClockReading, Epoch, Marker, MarkerState, Observation};
 use stateright::{Model, Property};
 
 /// Safety property: all proxies that can grant locks use the same membership record.

@@ -3,7 +3,7 @@
 //! A generation can be chosen once a majority of the members stores the previous one. (`choice` checks that each
 //! generation has a single record.) From then on, any chosen generation, even an outdated one, may be written to any
 //! primary at any time, so the proxies in this model are as uninformed and as stale as a real proxy can be. The
-//! production [`duty`] from `redlock_proxy::primary::members` decides what is written.
+//! production [`duty`] from `redlock_locks::primary::members` decides what is written.
 //!
 //! One proxy remembers every quorum that has voted for [`MEMORY`] ticks, and restores its record on primaries that have
 //! none. Another watches which primaries have the next record, and admits the newcomer as early as the rules allow.
@@ -16,7 +16,7 @@
 //! first request, and a primary that has lost its data is quarantined for as long. Clocks do not drift here; the main
 //! model covers drift.
 
-use redlock_proxy::primary::members::{Duty, Members, Memory, Name, Newest, Support, duty};
+use redlock_locks::primary::members::{Duty, Members, Memory, Name, Newest, Support, duty};
 use stateright::{Model, Property};
 
 /// The TTL of a lock and the length of a quarantine, in ticks.

@@ -2,9 +2,9 @@
 //! Paxos.
 //!
 //! Each proposer contacts the members in any order, collects their promises and acceptances, and may crash or
-//! restart at any time. The members' replies come from the production [`Promise`] in `redlock_proxy::primary::members`.
+//! restart at any time. The members' replies come from the production [`Promise`] in `redlock_locks::primary::members`.
 
-use redlock_proxy::primary::members::{BallotNumber, MemberChange, Members, Name, Outbid, Promise};
+use redlock_locks::primary::members::{BallotNumber, MemberChange, Members, Name, Outbid, Promise};
 use stateright::{Model, Property};
 
 /// Safety property: concurrent proposers never learn different membership changes.

@@ -4,7 +4,7 @@
 //! released, so both attempts succeeding is a second holder. A refill's copy happens in the same step as its
 //! announcement, which is the worst case: a later copy can only see more records.
 
-use redlock_proxy::primary::members::{Members, sources_needed};
+use redlock_locks::primary::members::{Members, sources_needed};
 use stateright::{Model, Property};
 
 /// Safety property: at most one of the competing lock attempts is granted.

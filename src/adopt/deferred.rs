@@ -1,0 +1,58 @@
+//! A lock script's writes to other keys, such as a list that wakes waiters.
+//!
+//! Those keys are on the upstream, which cannot take part in the decision about the lock. The writes are therefore
+//! collected while the script is evaluated, and sent once the lock has changed. The script cannot have their replies.
+
+use bytes::Bytes;
+
+use crate::glob_matches;
+use crate::one_key::deletes;
+
+/// A lock script's write to another key, or a `PUBLISH`, as a command name and arguments. It is sent to the upstream
+/// server after the script's change to the lock has been applied.
+pub type DeferredWrite = Vec<Bytes>;
+
+/// The commands, besides `DEL` and `UNLINK`, with which a lock script may write keys other than its lock. Such writes
+/// are sent to the upstream after the script has run. Each has one key, its first argument, and never blocks.
+const DEFERRABLE: &str = "set setex psetex setnx incr incrby decr decrby expire pexpire expireat pexpireat persist \
+                          lpush rpush lpushx rpushx lpop rpop ltrim lrem sadd srem zadd zincrby zrem zremrangebyscore \
+                          hset hsetnx hmset hincrby hdel xadd xtrim";
+
+/// Where a `redis.call` of a script on a lock key is executed: against the lock, later on the upstream server, or not
+/// at all.
+pub(super) enum CommandTarget {
+    /// The script's command is run against the script's lock key. It fails there unless it is one of the commands that
+    /// locks support.
+    Lock,
+    /// The command writes other keys, so `write` is sent to the upstream after the script has run. `deletes_lock` is
+    /// true for a `DEL` or `UNLINK` that also named the lock; the lock's key has been removed from `write`.
+    Upstream { write: DeferredWrite, deletes_lock: bool },
+    /// The command is refused, because it would write this adopted key, which is not the script's lock.
+    OtherLock(Bytes),
+}
+
+impl CommandTarget {
+    /// Decides where the command `words`, called by a script on the key `lock`, runs. `patterns` are those of `adopt`.
+    pub(super) fn of(words: &[Bytes], lock: &[u8], patterns: &[Bytes]) -> Self {
+        let keys = match words {
+            [name, keys @ ..] if deletes(name) => keys,
+            [name, key, ..] if is_deferrable(name) => std::slice::from_ref(key),
+            _ => return Self::Lock,
+        };
+        let others = || keys.iter().filter(|key| *key != lock);
+        if let Some(key) = others().find(|key| glob_matches(patterns, key)) {
+            return Self::OtherLock(key.clone());
+        }
+        match others().count() {
+            0 => Self::Lock,
+            count if count == keys.len() => Self::Upstream { write: words.to_vec(), deletes_lock: false },
+            _ => Self::Upstream { write: words.iter().take(1).chain(others()).cloned().collect(), deletes_lock: true },
+        }
+    }
+}
+
+/// Returns whether `name` is a single-key write that a lock script may apply to another key. Such a write is sent to
+/// the upstream after the script has run.
+pub(super) fn is_deferrable(name: &[u8]) -> bool {
+    DEFERRABLE.split(' ').any(|deferrable| deferrable.as_bytes().eq_ignore_ascii_case(name))
+}

@@ -1,0 +1,359 @@
+//! Adopted locks: an application's existing single-server lock code, served from the primaries.
+//!
+//! Most lock code sends `SET lock:x value NX PX 30000` to one server, and releases with a small script. If the key
+//! matches a pattern in the `adopt` setting, the proxy answers these requests itself. [`Adopt::read`] parses such a
+//! request into [`LockCode`]. The code is interpreted, not
+//! pattern-matched: evaluating it against the observed state of the lock yields replies and one [`KeyChange`], which
+//! the coordinator applies if the lock is still unchanged. Anything that is not a lock operation is refused with an
+//! error that names it. It is never relayed, because the lock is not on the upstream.
+//!
+//! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
+//! handles their writes to other keys.
+//!
+//! This crate does no I/O and reads no clock.
+
+mod deferred;
+mod hashes;
+pub mod limits;
+mod lua;
+mod one_key;
+mod scripts;
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use redlock_core::lock::{FenceNumber, Moment, Resource};
+use redlock_resp::{CommandError, Reply, glob, parse_integer as integer, printable};
+
+pub use self::deferred::DeferredWrite;
+use self::lua::{Access, Invocation, Lua};
+pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange};
+use self::one_key::{OneKey, deletes, writes};
+pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
+use crate::limits::KEYS_PER_COMMAND;
+
+/// Maximum number of bytes of a client's argument that an error or a log line shows.
+const SHOWN_BYTES: usize = 128;
+
+/// The commands that run a script.
+const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
+
+/// The settings for adopted locks: the key patterns from `adopt`, and the operator's script descriptions from
+/// `adopt_scripts`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Adopt {
+    patterns: Arc<[Bytes]>,
+    scripts: HashMap<ScriptDigest, Form>,
+    /// The inverse of `adopt_overwrite`.
+    pub protects_holder: bool,
+}
+
+impl Adopt {
+    /// Creates the settings from the glob patterns of `adopt` and the script descriptions of `adopt_scripts`. Returns
+    /// `None` if there are no patterns.
+    pub fn new(patterns: Vec<String>, scripts: HashMap<ScriptDigest, Form>) -> Option<Self> {
+        let patterns: Arc<[Bytes]> = patterns.into_iter().map(Bytes::from).collect();
+        (!patterns.is_empty()).then_some(Self { patterns, scripts, protects_holder: false })
+    }
+
+    /// Returns whether `key` matches a pattern of the `adopt` setting.
+    pub fn matches(&self, key: &[u8]) -> bool {
+        glob_matches(&self.patterns, key)
+    }
+
+    /// Returns the key patterns of the `adopt` setting, joined by commas and truncated for the log.
+    pub fn shown_patterns(&self) -> String {
+        shown(&self.patterns.join(&b","[..]))
+    }
+
+    /// Returns the request's first argument that is an adopted key, or an empty slice if there is none. A script's text
+    /// and key count are skipped.
+    pub fn key_in<'a>(&self, request: &'a [Bytes]) -> &'a [u8] {
+        let is_script = request.first().is_some_and(|name| name.to_ascii_lowercase().starts_with(b"eval"));
+        request.iter().skip(if is_script { 3 } else { 1 }).find(|word| self.matches(word)).map_or(&[], |key| key)
+    }
+
+    /// Parses a request on adopted keys. Returns one `LockCode` for each lock. Only a `DEL` or `UNLINK` of several such
+    /// keys yields more than one; any other request is parsed by [`Self::read`].
+    pub fn read_all(
+        &self,
+        request: &[Bytes],
+        longest_key: usize,
+        texts: &ScriptTexts,
+    ) -> Result<Vec<LockCode>, CommandError> {
+        match request {
+            [command, keys @ ..] if keys.len() > 1 && deletes(command) && keys.iter().all(|key| self.matches(key)) => {
+                if keys.len() > KEYS_PER_COMMAND {
+                    return Err(CommandError::TooManyKeys);
+                }
+                let distinct: BTreeSet<&Bytes> = keys.iter().collect();
+                distinct.into_iter().map(|key| self.read(&[command.clone(), key.clone()], longest_key, texts)).collect()
+            }
+            _ => Ok(vec![self.read(request, longest_key, texts)?]),
+        }
+    }
+
+    /// Parses a command or script call on an adopted key. `longest_key` is the maximum key length in bytes, and `texts`
+    /// resolves `EVALSHA` digests. The result is a copy, and does not keep the read buffer alive.
+    pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
+        let (command, key) = (request.first().ok_or(CommandError::Syntax)?, self.key_in(request));
+        let words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        let scripting = SCRIPTING.into_iter().find(|name| name.as_bytes().eq_ignore_ascii_case(command));
+        let (name, instructions) = match scripting {
+            Some(name) => (name, vec![self.script(name, key, &words, texts)?]),
+            None if command.eq_ignore_ascii_case(b"watch") && words.len() == 2 => ("watch", Vec::new()),
+            None => {
+                let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
+                // Validate with a dry run: a malformed command fails regardless of the key's state and the time.
+                OneKey::new(key, None, Some(0)).run(&words)?;
+                let words = if name == "set" && self.protects_holder { xx_as_ifeq(words) } else { words };
+                (name, vec![Instruction::Command(words)])
+            }
+        };
+        let resource = Resource::new(key, longest_key)?;
+        Ok(LockCode { name, resource, instructions, watch: None, protects_holder: self.protects_holder })
+    }
+
+    /// Parses `EVAL script numkeys key … argument …`, `EVALSHA digest …` or one of their read-only variants into an
+    /// instruction to run on the lock `key`.
+    fn script(
+        &self,
+        name: &'static str,
+        key: &[u8],
+        words: &[Bytes],
+        texts: &ScriptTexts,
+    ) -> Result<Instruction, CommandError> {
+        let [_, script, count, rest @ ..] = words else { return Err(CommandError::Arity(name)) };
+        let count = integer(count).ok_or(CommandError::Integer)?;
+        let count = usize::try_from(count).map_err(|_| CommandError::NegativeKeys)?;
+        let (keys, arguments) = rest.split_at_checked(count).ok_or(CommandError::MoreKeysThanArguments)?;
+        let has_text = !name.starts_with("evalsha");
+        let digest = if has_text { Some(texts.load(script)) } else { ScriptDigest::parse(script) };
+        let Some(digest) = digest else { return Ok(Instruction::UnknownScript) };
+        let form = self.scripts.get(&digest);
+        let may_be_lock =
+            |index: Option<usize>| index.and_then(|index| keys.get(index)).is_none_or(|key| self.matches(key));
+        if form.is_some() && texts.uses_hash(digest, may_be_lock) {
+            return Err(digest.refused(key, "it uses a hash, which no declaration can describe".to_owned()));
+        }
+        // A description covers the script's lock only, so its other keys are left alone.
+        let keys: Vec<Bytes> = keys.iter().filter(|key| form.is_none() || self.matches(key)).cloned().collect();
+        let text = match form {
+            Some(form) => Some(form.text(&keys, arguments)),
+            None if has_text => Some(Ok(script.clone())),
+            None => texts.text(digest),
+        };
+        let Some(text) = text else { return Ok(Instruction::UnknownScript) };
+        let lua = text.and_then(|text| Lua::parse(&text)).map_err(|reason| digest.refused(key, reason))?;
+        let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
+        let patterns = Arc::clone(&self.patterns);
+        Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access, patterns }))
+    }
+}
+
+/// Rewrites `SET key value XX` to `SET key value IFEQ value`, so that a late renewal learns that its lock is gone. With
+/// `GET`, the reply would not show that nothing was written.
+fn xx_as_ifeq(mut words: Vec<Bytes>) -> Vec<Bytes> {
+    let has = |option: &[u8]| words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
+    if has(b"xx") && !has(b"get") && !has(b"ifeq") {
+        let options = words.split_off(3).into_iter().filter(|word| !word.eq_ignore_ascii_case(b"xx"));
+        let value = words.last().cloned();
+        words.extend(options.chain(["ifeq".into()]).chain(value));
+    }
+    words
+}
+
+fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
+    patterns.iter().any(|pattern| glob::matches_key(pattern, key))
+}
+
+/// Formats a client's argument for an error or the log.
+pub fn shown(word: &[u8]) -> String {
+    printable(word, SHOWN_BYTES)
+}
+
+/// Builds the error for a command that is not supported on an adopted key.
+fn refused(command: &[u8], key: &[u8]) -> CommandError {
+    CommandError::AdoptedCommand { command: shown(command).to_ascii_uppercase(), key: shown(key) }
+}
+
+/// The instructions to run atomically on one lock: a command, a script, or several of them from a transaction.
+#[derive(Clone, PartialEq, Eq)]
+pub struct LockCode {
+    /// The lower-case name of the client's command that these instructions came from, or of the first if there are
+    /// several.
+    pub name: &'static str,
+    pub resource: Resource,
+    instructions: Vec<Instruction>,
+    /// The client's `WATCH` on this lock, if any. Each state of the lock that is read while the commands run is
+    /// reported to it, so that it can detect a change.
+    pub watch: Option<Arc<LockWatch>>,
+    /// Whether the code is refused if it would replace the holder's value with another.
+    pub protects_holder: bool,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum Instruction {
+    Command(Vec<Bytes>),
+    Script(Lua, Invocation),
+    /// The client sent `EVALSHA` for a script whose text the proxy has not seen, so the reply is `NOSCRIPT`.
+    UnknownScript,
+}
+
+impl fmt::Debug for LockCode {
+    /// Formats only the command name and the lock's name. The arguments are omitted, because anyone who knows a lock's
+    /// value can release it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "LockCode({} {:?})", self.name, self.resource)
+    }
+}
+
+impl LockCode {
+    /// Creates an empty transaction on a watched lock. It runs only if the lock has not changed since WATCH.
+    pub fn guarded(resource: Resource, watch: Arc<LockWatch>) -> Self {
+        Self { name: "exec", resource, instructions: Vec::new(), watch: Some(watch), protects_holder: false }
+    }
+
+    /// Whether this is a transaction that must be aborted because its watched lock has changed.
+    pub fn is_aborted(&self) -> bool {
+        self.name == "exec" && self.watch.as_ref().is_some_and(|watch| watch.is_changed.load(Ordering::Relaxed))
+    }
+
+    /// If this is a transaction on a lock that was free at `WATCH`, returns the number that the `WATCH` stored on the
+    /// primaries, by which `EXEC` detects whether the lock was acquired since. Otherwise returns `None`.
+    pub fn registration(&self) -> Option<Registration> {
+        self.watch.as_ref().filter(|_| self.name == "exec")?.registration.get().copied()
+    }
+
+    /// Creates the instruction for a `PUBLISH` that is queued in a transaction on the lock `resource`.
+    pub fn publish(resource: Resource, channel: &[u8], message: &[u8]) -> Self {
+        let words = [b"PUBLISH", channel, message].map(Bytes::copy_from_slice).into();
+        Self {
+            name: "publish",
+            resource,
+            instructions: vec![Instruction::Command(words)],
+            watch: None,
+            protects_holder: false,
+        }
+    }
+
+    /// Creates the instructions `GET` and `PTTL` for the lock `resource`, so that both are answered from a single read
+    /// of the primaries.
+    pub fn value_and_expiry(resource: Resource) -> Self {
+        let key = Bytes::copy_from_slice(resource.as_bytes());
+        let instructions = ["get", "pttl"].map(|name| Instruction::Command(vec![name.into(), key.clone()])).into();
+        Self { name: "get", resource, instructions, watch: None, protects_holder: false }
+    }
+
+    /// Appends the instructions of `next`, a later command on the same lock in a `MULTI` transaction.
+    pub fn append(&mut self, next: Self) {
+        self.instructions.extend(next.instructions);
+        self.protects_holder |= next.protects_holder;
+    }
+
+    /// Returns the approximate memory size of the commands' arguments and script texts, in bytes.
+    pub fn size(&self) -> usize {
+        let of = |words: &[Bytes]| words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
+        let sizes = self.instructions.iter().map(|instruction| match instruction {
+            Instruction::Command(words) => of(words),
+            Instruction::Script(lua, call) => lua.text.len() + of(&call.keys) + of(&call.arguments),
+            Instruction::UnknownScript => 0,
+        });
+        sizes.sum()
+    }
+
+    /// Evaluates the commands and scripts in memory against the lock's state `held` (`None` if it is free), and returns
+    /// their replies and their effect on the lock. `now_ms` is the Unix time; if it is `None`, commands that need it
+    /// fail.
+    pub fn evaluate(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Evaluated, CommandError> {
+        let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
+        let replies = self.instructions.iter().map(|instruction| match instruction {
+            Instruction::Command(words) => key.run(words),
+            Instruction::Script(lua, call) => lua.evaluate(call, &mut key),
+            Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),
+        });
+        let replies = replies.collect::<Result<_, _>>()?;
+        key.finish(replies)
+    }
+
+    /// Returns whether these instructions consist of exactly one Redis command, and not of a script or several
+    /// commands.
+    pub fn is_one_command(&self) -> bool {
+        matches!(self.instructions[..], [Instruction::Command(_)])
+    }
+
+    /// Returns whether the client does not `WATCH` the lock and no instruction names a write command, even in a
+    /// script's string literals. Under overload such reads have lower priority than operations that extend or release a
+    /// lock.
+    pub fn is_read_only(&self) -> bool {
+        self.watch.is_none()
+            && !self.instructions.iter().any(|instruction| match instruction {
+                Instruction::Command(words) => words.first().is_some_and(|name| writes(name)),
+                Instruction::Script(lua, _) => lua.literals().any(|name| writes(name)),
+                Instruction::UnknownScript => false,
+            })
+    }
+}
+
+/// The state of a client's `WATCH` on a lock key. Changes are detected by comparing the record stored on the primaries,
+/// which every acquisition and extension rewrites. So a lock that has returned to the same client-visible value also
+/// counts as changed.
+#[derive(Default)]
+pub struct LockWatch {
+    /// The lock's record on the primaries when `WATCH` first read it; the inner `None` means that the lock was free.
+    /// Unset until that read.
+    first: OnceLock<Option<Bytes>>,
+    /// The entry on the primaries by which an acquisition since `WATCH` is detected. Set only if the lock was free at
+    /// `WATCH`.
+    registration: OnceLock<Registration>,
+    is_changed: AtomicBool,
+}
+
+/// A `WATCH` on a free lock, as recorded on the primaries. A free lock has no record to compare at `EXEC`, so the
+/// watcher stores a sequence number in a per-key counter, by which a later acquisition can be detected.
+#[derive(Debug, Clone, Copy)]
+pub struct Registration {
+    pub number: FenceNumber,
+    /// When this `WATCH`'s entry on the primaries may expire: `max_ttl_ms` after it was written. A later `EXEC` is
+    /// aborted, since a change of the lock can no longer be detected.
+    pub until: Moment,
+}
+
+impl LockWatch {
+    /// Returns whether this `WATCH` has not yet read the lock's initial state.
+    pub fn is_new(&self) -> bool {
+        self.first.get().is_none()
+    }
+
+    pub fn register(&self, registration: Registration) {
+        self.registration.get_or_init(|| registration);
+    }
+
+    /// Reports a read of the watched lock: its stored `record`, or `None` if it was free. The first read is remembered,
+    /// and a later one that differs marks the lock as changed.
+    pub fn observe(&self, record: Option<&Bytes>) {
+        if self.first.get_or_init(|| record.map(|record| Bytes::copy_from_slice(record))).as_ref() != record {
+            self.mark_changed();
+        }
+    }
+
+    /// Marks the watched lock as changed, so that `EXEC` aborts the transaction. Also used when a change cannot be
+    /// ruled out.
+    pub fn mark_changed(&self) {
+        self.is_changed.store(true, Ordering::Relaxed);
+    }
+}
+
+impl PartialEq for LockWatch {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for LockWatch {}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,27 @@
+//! The limits on lock code.
+
+pub use redlock_resp::limits::*;
+
+/// Maximum size of a relayed Lua script, in bytes, that is analyzed to report that it implements a lock, when no keys
+/// are adopted.
+pub const LOCK_SCRIPT_BYTES: usize = 2_048;
+/// Maximum size, in bytes, of a client's Lua script that the proxy caches and interprets itself when it acts on adopted
+/// locks.
+pub const SCRIPT_BYTES: usize = 16 * 1024;
+/// Maximum nesting depth of the blocks, expressions, calls and replies of a script on an adopted lock.
+pub const SCRIPT_DEPTH: usize = 64;
+/// Maximum number of evaluation steps that the proxy's Lua interpreter spends on one script. The scripts of lock
+/// libraries take about a hundred.
+pub const SCRIPT_STEPS: usize = 10_000;
+/// The proxy's Lua interpreter charges one extra step against a script's step limit for every this many bytes of
+/// strings that it processes.
+pub const SCRIPT_STEP_BYTES: usize = 64;
+/// Maximum number of local names in scope, as in Lua. It bounds the cost of a name lookup, which is a linear search.
+pub const SCRIPT_LOCALS: usize = 200;
+/// Maximum number of scripts cached for EVALSHA. Applies separately to loaded scripts and to those seen in EVAL.
+pub const SCRIPTS_CACHED: usize = 1_024;
+
+/// Maximum number of writes to ordinary keys that a lock script, which the proxy interprets itself, may queue for the
+/// upstream to execute afterwards. The limit applies per script, and per connection together with the proxy's own
+/// requests in flight. Further writes are dropped and counted.
+pub const DEFERRED_WRITES: usize = 128;

@@ -1,0 +1,477 @@
+//! Resolves script digests, from the cache of texts that clients have sent or from the `adopt_scripts` setting. Also
+//! detects lock code among relayed requests, so that operators can see which keys could be adopted.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::fmt::{self, Write};
+use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+
+use bytes::Bytes;
+use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer as integer};
+
+use crate::hashes::hash_keys;
+use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
+use crate::lua::{self, Access, Invocation, KeyTemplate, Lua, NAME_PART_BYTES};
+use crate::one_key::{HeldKey, KeyChange, OneKey};
+use crate::{Adopt, SHOWN_BYTES, shown};
+
+/// How often the proxy checks whether a relayed script uses an adopted key without declaring it in `KEYS`. This many
+/// initial calls of each script are checked, and then one call out of this many, so that scripts unrelated to locks
+/// rarely pay for the check.
+const UNDECLARED_SAMPLING: u64 = 64;
+
+/// How many initial script calls of certain kinds are checked for using an undeclared adopted key. The kinds are
+/// relayed calls that the proxy has no other reason to inspect: `EVAL_RO`, `EVALSHA_RO`, and `EVALSHA` with fewer than
+/// two keys and arguments. After this many, one call in `SEARCH_ONLY_SAMPLING` is checked. That number is prime, so
+/// that the sampling does not synchronize with a client's loop.
+const SEARCH_ONLY_FIRST: u64 = 128;
+const SEARCH_ONLY_SAMPLING: u64 = 61;
+
+/// A lookup table from a byte to its value as a hex digit, or `u8::MAX` if it is not one. Speed matters, because every
+/// relayed `EVALSHA` has 40 digits to parse.
+const HEX_VALUES: [u8; 256] = {
+    let (mut values, mut value) = ([u8::MAX; 256], 0);
+    while value < 16 {
+        let digit = b"0123456789abcdef"[value as usize];
+        (values[digit as usize], values[digit.to_ascii_uppercase() as usize]) = (value, value);
+        value += 1;
+    }
+    values
+};
+
+/// Maximum number of a script call's keys and arguments that are examined for an undeclared adopted key.
+const UNDECLARED_WORDS: usize = 32;
+
+/// The SHA-1 digest of a script's text, as used by EVALSHA.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct ScriptDigest([u8; 20]);
+
+impl Hash for ScriptDigest {
+    /// Hashes only the first 8 bytes, since a SHA-1 digest is already uniformly distributed.
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(u64::from_ne_bytes(self.0.first_chunk().copied().unwrap_or_default()));
+    }
+}
+
+impl ScriptDigest {
+    /// Parses a script's SHA-1 digest from exactly 40 hex digits, in either case.
+    pub fn parse(digits: &[u8]) -> Option<Self> {
+        let digits: &[u8; 40] = digits.try_into().ok()?;
+        let (mut digest, mut all_bits) = ([0; 20], 0);
+        for (byte, pair) in digest.iter_mut().zip(digits.as_chunks::<2>().0) {
+            let [high, low] = pair.map(|digit| HEX_VALUES[usize::from(digit)]);
+            *byte = high << 4 | low;
+            all_bits |= high | low;
+        }
+        (all_bits < 16).then_some(Self(digest))
+    }
+
+    /// Computes the SHA-1 digest by which `EVALSHA` names `script`.
+    pub fn of(script: &[u8]) -> Self {
+        Self(sha1_smol::Sha1::from(script).digest().bytes())
+    }
+
+    /// Builds the error that refuses to run the script with this digest on the lock `key`, for the given `reason`.
+    pub(super) fn refused(self, key: &[u8], reason: String) -> CommandError {
+        CommandError::AdoptedScript { script: self.to_string(), key: shown(key), reason }
+    }
+}
+
+impl fmt::Display for ScriptDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for ScriptDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ScriptDigest({self})")
+    }
+}
+
+/// A cache of the scripts seen on any connection. The oldest is evicted first; `NOSCRIPT` then makes the client resend
+/// it.
+#[derive(Debug, Default)]
+pub struct ScriptTexts {
+    /// The cached scripts that clients have sent with `SCRIPT LOAD` or have run on lock keys.
+    loaded: ScriptCache,
+    /// Scripts seen in `EVAL` requests that were relayed to the upstream. They are cached separately because some
+    /// applications generate a new script for each call, which must not evict those from `SCRIPT LOAD`.
+    relayed: ScriptCache,
+    /// Counts the relayed script calls that cannot acquire a lock, such as `EVAL_RO`. Only a sample of them is checked
+    /// for lock keys that the script does not declare in `KEYS`: see [`SEARCH_ONLY_FIRST`].
+    search_only_calls: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct ScriptCache(RwLock<(HashMap<ScriptDigest, CachedScript>, VecDeque<ScriptDigest>)>);
+
+#[derive(Debug)]
+struct CachedScript {
+    /// The script's source, or `None` if it is too long to be evaluated.
+    text: Option<Bytes>,
+    is_lock_code: bool,
+    hash_keys: BTreeSet<Option<usize>>,
+    /// How the script builds the names of keys that it does not declare in `KEYS`. Computed when a call of the script
+    /// is first checked for such keys.
+    undeclared_keys: OnceLock<Vec<KeyTemplate>>,
+    relayed_calls: AtomicU64,
+    /// Whether the proxy has stopped checking this script's calls for lock keys that it does not declare in `KEYS`,
+    /// because it builds no key names or such a key has already been reported.
+    is_search_over: AtomicBool,
+}
+
+impl CachedScript {
+    fn new(digest: ScriptDigest, text: &[u8]) -> Self {
+        let hash_keys = hash_keys(text).collect();
+        let text = (text.len() <= SCRIPT_BYTES).then(|| Bytes::copy_from_slice(text));
+        Self {
+            is_lock_code: text.as_ref().is_some_and(|text| is_lock_code(digest, text)),
+            text,
+            hash_keys,
+            undeclared_keys: OnceLock::new(),
+            relayed_calls: AtomicU64::new(0),
+            is_search_over: AtomicBool::new(false),
+        }
+    }
+
+    /// Checks whether the script call at the start of `request` appears to use an adopted key without declaring it in
+    /// `KEYS`, and returns that key. Calls are sampled, and a key is returned at most once per script.
+    fn undeclared_lock(&self, adopt: &Adopt, request: &[u8]) -> Option<Vec<u8>> {
+        if self.is_search_over.load(Ordering::Relaxed) {
+            return None;
+        }
+        let call = self.relayed_calls.fetch_add(1, Ordering::Relaxed);
+        if call >= UNDECLARED_SAMPLING && !call.is_multiple_of(UNDECLARED_SAMPLING) {
+            return None;
+        }
+        let templates = self.undeclared_keys.get_or_init(|| self.text.iter().flat_map(KeyTemplate::find_all).collect());
+        if templates.is_empty() {
+            self.is_search_over.store(true, Ordering::Relaxed);
+            return None;
+        }
+        let mut words = Words::of(request);
+        let words = std::iter::from_fn(|| match words.next(NAME_PART_BYTES) {
+            NextWord::Word(word) => Some(word.into_owned()),
+            NextWord::Long => Some(b"*".to_vec()),
+            NextWord::Incomplete | NextWord::End => None,
+        });
+        let words: Vec<Vec<u8>> = words.skip(2).take(1 + UNDECLARED_WORDS).collect();
+        let (count, words) = words.split_first()?;
+        let (keys, arguments) = words.split_at(usize::try_from(integer(count)?).ok()?.min(words.len()));
+        let name =
+            templates.iter().flat_map(|template| template.names(keys, arguments)).find(|name| adopt.matches(name))?;
+        (!self.is_search_over.swap(true, Ordering::Relaxed)).then_some(name)
+    }
+}
+
+impl ScriptCache {
+    fn find<T>(&self, digest: ScriptDigest, read: impl Fn(&CachedScript) -> T) -> Option<T> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&digest).map(read)
+    }
+
+    fn keep(&self, text: &[u8]) -> ScriptDigest {
+        let digest = ScriptDigest::of(text);
+        if self.find(digest, |_| ()).is_none() {
+            let script = CachedScript::new(digest, text);
+            let (scripts, order) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
+            if scripts.insert(digest, script).is_none() {
+                order.push_back(digest);
+            }
+            if order.len() > SCRIPTS_CACHED
+                && let Some(oldest) = order.pop_front()
+            {
+                scripts.remove(&oldest);
+            }
+        }
+        digest
+    }
+}
+
+impl ScriptTexts {
+    /// Caches a script that will be called by its digest.
+    pub fn load(&self, text: &[u8]) -> ScriptDigest {
+        self.loaded.keep(text)
+    }
+
+    /// Returns whether the script with this digest is cached, so that `EVALSHA` on a lock would not fail with
+    /// `NOSCRIPT`.
+    pub fn knows(&self, digest: ScriptDigest) -> bool {
+        self.find(digest, |_| ()).is_some()
+    }
+
+    /// Whether the script is known to run a hash command on a key that `matters`, given its index in `KEYS` if known.
+    pub fn uses_hash(&self, digest: ScriptDigest, matters: impl Fn(Option<usize>) -> bool) -> bool {
+        self.find(digest, |script| script.hash_keys.iter().copied().any(&matters)) == Some(true)
+    }
+
+    /// Looks up a script by its digest. Returns `None` if it is unknown, `Some(Err(reason))` if it is known but was too
+    /// long to keep, and otherwise its text.
+    pub(super) fn text(&self, digest: ScriptDigest) -> Option<Result<Bytes, String>> {
+        self.find(digest, |script| script.text.clone().ok_or_else(lua::too_long))
+    }
+
+    fn find<T>(&self, digest: ScriptDigest, read: impl Fn(&CachedScript) -> T) -> Option<T> {
+        self.loaded.find(digest, &read).or_else(|| self.relayed.find(digest, read))
+    }
+
+    fn is_sampled(&self) -> bool {
+        let call = self.search_only_calls.fetch_add(1, Ordering::Relaxed);
+        call < SEARCH_ONLY_FIRST || call.is_multiple_of(SEARCH_ONLY_SAMPLING)
+    }
+
+    /// Inspects the request at the start of `bytes`, which is being relayed to the upstream. Caches its script if that
+    /// has been received completely and is at most `longest` bytes long. Returns the single-server lock that the
+    /// request appears to use on the upstream, if any, so that operators can be told. A request that is neither a
+    /// script nor a possible `SET … NX` or `SETNX` costs one comparison.
+    pub fn inspect_relayed(
+        &self,
+        bytes: &[u8],
+        head: &Head,
+        longest: usize,
+        adopt: Option<&Adopt>,
+    ) -> Option<RelayedLock> {
+        let name = head.word(0);
+        match (name, head.words) {
+            (b"setnx" | b"script", 3) | (b"set", 6..) | (b"eval", 3..) | (b"evalsha", 5..) => {}
+            (b"eval_ro" | b"evalsha" | b"evalsha_ro", 3..) if adopt.is_some() && self.is_sampled() => {}
+            _ => return None,
+        }
+        let mut words = Words::of(bytes);
+        let mut next = |longest| match words.next(longest) {
+            NextWord::Word(word) => Some(Some(word)),
+            NextWord::Long => Some(None),
+            NextWord::Incomplete | NextWord::End => None,
+        };
+        next(0)?;
+        let (how, key) = match name {
+            b"setnx" => ("SETNX", next(SHOWN_BYTES)??),
+            b"set" => {
+                let key = next(SHOWN_BYTES)??;
+                next(0)?;
+                std::iter::from_fn(|| next(2)).flatten().find(|option| option.eq_ignore_ascii_case(b"nx"))?;
+                ("SET … NX", key)
+            }
+            b"script" => {
+                next(0).filter(|_| head.word(1) == b"load")?;
+                self.load(&next(longest)??);
+                return None;
+            }
+            _ => {
+                let script = next(longest.min(SCRIPT_BYTES))??;
+                let digest = if name.starts_with(b"evalsha") {
+                    ScriptDigest::parse(&script)?
+                } else {
+                    self.relayed.keep(&script)
+                };
+                let (is_lock_code, undeclared) = self.find(digest, |script| {
+                    (script.is_lock_code, adopt.and_then(|adopt| script.undeclared_lock(adopt, bytes)))
+                })?;
+                if let Some(key) = undeclared {
+                    return Some(RelayedLock::Undeclared { script: digest, key });
+                }
+                is_lock_code.then(|| next(1))??.filter(|count| **count == *b"1")?;
+                ("a script", next(SHOWN_BYTES)??)
+            }
+        };
+        Some(RelayedLock::Unadopted(Idiom { how, key: key.into_owned() }))
+    }
+}
+
+/// A single-server lock that a relayed request uses on the upstream, where it is not protected by a quorum of
+/// primaries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RelayedLock {
+    /// The lock's key is not adopted.
+    Unadopted(Idiom),
+    /// The lock's key is adopted, but the script was relayed because it does not declare that key in `KEYS`. `key` has
+    /// a `*` for each part that is not known.
+    Undeclared { script: ScriptDigest, key: Vec<u8> },
+}
+
+/// A relayed request that appears to acquire or extend a single-server lock, such as `SET … NX`: its kind and its key,
+/// for reporting to the operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Idiom {
+    /// How the request acquires or extends the lock, as text: `SET … NX`, `SETNX` or `a script`.
+    pub how: &'static str,
+    pub key: Vec<u8>,
+}
+
+/// Returns whether a script looks like a lock operation, judged by dry runs: it must leave the key unchanged if another
+/// value holds it, and change the key if it is free or holds the caller's value.
+fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
+    // Valid as a key, a value and a ttl, so the order of the script's arguments does not matter.
+    const WORD: Bytes = Bytes::from_static(b"1000");
+    let Some(Ok(lua)) = (text.len() <= LOCK_SCRIPT_BYTES).then(|| Lua::parse(text)) else { return false };
+    let call = Invocation {
+        digest,
+        keys: vec![WORD],
+        arguments: vec![WORD; 4],
+        access: Access::ReadWrite,
+        patterns: Arc::new([]),
+    };
+    let changes = |holder: Option<Bytes>| {
+        let (held, name) = (holder.map(|value| HeldKey::by_value(value, 1_000)), WORD);
+        let mut key = OneKey::new(&name, held.as_ref(), Some(0));
+        lua.evaluate(&call, &mut key).ok()?;
+        Some(key.finish(Vec::new()).ok()?.change != KeyChange::Nothing)
+    };
+    changes(Some("0".into())) == Some(false) && [changes(None), changes(Some(WORD))].contains(&Some(true))
+}
+
+/// An operator's description of a script that cannot be evaluated, such as `extend value ttl_ms -> 1 0 0`. It is
+/// compiled to an equivalent script that can be.
+///
+/// | word | what the script does on its one key |
+/// |---|---|
+/// | `acquire` | acquires the lock if it is free |
+/// | `hold` | the same, or renews it where the same value holds it |
+/// | `extend` | sets the expiry if the value holds the lock; an expiry in the past deletes it |
+/// | `renew` | the same, but does nothing if the ttl is not positive |
+/// | `release` | deletes it if the value holds it |
+/// | `look` | only returns the holder, or the remaining ttl if the value holds the lock |
+///
+/// The word is followed by the script's arguments in order, an arrow, and the replies for these cases: success; another
+/// value holds the lock; the lock is free, if that case can occur; less than `least_ms` remains.
+///
+/// | argument | |
+/// |---|---|
+/// | `value`, `same` | the holder's value, and a repetition of it |
+/// | `ttl_ms`, `ttl_s` | the ttl |
+/// | `adds` | `0`: the time is added to what is left |
+/// | `new` | `yes`: the lock may be taken, else only renewed |
+/// | `least_ms` | the minimum remaining ttl for an extension |
+/// | `channel` | where the key of a released lock is published |
+/// | `_` | ignored |
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Form {
+    arguments: Vec<&'static str>,
+    text: Bytes,
+}
+
+const ARGUMENTS: [&str; 9] = ["value", "same", "ttl_ms", "ttl_s", "adds", "new", "least_ms", "channel", "_"];
+
+/// Why an entry of the `adopt_scripts` setting, in which the operator describes what a lock script does, is invalid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FormError {
+    #[error("the first word must be acquire, hold, extend, renew, release or look")]
+    ScriptOp,
+    #[error("an argument must be value, same, ttl_ms, ttl_s, adds, new, least_ms, channel or _")]
+    Argument,
+    #[error("it needs the argument `value`, and ttl_ms or ttl_s where it sets an expiry")]
+    MissingArgument,
+    #[error("`->` must stand before the replies")]
+    Arrow,
+    #[error(
+        "a reply must be a whole number, nil, OK, !ERROR, value, pttl, ttl, key, or some of these in brackets: [1:pttl]"
+    )]
+    Reply,
+    #[error(
+        "there must be a reply for `done`, one for `another holds it`, and behind the others one for `nobody does`"
+    )]
+    MissingReply,
+}
+
+impl Form {
+    /// Parses the operator's description of a lock script, such as `release value -> 1 0 0`, which follows the script's
+    /// digest in the `adopt_scripts` setting.
+    pub fn parse(text: &str) -> Result<Self, FormError> {
+        let (words, replies) = text.split_once("->").ok_or(FormError::Arrow)?;
+        let mut words = words.split_ascii_whitespace();
+        let operations = ["acquire", "hold", "extend", "renew", "release", "look"];
+        let operation = words.next().filter(|operation| operations.contains(operation)).ok_or(FormError::ScriptOp)?;
+        let arguments = words.map(|word| ARGUMENTS.into_iter().find(|name| *name == word));
+        let arguments = arguments.collect::<Option<Vec<_>>>().ok_or(FormError::Argument)?;
+        let has = |wanted| arguments.contains(&wanted);
+        if (operation != "look" && !has("value"))
+            || !(matches!(operation, "release" | "look") || has("ttl_ms") || has("ttl_s"))
+        {
+            return Err(FormError::MissingArgument);
+        }
+        let replies = replies.split_ascii_whitespace().map(reply_in_lua).collect::<Option<Vec<_>>>();
+        let replies = replies.ok_or(FormError::Reply)?;
+        let replies = match (replies.as_slice(), matches!(operation, "acquire" | "hold")) {
+            ([done, other], true) => [done, other, other, other],
+            ([done, other, free], false) => [done, other, free, other],
+            ([done, other, free, late], _) if operation == "extend" && has("least_ms") => [done, other, free, late],
+            _ => return Err(FormError::MissingReply),
+        };
+        Ok(Self { text: op_in_lua(operation, &arguments, replies).into(), arguments })
+    }
+
+    /// Returns the Lua source that implements this operator-written script description, for a call with these keys and
+    /// arguments. Fails with the reason if the call does not have exactly one lock key, lacks a described argument, or
+    /// would change the lock's value.
+    pub(super) fn text(&self, keys: &[Bytes], arguments: &[Bytes]) -> Result<Bytes, String> {
+        let find =
+            |wanted| self.arguments.iter().zip(arguments).find(|(name, _)| **name == wanted).map(|(_, word)| word);
+        if keys.len() != 1 {
+            Err("it has several adopted keys".to_owned())
+        } else if self.arguments.iter().skip(arguments.len()).any(|name| *name != "_") {
+            Err("it lacks arguments".to_owned())
+        } else if find("same").is_some_and(|same| Some(same) != find("value")) {
+            Err("it changes the value".to_owned())
+        } else {
+            Ok(self.text.clone())
+        }
+    }
+}
+
+fn op_in_lua(operation: &str, arguments: &[&str], [done, other, free, late]: [&String; 4]) -> String {
+    let [value, _, millis, seconds, adds, new, least_ms, channel, _] = ARGUMENTS.map(|name| {
+        let position = arguments.iter().position(|argument| *argument == name);
+        position.map_or("nil".to_owned(), |position| format!("ARGV[{}]", position + 1))
+    });
+    let as_holder = format!(
+        "local found = redis.call('get', key) if not found then return {free} end \
+         if {value} and found ~= {value} then return {other} end local reply = {done}"
+    );
+    let is_another = match operation {
+        "acquire" => "redis.call('exists', key) == 1".to_owned(),
+        _ => format!("(redis.call('get', key) or {value}) ~= {value}"),
+    };
+    let take = format!(
+        "if ({new} or 'yes') == 'yes' then if {is_another} then return {other} end \
+         local reply = {done} redis.call('set', key, {value}, 'px', ms) return reply end"
+    );
+    let extend = format!(
+        "if {adds} == '0' then ms = ms + redis.call('pttl', key) elseif ms <= 0 then redis.call('del', key) return reply end \
+         if {least_ms} and redis.call('pttl', key) < {least_ms} + 0 then return {late} end redis.call('pexpire', key, ms)"
+    );
+    let time = format!("local ms = math.max(0, {millis} or {seconds} * 1000)");
+    let body = match operation {
+        "look" => as_holder,
+        "release" => {
+            format!("{as_holder} redis.call('del', key) if {channel} then redis.call('publish', {channel}, key) end")
+        }
+        "extend" => format!("{time} {as_holder} {extend}"),
+        "renew" => format!("{time} {as_holder} if ms > 0 then {extend} end"),
+        _ => format!("{time} {take} {as_holder} {extend}"),
+    };
+    format!("local key = KEYS[1] {body} return reply")
+}
+
+/// Translates one reply in an `adopt_scripts` description to a Lua expression. `word` is an integer, `nil`, `OK`,
+/// `!ERROR`, `value`, `pttl`, `ttl`, `key`, or an array of these such as `[1:pttl]`. Returns `None` for anything else.
+fn reply_in_lua(word: &str) -> Option<String> {
+    let one = |word: &str| {
+        Some(match (word, word.strip_prefix('!').filter(|error| !error.is_empty())) {
+            ("nil", _) => "false".to_owned(),
+            ("OK", _) => "{ok = 'OK'}".to_owned(),
+            ("value", _) => "redis.call('get', key)".to_owned(),
+            ("pttl" | "ttl", _) => format!("redis.call('{word}', key)"),
+            ("key", _) => word.to_owned(),
+            (_, Some(error)) => {
+                let mut escaped = String::new();
+                error.bytes().try_for_each(|byte| write!(escaped, "\\{byte}")).ok()?;
+                format!("{{err = 'ERR {escaped}'}}")
+            }
+            (number, None) => integer(number.as_bytes())?.to_string(),
+        })
+    };
+    let Some(parts) = word.strip_prefix('[') else { return one(word) };
+    let parts = parts.strip_suffix(']')?.split(':').map(one).collect::<Option<Vec<_>>>()?;
+    Some(format!("{{{}}}", parts.join(", ")))
+}

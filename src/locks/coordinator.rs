@@ -1,0 +1,338 @@
+//! Runs lock operations against the primaries: sends each request to all of them concurrently, waits for the verdict,
+//! and cleans up.
+//!
+//! The `lock` module counts the votes and the `primary` module does the I/O; this module sequences them. Each attempt
+//! has its own token, and its verdict is returned as soon as the deciding vote arrives. An attempt that is not granted
+//! is withdrawn from every primary that may hold its token. A `Drop` implementation does that, so no code path can skip
+//! it.
+//!
+//! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join
+//! `wait_queues`, where only the head of each queue makes attempts (`waiting`). `notices` implements the messages that
+//! proxies exchange about their queues. `renewals` and `repair` keep held locks alive.
+
+mod acquire;
+mod admission;
+mod adopted;
+mod client_presence;
+mod inspect;
+mod keeping;
+mod release;
+mod reporting;
+mod request;
+mod retry;
+mod waiting;
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::acquire::permits::PermitHints;
+pub use self::acquire::round::ValidityWindow;
+pub use self::acquire::{Acquired, Grant};
+use self::admission::Admission;
+pub use self::adopted::{AdoptedLock, Served, Unserved};
+use self::adopted::{KeyQueues, Prolonged};
+pub use self::client_presence::ClientPresence;
+pub use self::inspect::{Inspection, LockHolder};
+pub use self::keeping::extend::{Extended, ExtendedSeveral, Extension, Retry, Within};
+use self::keeping::leases::Leases;
+pub use self::keeping::leases::{LockSession, LockSlot, Loss, ReserveError};
+use self::keeping::loss_log::LossLog;
+use self::keeping::renewals::Renewals;
+use self::keeping::repair::Repairs;
+pub use self::release::{Released, ReleasedSeveral};
+pub use self::reporting::lock_stats::{HeldNow, LockStats, PatternStats};
+pub use self::reporting::no_quorum::NoQuorum;
+pub use self::request::{AcquireRequest, Binding, Options, Resources};
+pub use self::waiting::order::{HeldBy, QueueLimits, SeenHolder};
+use self::waiting::queues::WaitQueues;
+use crate::clock::{self, Clock};
+use crate::counters::Counters;
+use crate::entropy::Entropy;
+use crate::limits::QUEUES_SCANNED;
+use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
+use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
+use crate::settings::{LockLimits, SessionConfig};
+
+/// Runs lock operations (acquire, extend, release, inspect) against one set of primaries.
+pub struct Coordinator {
+    nodes: Box<[Arc<dyn LockNode>]>,
+    rules: Rules,
+    /// The largest `max_ttl_ms` that has been configured since the proxy started.
+    max_ttl_ms: AtomicU64,
+    /// The result of [`Rules::longest`] for `max_ttl_ms`, in milliseconds.
+    longest_ms: AtomicU64,
+    clock: Clock,
+    entropy: Arc<dyn Entropy>,
+    counters: Arc<Counters>,
+    queues: WaitQueues,
+    adopted_queues: KeyQueues,
+    admission: Admission,
+    leases: Leases,
+    renewals: Renewals,
+    loss_log: LossLog,
+    repairs: Repairs,
+    /// The sum of all [`Widening`](keeping::extend::Widening)s.
+    widened_by: Mutex<usize>,
+    prolonged: Prolonged,
+    session_limits: SessionLimits,
+    /// Allows only one scan of all permits of a semaphore at a time. The value is the earliest time for the next read,
+    /// which limits the rate of scans.
+    permit_scans: tokio::sync::Mutex<Instant>,
+    /// The statistics by lock name pattern. Unset if no patterns are configured.
+    stats: OnceLock<Box<LockStats>>,
+    permit_hints: PermitHints,
+}
+
+impl Coordinator {
+    /// Creates a coordinator. `nodes` must be in configuration order, and their number must match `rules.quorum`.
+    pub fn new(
+        nodes: Vec<Arc<dyn LockNode>>,
+        rules: Rules,
+        clock: Clock,
+        entropy: Arc<dyn Entropy>,
+        counters: Arc<Counters>,
+    ) -> Arc<Self> {
+        // A relay-only proxy has no primaries and never requests a lock.
+        assert!(
+            nodes.is_empty() || nodes.len() == rules.quorum.total(),
+            "one node for each primary that the quorum counts"
+        );
+        let queues = WaitQueues::new(rules.queues, rules.quorum, clock, Arc::clone(&counters));
+        let admission = Admission::new(&nodes, Arc::clone(&counters));
+        let (session_limits, permit_scans) =
+            (SessionLimits::new(&rules.sessions), tokio::sync::Mutex::new(Instant::now()));
+        Arc::new(Self {
+            nodes: nodes.into(),
+            rules,
+            max_ttl_ms: rules.max_ttl.as_millis().into(),
+            longest_ms: rules.longest(rules.max_ttl).into(),
+            clock,
+            entropy,
+            counters,
+            queues,
+            adopted_queues: KeyQueues::default(),
+            admission,
+            leases: Leases::default(),
+            renewals: Renewals::default(),
+            loss_log: LossLog::default(),
+            repairs: Repairs::default(),
+            widened_by: Mutex::new(0),
+            prolonged: Prolonged::default(),
+            session_limits,
+            permit_scans,
+            stats: OnceLock::new(),
+            permit_hints: PermitHints::new(),
+        })
+    }
+
+    /// Returns whether any primaries are configured. A proxy without them only relays commands, and serves no locks.
+    pub fn has_primaries(&self) -> bool {
+        !self.nodes.is_empty()
+    }
+
+    pub fn clock(&self) -> Clock {
+        self.clock
+    }
+
+    /// Sends one request to all primaries, and returns the round. `count` creates the tally for the votes, and
+    /// `operation` builds each primary's request.
+    fn submit_to_all<C: Count, O: Into<Operation>>(
+        &self,
+        count: impl FnOnce(Quorum) -> C,
+        timeout: Duration,
+        operation: impl Fn(Ticket<C::Vote>) -> O,
+    ) -> Arc<SingleRound<C>> {
+        let quorum = self.quorum();
+        let question = SingleRound::new(count(quorum), quorum);
+        clock::read_once(|| {
+            for (id, node) in self.nodes(quorum) {
+                node.submit(operation(question.ticket(id)).into(), timeout);
+            }
+        });
+        question
+    }
+
+    /// Sends an operation to one primary. The lock's `ttl` bounds the timeout.
+    fn submit(&self, node: NodeId, operation: impl Into<Operation>, ttl: Ttl) {
+        self.nodes[node.index()].submit(operation.into(), ttl.node_timeout(self.rules.node_timeout));
+    }
+
+    fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
+        ValidityWindow { started, ttl, drift: self.rules.drift }
+    }
+
+    fn lease_rules(&self) -> LeaseRules {
+        let SessionRules { max_lifetime, client_silence, .. } = self.rules.sessions;
+        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest() }
+    }
+
+    /// Returns the maximum lifetime of a lock record that is not renewed. A release retries its deletes on unreachable
+    /// primaries for this long.
+    fn longest(&self) -> Duration {
+        Duration::from_millis(self.longest_ms.load(Ordering::Acquire))
+    }
+
+    /// Allows for locks of up to `max_ttl` from now on. The allowance never shrinks, because longer locks may still be
+    /// held.
+    pub fn allow_ttl(&self, max_ttl: Ttl) {
+        self.longest_ms.fetch_max(self.rules.longest(max_ttl), Ordering::Release);
+        self.max_ttl_ms.fetch_max(max_ttl.as_millis(), Ordering::Release);
+    }
+
+    /// Returns the current quorum. An operation that has been sent to the primaries keeps the quorum that it started
+    /// with.
+    fn quorum(&self) -> Quorum {
+        self.nodes.first().and_then(|node| node.quorum()).unwrap_or(self.rules.quorum)
+    }
+
+    /// Returns the primaries to which an operation with this quorum is sent: the members of the set that this proxy has
+    /// configured.
+    fn nodes(&self, quorum: Quorum) -> impl Iterator<Item = (NodeId, &Arc<dyn LockNode>)> {
+        quorum.nodes().filter_map(|id| Some((id, self.nodes.get(id.index())?)))
+    }
+}
+
+/// The coordinator's settings. Most correspond to configuration keys of the same name.
+#[derive(Debug, Clone, Copy)]
+pub struct Rules {
+    pub quorum: Quorum,
+    pub drift: Drift,
+    pub max_ttl: Ttl,
+    pub attempts: u32,
+    pub retry_delay: Duration,
+    pub node_timeout: Duration,
+    /// How long the primaries keep a lock's fencing counter after it was last used.
+    pub fence_retention: Duration,
+    pub queues: QueueLimits,
+    /// A random ID that distinguishes this proxy's notices from those of other proxies.
+    pub sender: u64,
+    pub sessions: SessionRules,
+}
+
+impl Rules {
+    fn bounds(&self) -> SafetyBounds {
+        SafetyBounds { node_timeout: self.node_timeout, drift: self.drift }
+    }
+
+    /// Returns the maximum lifetime in milliseconds of a lock record that is not renewed: `max_ttl` plus the allowance
+    /// for clock drift, or the lifetime of the record of an adopted lock if that is longer.
+    fn longest(&self, max_ttl: Ttl) -> u64 {
+        let plain = max_ttl.as_millis() + self.drift.of(max_ttl);
+        plain.max(self.longest_adopted_record(max_ttl).as_millis())
+    }
+
+    /// Returns the maximum lifetime of the record of an adopted lock. It exceeds `max_ttl`, because the application
+    /// counts on its whole ttl from the moment of the reply, whereas an RLOCK client is told a shorter validity.
+    fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
+        let taking_ms = u64::try_from(self.bounds().adopted_reply().as_millis()).unwrap_or(u64::MAX);
+        Ttl::from_millis(self.drift.life_for(max_ttl.as_millis(), taking_ms)).unwrap_or(max_ttl)
+    }
+}
+
+/// Settings for session locks.
+#[derive(Debug, Clone, Copy)]
+pub struct SessionRules {
+    /// Maximum total time for which a session lock is renewed. `None` renews it for as long as its connection is open.
+    pub max_lifetime: Option<Duration>,
+    /// How long a client may send nothing before the proxy pauses the renewal of its session locks. `None` means no
+    /// limit.
+    pub client_silence: Option<Duration>,
+    /// Whether EOF on a client's connection releases its locks, as QUIT does.
+    pub release_on_close: bool,
+    /// Maximum number of session locks on this proxy.
+    pub max: usize,
+    /// Maximum number of session locks per connection.
+    pub max_per_connection: usize,
+}
+
+impl SessionRules {
+    pub fn new(session: SessionConfig, limits: impl Into<LockLimits>) -> Self {
+        let limits = limits.into();
+        let SessionConfig { max_lifetime, client_silence, release_on_close } = session;
+        let (max, max_per_connection) = (limits.session_locks, limits.session_locks_per_connection);
+        Self { max_lifetime, client_silence, release_on_close, max, max_per_connection }
+    }
+}
+
+/// The limits on session locks, which can be changed at run time.
+#[derive(Debug)]
+struct SessionLimits {
+    max: AtomicUsize,
+    max_per_connection: AtomicUsize,
+}
+
+impl SessionLimits {
+    fn new(rules: &SessionRules) -> Self {
+        Self { max: rules.max.into(), max_per_connection: rules.max_per_connection.into() }
+    }
+
+    /// Returns the maximum number of session locks on this proxy.
+    fn max(&self) -> usize {
+        self.max.load(Ordering::Relaxed)
+    }
+
+    /// Returns the maximum number of session locks per connection.
+    fn max_per_connection(&self) -> usize {
+        self.max_per_connection.load(Ordering::Relaxed)
+    }
+}
+
+impl Coordinator {
+    /// Updates the limits on waiters and session locks. Existing waiters and locks are not affected.
+    pub fn set_limits(&self, limits: impl Into<LockLimits>) {
+        let limits = limits.into();
+        self.queues.set_limits(QueueLimits { waiters: limits.waiters, waiters_per_key: limits.waiters_per_key });
+        self.session_limits.max.store(limits.session_locks, Ordering::Relaxed);
+        self.session_limits.max_per_connection.store(limits.session_locks_per_connection, Ordering::Relaxed);
+    }
+}
+
+/// A snapshot of a session lock, for monitoring.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BoundLockView {
+    pub resource: Resource,
+    pub token: Token,
+    /// The ID of the client that owns the connection.
+    pub client: u64,
+    /// The time until which the lock is valid, according to its grant or last successful renewal. It is renewed well
+    /// before then.
+    pub until: Moment,
+}
+
+/// A snapshot of one lock's wait queue, for monitoring.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueSummary {
+    pub resource: Resource,
+    pub waiters: usize,
+    /// The lock's holder according to the waiters' last attempt, or `None` if no attempt has found one.
+    pub holder: Option<SeenHolder>,
+    /// The ID of the holder's client, if the lock is a session lock on this proxy.
+    pub client: Option<u64>,
+}
+
+impl Coordinator {
+    /// Returns up to `max` locks with the longest wait queues, longest first. If there are very many
+    /// queues only some are examined, because the scan holds the mutex that all waiters need.
+    pub fn longest_queues(&self, max: usize) -> Vec<QueueSummary> {
+        let mut queues = self.queues.longest(max, QUEUES_SCANNED);
+        queues.sort_unstable_by(|one, other| (other.waiters, &one.resource).cmp(&(one.waiters, &other.resource)));
+        for QueueSummary { resource, holder, client, .. } in &mut queues {
+            let Some(SeenHolder { by: HeldBy::Record(record), since, is_exact }) = holder else { continue };
+            if let Some(granted_at) = self.stats().and_then(|stats| stats.granted_at(resource, record)) {
+                (*since, *is_exact) = (granted_at, true);
+            }
+            *client = Token::of_record(&*record).ok().and_then(|token| self.client_of(resource, &token));
+        }
+        queues
+    }
+
+    /// Returns up to `max` locks that are bound to connections, sorted by name.
+    pub fn bound_locks(&self, max: usize) -> Vec<BoundLockView> {
+        let mut locks = self.leases.sample(max);
+        locks.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));
+        locks
+    }
+}

@@ -1,0 +1,515 @@
+//! RLOCK and RMLOCK: acquire all of the keys or none, with one token. RLOCK is the single-key case.
+//!
+//! Each key has its own round. The rounds run concurrently, and their requests to one primary are sent in one batch.
+//! The first round that fails decides the attempt, and dropping the attempt withdraws all of its records. No lock is
+//! held while waiting for another, so two commands with overlapping keys cannot deadlock.
+
+pub(super) mod permits;
+pub(super) mod round;
+
+use std::fmt;
+use std::future::poll_fn;
+use std::iter::once;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::acquire::round::{AcquireRound, Work};
+use super::admission::count_failure;
+use super::keeping::leases::BoundLock;
+use super::keeping::repair::Repairable;
+use super::retry::MembershipBackoff;
+use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
+use crate::backoff::Backoff;
+use crate::clock;
+use crate::coordinator::Binding;
+use crate::coordinator::release::WakeWaiters;
+use crate::lock::{
+    AcquireVerdict, DeleteReason, Fence, FenceNumber, Moment, NodeId, NodeSet, RaiseVote, Resource, Token, Ttl,
+    Validity,
+};
+use crate::primary::{Ticket, WallClock, operation};
+
+/// Settings that vary between the attempts made for one acquire request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct AttemptOptions {
+    /// Whether this is the request's first attempt, with no wait in a queue before it.
+    pub(super) is_first: bool,
+    /// Whether a primary that refuses the lock should also report the remaining ttl of the current holder's record.
+    pub(super) wants_ttl: bool,
+}
+
+/// The result of [`Coordinator::acquire`].
+#[derive(Debug)]
+pub enum Acquired<G = Grant> {
+    Granted(G),
+    /// The lock was refused: another client holds it, or in every attempt competing clients split the votes so that
+    /// none had a quorum.
+    Refused,
+    NoQuorum(NoQuorum),
+    /// The request could not join the wait queue, because the limit on waiting requests has been reached.
+    TooManyWaiters,
+    /// The proxy is shutting down, and its wait queues are closed.
+    ShuttingDown,
+    /// The client disconnected while waiting. No lock was acquired.
+    ClientLeft,
+    /// The wait was cancelled because the client's connection is about to be closed.
+    WaitCancelled,
+}
+
+impl Coordinator {
+    /// Acquires the lock: with WAIT by waiting in its queue, and otherwise with at most the configured number of
+    /// `attempts`. A client that has disconnected gets one attempt, and may not take over a lock that its owner already
+    /// holds.
+    pub async fn acquire(self: Arc<Self>, request: AcquireRequest, client: Arc<ClientPresence>) -> Acquired {
+        // Both queue paths are boxed to keep this future small: usually there are no waiters.
+        if !request.wait.is_zero() {
+            return Box::pin(self.acquire_in_queue(request, client)).await;
+        }
+        if self.queues.has_queues()
+            && let Some(decided) = Box::pin(self.answer_from_queue(&request, &client)).await
+        {
+            return self.counted(&request, decided);
+        }
+        if request.kind.is_shared() && self.queues.has_blocked_remote_writer(&request.resources) {
+            return self.counted(&request, Decided::Held);
+        }
+        let (mut backoff, mut membership_backoff) =
+            (Backoff::new(self.rules.retry_delay), MembershipBackoff::default());
+        let mut number = 1;
+        loop {
+            if let Err(reason) = self.enter(&client, &request.resources).await {
+                return self.counted(&request, Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
+            }
+            let is_first = number == 1;
+            let decided = match request.kind.permits() {
+                None => {
+                    self.decide(self.start_attempt(&request, AttemptOptions { is_first, wants_ttl: false }), &client)
+                        .await
+                }
+                Some(permits) => Box::pin(self.acquire_permit(&request, permits, is_first, &client)).await,
+            };
+            let should_retry = match &decided {
+                _ if client.has_left() => false,
+                Decided::Unsettled(_, reason) => {
+                    reason.is_transient() && Box::pin(membership_backoff.pause()).await && !client.has_left()
+                }
+                Decided::Split if number < self.rules.attempts => {
+                    Box::pin(sleep(backoff.next_with_full_jitter(self.entropy.jitter()))).await;
+                    (number, membership_backoff) = (number + 1, MembershipBackoff::default());
+                    self.counters.rlock_split_retries.add(u64::from(!client.has_left()));
+                    !client.has_left()
+                }
+                Decided::Granted(_) | Decided::Held | Decided::Split => false,
+            };
+            if !should_retry {
+                return self.counted(&request, decided);
+            }
+        }
+    }
+
+    /// Starts an attempt to acquire the request's locks: sends a `SET` of a new token for every key to every primary.
+    pub(super) fn start_attempt(self: &Arc<Self>, request: &AcquireRequest, options: AttemptOptions) -> Attempt {
+        clock::read_once(|| {
+            let (ttl, number) = (request.ttl, request.kind.is_fenced().then(|| self.fence_clock()));
+            let attempt = self.new_attempt(request, number, options);
+            let timeout = ttl.node_timeout(self.rules.node_timeout);
+            let wants_ttl = options.wants_ttl;
+            for KeyAttempt { resource, round, .. } in attempt.keys() {
+                for (id, node) in self.nodes(round.quorum) {
+                    let (resource, token, ticket) = (resource.clone(), attempt.token.clone(), round.acquire_ticket(id));
+                    // Only a take-over by the same owner can replace the record between the SET and the raise.
+                    let raise = number.map(|number| {
+                        let mut raise = self.raise(number, round.raise_ticket(id));
+                        raise.reads_record = request.successor().is_some();
+                        raise
+                    });
+                    node.submit(operation::Acquire { resource, token, ttl, raise, wants_ttl, ticket }.into(), timeout);
+                }
+            }
+            attempt
+        })
+    }
+
+    /// Tries to take over locks that the request's `OWNER` already holds. The keys are read instead of set, so a free
+    /// lock is not acquired.
+    pub(super) async fn try_take_over(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Decided {
+        if let Some(permits) = request.kind.permits() {
+            return self.take_over_own_permit(request, permits, client).await;
+        }
+        let attempt =
+            self.new_attempt(request, request.kind.is_fenced().then(|| self.fence_clock()), AttemptOptions::default());
+        for KeyAttempt { resource, round, .. } in attempt.keys() {
+            for (id, _) in self.nodes(round.quorum) {
+                self.submit(
+                    id,
+                    operation::Inspect { resource: resource.clone(), ticket: round.inspect_ticket(id) },
+                    request.ttl,
+                );
+            }
+        }
+        self.decide(attempt, client).await
+    }
+
+    /// Creates an attempt with a new token, without sending anything. The lock's validity is counted from now. `number`
+    /// is the first fencing number to propose, or `None` if no fencing token was requested.
+    pub(super) fn new_attempt(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        number: Option<FenceNumber>,
+        options: AttemptOptions,
+    ) -> Attempt {
+        let (owner, random) = (request.owner.as_ref(), self.entropy.token_bytes());
+        let token =
+            if request.kind.is_shared() { Token::sign_shared(owner, random) } else { Token::sign(owner, random) };
+        self.attempt_with(token, request, number, options)
+    }
+
+    /// Creates an attempt like [`new_attempt`](Self::new_attempt), but with the given token instead of a new one.
+    pub(super) fn attempt_with(
+        self: &Arc<Self>,
+        token: Token,
+        request: &AcquireRequest,
+        number: Option<FenceNumber>,
+        options: AttemptOptions,
+    ) -> Attempt {
+        let (window, quorum) = (self.window(self.clock.now(), request.ttl), self.quorum());
+        let attempt_on = |resource: &Resource| {
+            let fence = number.map(|number| Fence::new(quorum, number));
+            let round =
+                AcquireRound::new(quorum, request.successor().cloned(), fence, window, self.clock, options.wants_ttl);
+            KeyAttempt { resource: resource.clone(), round, lease: None }
+        };
+        let (key, more_keys) =
+            (attempt_on(request.resource()), request.resources.iter().skip(1).map(attempt_on).collect());
+        Attempt { coordinator: Arc::clone(self), token, key, more_keys, kept: false, first: options.is_first }
+    }
+
+    /// Waits for the attempt's outcome. Unless the lock is granted, the attempt's records are deleted from the
+    /// primaries.
+    pub(super) async fn decide(&self, attempt: Attempt, client: &ClientPresence) -> Decided {
+        let (key, verdict) = self.drive(&attempt, client).await;
+        let decided = match verdict {
+            AcquireVerdict::Granted => {
+                self.log_attempt(attempt.keys(), &attempt.token, verdict);
+                if attempt.keys().any(|key| key.round.took_over())
+                    && let Err(reason) = Box::pin(self.revoke_repairs(&attempt)).await
+                {
+                    return Decided::Unsettled(AcquireVerdict::NoQuorum, reason);
+                }
+                return Decided::Granted(attempt);
+            }
+            AcquireVerdict::Held => Decided::Held,
+            AcquireVerdict::Split => Decided::Split,
+            _ => Decided::Unsettled(verdict, Box::pin(self.failure_reason(&key.round, verdict)).await),
+        };
+        self.log_attempt([key], &attempt.token, verdict);
+        decided
+    }
+
+    /// Waits for the attempt's verdict, and returns it with the key that decided it. Meanwhile sends any further
+    /// requests that the attempt needs: take-overs, and retries with a higher fencing number.
+    pub(super) async fn drive<'a>(
+        &self,
+        attempt: &'a Attempt,
+        client: &ClientPresence,
+    ) -> (&'a KeyAttempt, AcquireVerdict) {
+        let mut has_retried_raise = false;
+        loop {
+            let (key, work) = poll_fn(|context| attempt.poll_work(context.waker())).await;
+            match work {
+                Work::Done(verdict) => return (key, verdict),
+                Work::TakeOver => {
+                    let found: Vec<_> = attempt.keys().map(|key| key.round.own_records()).collect();
+                    if client.has_left_by_now().await {
+                        match key.round.abandon() {
+                            // This key was won in the meantime, but the other keys may not have been.
+                            AcquireVerdict::Granted if !attempt.more_keys.is_empty() => {
+                                return (key, AcquireVerdict::Abandoned);
+                            }
+                            verdict => return (key, verdict),
+                        }
+                    }
+                    for (key, found) in attempt.keys().zip(found) {
+                        self.take_over_records(key, &attempt.token, found);
+                    }
+                }
+                Work::Raise(number, nodes) => {
+                    if !std::mem::replace(&mut has_retried_raise, true) {
+                        self.counters.fences_second_round.increment();
+                    }
+                    self.retry_raise(key, &attempt.token, number, nodes);
+                }
+            }
+        }
+    }
+
+    fn take_over_records(&self, key: &KeyAttempt, token: &Token, found: Vec<(NodeId, Bytes)>) {
+        let (ttl, nodes) = (key.round.window.ttl, found.iter().map(|(id, _)| *id).collect());
+        let number = key.round.number_for_take_over(nodes, || self.fence_clock());
+        for (id, found) in found {
+            let (resource, token, ticket) = (key.resource.clone(), token.clone(), key.round.take_over_ticket(id));
+            let raise = number.map(|number| self.raise(number, key.round.raise_ticket(id)));
+            self.submit(id, operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket }, ttl);
+        }
+    }
+
+    /// Returns the first fencing number to propose: the lower median of the primaries' clocks. The order of fencing
+    /// tokens is guaranteed by the counters on the primaries, not by this value.
+    ///
+    /// A clock is unknown only if its primary was never connected. If none ever was, the lock cannot be acquired
+    /// anyway, so falling back to the smallest number is harmless.
+    fn fence_clock(&self) -> FenceNumber {
+        let now = self.clock.now();
+        let clocks = self.nodes.iter().filter_map(|node| node.wall_clock(now));
+        WallClock::lower_median(clocks).and_then(FenceNumber::new).unwrap_or(FenceNumber::SMALLEST)
+    }
+
+    #[expect(clippy::unnecessary_box_returns, reason = "operations carry it boxed, since most have none")]
+    fn raise(&self, number: FenceNumber, ticket: Ticket<RaiseVote>) -> Box<operation::CounterRaise> {
+        Box::new(operation::CounterRaise { number, retention: self.rules.fence_retention, reads_record: true, ticket })
+    }
+
+    /// Asks `nodes`, which granted the lock, to raise its fencing counter to `number`, after no quorum accepted a lower
+    /// number.
+    fn retry_raise(&self, key: &KeyAttempt, token: &Token, number: FenceNumber, nodes: NodeSet) {
+        for id in nodes.iter() {
+            let raise = self.raise(number, key.round.raise_retry_ticket(id, number));
+            self.submit(
+                id,
+                operation::Raise { resource: key.resource.clone(), token: token.clone(), raise },
+                key.round.window.ttl,
+            );
+        }
+    }
+
+    /// Returns the set's `max_ttl_ms` if the request exceeds it. A request may have been parsed before any marker was
+    /// read, and its lock would outlast a quarantine.
+    fn exceeded_max_ttl(&self, request: &AcquireRequest) -> Option<Ttl> {
+        let max_ttl = self.nodes.first()?.max_ttl().filter(|max_ttl| request.ttl > *max_ttl)?;
+        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.takes_over());
+        (!is_adopted || request.ttl > self.rules.longest_adopted_record(max_ttl)).then_some(max_ttl)
+    }
+
+    /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
+    /// the attempt took the lock over on a quorum, also replaces the previous token on the remaining primaries.
+    pub(super) fn counted(&self, request: &AcquireRequest, mut decided: Decided) -> Acquired {
+        if matches!(decided, Decided::Granted(_))
+            && let Some(max_ttl) = self.exceeded_max_ttl(request)
+        {
+            decided = Decided::Unsettled(AcquireVerdict::NoQuorum, NoQuorum::ttl_above(max_ttl));
+        }
+        let (counters, several) = (&*self.counters, request.is_multi_key());
+        if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
+            attempt.keys().for_each(|key| self.follow_up(key, &attempt.token));
+        }
+        match &decided {
+            Decided::Granted(_) if several => counters.rmlock_granted.increment(),
+            Decided::Granted(Attempt { key, .. }) => {
+                let kinds = [
+                    (true, &counters.rlock_granted),
+                    (request.kind.is_fenced(), &counters.fences_issued),
+                    (request.successor().is_some() && key.round.took_over(), &counters.rlock_taken_over),
+                    (request.kind.is_shared(), &counters.rlock_shared),
+                    (request.kind.permits().is_some(), &counters.rlock_permits),
+                ];
+                kinds.iter().filter(|(is_one, _)| *is_one).for_each(|(_, counter)| counter.increment());
+            }
+            Decided::Held | Decided::Split if several => counters.rmlock_refused.increment(),
+            Decided::Held | Decided::Split => counters.rlock_refused.increment(),
+            Decided::Unsettled(_, reason) if several => count_failure(counters, reason, &counters.rmlock_noquorum),
+            Decided::Unsettled(AcquireVerdict::TooLate, _) => counters.rlock_too_late.increment(),
+            Decided::Unsettled(AcquireVerdict::Abandoned, _) => counters.rlock_abandoned.increment(),
+            Decided::Unsettled(_, reason) => count_failure(counters, reason, &counters.rlock_noquorum),
+        }
+        if let Some(stats) = self.stats() {
+            match &decided {
+                Decided::Granted(attempt) => stats.on_grant(request, attempt),
+                Decided::Held | Decided::Split => stats.on_refusal(&request.resources),
+                Decided::Unsettled(..) => {}
+            }
+        }
+        match decided {
+            Decided::Granted(attempt) => Acquired::Granted(Grant(attempt)),
+            Decided::Held | Decided::Split => Acquired::Refused,
+            Decided::Unsettled(_, reason) => Acquired::NoQuorum(reason),
+        }
+    }
+}
+
+/// The result of one attempt to acquire a lock. Unless it was granted, the deletion of its records has already been
+/// requested.
+pub(crate) enum Decided {
+    Granted(Attempt),
+    Held,
+    Split,
+    /// The lock was neither granted nor refused: there was no quorum, the votes came too late, or the client
+    /// disconnected. The verdict says which, and the second field is the error for the client.
+    Unsettled(AcquireVerdict, NoQuorum),
+}
+
+/// One attempt to acquire locks, acting as a guard for its records on the primaries. Unless the lock is handed to the
+/// client, dropping the guard deletes them. This covers every exit path, including cancellation.
+pub(crate) struct Attempt {
+    coordinator: Arc<Coordinator>,
+    pub(super) token: Token,
+    /// The attempt's state for its first key. It is stored inline so that a single-key attempt needs no allocation for
+    /// it.
+    pub(super) key: KeyAttempt,
+    more_keys: Box<[KeyAttempt]>,
+    pub(super) kept: bool,
+    /// Whether this is the request's first attempt, with no wait in a queue before it.
+    first: bool,
+}
+
+/// The state of an attempt for one of its keys.
+pub(crate) struct KeyAttempt {
+    pub(super) resource: Resource,
+    pub(super) round: Arc<AcquireRound>,
+    /// The renewal state if this is a session lock, and `None` otherwise.
+    lease: Option<Arc<BoundLock>>,
+}
+
+impl Attempt {
+    pub(super) fn keys(&self) -> impl Iterator<Item = &KeyAttempt> {
+        once(&self.key).chain(&self.more_keys)
+    }
+
+    /// Returns what the attempt must do next and for which key: finish, take over, or retry with a higher fencing
+    /// number.
+    ///
+    /// No take-over starts until every key can reach a quorum. A take-over invalidates the owner's previous token, so
+    /// the owner would lose its locks if the attempt then failed on another key.
+    fn poll_work(&self, waker: &Waker) -> Poll<(&KeyAttempt, Work)> {
+        let (mut next, mut is_pending) = ((&self.key, Work::Done(AcquireVerdict::Granted)), false);
+        for key in self.keys() {
+            match key.round.work(waker) {
+                None => is_pending = true,
+                Some(Work::Done(AcquireVerdict::Granted)) => {}
+                Some(Work::TakeOver) => next = (key, Work::TakeOver),
+                Some(work) => return Poll::Ready((key, work)),
+            }
+        }
+        if is_pending { Poll::Pending } else { Poll::Ready(next) }
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        if self.kept {
+            return;
+        }
+        for KeyAttempt { resource, round, lease } in self.keys() {
+            if let Some(lease) = lease {
+                self.coordinator.end_lease(lease);
+            }
+            if let Some(stats) = self.coordinator.stats().filter(|_| round.was_won()) {
+                stats.on_withdrawal(resource, self.token.as_bytes());
+            }
+            self.coordinator.withdraw(
+                round.close(),
+                (resource, &self.token),
+                DeleteReason::Undelivered,
+                if round.was_won() { WakeWaiters::Yes } else { WakeWaiters::No },
+            );
+        }
+    }
+}
+
+/// One or more locks that were acquired but not yet handed to the client. Dropping it without calling
+/// [`hand_over`](Self::hand_over) deletes their records.
+pub struct Grant(pub(super) Attempt);
+
+impl Grant {
+    pub fn token(&self) -> &Token {
+        &self.0.token
+    }
+
+    /// Returns the fencing token, or `None` if the client did not request one.
+    pub fn fence(&self) -> Option<u64> {
+        self.0.key.round.fence().map(FenceNumber::value)
+    }
+
+    /// Returns the validity remaining at `now`, or `None` if it has expired.
+    pub fn validity(&self, now: Moment) -> Option<Validity> {
+        self.0.key.round.window.validity(now)
+    }
+
+    /// Returns when the winning attempt began.
+    pub fn started(&self) -> Moment {
+        self.0.key.round.window.started
+    }
+
+    /// Returns whether the first attempt succeeded, so that the client waited only for the primaries' replies.
+    pub fn is_first_attempt(&self) -> bool {
+        self.0.first
+    }
+
+    /// Returns the first of the keys that were locked.
+    pub fn resource(&self) -> &Resource {
+        &self.0.key.resource
+    }
+
+    /// Returns all keys that were locked.
+    pub fn resources(&self) -> impl Iterator<Item = &Resource> {
+        self.0.keys().map(|key| &key.resource)
+    }
+
+    /// Returns the keys that this grant took over.
+    pub fn taken_over(&self) -> impl Iterator<Item = &Resource> {
+        self.0.keys().filter(|key| key.round.took_over()).map(|key| &key.resource)
+    }
+
+    /// Returns whether the request's `OWNER` already held any of the keys, so that its previous token was replaced.
+    pub fn took_over(&self) -> bool {
+        self.taken_over().next().is_some()
+    }
+
+    /// Makes these locks session locks of the connection that reserved `slots`, one slot per key. Renewal starts once
+    /// the grant is delivered to the client. If `notify` is true, the client is notified if it loses a lock.
+    pub fn bind(&mut self, slots: impl IntoIterator<Item = LockSlot>, Binding { notify }: Binding) {
+        let Attempt { coordinator, token, key, more_keys, .. } = &mut self.0;
+        for (key, slot) in once(key).chain(more_keys).zip(slots) {
+            key.lease = Some(coordinator.bind(slot, notify, &key.resource, token, &key.round));
+        }
+    }
+
+    /// Marks the grant as delivered to the client. The lock now lasts until it is released or expires, and a session
+    /// lock starts being renewed.
+    pub fn hand_over(mut self) {
+        self.0.kept = true;
+        let Attempt { coordinator, token, .. } = &self.0;
+        for KeyAttempt { resource, round, lease } in self.0.keys() {
+            round.repair_when_complete(|| Repairable {
+                coordinator: Arc::clone(coordinator),
+                resource: resource.clone(),
+                token: token.clone(),
+            });
+            if let Some(lease) = lease {
+                coordinator.hand_over_bound(lease);
+            }
+        }
+    }
+
+    /// Deletes a lock whose validity expired before the reply could be written, and returns the error for the client.
+    pub fn too_late(self) -> NoQuorum {
+        self.too_late_on(NodeSet::EMPTY)
+    }
+
+    /// Like [`too_late`](Self::too_late), gives up a lock whose validity expired before the reply, and returns the
+    /// error for the client. Used if the grant stands for a renewal: the error also counts `renewed_on`, the primaries
+    /// that accepted the renewal, as having answered.
+    pub(super) fn too_late_on(self, renewed_on: NodeSet) -> NoQuorum {
+        self.0.coordinator.counters.rlock_too_late.increment();
+        let (answered, reasons) = self.0.key.round.report();
+        self.0.coordinator.explain_too_late((answered.union(renewed_on), reasons))
+    }
+}
+
+impl fmt::Debug for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Grant({:?})", self.0.key.resource)
+    }
+}

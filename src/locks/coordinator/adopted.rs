@@ -1,0 +1,477 @@
+//! Runs lock code on an adopted key so that the key behaves like one key of one Redis server.
+//!
+//! The code is evaluated on the state of the key, which gives its replies and at most one change. If another client
+//! changes the key first, the code is evaluated again. That happens only while it has certainly had no effect;
+//! otherwise the reply is an error.
+//!
+//! | module | step |
+//! |---|---|
+//! | `take` | creates a grant, with one round of `SET … NX` as RLOCK does |
+//! | `proposal` | confirms, rewrites or releases a grant, with the two phases of Paxos |
+//! | `watch` | tells the watchers of a free key that it was taken |
+//! | `expiry` | makes the records outlive what the client was promised |
+//! | `key_queue` | serializes this proxy's proposals for one key |
+//!
+//! docs/protocol.md, "Adopted locks", has the histories that rule out simpler designs.
+
+mod expiry;
+mod key_queue;
+mod proposal;
+mod take;
+mod watch;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+pub use self::expiry::AdoptedLock;
+pub(super) use self::expiry::Prolonged;
+use self::expiry::about_to_expire;
+use self::key_queue::KeyGuard;
+pub(super) use self::key_queue::KeyQueues;
+use self::proposal::{Proposal, Proposed};
+use self::take::TakeOutcome;
+use super::inspect::Records;
+use super::retry::MembershipBackoff;
+use super::{ClientPresence, Coordinator, NoQuorum};
+use crate::adopt::{Consulted, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
+use crate::backoff::Backoff;
+use crate::coordinator::release::WakeWaiters;
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME};
+use crate::lock::{
+    DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl,
+};
+use crate::primary::SingleRound;
+use crate::protocol::CommandError;
+
+/// The result of successfully running an application's command, transaction or script on an adopted lock.
+pub struct Served {
+    pub evaluated: Evaluated,
+    /// The lock that the command acquired or renewed, or `None` if it did neither.
+    pub lock: Option<AdoptedLock>,
+}
+
+/// Why a command, transaction or script on an adopted lock failed instead of producing its normal reply.
+#[derive(Debug)]
+pub enum Unserved {
+    Refused(CommandError),
+    /// The primaries reached no quorum, so the command may or may not have changed the key.
+    NoQuorum(NoQuorum),
+    /// The command failed without changing the key, and the client may retry it. The text gives the reason.
+    Later(&'static str),
+    /// The transaction was aborted because the lock key has changed since WATCH.
+    Aborted,
+}
+
+impl From<CommandError> for Unserved {
+    fn from(error: CommandError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl From<NoQuorum> for Unserved {
+    fn from(reason: NoQuorum) -> Self {
+        Self::NoQuorum(reason)
+    }
+}
+
+const CONTENDED: Unserved = Unserved::Later("this lock is contended, and the command was not run in time");
+
+/// The result of one try at running a command on an adopted lock. `Ok(None)` means that it had no effect, and the key
+/// must be read again.
+type Tried = Result<Option<Served>, Unserved>;
+
+impl Coordinator {
+    /// Runs an application's command, transaction or script on an adopted lock, with the replies that a single Redis
+    /// server would give. It is refused if it requests a ttl above `max_ttl`.
+    pub async fn serve(
+        self: &Arc<Self>,
+        code: &LockCode,
+        max_ttl: Ttl,
+        client: &Arc<ClientPresence>,
+    ) -> Result<Served, Unserved> {
+        let mut execution = Execution {
+            coordinator: self,
+            code,
+            max_ttl,
+            client,
+            deadline: self.clock.now().after(ADOPTED_RETRY_TIME.max(4 * self.rules.node_timeout)),
+            backoff: Backoff::new(ADOPTED_BACKOFF),
+            membership_backoff: MembershipBackoff::default(),
+            obstacle: None,
+            guard: None,
+            refusal: None,
+            registered: None,
+            has_attempted: false,
+            releases: false,
+        };
+        let served = execution.run().await;
+        if served.is_err() && code.name == "watch" {
+            // The client may have pipelined its transaction already.
+            code.watch.iter().for_each(|watch| watch.mark_changed());
+        }
+        served
+    }
+
+    /// Reads the key on all primaries. Returns once the replies determine its state, or every primary has replied or
+    /// timed out.
+    async fn read_key(&self, resource: &Resource) -> Arc<SingleRound<Records>> {
+        let read = self.read_records(resource, KeyState::is_conclusive);
+        read.answer(|_| ()).await;
+        read
+    }
+}
+
+/// The state of one command, transaction or script on an adopted lock, kept across its retries.
+struct Execution<'a> {
+    coordinator: &'a Arc<Coordinator>,
+    code: &'a LockCode,
+    max_ttl: Ttl,
+    client: &'a ClientPresence,
+    /// The time after which the command is no longer retried, and fails because the lock is contended.
+    deadline: Moment,
+    backoff: Backoff,
+    membership_backoff: MembershipBackoff,
+    /// The distinct lock records read while waiting for another proxy's write to finish, and when the newest of them
+    /// was first seen. Used to detect that the writer has stalled. `None` until the command has had to wait.
+    obstacle: Option<(Vec<Bytes>, Moment)>,
+    /// The guard of this proxy's mutex for the lock key, or `None` while it is not held. It is taken before the first
+    /// Paxos proposal, so that this proxy's clients do not preempt each other's proposals.
+    guard: Option<KeyGuard<'a>>,
+    /// The precomputed reply to give if the lock turns out to be held. `None` unless the command, like `SET NX`,
+    /// depends on nothing but the key's existence.
+    refusal: Option<Evaluated>,
+    /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
+    /// detected. Holds the registration, and the primaries that stored it.
+    registered: Option<(Registration, NodeSet)>,
+    has_attempted: bool,
+    /// Whether the command releases the lock, in which case it is retried even after its client has disconnected.
+    releases: bool,
+}
+
+impl Execution<'_> {
+    async fn run(&mut self) -> Result<Served, Unserved> {
+        if self.code.watch.is_none()
+            && let Some(served) = self.try_without_reading().await?
+        {
+            return Ok(served);
+        }
+        if self.code.is_read_only() {
+            self.coordinator.admit_read(self.client, &self.code.resource).await?;
+        }
+        loop {
+            if let Some(served) = self.read_and_try().await? {
+                if self.has_attempted && served.evaluated.change == KeyChange::Nothing {
+                    self.count_refusal();
+                }
+                return Ok(served);
+            }
+            if self.coordinator.clock.now() > self.deadline {
+                return Err(CONTENDED);
+            }
+        }
+    }
+
+    /// Fast path that skips the initial read of the key, for commands whose result does not depend on the key, and for
+    /// acquires that will probably find it free. Returns `Ok(None)` if the key must be read.
+    async fn try_without_reading(&mut self) -> Tried {
+        let on_free = match self.evaluate(None) {
+            Ok(evaluated) if evaluated.consulted == Consulted::Nothing => return Ok(unchanged(evaluated)),
+            Ok(evaluated) => evaluated,
+            Err(error) if self.code.is_one_command() && !self.overwrites() => return Err(error.into()),
+            Err(_) => return Ok(None),
+        };
+        let KeyChange::Take(value, _) = &on_free.change else { return Ok(None) };
+        let Ok(on_own) = self.evaluate(Some(&HeldKey::by_value(value.clone(), 0))) else { return Ok(None) };
+        // Code that tells a renewal from a take is probably sent by the holder.
+        if on_own.change != KeyChange::Nothing && on_own.replies != on_free.replies {
+            return Ok(None);
+        }
+        if on_own.consulted <= Consulted::Existence && on_own.change == KeyChange::Nothing {
+            self.refusal = Some(on_own);
+        }
+        self.take(on_free).await
+    }
+
+    /// Returns whether the command would change the key if another client held it as a lock. `SET … KEEPTTL` is an
+    /// example: the proxy rejects it on a free key, but it would overwrite a held one.
+    fn overwrites(&self) -> bool {
+        let on_held = self.evaluate(Some(&HeldKey::by_value(Bytes::new(), 0)));
+        on_held.is_ok_and(|evaluated| evaluated.change != KeyChange::Nothing)
+    }
+
+    async fn read_and_try(&mut self) -> Tried {
+        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let read = coordinator.read_key(resource).await;
+        let (version, left) = match self.state_of(&read).await {
+            None => return self.wait_for_conclusion(&read).await,
+            Some(KeyState::Adopted(state)) if state.is_chosen() && state.latest().is_released() => {
+                // The proxy that released it may have died before it deleted the records.
+                let lock = (resource, &state.latest().token());
+                coordinator.submit_releases(read.quorum.nodes(), lock, DeleteReason::Requested, WakeWaiters::Yes);
+                return self.try_on_free().await;
+            }
+            Some(KeyState::Free) => return self.try_on_free().await,
+            Some(KeyState::Adopted(state)) => return self.try_on_grant(&state, &read).await,
+            Some(KeyState::Token(token, left)) => (token, left),
+            Some(KeyState::Foreign(left)) => (Bytes::new(), left),
+        };
+        self.check_watch(Some(&version))?;
+        let evaluated = self.evaluate(Some(&HeldKey::by_record(&version, coordinator.usable_ms(left))))?;
+        if evaluated.change == KeyChange::Release && !self.delete_token(&version).await? {
+            return Ok(None);
+        }
+        Ok(unchanged(evaluated))
+    }
+
+    /// Returns who holds the key according to the primaries' replies in `read`, or `None` if they are inconclusive. If
+    /// the command is a WATCH that has just been recorded on the primaries, only those that stored it count.
+    async fn state_of(&mut self, read: &SingleRound<Records>) -> Option<KeyState> {
+        let Some((_, nodes)) = self.registered else {
+            return read.with(|records| KeyState::of(&records.inspect, read.quorum));
+        };
+        let state = |records: &Records| {
+            let mut inspect = InspectTally::new(read.quorum);
+            nodes.iter().for_each(|node| inspect.handle_vote(node, records.inspect.vote(node).clone()));
+            KeyState::of(&inspect, read.quorum)
+        };
+        if read.with(state).is_none() {
+            read.complete().await;
+        }
+        let state = read.with(state);
+        self.registered.take_if(|_| state.is_none());
+        state
+    }
+
+    async fn try_on_free(&mut self) -> Tried {
+        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        self.guard = None;
+        // Nothing is left to release, so a client that has left is no longer worth a retry.
+        self.releases = false;
+        if let Some(watch) = self.code.watch.as_ref().filter(|watch| self.code.name == "watch" && watch.is_new()) {
+            let Some((registration, _)) = self.registered else {
+                self.registered = Some(Box::pin(coordinator.register_watcher(resource)).await?);
+                return Ok(None);
+            };
+            watch.register(registration);
+        }
+        self.check_watch(None)?;
+        if let Some(watcher) = self.code.registration() {
+            coordinator.check_registration(watcher, &Box::pin(coordinator.read_counters(resource)).await?)?;
+        }
+        let evaluated = self.evaluate(None)?;
+        if self.has_attempted && evaluated.change != KeyChange::Nothing {
+            // The votes were split: rivals that retry at the same time split them again.
+            self.back_off().await?;
+        }
+        if evaluated.change == KeyChange::Touch {
+            self.has_attempted = true;
+            let request = coordinator.adopted_request(self.code, &Bytes::new(), None, self.max_ttl)?;
+            let is_done = Box::pin(coordinator.touch_adopted(&request, self.client)).await?;
+            return Ok(unchanged(evaluated).filter(|_| is_done));
+        }
+        self.take(evaluated).await
+    }
+
+    /// Tries to acquire the lock if `evaluated`, the result of running the command against a free key, sets the key.
+    /// Otherwise returns that result as it is. Returns `Ok(None)` if the key must be read again.
+    async fn take(&mut self, evaluated: Evaluated) -> Tried {
+        let KeyChange::Take(value, asked_ms) = &evaluated.change else { return Ok(unchanged(evaluated)) };
+        let request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
+        let is_first = !std::mem::replace(&mut self.has_attempted, true);
+        match self.coordinator.take_adopted(&request, is_first, self.client).await? {
+            TakeOutcome::Granted(lock) => Ok(Some(Served { evaluated, lock })),
+            TakeOutcome::Held if self.refusal.is_some() => {
+                self.count_refusal();
+                Ok(self.refusal.take().and_then(unchanged))
+            }
+            TakeOutcome::Held | TakeOutcome::Lost => Ok(None),
+        }
+    }
+
+    async fn try_on_grant(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Tried {
+        // A take may be refused for one that is still in flight, so the grant need not be confirmed.
+        if !state.shows_release()
+            && let Some(refusal) = self.refusal.take()
+        {
+            return Ok(unchanged(refusal));
+        }
+        let (proposal, evaluated) = match self.evaluate_grant(state) {
+            Ok(Some(evaluated)) => match self.proposal_for(&evaluated.change, state)? {
+                Some(proposal) => (proposal, Some(evaluated)),
+                None if state.is_chosen() => return Ok(unchanged(evaluated)),
+                None => (Proposal::Confirm, None),
+            },
+            Err(error) if state.is_chosen() => return Err(error),
+            Ok(None) | Err(_) => (Proposal::Confirm, None),
+        };
+        self.releases = matches!(proposal, Proposal::Release);
+        if let Some(left) = about_to_expire(state) {
+            // If the records expired between the two phases, the outcome would be unknown.
+            sleep(left).await;
+            return Ok(None);
+        }
+        if !self.may_propose(state, read).await? {
+            return Ok(None);
+        }
+        match self.coordinator.propose(&self.code.resource, state, read, proposal).await? {
+            Proposed::Chosen(lock) => {
+                let (resource, record) = (&self.code.resource, state.latest().as_bytes());
+                if self.releases {
+                    self.coordinator.note_release(resource, record, ReleaseVerdict::Released);
+                } else if let Some(lock) = &lock {
+                    self.coordinator.note_extension(resource.as_bytes(), record, lock.confirmed());
+                }
+                Ok(evaluated.map(|evaluated| Served { evaluated, lock }))
+            }
+            Proposed::Lost => self.pause().await.map(|()| None),
+        }
+    }
+
+    /// Counts an acquisition that was refused because the lock is held.
+    fn count_refusal(&self) {
+        self.coordinator.counters.rlock_refused.increment();
+        if let Some(stats) = self.coordinator.stats() {
+            stats.on_refusal(std::slice::from_ref(&self.code.resource));
+        }
+    }
+
+    /// Returns the Paxos proposal that applies `change` to a held lock. Returns `None` if there is nothing to propose,
+    /// or if the change keeps the expiry and no quorum has accepted the latest version yet.
+    fn proposal_for(&self, change: &KeyChange, state: &GrantState) -> Result<Option<Proposal>, CommandError> {
+        let (value, asked_ms) = match change {
+            KeyChange::Renew(asked_ms) => (Bytes::copy_from_slice(state.latest().value()), Some(*asked_ms)),
+            KeyChange::Overwrite(value, asked_ms) => (Owner::of_value(value).map(|_| value.clone())?, *asked_ms),
+            KeyChange::Release => return Ok(Some(Proposal::Release)),
+            KeyChange::Nothing | KeyChange::Take(..) | KeyChange::Touch => return Ok(None),
+        };
+        Ok(match asked_ms {
+            Some(_) => Some(Proposal::Write(value, self.coordinator.expiry(self.code, asked_ms, self.max_ttl)?)),
+            None => state.is_chosen().then_some(Proposal::WriteValue(value)),
+        })
+    }
+
+    /// Evaluates the command against the latest record of a held adopted lock. Returns `Ok(None)` if Paxos must first
+    /// get that record accepted by a quorum: either it marks the lock as released, or the client uses WATCH and the
+    /// record is not chosen yet.
+    fn evaluate_grant(&self, state: &GrantState) -> Result<Option<Evaluated>, Unserved> {
+        let latest = state.latest();
+        if latest.is_released() || self.code.watch.is_some() && !state.is_chosen() {
+            return Ok(None);
+        }
+        if self.code.watch.is_some() {
+            self.check_watch(Some(&latest.version_id()))?;
+        }
+        let held = HeldKey::by_value(Bytes::copy_from_slice(latest.value()), self.coordinator.shown_ms(state));
+        let evaluated = self.evaluate(Some(&held))?;
+        if evaluated.replaces_holder && self.code.protects_holder {
+            return Err(CommandError::AdoptedHolder(shown(self.code.resource.as_bytes())).into());
+        }
+        Ok(Some(evaluated))
+    }
+
+    /// Returns true if a Paxos proposal may start now: no other is in flight, or the other proposer has stalled.
+    /// Otherwise waits and returns false, and the key must be read again.
+    ///
+    /// Safety does not depend on waiting. But a proposer that is preempted cannot tell whether its change was made, and
+    /// has to answer with an error.
+    async fn may_propose(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Result<bool, Unserved> {
+        if self.guard.is_none() {
+            let (queues, resource) = (&self.coordinator.adopted_queues, &self.code.resource);
+            self.guard = queues.try_lock(resource);
+            if self.guard.is_none() {
+                let left = self.deadline.since(self.coordinator.clock.now());
+                self.guard = Some(timeout(left, queues.lock(resource)).await.map_err(|_| CONTENDED)?);
+                return Ok(false);
+            }
+        }
+        if state.is_idle() || self.is_stalled(read) {
+            return Ok(true);
+        }
+        self.pause().await.map(|()| false)
+    }
+
+    /// Backs off after a read that did not determine the key's state, and returns `Ok(None)` for a retry. Fails if a
+    /// retry is unlikely to help: too few primaries replied, the records have stopped changing, or a membership change
+    /// takes too long.
+    async fn wait_for_conclusion(&mut self, read: &SingleRound<Records>) -> Tried {
+        let answered = read.with(|records| records.inspect.answered());
+        let reason = self.coordinator.explain((answered, read.reasons()));
+        if reason.is_transient() {
+            return if self.membership_backoff.pause().await { Ok(None) } else { Err(reason.into()) };
+        }
+        if answered.len() < read.quorum.needed() || self.is_stalled(read) {
+            return Err(reason.into());
+        }
+        self.back_off().await.map(|()| None)
+    }
+
+    /// Returns whether the lock's records, as seen in `read` and earlier reads, have not changed for `node_timeout_ms`.
+    /// The proxy that was writing them has then given up or died.
+    fn is_stalled(&mut self, read: &SingleRound<Records>) -> bool {
+        let (records, now) = (read.with(|records| records.inspect.values()), self.coordinator.clock.now());
+        let (known, since) = self.obstacle.get_or_insert_with(|| (Vec::new(), now));
+        for record in records {
+            if !known.contains(&record) {
+                known.push(record);
+                *since = now;
+            }
+        }
+        now.since(*since) >= self.coordinator.rules.node_timeout
+    }
+
+    /// Deletes a lock that was acquired with RLOCK or by a Redlock library. Returns false if it was already gone.
+    async fn delete_token(&self, token: &Bytes) -> Result<bool, Unserved> {
+        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let token = Token::of_record(token).map_err(CommandError::from)?;
+        // Before the release is submitted, so that no renewal follows it.
+        if let Some(held) = coordinator.leases.find(resource, &token)
+            && held.lock().lease.lose()
+        {
+            coordinator.report_loss(&held, "its key was deleted");
+        }
+        let started = coordinator.clock.now();
+        let (verdict, round) = coordinator.release_round(resource, &token).await;
+        coordinator.note_release(resource, token.as_bytes(), verdict);
+        match verdict {
+            ReleaseVerdict::Released => Ok(coordinator.make_final(resource, &token, started).await.map(|()| true)?),
+            // Once it has deleted anything it must not run again, or it would meet the next holder.
+            ReleaseVerdict::NotHeld => Ok(round.with(|release| !release.deleted().is_empty())),
+            ReleaseVerdict::NoQuorum => Err(coordinator.explain(round.report()).into()),
+        }
+    }
+
+    /// Passes the key's current version (`None` if it is free) to the client's WATCH, if any. Fails, aborting the
+    /// transaction, if the key has changed since the WATCH.
+    fn check_watch(&self, version: Option<&Bytes>) -> Result<(), Unserved> {
+        self.code.watch.iter().for_each(|watch| watch.observe(version));
+        if self.code.is_aborted() { Err(Unserved::Aborted) } else { Ok(()) }
+    }
+
+    fn evaluate(&self, held: Option<&HeldKey>) -> Result<Evaluated, CommandError> {
+        self.code.evaluate(held, self.coordinator.wall_clock_ms())
+    }
+
+    /// Sleeps for a short random time, to let another proxy's Paxos proposal finish. The delay does not grow, or a busy
+    /// proxy would starve the others.
+    async fn pause(&self) -> Result<(), Unserved> {
+        sleep(Backoff::new(ADOPTED_BACKOFF).next_with_full_jitter(self.coordinator.entropy.jitter())).await;
+        self.check_client()
+    }
+
+    async fn back_off(&mut self) -> Result<(), Unserved> {
+        sleep(self.backoff.next_with_full_jitter(self.coordinator.entropy.jitter())).await;
+        self.check_client()
+    }
+
+    fn check_client(&self) -> Result<(), Unserved> {
+        if self.client.has_left() && !self.releases { Err(Unserved::Later("the client has left")) } else { Ok(()) }
+    }
+}
+
+/// Wraps the result of a command that neither acquired nor renewed a lock.
+#[expect(clippy::unnecessary_wraps, reason = "it is the value of a `Tried`")]
+fn unchanged(evaluated: Evaluated) -> Option<Served> {
+    Some(Served { evaluated, lock: None })
+}

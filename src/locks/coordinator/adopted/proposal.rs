@@ -1,0 +1,362 @@
+//! Changes a grant by single-decree Paxos with the primaries as acceptors, as in CASPaxos.
+//!
+//! 1. *Promise*: a compare-and-set writes the ballot into the records that were read. If a quorum applies it, the read
+//!    was current, and no lower ballot can be chosen any more. A proposer that fails here has had no effect, and may
+//!    retry.
+//! 2. *Accept*: the new record is written wherever no higher ballot was promised. It is chosen once a quorum has it. A
+//!    proposer that fails here cannot know whether a later one will adopt its record, so it answers with an error.
+
+use std::iter::once;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
+
+use super::expiry::{AdoptedLock, Expiry};
+use super::watch::Notified;
+use crate::backoff::Backoff;
+use crate::clock::Clock;
+use crate::coordinator::inspect::Records;
+use crate::coordinator::keeping::repair::Repairable;
+use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::retry::MembershipBackoff;
+use crate::coordinator::{Coordinator, NoQuorum};
+use crate::limits::{ADOPTED_BACKOFF, DRIFT_MARGIN_MS, REPAIR_PROPOSALS, ROUND_MAX_DURATION};
+use crate::lock::{
+    AdoptedRecord, DeleteReason, GrantState, Holder, InspectVote, KeyState, Moment, NodeId, NodeSet, Quorum,
+    ReleaseTally, ReleaseVerdict, Resource, Revision, Sighting, TakeOverVote, Ttl,
+};
+use crate::primary::{Count, SingleRound, operation};
+
+/// The change that a Paxos proposal makes to the latest version of a held adopted lock.
+pub(super) enum Proposal {
+    /// Have a quorum accept the lock's latest record unchanged. It can then no longer be rolled back, so replies to
+    /// clients may depend on it.
+    Confirm,
+    /// Set the lock's value and expiry. No other operation can shorten a record, and only the holder's own code
+    /// requests this one.
+    Write(Bytes, Expiry),
+    /// Set the lock's value and keep its expiry. This is allowed only if a quorum has accepted the lock's latest
+    /// record, so that a quorum has the expiry to keep.
+    WriteValue(Bytes),
+    Release,
+}
+
+pub(super) enum Proposed {
+    /// A quorum accepted the proposal. For a renewal, this carries the lock to deliver to the client.
+    Chosen(Option<AdoptedLock>),
+    /// The Paxos proposal was not accepted and had no effect that a client can observe, so the command may be retried.
+    Lost,
+}
+
+/// What all rounds of one proposal share.
+#[derive(Clone, Copy)]
+pub(super) struct Basis {
+    pub(super) started: Moment,
+    /// The records on which it builds.
+    pub(super) sighting: Sighting,
+}
+
+/// Tracks which primaries applied or rejected one conditional write to the record of an adopted lock.
+pub(super) struct RevisionTally {
+    pub(super) applied: NodeSet,
+    pub(super) rejected: NodeSet,
+    /// When the operation that this write belongs to began. The primaries' votes on the write stop counting
+    /// `ROUND_MAX_DURATION` later.
+    started: Moment,
+    clock: Clock,
+}
+
+impl Count for RevisionTally {
+    type Vote = TakeOverVote;
+
+    fn count(&mut self, node: NodeId, vote: TakeOverVote, quorum: Quorum) -> bool {
+        match vote {
+            TakeOverVote::TakenOver => self.applied.insert(node),
+            TakeOverVote::Changed => self.rejected.insert(node),
+            TakeOverVote::Silent | TakeOverVote::Unsent => {}
+        }
+        self.applied.len() >= quorum.needed() || self.rejected.len() >= quorum.blocking()
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.clock.now() > self.started.after(ROUND_MAX_DURATION)
+    }
+}
+
+impl SingleRound<RevisionTally> {
+    /// Waits until the outcome is known, and returns whether a quorum applied the conditional write.
+    pub(super) async fn is_applied(&self) -> bool {
+        self.answer(|votes| votes.applied.len() >= self.quorum.needed()).await
+    }
+}
+
+impl Coordinator {
+    /// Runs both phases of Paxos to apply `proposal` to a held adopted lock. `state` is the lock's state according to
+    /// `read`.
+    pub(super) async fn propose(
+        self: &Arc<Self>,
+        resource: &Resource,
+        state: &GrantState,
+        read: &SingleRound<Records>,
+        proposal: Proposal,
+    ) -> Result<Proposed, NoQuorum> {
+        let (asked, kept_for) = (read.with(|records| records.asked), state.kept_for().unwrap_or_default());
+        let sighting = Sighting::new(state.quorum(), asked, kept_for, self.rules.drift);
+        let (basis, latest) = (Basis { started: self.clock.now(), sighting }, state.latest());
+        let Some(ballot) = state.next_ballot() else { return Ok(Proposed::Lost) };
+        // The first proposal exposes the grant, so the watchers of the free key have to learn of it before.
+        let is_first = latest.accepted() == 0 && !latest.is_released();
+        let counters = OptionFuture::from(is_first.then(|| self.read_counters(resource)));
+        let (promised, counters) = tokio::join!(self.promise(resource, state, ballot, basis), counters);
+        let Some(promised) = promised? else { return Ok(Proposed::Lost) };
+        if let Some(counters) = counters
+            && Box::pin(self.notify_of_grant(resource, latest, &counters?)).await? == Notified::GrantIsGone
+        {
+            self.delete_leftovers(resource, latest, sighting);
+            return Ok(Proposed::Lost);
+        }
+        // A primary rounds the time to live down.
+        let left_ms = u64::try_from(state.left().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let unchanged_ttl = Ttl::clamped(left_ms.saturating_add(DRIFT_MARGIN_MS));
+        // More answers to the read have arrived by now.
+        let is_everywhere = || match read.with(|records| KeyState::of(&records.inspect, read.quorum)) {
+            Some(KeyState::Adopted(state)) => state.is_everywhere(),
+            _ => false,
+        };
+        match proposal {
+            Proposal::Confirm => {
+                // A primary that has this version keeps its expiry, or each confirmation would prolong the lock.
+                let has_expiry = |node| promised.contains(node) && state.is_current_on(node);
+                let ttl = |node| if has_expiry(node) { Ttl::clamped(1) } else { unchanged_ttl };
+                let confirmed = self.accept(resource, &latest.confirmed(ballot), ttl, basis).await;
+                Ok(confirmed.ok().flatten().map_or(Proposed::Lost, |_| Proposed::Chosen(None)))
+            }
+            Proposal::Write(value, expiry) => {
+                let (record, window) = (latest.written(&value, ballot), self.window(self.clock.now(), expiry.ttl));
+                let Some(renewed_on) = self.accept(resource, &record, |_| expiry.ttl, basis).await? else {
+                    return Ok(Proposed::Lost);
+                };
+                self.lock_of_renewal(resource, &record, renewed_on, window, expiry).await.map(Proposed::Chosen)
+            }
+            Proposal::WriteValue(value) => {
+                let (found, record) = (latest.promising(ballot), latest.written(&value, ballot));
+                self.replace(resource, &found, &record, basis).await.map(|()| Proposed::Chosen(None))
+            }
+            Proposal::Release if state.is_idle() && is_everywhere() => {
+                self.delete_promised(resource, latest, ballot).await
+            }
+            Proposal::Release => {
+                let record = latest.released(ballot);
+                if self.accept(resource, &record, |_| unchanged_ttl, basis).await?.is_none() {
+                    return Ok(Proposed::Lost);
+                }
+                // RLOCK and older proxies take the key for held until the records are gone.
+                self.release_round(resource, &record.token()).await;
+                Ok(Proposed::Chosen(None))
+            }
+        }
+    }
+
+    /// Has the grant of `record` confirmed under a new ballot, and returns the state for an acceptor that lacks it.
+    ///
+    /// That acceptor may have forgotten a promise, so a mere copy could let two proposers share a ballot. The new ballot
+    /// defeats every earlier proposal, releases included, which is why this kind of repair need not wait for them.
+    pub(in crate::coordinator) async fn confirm_for_repair(
+        self: &Arc<Self>,
+        resource: &Resource,
+        record: &AdoptedRecord,
+    ) -> Option<AdoptedRecord> {
+        let mut backoff = Backoff::new(ADOPTED_BACKOFF);
+        for _ in 0..REPAIR_PROPOSALS {
+            let turn = self.adopted_queues.lock(resource).await;
+            let read = self.read_key(resource).await;
+            let KeyState::Adopted(state) = read.with(|records| KeyState::of(&records.inspect, read.quorum))? else {
+                return None;
+            };
+            if state.latest().grant() != record.grant() || state.shows_release() {
+                return None;
+            }
+            // A client's proposal is never preempted, since the client would get an error.
+            if state.is_idle()
+                && let Proposed::Chosen(_) = self.propose(resource, &state, &read, Proposal::Confirm).await.ok()?
+            {
+                return Some(state.latest().confirmed(state.next_ballot()?));
+            }
+            drop(turn);
+            tokio::time::sleep(backoff.next_with_full_jitter(self.entropy.jitter())).await;
+        }
+        None
+    }
+
+    /// Runs Paxos phase 1 (prepare) on an adopted lock. Returns the quorum that has promised `ballot`, if any, and
+    /// fails if too few primaries replied.
+    async fn promise(
+        self: &Arc<Self>,
+        resource: &Resource,
+        state: &GrantState,
+        ballot: u32,
+        Basis { started, sighting }: Basis,
+    ) -> Result<Option<NodeSet>, NoQuorum> {
+        let records = |node| (state.expected_on(node).clone(), state.expected_on(node).promising(ballot));
+        let round = self.submit_revision(resource, state.quorum(), started, |node| {
+            let (found, record) = records(node);
+            Some(Revision::Replace { found, record })
+        });
+        if round.is_applied().await {
+            return Ok(Some(round.with(|votes| votes.applied)));
+        }
+        // Other proposers wait for a promise that is left behind. Rivals write the same record for the same ballot, so
+        // it is taken back only where it is known to be ours.
+        round.complete().await;
+        let (applied, rejected) = round.with(|votes| (votes.applied, votes.rejected));
+        if !applied.is_empty() {
+            self.submit_revision(resource, state.quorum(), started, |node| {
+                let (record, found) = records(node);
+                applied.contains(node).then_some(Revision::Replace { found, record })
+            });
+            self.delete_leftovers(resource, state.latest(), sighting);
+        }
+        let reason = self.explain_revision(&round);
+        if applied.union(rejected).len() >= state.quorum().needed() || reason.is_transient() {
+            Ok(None)
+        } else {
+            Err(reason)
+        }
+    }
+
+    /// Paxos phase 2 (accept): writes `record` wherever no higher ballot was promised, and fails unless a quorum does
+    /// so. It is idempotent, so it is retried during a membership change.
+    ///
+    /// Returns the primaries that have accepted the record so far, or `None` if all have rejected it, so that the
+    /// proposal has had no effect.
+    async fn accept(
+        self: &Arc<Self>,
+        resource: &Resource,
+        record: &AdoptedRecord,
+        ttl: impl Fn(NodeId) -> Ttl,
+        Basis { started, sighting }: Basis,
+    ) -> Result<Option<NodeSet>, NoQuorum> {
+        let mut membership_backoff = MembershipBackoff::default();
+        let mut is_first = true;
+        loop {
+            let revision = |node| Some(Revision::Accept { record: record.clone(), ttl: ttl(node) });
+            let round = self.submit_revision(resource, self.quorum(), started, revision);
+            if round.is_applied().await {
+                let applied = round.with(|votes| votes.applied);
+                if applied.len() < round.quorum.total() && !record.is_released() {
+                    let lock =
+                        Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() };
+                    tokio::spawn(async move {
+                        round.complete().await;
+                        lock.repair(round.with(|votes| votes.rejected), None);
+                    });
+                }
+                return Ok(Some(applied));
+            }
+            if std::mem::take(&mut is_first) && round.with(|votes| votes.applied.is_empty()) {
+                round.complete().await;
+                if round.with(|votes| votes.rejected.len()) == round.quorum.total() {
+                    return Ok(None);
+                }
+            }
+            let reason = self.explain_revision(&round);
+            if !(reason.is_transient() && membership_backoff.pause().await) {
+                self.delete_leftovers(resource, record, sighting);
+                return Err(reason);
+            }
+        }
+    }
+
+    /// A variant of Paxos phase 2 that keeps the expiry: replaces `found` with `record` by compare-and-set. Fails
+    /// unless a quorum does so.
+    pub(super) async fn replace(
+        self: &Arc<Self>,
+        resource: &Resource,
+        found: &AdoptedRecord,
+        record: &AdoptedRecord,
+        Basis { started, sighting }: Basis,
+    ) -> Result<(), NoQuorum> {
+        let revision = |_| Some(Revision::Replace { found: found.clone(), record: record.clone() });
+        let round = self.submit_revision(resource, self.quorum(), started, revision);
+        if round.is_applied().await {
+            return Ok(());
+        }
+        self.delete_leftovers(resource, record, sighting);
+        Err(self.explain_revision(&round))
+    }
+
+    /// Runs Paxos phase 2 for the release of an adopted lock, in one round trip instead of two (accept, then delete): a
+    /// primary accepts the release by deleting its record, if that still has the promise for `ballot`.
+    ///
+    /// This requires that every primary has stored the lock's record. Otherwise a delete that reaches only some
+    /// primaries could make the key look free, until a delayed `SET` of the original acquire completes a quorum again.
+    async fn delete_promised(
+        &self,
+        resource: &Resource,
+        latest: &AdoptedRecord,
+        ballot: u32,
+    ) -> Result<Proposed, NoQuorum> {
+        let (verdict, round) = self.release_round(resource, &latest.promising(ballot).token()).await;
+        if verdict != ReleaseVerdict::Released {
+            round.complete().await;
+            let had_no_effect = round.with(|it| it.deleted().is_empty() && it.answered().len() == round.quorum.total());
+            return if had_no_effect { Ok(Proposed::Lost) } else { Err(self.explain(round.report())) };
+        }
+        // The others may have missed the promise.
+        let deleted = round.with(ReleaseTally::deleted);
+        let others = round.quorum.nodes().filter(|node| !deleted.contains(*node));
+        let lock = (resource, &latest.released(ballot).token());
+        self.submit_releases(others, lock, DeleteReason::Requested, WakeWaiters::No);
+        Ok(Proposed::Chosen(None))
+    }
+
+    /// Reads the key in the background and, if the lock of `record` was released or withdrawn meanwhile, deletes what is
+    /// left of it. A failed proposal can leave records, by changing them so that a compare-and-delete misses them.
+    ///
+    /// A record that has accepted a later ballot stays, and so does one that changes after the read. That ballot may
+    /// have shortened the lock, so that `sighting` proves nothing.
+    fn delete_leftovers(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord, sighting: Sighting) {
+        let (coordinator, resource, record) = (Arc::clone(self), resource.clone(), record.clone());
+        tokio::spawn(async move {
+            let read = coordinator.read_key(&resource).await;
+            read.complete().await;
+            let found = read.with(|records| records.inspect.clone());
+            let reason = sighting.explain_absence(read.quorum, coordinator.clock.now());
+            let Some(reason) = reason.filter(|_| KeyState::rules_out(&found, read.quorum, &record)) else { return };
+            for node in read.quorum.nodes() {
+                if let InspectVote::Held(Holder::Value(value), _) = found.vote(node)
+                    && let Some(left) = AdoptedRecord::parse(value)
+                    && left.grant() == record.grant()
+                    && left.accepted() <= record.accepted()
+                {
+                    coordinator.submit_releases(once(node), (&resource, &left.token()), reason, WakeWaiters::No);
+                }
+            }
+        });
+    }
+
+    /// Sends each primary the conditional write to the lock's record that `revision` returns for it, if any. Returns
+    /// the object that collects the primaries' votes.
+    pub(super) fn submit_revision(
+        &self,
+        resource: &Resource,
+        quorum: Quorum,
+        started: Moment,
+        revision: impl Fn(NodeId) -> Option<Revision>,
+    ) -> Arc<SingleRound<RevisionTally>> {
+        let votes = RevisionTally { applied: NodeSet::EMPTY, rejected: NodeSet::EMPTY, started, clock: self.clock };
+        let round = SingleRound::new(votes, quorum);
+        for (id, node) in self.nodes(quorum) {
+            if let Some(revision) = revision(id).map(Box::new) {
+                let revise = operation::Revise { resource: resource.clone(), revision, ticket: round.ticket(id) };
+                node.submit(revise.into(), self.rules.node_timeout);
+            }
+        }
+        round
+    }
+
+    fn explain_revision(&self, round: &SingleRound<RevisionTally>) -> NoQuorum {
+        self.explain((round.with(|votes| votes.applied.union(votes.rejected)), round.reasons()))
+    }
+}

@@ -1,0 +1,291 @@
+//! Takes an adopted lock: one attempt as RLOCK makes it, whose token is the record of a new grant.
+//!
+//! Other clients can read the key, and one that finds the records on a quorum may confirm the grant. An attempt that
+//! fails is therefore only known to have had no effect if its records never reached a quorum, or were withdrawn
+//! unconfirmed.
+//!
+//! A watched transaction may take the lock only if no other grant has come and gone since `WATCH`. It first *reserves*
+//! the key with a record that no client can confirm as a grant, checks the watch, and then replaces the reservation by
+//! its own record.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Unserved;
+use super::expiry::{AdoptedLock, Expiry};
+use super::proposal::Basis;
+use super::watch::Notified;
+use crate::adopt::{LockCode, Registration};
+use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
+use crate::coordinator::retry::MembershipBackoff;
+use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum, ValidityWindow};
+use crate::lock::{
+    AcquireVerdict, AdoptedRecord, DeleteReason, Owner, ReleaseTally, Sighting, Token, Ttl, WatchCounter, WatchTally,
+};
+use crate::primary::{SingleRound, operation};
+use crate::protocol::CommandError;
+
+/// A request to acquire an adopted lock, whose value and ttl have been validated.
+pub(super) struct TakeRequest {
+    acquire: AcquireRequest,
+    expiry: Expiry,
+    /// The client's WATCH of the key, or `None` if it has none. The request fails if the key has been locked since that
+    /// WATCH.
+    watcher: Option<Registration>,
+}
+
+pub(super) enum TakeOutcome {
+    /// The lock was acquired. Holds the lock to deliver to the client, or `None` if another client has already renewed
+    /// or released it.
+    Granted(Option<AdoptedLock>),
+    /// The lock was not acquired, because it is held or another client's attempt to acquire it is in flight or queued.
+    Held,
+    /// The attempt had no effect, and did not show whether the key is held.
+    Lost,
+}
+
+impl Coordinator {
+    pub(super) fn adopted_request(
+        &self,
+        code: &LockCode,
+        value: &Bytes,
+        asked_ms: Option<u64>,
+        max_ttl: Ttl,
+    ) -> Result<TakeRequest, CommandError> {
+        let (owner, expiry) = (Some(Owner::of_value(value)?), self.expiry(code, asked_ms, max_ttl)?);
+        Ok(TakeRequest {
+            acquire: AcquireRequest { owner, ..AcquireRequest::plain(code.resource.clone(), expiry.ttl) },
+            expiry,
+            watcher: code.registration(),
+        })
+    }
+
+    /// Makes one attempt to acquire an adopted lock. If RLOCK clients are waiting for the key, nothing is sent: the
+    /// outcome of their last attempt is returned, so that they are not overtaken. `is_first` is false for a retry.
+    pub(super) async fn take_adopted(
+        self: &Arc<Self>,
+        request: &TakeRequest,
+        is_first: bool,
+        client: &ClientPresence,
+    ) -> Result<TakeOutcome, Unserved> {
+        if request.watcher.is_some() {
+            return Box::pin(self.take_watched(request, is_first, client)).await;
+        }
+        let (acquire, mut counter_read) = (&request.acquire, None);
+        let start = || {
+            let attempt = self.start_attempt(acquire, AttemptOptions { is_first, wants_ttl: false });
+            counter_read = Some(self.submit_counter_read(acquire.resource()));
+            attempt
+        };
+        let decided = self.attempt_adopted(acquire, is_first, start, client).await;
+        let attempt = match self.granted(acquire, decided)? {
+            Ok(attempt) => attempt,
+            Err(outcome) => return Ok(outcome),
+        };
+        let counters = match counter_read {
+            Some(read) if is_unwatched(&attempt, &read).await => WatchTally::default(),
+            _ => Box::pin(self.read_counters(acquire.resource())).await?,
+        };
+        self.finish_take(request, attempt, &counters).await
+    }
+
+    /// Acquires an adopted lock for a transaction with WATCH: reserves the key with a placeholder record, checks that
+    /// it has not been locked since the WATCH, and replaces the placeholder with the lock's record.
+    async fn take_watched(
+        self: &Arc<Self>,
+        request: &TakeRequest,
+        is_first: bool,
+        client: &ClientPresence,
+    ) -> Result<TakeOutcome, Unserved> {
+        let options = AttemptOptions { is_first, wants_ttl: false };
+        let Some((mut attempt, record, counters)) = self.reserve_key(request, options, client).await? else {
+            return Ok(TakeOutcome::Lost);
+        };
+        // Deleting the reservation would delete the grant in any state. From here on it is withdrawn like any take.
+        attempt.token = record.token();
+        let ValidityWindow { started, ttl, drift } = attempt.key.round.window;
+        let basis =
+            Basis { started, sighting: Sighting::new(attempt.key.round.quorum, started, ttl.as_duration(), drift) };
+        self.replace(&attempt.key.resource, &record.reservation(), &record, basis).await?;
+        self.finish_take(request, attempt, &counters).await
+    }
+
+    /// Marks a free key as modified for the clients that WATCH it, and leaves it free. The key is briefly reserved with
+    /// a placeholder record; returns false if that fails.
+    pub(super) async fn touch_adopted(
+        self: &Arc<Self>,
+        request: &TakeRequest,
+        client: &ClientPresence,
+    ) -> Result<bool, Unserved> {
+        let options = AttemptOptions { is_first: true, wants_ttl: false };
+        let Some((mut attempt, _, counters)) = self.reserve_key(request, options, client).await? else {
+            return Ok(false);
+        };
+        let resource = request.acquire.resource();
+        if let Some(number) = counters.unnotified(self.quorum()) {
+            self.raise_counter(WatchCounter::Changed, resource, number).await?;
+        }
+        attempt.kept = true;
+        self.release_round(resource, &attempt.token).await;
+        Ok(true)
+    }
+
+    /// Reserves the key with a placeholder record, and fails if it has been locked since the request's WATCH. Returns
+    /// the attempt, the record that may replace the placeholder, and the key's WATCH counters, or `None` if the key
+    /// could not be reserved.
+    async fn reserve_key(
+        self: &Arc<Self>,
+        request: &TakeRequest,
+        options: AttemptOptions,
+        client: &ClientPresence,
+    ) -> Result<Option<(Attempt, AdoptedRecord, WatchTally)>, Unserved> {
+        let acquire = &request.acquire;
+        let token = Token::sign(acquire.owner.as_ref(), self.entropy.token_bytes());
+        let Some(record) = AdoptedRecord::of_token(&token) else { return Ok(None) };
+        let start = || {
+            let attempt = self.attempt_with(record.reservation().token(), acquire, None, options);
+            let (round, ttl) = (&attempt.key.round, acquire.ttl);
+            for id in round.quorum.nodes() {
+                let (resource, token, ticket) =
+                    (acquire.resource().clone(), attempt.token.clone(), round.acquire_ticket(id));
+                self.submit(
+                    id,
+                    operation::Acquire { resource, token, ttl, raise: None, wants_ttl: false, ticket },
+                    ttl,
+                );
+            }
+            attempt
+        };
+        let decided = self.attempt_adopted(acquire, options.is_first, start, client).await;
+        let Ok(attempt) = self.granted(acquire, decided)? else { return Ok(None) };
+        let counters = self.read_counters(acquire.resource()).await?;
+        if let Some(watcher) = request.watcher {
+            self.check_registration(watcher, &counters)?;
+        }
+        Ok(Some((attempt, record, counters)))
+    }
+
+    /// Classifies `decided`, the result of an attempt to acquire an adopted lock, which is `None` if the attempt had no
+    /// effect. Returns `Ok(Ok(attempt))` if the lock was granted, `Ok(Err(outcome))` if it is held or the attempt had
+    /// no effect, and `Err` if there was no quorum.
+    fn granted(
+        &self,
+        request: &AcquireRequest,
+        decided: Option<Decided>,
+    ) -> Result<Result<Attempt, TakeOutcome>, NoQuorum> {
+        match decided {
+            Some(Decided::Granted(attempt)) => Ok(Ok(attempt)),
+            Some(Decided::Held | Decided::Split) => Ok(Err(TakeOutcome::Held)),
+            Some(unsettled) => match self.counted(request, unsettled) {
+                Acquired::NoQuorum(reason) => Err(reason),
+                _ => Ok(Err(TakeOutcome::Lost)),
+            },
+            None => {
+                self.counters.rlock_split_retries.increment();
+                Ok(Err(TakeOutcome::Lost))
+            }
+        }
+    }
+
+    /// Completes a granted attempt: marks the key as modified for the clients that WATCH it, and builds the lock to
+    /// deliver to the client.
+    async fn finish_take(
+        &self,
+        request: &TakeRequest,
+        mut attempt: Attempt,
+        counters: &WatchTally,
+    ) -> Result<TakeOutcome, Unserved> {
+        if counters.unnotified(self.quorum()).is_some()
+            && let Some(record) = AdoptedRecord::of_token(&attempt.token)
+        {
+            // A withdrawal would undo a change that a watcher has seen.
+            attempt.kept = true;
+            let notified = Box::pin(self.notify_of_grant(&attempt.key.resource, &record, counters)).await?;
+            if notified == Notified::GrantIsGone && attempt.key.round.window.validity(self.clock.now()).is_none() {
+                return Err(self.explain_too_late(attempt.key.round.report()).into());
+            }
+        }
+        let Acquired::Granted(grant) = self.counted(&request.acquire, Decided::Granted(attempt)) else {
+            return Ok(TakeOutcome::Lost);
+        };
+        Ok(TakeOutcome::Granted(self.lock_of_take(grant, request.expiry).await?))
+    }
+
+    /// Waits until the primaries have capacity, calls `start` to send an attempt, and returns its result. Returns
+    /// `None` if the attempt had no effect and found no holder, so that it may be retried.
+    async fn attempt_adopted(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        is_first: bool,
+        start: impl FnOnce() -> Attempt,
+        client: &ClientPresence,
+    ) -> Option<Decided> {
+        if self.queues.has_queues()
+            && let Some(decided) = Box::pin(self.answer_from_queue(request, client)).await
+        {
+            return Some(decided);
+        }
+        if let Err(reason) = self.enter(client, &request.resources).await {
+            return Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
+        }
+        // The client may have left while the retry waited for admission.
+        if !is_first && client.has_left() {
+            return None;
+        }
+        let attempt = start();
+        let (key, verdict) = self.drive(&attempt, client).await;
+        self.log_attempt([key], &attempt.token, verdict);
+        let reason = match verdict {
+            AcquireVerdict::Granted => return Some(Decided::Granted(attempt)),
+            AcquireVerdict::Held if key.round.holder().is_some_and(|record| AdoptedRecord::marks_release(&record)) => {
+                return None;
+            }
+            AcquireVerdict::Held => return Some(Decided::Held),
+            AcquireVerdict::Split => self.explain(key.round.report()),
+            _ => Box::pin(self.failure_reason(&key.round, verdict)).await,
+        };
+        let may_retry = verdict == AcquireVerdict::Split || reason.is_transient();
+        if may_retry && Box::pin(self.withdraw_unconfirmed(attempt, reason.is_transient())).await {
+            return None;
+        }
+        Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason))
+    }
+
+    /// Deletes the records of a failed attempt to acquire an adopted lock. Returns true if the attempt certainly had no
+    /// effect: no other client has read its records on a quorum and confirmed them as a held lock, or ever will.
+    /// `members_change` says that a membership change is in progress, which is then waited for first.
+    async fn withdraw_unconfirmed(&self, mut attempt: Attempt, members_change: bool) -> bool {
+        let (resource, round) = (&attempt.key.resource, &attempt.key.round);
+        let (never_set, _) = round.never_set();
+        let may_hold = round.close().without(never_set);
+        if may_hold.len() < round.quorum.needed() {
+            return true;
+        }
+        // The answers to a release would not count before the change is complete.
+        let mut membership_backoff = MembershipBackoff::default();
+        while members_change && membership_backoff.pause().await {
+            let read = self.read_key(resource).await;
+            if !self.explain((read.with(|records| records.inspect.answered()), read.reasons())).is_transient() {
+                break;
+            }
+        }
+        // A promise changes the record, so a primary that deletes it as it was written has not taken part in a
+        // confirmation.
+        self.counters.withdrawals_sent.add(may_hold.len() as u64);
+        let release = self.submit_release(resource, &attempt.token, DeleteReason::Undelivered);
+        attempt.kept = true;
+        release.complete().await;
+        may_hold.without(release.with(ReleaseTally::deleted)).len() < round.quorum.needed()
+    }
+}
+
+/// Returns whether no client that watches the key needs to be told of this acquisition. `read` fetched the counters
+/// that record each WATCH of the key, directly after the attempt's `SET`. Returns false unless a quorum of primaries
+/// both granted the attempt and replied to that read.
+async fn is_unwatched(attempt: &Attempt, read: &SingleRound<WatchTally>) -> bool {
+    let round = &attempt.key.round;
+    let (answered, unnotified) = read.answer(|counters| (counters.answered(), counters.unnotified(read.quorum))).await;
+    let granted = round.report().0.without(round.never_set().0);
+    unnotified.is_none() && read.quorum == round.quorum && answered.intersection(granted).len() >= round.quorum.needed()
+}

@@ -1,0 +1,486 @@
+//! Extends a lock, for REXTEND, RMEXTEND and the renewal of a session lock.
+//!
+//! An extension may have a *deadline*. A late success is as good as an early one, so it then waits and retries until that
+//! time instead of `node_timeout_ms`. Only a deadline that is the end of the holder's validity permits a reclaim.
+
+use std::fmt;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
+
+use super::leases::BoundLock;
+use super::reclaim::Pass;
+use super::repair::Repairable;
+use crate::clock::Clock;
+use crate::coordinator::retry::MembershipBackoff;
+use crate::coordinator::{ClientPresence, Coordinator, NoQuorum, ValidityWindow};
+use crate::limits::RECONNECT_MAX;
+use crate::lock::{
+    Confirmed, ExtendTally, ExtendVerdict, ExtendVote, Moment, NodeId, NodeSet, Quorum, Resource, SafetyBounds, Token,
+    Ttl, Validity, renewal,
+};
+use crate::primary::operation::ReclaimStep;
+use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, operation};
+
+/// How long a client's extension keeps trying.
+#[derive(Debug, Clone)]
+pub enum Retry {
+    /// Only while the membership is in transition.
+    Briefly,
+    /// `WITHIN`: until the holder's validity ends. The lock may be reclaimed.
+    Within(Within),
+    /// `WAIT`: until a timeout. It says nothing about the validity, so the lock is never reclaimed.
+    Wait(Within),
+}
+
+impl From<Option<Within>> for Retry {
+    fn from(within: Option<Within>) -> Self {
+        within.map_or(Self::Briefly, Self::Within)
+    }
+}
+
+/// The limits on a client's retries.
+#[derive(Debug, Clone)]
+pub struct Within {
+    pub deadline: Moment,
+    /// Retries stop when the client leaves, or the proxy shuts down.
+    pub client: Arc<ClientPresence>,
+}
+
+pub(crate) type ExtendRound = Arc<SingleRound<Extending>>;
+
+/// The result of [`Coordinator::extend`].
+#[derive(Debug)]
+pub enum Extended {
+    Extended(Extension),
+    /// The token no longer holds the lock.
+    Lost,
+    NoQuorum(NoQuorum),
+}
+
+/// The result of [`Coordinator::extend_several`].
+#[derive(Debug)]
+pub enum ExtendedSeveral {
+    Extended(Vec<Extension>),
+    /// The token no longer holds at least one of the locks.
+    Lost,
+    NoQuorum(NoQuorum),
+}
+
+/// A successful extension of a lock's ttl. The remaining validity is computed only when the reply is written.
+pub struct Extension {
+    coordinator: Arc<Coordinator>,
+    pub(crate) round: ExtendRound,
+    window: ValidityWindow,
+    pub(crate) lease: Option<Arc<BoundLock>>,
+}
+
+impl Extension {
+    /// Returns whether the extended lock is a session lock that has been lost since the extension.
+    pub fn is_lost(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.lock().lease.is_lost())
+    }
+
+    /// Returns the validity remaining at `now`, or `None` if it has expired.
+    pub fn validity(&self, now: Moment) -> Option<Validity> {
+        self.window.validity(now)
+    }
+
+    /// Returns the error for an extension whose validity expired before the reply could be written. The lock is still
+    /// valid for as long as it was before the extension.
+    pub fn too_late(self) -> NoQuorum {
+        self.coordinator.explain_too_late(self.round.report())
+    }
+}
+
+impl fmt::Debug for Extension {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Extension({:?})", self.window)
+    }
+}
+
+/// The votes on one extension of a lock, with the start time and ttl that determine whether they arrive in time.
+pub(crate) struct Extending {
+    pub(crate) votes: ExtendTally,
+    pub(crate) window: ValidityWindow,
+    /// When replies that the record is absent stop counting.
+    late_at: Moment,
+    lock: Option<Repairable>,
+    /// The primaries that have reported the record absent, whether or not that counted.
+    missing: NodeSet,
+    /// Whether one of them has lost no data since it could have had the record.
+    is_denied: bool,
+    /// The end of the previous validity, if it is known.
+    deadline: Option<Moment>,
+    clock: Clock,
+}
+
+impl Extending {
+    fn verdict(&mut self) -> Option<ExtendVerdict> {
+        let ValidityWindow { started, ttl, drift } = self.window;
+        let now = self.clock.now();
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.votes.void_reclaims();
+        }
+        self.votes.poll(now, started, ttl, drift)
+    }
+
+    /// Whether a failed round permits a reclaim.
+    fn permits_reclaim(&self) -> bool {
+        !self.is_denied
+            && self.deadline.is_some_and(|deadline| self.clock.now() < deadline)
+            && self.lock.as_ref().is_some_and(|lock| lock.coordinator.reclaims(&lock.token))
+    }
+
+    /// After a success, reclaims the lock on the primaries that the quorum did not need.
+    fn reclaim_remaining(&self) {
+        let Some(Repairable { coordinator, resource, token }) = &self.lock else { return };
+        for node in self.votes.reclaimable().iter() {
+            if let Some(grace) = coordinator.grace_of(node, token) {
+                coordinator.submit_reclaim(
+                    node,
+                    (resource, token),
+                    (grace, ReclaimStep::Create(self.window.ttl, None)),
+                    SafetyBounds::ROUND,
+                );
+            }
+        }
+    }
+}
+
+impl Count for Extending {
+    type Vote = ExtendVote;
+
+    fn count(&mut self, node: NodeId, vote: ExtendVote, _quorum: Quorum) -> bool {
+        if matches!(vote, ExtendVote::Lacking | ExtendVote::LackingInQuarantine) {
+            self.missing.insert(node);
+        }
+        self.is_denied |= vote == ExtendVote::Lacking;
+        let was_decided = self.votes.is_decided();
+        let is_late = vote == ExtendVote::Lacking && self.clock.now() > self.late_at;
+        self.votes.handle_vote(node, if is_late { ExtendVote::Unknown } else { vote });
+        let verdict = self.verdict();
+        if verdict == Some(ExtendVerdict::Extended) && (!was_decided || vote == ExtendVote::Reclaimable) {
+            self.reclaim_remaining();
+        }
+        let needs_repair = !self.missing.is_empty() && verdict == Some(ExtendVerdict::Extended);
+        if let Some(lock) = self.lock.take_if(|_| needs_repair) {
+            lock.repair(self.missing, None);
+        }
+        verdict.is_some()
+    }
+
+    /// A primary that is far behind the quorum skips the extension, or it would never catch up.
+    fn is_wanted(&self) -> bool {
+        !self.votes.is_decided() || self.clock.now() <= self.late_at
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.window.is_overdue(self.clock.now())
+    }
+}
+
+impl SingleRound<Extending> {
+    pub(crate) fn verdict(&self) -> impl Future<Output = ExtendVerdict> {
+        self.answer(|extending| extending.verdict().unwrap_or(ExtendVerdict::NoQuorum))
+    }
+
+    /// Returns the lifetime that the round confirms if it succeeds.
+    pub(crate) fn extension(&self) -> Confirmed {
+        self.with(|Extending { window, .. }| Confirmed { started: window.started, ttl: window.ttl })
+    }
+
+    /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
+    pub(crate) fn report(&self) -> (NodeSet, NoVoteReasons) {
+        let (answered, missing) = self.with(|extending| (extending.votes.answered(), extending.missing));
+        let mut reasons = self.reasons();
+        for node in missing.without(answered).iter() {
+            reasons[node.index()]
+                .get_or_insert_with(|| NoVoteReason::Other("lacks the lock, but may have lost it".into()));
+        }
+        (answered, reasons)
+    }
+}
+
+impl Coordinator {
+    /// Extends the lock to at least `ttl` from now, if `token` holds it.
+    pub async fn extend(
+        self: Arc<Self>,
+        resource: Resource,
+        token: Token,
+        ttl: Ttl,
+        retry: impl Into<Retry>,
+    ) -> Extended {
+        let lease = self.leases.find(&resource, &token);
+        if let Some(lease) = &lease {
+            lease.lock().lease.used();
+        }
+        if lease.as_ref().is_some_and(|lease| self.is_lost(lease)) {
+            self.counters.rextend_lost.increment();
+            return Extended::Lost;
+        }
+        let (round, verdict) = self.extend_records(&resource, &token, ttl, retry.into()).await;
+        let window = round.with(|extending| extending.window);
+        match verdict {
+            ExtendVerdict::Extended => {
+                let extension = round.extension();
+                if lease.as_ref().is_some_and(|lease| self.extended_bound(lease, extension)) {
+                    self.counters.rextend_lost.increment();
+                    return Extended::Lost;
+                }
+                self.counters.rextend_extended.increment();
+                self.note_extension(resource.as_bytes(), token.as_bytes(), extension);
+                Extended::Extended(Extension { coordinator: self, round, window, lease })
+            }
+            ExtendVerdict::NoQuorum if !lease.as_ref().is_some_and(|lease| self.is_lost(lease)) => {
+                self.counters.rextend_noquorum.increment();
+                let too_late = window.validity(self.clock.now()).is_none();
+                Extended::NoQuorum(if too_late {
+                    self.explain_too_late(round.report())
+                } else {
+                    self.explain(round.report())
+                })
+            }
+            ExtendVerdict::Lost | ExtendVerdict::NoQuorum => {
+                self.counters.rextend_lost.increment();
+                if let Some(lease) = lease {
+                    self.lose_bound(&lease);
+                }
+                Extended::Lost
+            }
+        }
+    }
+
+    /// Extends each of these locks that `token` holds to at least `ttl` from now.
+    pub async fn extend_several(
+        self: Arc<Self>,
+        resources: Arc<[Resource]>,
+        token: Token,
+        ttl: Ttl,
+        retry: impl Into<Retry>,
+    ) -> ExtendedSeveral {
+        let retry = retry.into();
+        let extensions = resources
+            .iter()
+            .map(|resource| Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, retry.clone()));
+        let (mut extended, mut is_lost, mut unsettled) = (Vec::new(), false, None);
+        for outcome in join_all(extensions).await {
+            match outcome {
+                Extended::Extended(extension) => extended.push(extension),
+                Extended::Lost => is_lost = true,
+                Extended::NoQuorum(reason) => unsettled = unsettled.or(Some(reason)),
+            }
+        }
+        match unsettled {
+            _ if is_lost => ExtendedSeveral::Lost,
+            Some(reason) => ExtendedSeveral::NoQuorum(reason),
+            None => ExtendedSeveral::Extended(extended),
+        }
+    }
+
+    /// Runs rounds until one is conclusive, or a retry is no longer useful.
+    async fn extend_records(
+        self: &Arc<Self>,
+        resource: &Resource,
+        token: &Token,
+        ttl: Ttl,
+        retry: Retry,
+    ) -> (ExtendRound, ExtendVerdict) {
+        let (within, valid_until) = match &retry {
+            Retry::Briefly => (None, None),
+            Retry::Within(within) => (Some(within), Some(within.deadline)),
+            Retry::Wait(within) => (Some(within), None),
+        };
+        let submit = |pass| {
+            // The command may have been parsed before the set's limit was known.
+            let ttl = self.nodes.first().and_then(|node| node.max_ttl()).map_or(ttl, |max_ttl| max_ttl.min(ttl));
+            let timeout = self.round_timeout(ttl, within.map(|within| within.deadline));
+            self.submit_round((resource.clone(), token.clone()), ttl, timeout, valid_until, pass)
+        };
+        let mut membership_backoff = MembershipBackoff::default();
+        loop {
+            let round = submit(Pass::First);
+            let (round, verdict) = match within {
+                Some(Within { deadline, client }) => {
+                    let hedge = |pass| self.may_retry(client).then(|| submit(pass));
+                    Box::pin(self.decide_extension(round, *deadline, hedge)).await
+                }
+                None => decided(round).await,
+            };
+            self.log_extension(resource, token, &round, verdict);
+            let should_retry = verdict == ExtendVerdict::NoQuorum
+                && match within {
+                    Some(within) => Box::pin(self.pause_before_retry(ttl, within)).await,
+                    None => self.explain(round.report()).is_transient() && membership_backoff.pause().await,
+                };
+            if !should_retry {
+                return (round, verdict);
+            }
+        }
+    }
+
+    /// Returns whether to retry.
+    async fn pause_before_retry(&self, ttl: Ttl, Within { deadline, client }: &Within) -> bool {
+        let now = self.clock.now();
+        // The client waits meanwhile, and `WITHIN` may be far shorter than the ttl.
+        let delay = renewal::retry_delay(ttl.as_duration(), now, *deadline, self.entropy.jitter());
+        let delay = delay.min(RECONNECT_MAX);
+        if now.after(delay) >= *deadline {
+            return false;
+        }
+        sleep(delay).await;
+        self.may_retry(client)
+    }
+
+    fn may_retry(&self, client: &ClientPresence) -> bool {
+        !client.is_wait_cancelled() && !self.queues.is_closed()
+    }
+
+    /// Waits for the verdict of `first`, and reclaims the lock if necessary. `next` starts a further round.
+    pub(crate) async fn decide_extension(
+        &self,
+        first: ExtendRound,
+        deadline: Moment,
+        mut next: impl FnMut(Pass) -> Option<ExtendRound>,
+    ) -> (ExtendRound, ExtendVerdict) {
+        let (round, verdict) = self.decide_hedged(first, deadline, || next(Pass::First)).await;
+        if verdict == ExtendVerdict::NoQuorum && round.with(Extending::permits_reclaim) {
+            self.nodes[0].want_grace();
+            if round.with(|extending| !extending.votes.reclaimable().is_empty())
+                && let Some(second) = next(Pass::Reclaiming)
+            {
+                return decided(second).await;
+            }
+        }
+        (round, verdict)
+    }
+
+    /// Waits for the verdict of `first`, or of a further round that `hedge` starts meanwhile.
+    ///
+    /// Links are ordered, so a second request to a slow primary is pointless. But a primary that has failed may be back
+    /// while the round still waits for one that will never answer.
+    async fn decide_hedged(
+        &self,
+        first: ExtendRound,
+        deadline: Moment,
+        mut hedge: impl FnMut() -> Option<ExtendRound>,
+    ) -> (ExtendRound, ExtendVerdict) {
+        let ttl = first.extension().ttl.as_duration();
+        let delay = || renewal::hedge_delay(ttl, self.clock.now(), deadline);
+        if let Ok(verdict) = timeout(delay(), first.verdict()).await {
+            return (first, verdict);
+        }
+        let mut widening = Widening::new(self);
+        let mut newest = Arc::clone(&first);
+        let mut rounds = FuturesUnordered::from_iter([decided(first)]);
+        loop {
+            if newest.with(|extending| extending.votes.has_failure())
+                && self.clock.now() < deadline
+                && let Some(round) = hedge()
+            {
+                newest = Arc::clone(&round);
+                rounds.push(decided(round));
+            }
+            widening.set(rounds.len());
+            while let Ok(Some((round, verdict))) = timeout(delay(), rounds.next()).await {
+                if verdict != ExtendVerdict::NoQuorum || rounds.is_empty() {
+                    return (round, verdict);
+                }
+            }
+        }
+    }
+
+    /// Starts a round. If it succeeds but finds the record missing somewhere, it starts a repair.
+    pub(crate) fn submit_extension(
+        self: &Arc<Self>,
+        lock: (Resource, Token),
+        ttl: Ttl,
+        deadline: Option<Moment>,
+        pass: Pass,
+    ) -> ExtendRound {
+        self.submit_round(lock, ttl, self.round_timeout(ttl, deadline), deadline, pass)
+    }
+
+    fn round_timeout(&self, ttl: Ttl, deadline: Option<Moment>) -> Duration {
+        match deadline {
+            Some(deadline) => deadline.since(self.clock.now()).min(SafetyBounds::ROUND),
+            None => ttl.node_timeout(self.rules.node_timeout),
+        }
+    }
+
+    /// `deadline` must be the end of the holder's validity, since it permits a reclaim.
+    fn submit_round(
+        self: &Arc<Self>,
+        (resource, token): (Resource, Token),
+        ttl: Ttl,
+        timeout: Duration,
+        deadline: Option<Moment>,
+        pass: Pass,
+    ) -> ExtendRound {
+        let now = self.clock.now();
+        let extending = |quorum| Extending {
+            votes: ExtendTally::new(quorum),
+            window: self.window(now, ttl),
+            late_at: now.after(self.rules.node_timeout),
+            lock: Some(Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: token.clone() }),
+            missing: NodeSet::EMPTY,
+            is_denied: false,
+            deadline,
+            clock: self.clock,
+        };
+        let extend = |ticket| operation::Extend { resource: resource.clone(), token: token.clone(), ttl, ticket };
+        if deadline.is_none() || !self.has_grace() || !self.reclaims(&token) {
+            return self.submit_to_all(extending, timeout, extend);
+        }
+        let quorum = self.quorum();
+        let round = SingleRound::new(extending(quorum), quorum);
+        for (id, node) in self.nodes(quorum) {
+            let Some(grace) = node.grace() else {
+                node.submit(extend(round.ticket(id)).into(), timeout);
+                continue;
+            };
+            let step = match pass {
+                Pass::First => ReclaimStep::Renew(ttl, round.ticket(id)),
+                Pass::Reclaiming => ReclaimStep::Create(ttl, Some(round.ticket(id))),
+            };
+            self.submit_reclaim(id, (&resource, &token), (grace, step), timeout);
+        }
+        round
+    }
+}
+
+async fn decided(round: ExtendRound) -> (ExtendRound, ExtendVerdict) {
+    let verdict = round.verdict().await;
+    (round, verdict)
+}
+
+/// Exempts slow extensions from the congestion windows until it is dropped. After a jump in latency, the windows would
+/// let only a few through in each round trip.
+pub(crate) struct Widening<'a> {
+    coordinator: &'a Coordinator,
+    extra: usize,
+}
+
+impl<'a> Widening<'a> {
+    pub(crate) fn new(coordinator: &'a Coordinator) -> Self {
+        Self { coordinator, extra: 0 }
+    }
+
+    pub(crate) fn set(&mut self, extra: usize) {
+        if extra != self.extra {
+            let mut total = self.coordinator.widened_by.lock().unwrap_or_else(PoisonError::into_inner);
+            *total = *total + extra - std::mem::replace(&mut self.extra, extra);
+            self.coordinator.nodes.iter().for_each(|node| node.widen_window(*total));
+        }
+    }
+}
+
+impl Drop for Widening<'_> {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

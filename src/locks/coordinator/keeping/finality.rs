@@ -1,0 +1,77 @@
+//! Stops repairs in flight from reviving a token that has ended, in the two cases that their own
+//! [rules](RepairStep) do not cover: a slow release, and a take-over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::repair::millis;
+use crate::coordinator::acquire::Attempt;
+use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::{Coordinator, NoQuorum};
+use crate::lock::{DeleteReason, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairVote, Resource, Token};
+use crate::primary::{Count, SingleRound, operation};
+
+/// Collects the primaries whose vote passes a test.
+struct Confirmations<F> {
+    nodes: NodeSet,
+    confirms: F,
+}
+
+impl<F: Fn(NodeId, RepairVote) -> bool + Send + 'static> Count for Confirmations<F> {
+    type Vote = RepairVote;
+
+    fn count(&mut self, node: NodeId, vote: RepairVote, quorum: Quorum) -> bool {
+        if vote != RepairVote::Unknown && (self.confirms)(node, vote) {
+            self.nodes.insert(node);
+        }
+        self.nodes.len() >= quorum.needed()
+    }
+}
+
+impl Coordinator {
+    /// Completes a release that began at `started`, and has just deleted the lock on a quorum.
+    pub(crate) async fn make_final(&self, resource: &Resource, token: &Token, started: Moment) -> Result<(), NoQuorum> {
+        if !self.rules.bounds().outlasts_repairs(self.clock.now().since(started)) {
+            return Ok(());
+        }
+        self.submit_releases(self.quorum().nodes(), (resource, token), DeleteReason::Requested, WakeWaiters::Yes);
+        // The tombstones must all exist at one moment, however the primaries' clocks drift.
+        let (step, timeout) =
+            (RepairStep::Bar { life_ms: millis(2 * self.rules.node_timeout) }, self.rules.node_timeout);
+        let is_deleted = |_, vote| !matches!(vote, RepairVote::Present(_));
+        Box::pin(self.confirmed(&self.submit_step((resource, token), step, timeout, is_deleted))).await
+    }
+
+    /// Completes an attempt that has won its locks, some of them by take-over.
+    pub(crate) async fn revoke_repairs(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
+        let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
+            let (granted, timeout) = (key.round.granted(), key.round.window.ttl.node_timeout(self.rules.node_timeout));
+            let was_granted = move |node, vote| granted.contains(node) || matches!(vote, RepairVote::Present(_));
+            self.submit_step((&key.resource, &attempt.token), RepairStep::Revoke, timeout, was_granted)
+        });
+        for round in rounds.collect::<Vec<_>>() {
+            self.confirmed(&round).await?;
+        }
+        Ok(())
+    }
+
+    fn submit_step<F: Fn(NodeId, RepairVote) -> bool + Send + 'static>(
+        &self,
+        (resource, token): (&Resource, &Token),
+        step: RepairStep,
+        timeout: Duration,
+        confirms: F,
+    ) -> Arc<SingleRound<Confirmations<F>>> {
+        let operation =
+            |ticket| operation::Repair { resource: resource.clone(), token: token.clone(), step, id: 0, ticket };
+        self.submit_to_all(|_| Confirmations { nodes: NodeSet::EMPTY, confirms }, timeout, operation)
+    }
+
+    async fn confirmed<F>(&self, round: &SingleRound<Confirmations<F>>) -> Result<(), NoQuorum>
+    where
+        Confirmations<F>: Count,
+    {
+        let nodes = round.answer(|votes| votes.nodes).await;
+        if nodes.len() >= round.quorum.needed() { Ok(()) } else { Err(self.explain((nodes, round.reasons()))) }
+    }
+}

@@ -1,0 +1,210 @@
+//! The task that renews all session locks.
+//!
+//! Locks whose timers have fired queue by expiry, and the congestion windows bound how many are in flight. The time
+//! that this queue is not empty measures the [load](RenewalLoad), by which new session locks are admitted.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::extend::{ExtendRound, Widening};
+use super::leases::{BoundLock, GONE, LAPSED};
+use super::reclaim::Pass;
+use crate::clock;
+use crate::coordinator::Coordinator;
+use crate::limits::{RENEWAL_GAP, RENEWALS_IN_FLIGHT, RENEWALS_PER_YIELD};
+use crate::lock::{Confirmed, ExtendVerdict, LeaseStep, Moment, RenewalLoad, Ttl, renewal};
+use crate::log::text;
+
+const LOG_TARGET: &str = "redlock_proxy::coordinator::renewals";
+
+/// What the renewal task shares with the sessions.
+#[derive(Debug, Default)]
+pub(crate) struct Renewals {
+    /// The sum of the held locks' [rates](rate).
+    pub(crate) demand: AtomicU64,
+    pub(crate) is_full: AtomicBool,
+}
+
+/// The period in which [`rate`] counts renewals: long enough for a lock of a day to have one.
+const RATE_PERIOD: Duration = Duration::from_secs(100_000);
+
+/// Returns how often a lock is renewed in `RATE_PERIOD`.
+pub(crate) fn rate(ttl: Ttl) -> u32 {
+    u32::try_from(RATE_PERIOD.as_micros() / renewal::interval(ttl.as_duration()).as_micros()).unwrap_or(u32::MAX)
+}
+
+/// A renewal that has its verdict.
+struct Renewed {
+    held: Arc<BoundLock>,
+    extension: Confirmed,
+    verdict: ExtendVerdict,
+}
+
+impl Coordinator {
+    /// Runs the renewal loop. Never returns.
+    pub async fn run_renewals(self: Arc<Self>) {
+        let mut queue = BTreeMap::new();
+        let mut in_flight = FuturesUnordered::new();
+        let mut load = RenewalLoad::new(self.clock.now());
+        let mut widening = Widening::new(&self);
+        loop {
+            let now = self.clock.now();
+            for held in self.leases.take_due(now, RENEWALS_PER_YIELD) {
+                let until = held.lock().lease.until();
+                queue.insert((until, held.number), held);
+            }
+            let extra = self.renewals_during(load.delay(now));
+            widening.set(extra);
+            let limit = (self.renewal_window() + extra).clamp(*RENEWALS_IN_FLIGHT.start(), *RENEWALS_IN_FLIGHT.end());
+            let may_start = |until: Moment, in_flight: usize| in_flight < limit || until <= now;
+            clock::read_once(|| {
+                for _ in 0..RENEWALS_PER_YIELD {
+                    let Some(first) = queue.first_entry().filter(|it| may_start(it.key().0, in_flight.len())) else {
+                        break;
+                    };
+                    let held = first.remove();
+                    if let Some((round, until)) = self.catch_panic(&held, || self.on_timer(&held, &load)).flatten() {
+                        in_flight.push(self.renew(held, round, until));
+                    }
+                }
+            });
+            let next_timer = self.leases.next();
+            load.update(now, in_flight.len(), queue.len() + usize::from(next_timer.is_some_and(|at| at <= now)));
+            self.renewals.is_full.store(load.is_full(), Ordering::Relaxed);
+
+            let first =
+                queue.keys().next().map(|(until, _)| if may_start(*until, in_flight.len()) { now } else { *until });
+            let is_busy = !in_flight.is_empty() || load.is_full();
+            let wake = [next_timer, first, is_busy.then(|| now.after(RENEWAL_GAP))].into_iter().flatten().min();
+            let pause = wake.map(|at| at.since(self.clock.now()));
+            let renewed = tokio::select! {
+                biased;
+                Some(renewed) = in_flight.next() => Some(renewed),
+                () = self.leases.first_timer_changed() => None,
+                // Even a zero-length sleep takes one timer tick.
+                () = async {}, if pause == Some(Duration::ZERO) => None,
+                Some(()) = OptionFuture::from(pause.map(sleep)) => None,
+            };
+            let further = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
+            clock::read_once(|| {
+                for renewed in renewed.into_iter().chain(further.take(RENEWALS_PER_YIELD)) {
+                    self.catch_panic(&renewed.held, || self.apply_verdict(&renewed, &mut load));
+                }
+            });
+            yield_now().await;
+        }
+    }
+
+    /// Returns twice the window that a quorum has. The second half waits at the links, which keeps their windows growing.
+    fn renewal_window(&self) -> usize {
+        let quorum = self.quorum();
+        let mut windows: Vec<usize> = self.nodes(quorum).filter_map(|(_, node)| node.window()).collect();
+        windows.sort_unstable();
+        windows.iter().nth_back(quorum.needed() - 1).map_or(0, |window| 2 * window)
+    }
+
+    /// Returns how many renewals fall due within `time`: twice the average, since locks are taken in bursts.
+    fn renewals_during(&self, time: Duration) -> usize {
+        let demand = u128::from(self.renewals.demand.load(Ordering::Relaxed));
+        let renewals = (2 * demand * time.as_micros()).div_ceil(RATE_PERIOD.as_micros());
+        usize::try_from(renewals).unwrap_or(usize::MAX).min(*RENEWALS_IN_FLIGHT.end())
+    }
+
+    /// Runs `step` for one lock and catches panics, so that a bug cannot stop the renewal of all other locks. After a
+    /// panic the lock's renewal is retried.
+    fn catch_panic<R>(&self, held: &Arc<BoundLock>, step: impl FnOnce() -> R) -> Option<R> {
+        let result = catch_unwind(AssertUnwindSafe(step)).ok();
+        if result.is_none() {
+            tracing::error!(target: LOG_TARGET, key = text(held.name.resource()), "internal error while renewing a session lock");
+            let mut state = held.lock();
+            let again = state.lease.unsettled(self.clock.now(), 0);
+            self.leases.set_timer_at(held, &mut state, again);
+        }
+        result
+    }
+
+    /// Starts a renewal, sets the timer again, or reports the lock as lost. Returns the renewal and its deadline.
+    fn on_timer(self: &Arc<Self>, held: &Arc<BoundLock>, load: &RenewalLoad) -> Option<(ExtendRound, Moment)> {
+        let now = self.clock.now();
+        let mut state = held.lock();
+        let mut poll = || state.lease.poll(now, held.session.last_activity(), &self.lease_rules());
+        let mut step = poll();
+        if let LeaseStep::Pause(_) = step {
+            held.session.pause();
+            // Poll again: activity just before the pause flag was set has triggered no wake-up.
+            step = poll();
+        }
+        let until = state.lease.until();
+        match step {
+            LeaseStep::Renew if load.is_hopeless(until.since(now)) => {
+                // The load may yet fall in time.
+                let retry = state.lease.unsettled(now, self.entropy.jitter()).map(|at| at.min(until));
+                self.leases.set_timer_at(held, &mut state, retry);
+            }
+            LeaseStep::Renew => {
+                let ttl = state.lease.begin_renewal(now);
+                if load.is_overloaded() {
+                    state.lease.postpone();
+                }
+                // It needs no timer meanwhile, because the renewal ends with the validity at the latest.
+                return Some((self.submit_extension(held.name.unpack(), ttl, Some(until), Pass::First), until));
+            }
+            LeaseStep::Sleep(at) | LeaseStep::Pause(at) => self.leases.set_timer_at(held, &mut state, Some(at)),
+            LeaseStep::Lose => {
+                drop(state);
+                self.report_loss(held, LAPSED);
+            }
+            LeaseStep::Over => {}
+        }
+        None
+    }
+
+    async fn renew(self: &Arc<Self>, held: Arc<BoundLock>, round: ExtendRound, until: Moment) -> Renewed {
+        let first = round.extension();
+        let hedge = |pass| {
+            let state = held.lock();
+            state.lease.is_alive().then(|| self.submit_extension(held.name.unpack(), first.ttl, Some(until), pass))
+        };
+        let decided = AssertUnwindSafe(self.decide_extension(round, until, hedge)).catch_unwind().await;
+        let (extension, verdict) =
+            decided.map_or((first, ExtendVerdict::NoQuorum), |(round, verdict)| (round.extension(), verdict));
+        Renewed { held, extension, verdict }
+    }
+
+    fn apply_verdict(&self, Renewed { held, extension, verdict }: &Renewed, load: &mut RenewalLoad) {
+        let now = self.clock.now();
+        if *verdict == ExtendVerdict::Extended {
+            load.handle_success(extension.started, now);
+        }
+        let mut state = held.lock();
+        if !state.lease.is_alive() {
+            return;
+        }
+        match verdict {
+            ExtendVerdict::Extended => {
+                self.counters.session_renewals.increment();
+                self.note_extension(held.name.resource(), held.name.token(), *extension);
+            }
+            ExtendVerdict::NoQuorum => self.counters.session_renewal_failures.increment(),
+            ExtendVerdict::Lost => {}
+        }
+        if renewal::is_late(extension.ttl.as_duration(), state.lease.until().since(now)) {
+            self.counters.session_renewals_late.increment();
+        }
+        let jitter = if *verdict == ExtendVerdict::NoQuorum { self.entropy.jitter() } else { 0 };
+        if !state.lease.renewed(*verdict, *extension, now, jitter, &self.lease_rules()) {
+            return self.leases.set_timer(held, &mut state);
+        }
+        drop(state);
+        self.report_loss(held, if *verdict == ExtendVerdict::Lost { GONE } else { LAPSED });
+    }
+}

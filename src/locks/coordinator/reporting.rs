@@ -1,0 +1,5 @@
+//! Explains the coordinator's work: in the log, in metrics and in errors.
+
+pub(super) mod decisions;
+pub(super) mod lock_stats;
+pub(super) mod no_quorum;

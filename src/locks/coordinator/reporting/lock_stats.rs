@@ -1,0 +1,337 @@
+//! Statistics by lock name pattern (`metrics.lock_patterns`): hold times, wait times, refusals and expiries.
+//!
+//! The primaries do not store when a lock was granted, so the proxy keeps a table of the grants that it has made. An
+//! entry is removed by a release through this proxy, which yields a hold time. An entry that outlives its ttl counts as
+//! expired. That is also what a release through another proxy looks like, so each proxy counts the releases for which
+//! it has no entry, and the sum over all proxies corrects the count of expiries.
+//!
+//! The table is on the hot path. It is keyed by a 64-bit hash and stores no names or tokens, so an entry needs no
+//! allocation. It has no timers either: expired entries are swept when the metrics are read or the table is full.
+
+use std::array;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::coordinator::acquire::Attempt;
+use crate::coordinator::{AcquireRequest, Coordinator};
+use crate::counters::Counter;
+use crate::latency::Histogram;
+use crate::limits::{LOCK_PATTERNS, TRACKED_LOCKS, TRACKED_LOCKS_SWEEP_INTERVAL};
+use crate::lock::{Confirmed, Moment, ReleaseVerdict, Resource, Token};
+use crate::protocol::glob;
+
+/// Number of parts of the table of grants. Each has its own mutex, so that worker threads rarely contend.
+const SHARDS: usize = 16;
+
+/// The statistics of all configured patterns, and the table of grants from which hold times are computed.
+#[derive(Debug)]
+pub struct LockStats {
+    patterns: Box<[PatternStats]>,
+    shards: [Mutex<Shard>; SHARDS],
+}
+
+/// The statistics of the locks whose names match one pattern, and no earlier one.
+#[derive(Debug)]
+pub struct PatternStats {
+    pub pattern: String,
+    matcher: Matcher,
+    /// The times from grant to release.
+    pub hold: Histogram,
+    /// The durations of commands with `WAIT`, whether or not they got the lock.
+    pub wait: Histogram,
+    pub granted: Counter,
+    /// Number of requests that were refused because a lock was held.
+    pub refused: Counter,
+    /// Number of locks that reached the end of their ttl without a release through this proxy.
+    pub expired: Counter,
+    /// Number of releases of locks that were not in the table of grants, usually because another proxy granted them.
+    pub unmatched_releases: Counter,
+    /// Number of grants that did not fit into the table of grants.
+    pub untracked: Counter,
+}
+
+/// The locks of one pattern that this proxy has granted, and has seen neither released nor expire.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HeldNow {
+    pub count: u64,
+    /// The age of the oldest of these locks.
+    pub longest: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Shard {
+    holds: HashMap<u64, Hold, BuildHasherDefault<IdentityHasher>>,
+    /// When the shard was last swept to make room. `None` if it has never been full.
+    swept_at: Option<Moment>,
+}
+
+/// One entry of the table of grants.
+#[derive(Debug, Clone, Copy)]
+struct Hold {
+    /// The index of the pattern that the lock's name matches.
+    pattern: usize,
+    granted_at: Moment,
+    expires_at: Moment,
+}
+
+impl LockStats {
+    fn new(patterns: &[String]) -> Self {
+        let stats = |pattern: &String| PatternStats {
+            pattern: pattern.clone(),
+            matcher: Matcher::new(pattern.as_bytes()),
+            hold: Histogram::default(),
+            wait: Histogram::default(),
+            granted: Counter::default(),
+            refused: Counter::default(),
+            expired: Counter::default(),
+            unmatched_releases: Counter::default(),
+            untracked: Counter::default(),
+        };
+        Self {
+            patterns: patterns.iter().take(LOCK_PATTERNS).map(stats).collect(),
+            shards: array::from_fn(|_| Mutex::default()),
+        }
+    }
+
+    /// Counts the locks that have expired by `now`. Returns each pattern's statistics and the locks that are still held.
+    pub fn collect(&self, now: Moment) -> Vec<(&PatternStats, HeldNow)> {
+        let mut all: Vec<_> = self.patterns.iter().map(|stats| (stats, HeldNow::default())).collect();
+        for shard in &self.shards {
+            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            self.sweep(&mut shard, now);
+            for hold in shard.holds.values() {
+                let (_, held) = &mut all[hold.pattern];
+                held.count += 1;
+                held.longest = held.longest.max(now.since(hold.granted_at));
+            }
+        }
+        all
+    }
+
+    /// Records the locks that `attempt` has acquired for `request`.
+    pub(crate) fn on_grant(&self, request: &AcquireRequest, attempt: &Attempt) {
+        for key in attempt.keys() {
+            let replaced = if request.successor().is_some() { key.round.replaced() } else { Vec::new() };
+            let (started, ttl) = (key.round.window.started, Duration::from_millis(key.round.window.ttl.as_millis()));
+            self.insert(&key.resource, attempt.token.as_bytes(), started, started.after(ttl), &replaced);
+        }
+    }
+
+    /// Adds a grant to the table. `replaced` has the previous tokens of the same `OWNER` if the grant is a take-over,
+    /// which continues the hold of the earlier grant.
+    fn insert(&self, resource: &Resource, token: &[u8], now: Moment, expires_at: Moment, replaced: &[Bytes]) {
+        let Some(pattern) = self.pattern_of(resource) else { return };
+        let stats = &self.patterns[pattern];
+        stats.granted.increment();
+        let earlier = replaced.iter().filter_map(|previous| self.remove(resource.as_bytes(), previous));
+        let earliest = earlier.map(|hold| hold.granted_at).min();
+        if earliest.is_none() && !replaced.is_empty() {
+            // The proxy that made the earlier grant will count it as expired.
+            stats.unmatched_releases.increment();
+        }
+        let key = key_of(resource.as_bytes(), token);
+        let mut shard = self.shard(key);
+        if shard.holds.len() < TRACKED_LOCKS / SHARDS || self.make_room(&mut shard, now) {
+            shard.holds.insert(key, Hold { pattern, granted_at: earliest.unwrap_or(now), expires_at });
+        } else {
+            stats.untracked.increment();
+        }
+    }
+
+    /// Forgets a grant that was never delivered to its client.
+    pub(crate) fn on_withdrawal(&self, resource: &Resource, token: &[u8]) {
+        self.remove(resource.as_bytes(), token);
+    }
+
+    /// Records that the lock named `resource` on the primaries now lasts at least until `until`.
+    fn on_extension(&self, resource: &[u8], token: &[u8], until: Moment) {
+        let key = key_of(resource, token);
+        if let Some(hold) = self.shard(key).holds.get_mut(&key) {
+            hold.expires_at = hold.expires_at.max(until);
+        }
+    }
+
+    /// Records a release at `now`. One that reached no quorum ends the hold too, since its deletes are retried.
+    fn on_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict, now: Moment) {
+        match (self.remove(resource.as_bytes(), token), verdict) {
+            (Some(hold), ReleaseVerdict::NotHeld) => self.patterns[hold.pattern].expired.increment(),
+            (Some(hold), _) => self.patterns[hold.pattern].hold.record(now.since(hold.granted_at)),
+            (None, ReleaseVerdict::Released) => {
+                if let Some(pattern) = self.pattern_of(resource) {
+                    self.patterns[pattern].unmatched_releases.increment();
+                }
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Counts a request for these locks that was refused because one of them was held.
+    pub(crate) fn on_refusal(&self, resources: &[Resource]) {
+        self.patterns_of(resources).for_each(|stats| stats.refused.increment());
+    }
+
+    /// Records how long a command with `WAIT` has waited for these locks.
+    pub(crate) fn on_wait(&self, resources: &[Resource], waited: Duration) {
+        self.patterns_of(resources).for_each(|stats| stats.wait.record(waited));
+    }
+
+    /// Returns when the lock was granted to `token`, or `None` if the table of grants has no entry for it.
+    pub(crate) fn granted_at(&self, resource: &Resource, token: &[u8]) -> Option<Moment> {
+        let key = key_of(resource.as_bytes(), token);
+        self.shard(key).holds.get(&key).map(|hold| hold.granted_at)
+    }
+
+    /// Returns the index of the first pattern that matches the name by which clients know the lock.
+    fn pattern_of(&self, resource: &Resource) -> Option<usize> {
+        let name = resource.lock_name();
+        self.patterns.iter().position(|stats| stats.matcher.matches(name))
+    }
+
+    /// Returns the statistics of each pattern under which one of the locks is counted, without duplicates.
+    fn patterns_of(&self, resources: &[Resource]) -> impl Iterator<Item = &PatternStats> {
+        let mut is_matched = [false; LOCK_PATTERNS];
+        resources.iter().filter_map(|resource| self.pattern_of(resource)).for_each(|index| is_matched[index] = true);
+        self.patterns.iter().zip(is_matched).filter_map(|(stats, is_matched)| is_matched.then_some(stats))
+    }
+
+    fn remove(&self, resource: &[u8], token: &[u8]) -> Option<Hold> {
+        let key = key_of(resource, token);
+        self.shard(key).holds.remove(&key)
+    }
+
+    /// Sweeps a full shard, and returns whether it has room now. Sweeps are rate-limited, or every grant would scan a
+    /// shard that is full of live locks.
+    #[cold]
+    fn make_room(&self, shard: &mut Shard, now: Moment) -> bool {
+        if shard.swept_at.is_none_or(|at| now.since(at) >= TRACKED_LOCKS_SWEEP_INTERVAL) {
+            shard.swept_at = Some(now);
+            self.sweep(shard, now);
+        }
+        shard.holds.len() < TRACKED_LOCKS / SHARDS
+    }
+
+    fn sweep(&self, shard: &mut Shard, now: Moment) {
+        for (_, hold) in shard.holds.extract_if(|_, hold| hold.expires_at <= now) {
+            self.patterns[hold.pattern].expired.increment();
+        }
+    }
+
+    fn shard(&self, key: u64) -> MutexGuard<'_, Shard> {
+        // A middle byte, because the hash map uses the lowest and the highest bits.
+        let index = usize::from(key.to_le_bytes()[4]) % SHARDS;
+        // Nothing that runs under this mutex panics.
+        self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Coordinator {
+    /// Starts to collect statistics for the locks whose names match `patterns`. Has no effect if there are no patterns,
+    /// or if statistics are already being collected.
+    pub fn collect_stats(&self, patterns: &[String]) {
+        if !patterns.is_empty() {
+            self.stats.get_or_init(|| Box::new(LockStats::new(patterns)));
+        }
+    }
+
+    /// Returns the statistics by lock name pattern, or `None` if no patterns are configured.
+    pub fn stats(&self) -> Option<&LockStats> {
+        self.stats.get().map(Box::as_ref)
+    }
+
+    /// Records in the statistics that a quorum has extended the lock named `resource` on the primaries.
+    pub(crate) fn note_extension(&self, resource: &[u8], token: &[u8], Confirmed { started, ttl }: Confirmed) {
+        if let Some(stats) = self.stats() {
+            stats.on_extension(resource, token, started.after(Duration::from_millis(ttl.as_millis())));
+        }
+    }
+
+    /// Records in the statistics that a release of the lock has just ended with `verdict`.
+    pub(crate) fn note_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict) {
+        if let Some(stats) = self.stats() {
+            stats.on_release(resource, token, verdict, self.clock.now());
+        }
+    }
+}
+
+/// Hashes a lock's name and token to the key of its entry in the table of grants. The name is included because RMLOCK
+/// uses one token for several locks.
+///
+/// `SipHash` would cost more than the rest of this module. It is not needed against collision attacks, because every
+/// inserted key starts from a token's random digits, which no client chooses.
+fn key_of(resource: &[u8], token: &[u8]) -> u64 {
+    hash(hash(0, Token::grant_in(token)), resource)
+}
+
+/// Mixes `bytes` into `state`, eight at a time, by folded multiplication as in wyhash.
+fn hash(state: u64, bytes: &[u8]) -> u64 {
+    #[expect(clippy::cast_possible_truncation, reason = "the two halves of the product are folded together")]
+    fn mix(state: u64, word: u64) -> u64 {
+        let product = u128::from(state ^ word) * 0x9e37_79b9_7f4a_7c15;
+        (product >> 64) as u64 ^ product as u64
+    }
+    let (words, rest) = bytes.as_chunks();
+    let state = words.iter().fold(mix(state, bytes.len() as u64), |state, word| mix(state, u64::from_le_bytes(*word)));
+    let short = || rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    mix(state, bytes.last_chunk().map_or_else(short, |last| u64::from_le_bytes(*last)))
+}
+
+/// A hasher for keys that are already hashes.
+#[derive(Debug, Default)]
+struct IdentityHasher(u64);
+
+impl Hasher for IdentityHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = hash(self.0, bytes);
+    }
+
+    fn write_u64(&mut self, key: u64) {
+        self.0 = key;
+    }
+}
+
+/// A glob pattern, split so that the usual forms (`job:*`, `*:mutex`, `tenant:*:import`) are matched by comparing
+/// slices instead of by backtracking.
+#[derive(Debug)]
+struct Matcher {
+    /// The literal bytes before the first special character.
+    prefix: Box<[u8]>,
+    rest: Rest,
+}
+
+/// The part of a glob pattern from its first special character on.
+#[derive(Debug)]
+enum Rest {
+    /// A star, followed by these literal bytes.
+    EndsWith(Box<[u8]>),
+    Glob(Box<[u8]>),
+}
+
+impl Matcher {
+    fn new(pattern: &[u8]) -> Self {
+        let is_special = |byte: &u8| b"*?[\\".contains(byte);
+        let (prefix, rest) = pattern.split_at(pattern.iter().position(is_special).unwrap_or(pattern.len()));
+        let rest = match rest {
+            [b'*', suffix @ ..] if !suffix.iter().any(is_special) => Rest::EndsWith(suffix.into()),
+            rest => Rest::Glob(rest.into()),
+        };
+        Self { prefix: prefix.into(), rest }
+    }
+
+    fn matches(&self, name: &[u8]) -> bool {
+        name.strip_prefix(&*self.prefix).is_some_and(|name| match &self.rest {
+            Rest::EndsWith(suffix) => suffix.is_empty() || name.ends_with(suffix),
+            Rest::Glob(pattern) => glob::matches_key(pattern, name),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,294 @@
+//! The lock engine's limits, timeouts and intervals, and the defaults and ranges of its settings. An algorithm's
+//! tuning constants stay with its code.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+pub use redlock_adopt::limits::*;
+pub use redlock_net::limits::*;
+
+/// Number of random bytes that a thread prefetches from the operating system.
+pub const ENTROPY_POOL_BYTES: usize = 32 * TOKEN_RANDOM_BYTES;
+/// How long prefetched random bytes may be used, in nanoseconds.
+pub const ENTROPY_POOL_NANOS: u64 = 1_000_000;
+/// Time allowed for acquiring an adopted lock, in milliseconds. Its keys on the primaries live this much longer than
+/// the requested ttl, and are extended further if acquiring took longer.
+pub const ADOPTED_ACQUIRE_MS: u64 = 50;
+/// Maximum number of times that the records of an adopted lock are extended to make up for a slow acquisition. Each
+/// extension more than doubles the time allowed for acquiring.
+pub const ADOPTED_EXTENSIONS: usize = 4;
+/// The minimum time for which a command or script on an adopted lock is retried when it conflicts with other clients'
+/// changes to the key.
+pub const ADOPTED_RETRY_TIME: Duration = Duration::from_secs(2);
+/// Upper bound of the random backoff before the first retry of a command on an adopted lock.
+pub const ADOPTED_BACKOFF: Duration = Duration::from_millis(4);
+
+/// Bounds on the number of renewals of session locks in flight, which follows the congestion windows. The upper one
+/// leaves half of a link's default queue to other commands.
+pub const RENEWALS_IN_FLIGHT: RangeInclusive<usize> = 64..=32_768;
+/// Number of timers or verdicts that the renewal task handles before it yields.
+pub const RENEWALS_PER_YIELD: usize = 1_024;
+/// Number of lost session locks that are logged individually within `LOSS_LOG_INTERVAL`. One line counts the rest.
+pub const LOSS_LOG_LINES: u64 = 100;
+pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the count of reclaimed locks is read in a grace period.
+pub const GRACE_COUNT_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of locks under repair. A lock beyond that is repaired after a later renewal.
+pub const REPAIRS: usize = 32_768;
+/// Number of recent releases that are remembered, to spare their locks a repair.
+pub const REPAIR_RELEASES: usize = 4_096;
+/// How long after its grant a lock is first repaired, by when most are released, and the pause between tries.
+pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
+/// For how long after a grant a repair waits for another holder's record to go away.
+pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of Paxos proposals with which a repair tries to confirm an adopted lock.
+pub const REPAIR_PROPOSALS: usize = 8;
+/// Number of round trips that the handshake with a slow primary may take.
+pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
+
+/// Maximum initial backoff before an attempt to get a semaphore permit is retried because another attempt with the same
+/// `OWNER` is in flight.
+pub const OWNER_TURN_BACKOFF: Duration = Duration::from_millis(2);
+/// Pause after each chunk of a scan through all permits of a semaphore. Another client's lock operation then waits for
+/// one chunk at most, and even continuous scans leave the primaries and the proxy free most of the time.
+pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);
+/// Maximum number of semaphores that are remembered as mostly free, so that a permit is tried without a read.
+pub const PERMIT_HINTS: usize = 4_096;
+/// Maximum number of holders of a shared lock that a primary lists, those with the latest expiry. The others are only
+/// counted.
+pub const READERS_LISTED: usize = 500;
+
+/// The range of `refill_wait_ms`: how long after a primary's data loss the proxy waits before a refill. The wait only
+/// has to outlast the lock attempts of Redlock libraries that use the primaries directly, because proxies discard the
+/// votes that the primary cast before the loss.
+pub const REFILL_WAIT_MS: RangeInclusive<u64> = REFILL_WAIT_MS_DEFAULT..=60_000;
+pub const REFILL_WAIT_MS_DEFAULT: u64 = 500;
+/// The minimum wait before a refill while a proxy of version 0.3 or older may be connected. Such a proxy still counts
+/// votes cast before the loss, so the wait covers its longest lock attempt, even with clock drift.
+pub const REFILL_LEGACY_WAIT: Duration = Duration::from_secs(6);
+/// Maximum drift per second between two proxies' clocks at which `REFILL_LEGACY_WAIT` still outlasts an older proxy's
+/// longest lock attempt.
+pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
+/// Number of keys that a refill reads per request. The server is blocked while it runs the request.
+pub const REFILL_READ_BATCH: usize = 100;
+/// Number of keys per `SCAN` or `MGET` of a refill. It is chosen so that the command takes about as long as reading
+/// `REFILL_READ_BATCH` keys with their ttls.
+pub const REFILL_SCAN_BATCH: usize = REFILL_READ_BATCH * 2;
+/// Number of lock records per write request of a refill. It is chosen so that the write takes about as long as reading
+/// `REFILL_READ_BATCH` keys.
+pub const REFILL_WRITE_BATCH: usize = REFILL_READ_BATCH / 2;
+/// For sizing a refill's requests: the number of additional holders of one shared lock that take as long to write as
+/// one record.
+pub const REFILL_READERS_PER_EDIT: usize = 10;
+/// A refill's read request takes no further key once it has read this many holders of shared locks. It never splits a
+/// lock, so it may read up to `REFILL_READERS` more.
+pub const REFILL_READERS_PER_READ: usize = 1_000;
+/// Maximum number of connections from one refill to one primary.
+pub const REFILL_CONNECTIONS: usize = 4;
+/// Average interval between a refill's requests. Sixteen requests copy 200 locks, so 100,000 locks are allowed 3.5 s.
+pub const REFILL_REQUEST_INTERVAL: Duration = Duration::from_micros(440);
+/// Maximum lag behind its request schedule that a refill tries to catch up on. Whatever stalled it has also stalled
+/// lock operations, which have priority.
+pub const REFILL_MAX_LAG: Duration = REFILL_REQUEST_INTERVAL.saturating_mul(8);
+/// Pause between requests while a refill is still waiting to begin, and only counts and checks keys.
+pub const REFILL_COUNT_PAUSE: Duration = Duration::from_millis(1);
+/// Interval at which a refill publishes its progress. A proxy that cannot run the refill, for example because another
+/// one does, checks again at the same interval.
+pub const REFILL_POLL: Duration = Duration::from_millis(200);
+/// Delay before a refill checks that a lock it has copied still exists on the sources. A concurrent release has that
+/// long to reach them, so that the stale copy is noticed and deleted.
+pub const REFILL_SWEEP_DELAY: Duration = Duration::from_millis(100);
+/// Maximum backoff before a failed refill is attempted again.
+pub const REFILL_PAUSE_LONGEST: Duration = Duration::from_secs(6);
+/// The ttl, in milliseconds, of the key with which one proxy claims a refill so that others do not repeat the work. If
+/// that proxy stops renewing it, another takes over after this time.
+pub const REFILL_CLAIM_MS: u64 = 3_000;
+/// The ttl, in milliseconds, of the key with which a proxy vetoes a refill because it has found that a primary is also
+/// its upstream and so holds application data. The proxy renews the key at each of its own attempts.
+pub const REFILL_VETO_MS: u64 = 20_000;
+/// How long a refill reuses the result of checking whether the upstream is one of the primaries, unless a server
+/// restarts.
+pub const REFILL_UPSTREAM_CACHE: Duration = Duration::from_secs(10);
+/// Initial backoff before a refill reads again the keys on which its sources disagree.
+pub const REFILL_RETRY_FIRST: Duration = Duration::from_millis(10);
+/// The backoff at which a refill stops waiting for its sources to agree on an adopted lock. By then it has read the key
+/// five times in 150 ms.
+pub const REFILL_BLOCKER_DELAY: Duration = Duration::from_millis(160);
+/// Maximum backoff before a refill reads again the keys on which its sources disagree.
+pub const REFILL_RETRY_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of keys on which a refill's sources may disagree.
+pub const REFILL_DISPUTES: usize = 10_000;
+/// Maximum number of holders of a disputed shared lock that a refill remembers from one read of a source to the next.
+pub const REFILL_DISPUTED_READERS: usize = 100;
+/// Maximum number of holders of one shared lock that a refill copies. If a lock has more, the refill waits, and the
+/// primary stays quarantined.
+pub const REFILL_READERS: usize = 10_000;
+/// Maximum size of a reply that a refill reads, in bytes. The largest is `CLIENT LIST`, with up to 500 bytes per
+/// client.
+pub const REFILL_REPLY_BYTES: usize = 64 * 1024 * 1024;
+/// Maximum number of key names that a refill remembers, so that it copies a key only once although several primaries
+/// have it. That many take 9 MB.
+pub const REFILL_NAMES_MAX: usize = 450_000;
+/// Minimum capacity of the table of key names with which a refill avoids copying a key twice. It applies however few
+/// locks there are.
+pub const REFILL_NAMES_MIN: usize = 100_000;
+/// Maximum number of times that a refill rechecks a copied lock because of a take-over on the sources.
+pub const REFILL_SWEEPS: usize = 6;
+/// Estimated time for a refill to copy one lock, used until the actual rate has been measured.
+pub const REFILL_TIME_PER_LOCK: Duration = Duration::from_micros(20);
+
+/// Longest NOQUORUM error line, in bytes.
+pub const NOQUORUM_LINE_BYTES: usize = 1024;
+
+/// Size at which a batch to a primary is written, in bytes.
+pub const BATCH_BYTES: usize = 256 * 1024;
+
+/// Maximum number of lock operations that are combined into one Lua script call to a primary.
+pub const GROUP_OPERATIONS: usize = 48;
+/// After a primary has rejected a script call that combined several lock operations, how long each operation is sent in
+/// a call of its own.
+pub const GROUPS_COOLDOWN: Duration = Duration::from_secs(10);
+
+/// Maximum number of pending releases sent to a primary at a time.
+pub const PENDING_RELEASE_BATCH: usize = 256;
+
+/// Number of queued or unanswered operations that a connection to a primary processes, for example after it was lost,
+/// before it yields to other tasks.
+pub const OPERATIONS_PER_YIELD: usize = 64;
+/// Number of batches that a link writes before it yields to other tasks. With thousands of ready clients a yield takes
+/// a tenth of a second, so one batch per yield would let queued releases time out while the primary is idle.
+pub const BATCHES_PER_YIELD: usize = 32;
+
+/// How long a command is retried instead of failing while the membership is changing. Long enough for a busy machine.
+pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);
+/// Initial backoff before the first waiter in a lock's queue tries again, even if no release was announced. It doubles
+/// after each attempt, with jitter.
+pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(100);
+/// Maximum backoff between two attempts of the head of a wait queue.
+pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(1);
+/// How long a proxy remembers that another proxy waits for a lock. That proxy repeats its notice with each attempt.
+pub const REMOTE_WAITER_TTL: Duration = Duration::from_secs(5);
+/// How long a disconnected client's position in a wait queue is kept. Client libraries time out a read and retry.
+pub const QUEUE_POSITION_TTL: Duration = Duration::from_secs(10);
+
+/// The shortest pause between periodic rehearsals of a restart.
+pub const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
+/// A rehearsal reads every key, so the pause after it is this many times its duration.
+pub const REHEARSAL_PAUSE_FACTOR: u32 = 100;
+/// How long a rehearsal may read keys.
+pub const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How soon a new obstacle to a restart is logged.
+pub const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// The first and the longest wait for a script on a server whose scripts hang.
+pub const SCRIPT_HANG_WAITS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(3_600)];
+/// Minimum interval between two notices in which a proxy tells the others that it has waiters for the same lock,
+/// however often its waiters are woken.
+pub const QUEUE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a listing of locks waits for the primaries to have capacity for its next read.
+pub const ADMISSION_LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Under overload, admission control queues the commands of at least this many different lock keys, however slowly it
+/// is admitting commands. Queued commands are still rejected when their timeout expires.
+pub const ADMISSION_QUEUE_MIN: usize = 64;
+/// The minimum time for which requests must have been queued before the measured admission rate is trusted.
+pub const ADMISSION_RATE_WARMUP: Duration = Duration::from_millis(100);
+/// Time constant of the moving average that estimates how many commands per second admission control lets through under
+/// overload.
+pub const ADMISSION_RATE_WINDOW: Duration = Duration::from_secs(1);
+/// Cap on the interval between two admissions when the admission rate is estimated, so that a brief stall does not look
+/// like a low rate.
+pub const ADMISSION_MAX_GAP: Duration = Duration::from_millis(100);
+/// Number of repeated `NOQUORUM busy` replies that are sent before yielding to other tasks.
+pub const REJECTIONS_PER_YIELD: usize = 16;
+/// The longest time by which a repeated `NOQUORUM busy` reply is delayed in favor of other work. It also bounds the
+/// number of delayed replies if clients give up and reconnect.
+pub const REJECTION_MAX_DELAY: Duration = Duration::from_secs(5);
+/// Maximum number of locks for which a proxy remembers that another proxy waits.
+pub const REMOTE_WAITER_LOCKS: usize = 65_536;
+/// For one lock, the maximum number of other proxies that this proxy remembers as having a client that waits for
+/// exclusive access and is blocked by shared holders.
+pub const REMOTE_WRITERS: usize = 64;
+/// For fairness between proxies: once this proxy's waiters have won a lock this many times in a row while another proxy
+/// was waiting, they pause so that the other proxy can win it.
+pub const CONSECUTIVE_GRANTS: u32 = 16;
+
+/// Initial backoff before the proxy reconnects to a primary. It doubles after each failure, with jitter.
+pub const RECONNECT_FIRST: Duration = Duration::from_millis(50);
+/// Maximum backoff between two attempts to connect to a primary. It is short because a restarted primary cannot be
+/// refilled until a proxy has reconnected.
+pub const RECONNECT_MAX: Duration = Duration::from_millis(250);
+
+/// Number of keys that a primary examines per `SCAN` before it serves other requests.
+pub const SCANNED_KEYS: usize = 500;
+
+/// Maximum number of wait queues that are examined to find the longest ones.
+pub const QUEUES_SCANNED: usize = 10_000;
+/// Maximum number of patterns in `metrics.lock_patterns`. Each adds about 55 time series.
+pub const LOCK_PATTERNS: usize = 32;
+/// Maximum number of held locks whose hold time is being measured. Further grants are only counted.
+pub const TRACKED_LOCKS: usize = 100_000;
+/// Minimum interval between two searches for expired entries in a full table of locks whose hold time is measured.
+pub const TRACKED_LOCKS_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The default `set_name`.
+pub const SET_NAME_DEFAULT: &str = "main";
+/// How long a master votes after it was last confirmed. Several queries fit into it.
+pub const SENTINEL_CONFIRMATION: Duration = Duration::from_secs(5);
+/// Maximum number of servers that are remembered for one Sentinel service.
+pub const SENTINEL_SERVERS: usize = 256;
+/// How long a name's new address may take to show that it leads to the connected server.
+pub const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a server may still vote after the resolver has begun to show that its name has moved.
+pub const NAME_MOVE_TIME: Duration = NAME_INTERVAL.saturating_add(NAME_RECHECK_TIME).saturating_add(NAME_PROBE_TIMEOUT);
+/// Maximum number of further addresses that are remembered for one server.
+pub const NAME_ALIASES: usize = 64;
+/// Number of hash slots of a Redis Cluster.
+pub const HASH_SLOTS: u16 = 16_384;
+/// How often a cluster's topology is read while all connections to its masters work.
+pub const CLUSTER_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum time between two reads of a cluster's topology, however many connections to its masters fail.
+pub const CLUSTER_REFRESH_GAP: Duration = Duration::from_millis(100);
+/// Maximum number of keys requested with `CLUSTER GETKEYSINSLOT`, which blocks the server until it has listed them.
+pub const SLOT_KEYS_LISTED: usize = 50_000;
+/// Maximum number of bytes of a client's key or owner that a log line shows.
+pub const LOGGED_TEXT_BYTES: usize = 200;
+
+// Ranges and defaults of the configurable values, in milliseconds, bytes or counts, as each name says.
+
+pub const MAX_TTL_MS_DEFAULT: u64 = 60_000;
+/// The range of `clock_drift_factor`, in parts per million of the ttl (0 to 0.5).
+pub const CLOCK_DRIFT_PPM: RangeInclusive<u32> = 0..=500_000;
+pub const CLOCK_DRIFT_PPM_DEFAULT: u32 = 10_000;
+/// The default timeout for one primary's reply. Grants do not wait for an unresponsive minority, so it only delays what
+/// would be an error. A busy machine occasionally stalls for a few hundred milliseconds.
+pub const NODE_TIMEOUT_MS_DEFAULT: u64 = 500;
+/// The range of `silence_timeout_ms`, after which the proxy reconnects to a primary that has answered no request. The
+/// value must also be greater than `node_timeout_ms`.
+pub const SILENCE_TIMEOUT_MS: RangeInclusive<u64> = 2..=600_000;
+pub const SILENCE_TIMEOUT_MS_DEFAULT: u64 = 1_000;
+pub const CONNECT_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;
+pub const CONNECT_TIMEOUT_MS_DEFAULT: u64 = 1_000;
+/// The range of `members_memory_ms`: how long a proxy trusts the membership that a quorum last confirmed. Membership
+/// changes wait for that long, so the default is also the maximum: no proxy may trust it for longer than a proxy with
+/// the default waits.
+pub const MEMBERS_MEMORY_MS: RangeInclusive<u64> = 1_000..=MEMBERS_MEMORY_MS_DEFAULT;
+pub const MEMBERS_MEMORY_MS_DEFAULT: u64 = 600_000;
+pub const PROBE_INTERVAL_MS: RangeInclusive<u64> = 100..=60_000;
+pub const PROBE_INTERVAL_MS_DEFAULT: u64 = 1_000;
+/// Default number of connections to a primary whose server executes commands on several threads, such as Dragonfly.
+pub const MULTITHREADED_SERVER_LINKS: usize = 4;
+/// The range of the idle time before the first TCP keep-alive probe. The maximum is the largest value that Linux
+/// accepts, both for this time and for the probe interval.
+pub const KEEPALIVE_IDLE_MS: RangeInclusive<u64> = 1_000..=32_767_000;
+pub const KEEPALIVE_IDLE_MS_DEFAULT: u64 = 10_000;
+pub const KEEPALIVE_INTERVAL_MS: RangeInclusive<u64> = 1_000..=32_767_000;
+pub const KEEPALIVE_INTERVAL_MS_DEFAULT: u64 = 5_000;
+pub const KEEPALIVE_PROBES: RangeInclusive<u64> = 1..=20;
+pub const KEEPALIVE_PROBES_DEFAULT: u64 = 3;
+pub const KEY_BYTES: RangeInclusive<u64> = 1..=65_536;
+pub const KEY_BYTES_DEFAULT: u64 = 4_096;
+pub const WAITERS: RangeInclusive<u64> = 1..=10_000_000;
+pub const REPLY_NESTING: RangeInclusive<u64> = 8..=1_024;
+pub const REPLY_NESTING_DEFAULT: u64 = 128;
+pub const OPERATIONS_PER_PRIMARY: RangeInclusive<u64> = 64..=16_777_216;
+pub const OPERATIONS_PER_PRIMARY_DEFAULT: u64 = 65_536;

@@ -1,0 +1,239 @@
+//! Judges the set: whether it grants locks, and whether a primary may be restarted. No I/O.
+//!
+//! Readiness, the status page, the metrics and `redlock-proxy primaries` all report this one [`Snapshot`].
+
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+
+use crate::lock::Quorum;
+use crate::primary::members::SetWait;
+use crate::primary::{Primaries, PrimarySnapshot, PrimaryState};
+
+impl Primaries {
+    /// Judges the set by its current state and its latest rehearsal.
+    pub fn judge(&self, is_draining: bool) -> Snapshot {
+        let quorum = self.quorum().unwrap_or(self.configured_quorum);
+        let wait = self.wait();
+        let primaries = self.snapshot();
+        let voting = primaries.iter().filter(|primary| primary.state == PrimaryState::Up).count();
+        let ready = (primaries.is_empty() || voting >= quorum.needed()) && !is_draining;
+        let reclaims = self.shared().is_ok_and(|shared| shared.reclaims);
+        let keeps_locks = reclaims && !is_draining && wait.is_some_and(SetWait::follows_loss);
+        let mut obstacles = obstacles(&primaries.iter().map(Voter::of).collect::<Vec<_>>(), quorum.needed());
+        if obstacles.iter().all(|obstacle| obstacle.cause != Cause::FewVotes) {
+            obstacles.extend(self.rehearsals.finding());
+        }
+        obstacles.extend(self.durability_obstacle());
+        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles }
+    }
+}
+
+/// The state of all primaries at one point in time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The state of each primary, in configuration order.
+    pub primaries: Vec<PrimarySnapshot>,
+    /// Number of primaries that may vote.
+    pub voting: usize,
+    /// The quorum that a lock needs.
+    pub quorum: Quorum,
+    /// Whether the primaries let the proxy be ready: it is not draining, and a quorum may vote or no primaries are configured.
+    pub ready: bool,
+    /// Whether no lock can be granted, but holders need this proxy to reclaim theirs.
+    pub keeps_locks: bool,
+    /// Why and for how long the whole set of primaries is quarantined, or `None` if it is not.
+    pub wait: Option<SetWait>,
+    /// Why no primary should be restarted now.
+    pub obstacles: Vec<Obstacle>,
+}
+
+impl Snapshot {
+    /// Returns the number of primaries that must agree, or 0 if the proxy has no primaries and only relays.
+    pub fn needed(&self) -> usize {
+        if self.primaries.is_empty() { 0 } else { self.quorum.needed() }
+    }
+
+    /// Explains a missing quorum by listing the primaries that cannot vote, with the reasons:
+    /// `1 of 3 primaries vote, 2 needed: ADDRESS is down (…)`. The wait of a new set is no fault, and is explained
+    /// in one sentence instead.
+    pub fn without_quorum(&self) -> String {
+        let Self { primaries, voting, quorum, wait, .. } = self;
+        if let Some(wait) = wait.filter(|wait| !wait.follows_loss()) {
+            return wait.to_string();
+        }
+        let mut reason = format!("{voting} of {} primaries vote, {} needed", primaries.len(), quorum.needed());
+        let silent = primaries.iter().filter(|primary| primary.state != PrimaryState::Up);
+        for (primary, separator) in silent.zip([":"].into_iter().chain(std::iter::repeat(";"))) {
+            // Writing to a string cannot fail.
+            let _ = match primary.state {
+                PrimaryState::Down if !primary.last_error.as_deref().is_none_or(is_silence) => {
+                    write!(reason, "{separator} {} cannot vote", primary.address)
+                }
+                PrimaryState::Replica => write!(reason, "{separator} {} cannot vote", primary.address),
+                state => write!(reason, "{separator} {} is {state}", primary.address),
+            };
+            if !primary.quarantine.is_zero() {
+                let _ = write!(reason, " for {} s", primary.quarantine.as_secs() + 1);
+            }
+            if let Some(error) = &primary.last_error {
+                let _ = write!(reason, " ({})", error.strip_prefix("quarantined: ").unwrap_or(error));
+            }
+        }
+        if let Some(wait) = wait {
+            let _ = write!(reason, "; {wait}");
+        }
+        reason
+    }
+}
+
+/// Returns whether a primary's last error says that the server did not answer. The state `down` does not: a server that
+/// refuses the password, or is a cluster node, has that state too.
+fn is_silence(error: &str) -> bool {
+    ["connection refused", "connection lost", "not connected", "timed out"].iter().any(|text| error.starts_with(text))
+}
+
+/// A reason not to restart a primary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    pub cause: Cause,
+    /// What is wrong, and the remedy.
+    pub text: String,
+}
+
+/// The kinds of [`Obstacle`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// No vote can be spared.
+    FewVotes,
+    /// One machine has more votes than can be spared.
+    SharedHost,
+    /// A primary refuses new connections, or a command that locks need.
+    NoAccess,
+    /// The restarted primary would wait for its whole quarantine.
+    NoRefill,
+    /// Likewise, as this proxy's configuration demands.
+    RefillOff,
+    /// `quarantine` is off, and a primary does not sync every write.
+    NoSync,
+    /// `quarantine` is off, and a primary does not show whether it does.
+    SyncUnknown,
+}
+
+impl Cause {
+    pub const ALL: [Self; 7] = [
+        Self::FewVotes,
+        Self::SharedHost,
+        Self::NoAccess,
+        Self::NoRefill,
+        Self::RefillOff,
+        Self::NoSync,
+        Self::SyncUnknown,
+    ];
+
+    /// The name in replies, labels and `--accept`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::FewVotes => "few_votes",
+            Self::SharedHost => "shared_host",
+            Self::NoAccess => "no_access",
+            Self::NoRefill => "no_refill",
+            Self::RefillOff => "refill_off",
+            Self::NoSync => "no_sync",
+            Self::SyncUnknown => "sync_unknown",
+        }
+    }
+
+    /// Whether neither the primaries' states nor the configuration show it, so that it needs a warning of its own.
+    pub const fn is_latent(self) -> bool {
+        !matches!(self, Self::FewVotes | Self::RefillOff)
+    }
+
+    pub(crate) fn because(self, text: String) -> Obstacle {
+        Obstacle { cause: self, text }
+    }
+}
+
+/// The facts about a primary that [`obstacles`] needs. Proxies of every version report them.
+#[derive(Debug, Clone, Copy)]
+pub struct Voter<'a> {
+    pub name: &'a str,
+    /// The address of its current server.
+    pub server: &'a str,
+    pub votes: bool,
+    /// Whether it is connecting or quarantined.
+    pub is_joining: bool,
+    pub why_not: &'a str,
+}
+
+impl<'a> Voter<'a> {
+    fn of(primary: &'a PrimarySnapshot) -> Self {
+        Self {
+            name: &primary.address,
+            server: primary.current_address.as_ref().unwrap_or(&primary.address),
+            votes: primary.state == PrimaryState::Up,
+            is_joining: matches!(primary.state, PrimaryState::Connecting | PrimaryState::Quarantined),
+            why_not: primary.last_error.as_deref().unwrap_or("not connected"),
+        }
+    }
+
+    fn host(&self) -> &'a str {
+        match self.server.rsplit_once(':') {
+            Some((host, _)) if !["unix", "localhost", "[::1]"].contains(&host) => host,
+            _ => "127.0.0.1",
+        }
+    }
+}
+
+/// Returns why fewer than `quorum` primaries would vote while a server or its machine restarts.
+pub fn obstacles(primaries: &[Voter<'_>], quorum: usize) -> Vec<Obstacle> {
+    let voters: Vec<Voter<'_>> = primaries.iter().copied().filter(|primary| primary.votes).collect();
+    let few_votes = few_votes(primaries, &voters, quorum).map(|text| Cause::FewVotes.because(text));
+    few_votes.or_else(|| Some(Cause::SharedHost.because(shared_host(&voters, quorum)?))).into_iter().collect()
+}
+
+fn few_votes(primaries: &[Voter<'_>], voters: &[Voter<'_>], quorum: usize) -> Option<String> {
+    if let Some(Voter { name, why_not, .. }) = primaries.iter().find(|primary| primary.is_joining) {
+        return Some(format!("{name} does not vote yet ({why_not}); wait until it does"));
+    }
+    let (voting, total) = (voters.len(), primaries.len());
+    if voting <= quorum {
+        let remedy = match primaries.iter().find(|primary| !primary.votes) {
+            Some(Voter { name, why_not, .. }) => format!("first repair {name} ({why_not})"),
+            None => "add primaries".to_owned(),
+        };
+        return Some(format!("{voting} of {total} vote, and {quorum} must vote while one is down; {remedy}"));
+    }
+    Some(format!("{}; move a slot to another shard", crowding(voters, quorum, |voter| voter.server)?))
+}
+
+fn shared_host(voters: &[Voter<'_>], quorum: usize) -> Option<String> {
+    let first = voters.first()?.host();
+    if first.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback()) && voters.iter().all(|voter| voter.host() == first) {
+        return None;
+    }
+    let remedy = match voters.iter().find(|voter| voter.name != voter.server) {
+        None => "move one to another machine",
+        Some(voter) if voter.name.starts_with("slot:") => {
+            "fail one back with CLUSTER FAILOVER on a replica on another machine"
+        }
+        Some(_) => "fail one back to another machine with SENTINEL FAILOVER and the name of its service",
+    };
+    Some(format!("{}; {remedy}", crowding(voters, quorum, Voter::host)?))
+}
+
+/// Describes a `place` without which no quorum votes.
+fn crowding<'a>(voters: &[Voter<'a>], quorum: usize, place: impl Fn(&Voter<'a>) -> &'a str) -> Option<String> {
+    voters.iter().map(&place).find_map(|crowded| {
+        let names: Vec<&str> = voters.iter().filter(|voter| place(voter) == crowded).map(|voter| voter.name).collect();
+        let (there, voting) = (names.len(), voters.len());
+        (voting - there < quorum).then(|| {
+            let names = names.join(", ");
+            format!(
+                "{there} of the {voting} that vote are on {crowded}, and {quorum} must vote while it is down ({names})"
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,166 @@
+//! Rehearses a restart: tries the commands, connections and reads that it would need, and changes nothing.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::BytesMut;
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::health::{Cause, Obstacle};
+use super::writes;
+use crate::limits::{OBSTACLE_LOG_INTERVAL, REHEARSAL_INTERVAL, REHEARSAL_PAUSE_FACTOR, REHEARSAL_TIMEOUT};
+use crate::lock::NodeId;
+use crate::net::naming_command;
+use crate::primary::discovery::locator::locked;
+use crate::primary::link::Settings;
+use crate::primary::link::wire::Wire;
+use crate::primary::members::Membership;
+use crate::primary::operation::{Query, Script};
+use crate::primary::reason::{classify, is_no_script};
+use crate::primary::refill::servers::RefillWire;
+use crate::primary::refill::{RefillError, RefillSet as _, Refiller};
+use crate::primary::{LockNode as _, NoVoteReason, Primaries, PrimaryState};
+use crate::protocol::{Answer, encode_request};
+
+const LOG_TARGET: &str = "redlock_proxy::primary::rehearsal";
+
+#[derive(Debug)]
+pub(crate) struct Rehearsals {
+    /// Has connections and cursors of its own, since a real refill may begin at any time.
+    refiller: Option<Refiller<RefillWire>>,
+    /// When the last complete rehearsal began. It is locked while one runs.
+    began: tokio::sync::Mutex<Option<Instant>>,
+    finding: Mutex<Option<Obstacle>>,
+}
+
+impl Rehearsals {
+    pub(crate) fn new(refiller: Option<Refiller<RefillWire>>) -> Self {
+        Self { refiller, began: None.into(), finding: None.into() }
+    }
+
+    pub(crate) fn finding(&self) -> Option<Obstacle> {
+        locked(&self.finding).clone()
+    }
+}
+
+impl Primaries {
+    /// Returns the obstacles to a restart, after a rehearsal if that can matter. Concurrent callers share one.
+    pub async fn rehearse(&self) -> Vec<Obstacle> {
+        let asked = Instant::now();
+        let mut began = self.rehearsals.began.lock().await;
+        if *began <= Some(asked) {
+            self.update_durability().await;
+        }
+        let obstacles = self.judge(false).obstacles;
+        if *began > Some(asked) || lacks_votes(&obstacles) {
+            return obstacles;
+        }
+        let now = Instant::now();
+        let finding = self.find_obstacle().await.err();
+        *locked(&self.rehearsals.finding) = finding;
+        *began = Some(now);
+        self.judge(false).obstacles
+    }
+
+    /// Keeps the finding current for the status page and the metrics.
+    pub async fn keep_rehearsing(self: Arc<Self>) {
+        loop {
+            sleep(OBSTACLE_LOG_INTERVAL).await;
+            let began = Instant::now();
+            if !lacks_votes(&self.judge(false).obstacles) && !lacks_votes(&self.rehearse().await) {
+                sleep(REHEARSAL_INTERVAL.max(began.elapsed() * REHEARSAL_PAUSE_FACTOR)).await;
+            }
+        }
+    }
+
+    /// Logs each latent obstacle when it appears.
+    pub async fn report_obstacles(self: Arc<Self>) {
+        let mut logged = Vec::new();
+        loop {
+            sleep(OBSTACLE_LOG_INTERVAL).await;
+            let obstacles = self.judge(false).obstacles;
+            for new in obstacles.iter().filter(|it| it.cause.is_latent() && !logged.contains(*it)) {
+                tracing::warn!(target: LOG_TARGET, "do not restart a primary: {}", new.text);
+            }
+            logged = obstacles;
+        }
+    }
+
+    async fn find_obstacle(&self) -> Result<(), Obstacle> {
+        let voters = self.all.iter().filter(|primary| primary.shown_state() == PrimaryState::Up);
+        let voters: Vec<NodeId> = voters.map(|primary| primary.node).collect();
+        let access = async |node: NodeId| {
+            let settings = &self.servers[node.index()];
+            let obstacle = |text| Cause::NoAccess.because(format!("{} {text}", settings.locator));
+            self.try_commands(settings).await.map_err(obstacle)?;
+            try_connection(settings).await.map_err(obstacle)
+        };
+        try_join_all(voters.iter().map(|node| access(*node))).await?;
+        self.try_refill(&voters).await
+    }
+
+    /// Permissions may have changed since the handshake.
+    async fn try_commands(&self, Settings { node, keys, silence_timeout, .. }: &Settings) -> Result<(), String> {
+        let (key, script) = (&keys.trial[..], Script::new("return 0"));
+        let commands: [&[&[u8]]; 6] = [
+            &[b"SET", key, b"0", b"XX"],
+            &[b"DEL", key],
+            &[b"PTTL", key],
+            &[b"PEXPIRE", key, b"1"],
+            &[b"EVAL", script.source().as_bytes(), b"1", key, b"0", b"1"],
+            &[b"EVALSHA", script.digest().as_bytes(), b"1", key, b"0", b"1"],
+        ];
+        let mut encoded = BytesMut::new();
+        for command in commands {
+            encode_request(command, &mut encoded);
+        }
+        let (query, outcome) = Query::new(&encoded, commands.len());
+        self.all[node.index()].submit(query.into(), *silence_timeout);
+        let outcome = outcome.await.unwrap_or(Err(NoVoteReason::ConnectionLost));
+        let (replies, _) = outcome.map_err(|reason| format!("does not answer ({reason}); check it, and try again"))?;
+        replies.iter().zip(commands).try_for_each(|(reply, command)| match reply {
+            Answer::Error(error) if !is_no_script(error) => {
+                let reason = classify(&naming_command(error, command));
+                Err(writes::describe(&reason).unwrap_or_else(|| format!("cannot vote ({reason}); try again")))
+            }
+            _ => Ok(()),
+        })
+    }
+
+    async fn try_refill(&self, voters: &[NodeId]) -> Result<(), Obstacle> {
+        let quarantine = self.shared().map(|shared| shared.read(Membership::quarantine)).unwrap_or_default();
+        let refiller = self.rehearsals.refiller.as_ref().filter(|refiller| quarantine > refiller.wait);
+        let Some((refiller, first)) = refiller.zip(voters.first()) else { return Ok(()) };
+        // A cancelled rehearsal may have left connections to servers that are gone.
+        refiller.set.show(*first, None);
+        let outcome = timeout(REHEARSAL_TIMEOUT, refiller.rehearse(voters, quarantine)).await;
+        refiller.set.show(*first, None);
+        let reason = match &outcome {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => format!("{error}{}", error.remedy()),
+            Err(_) => "reading the keys takes too long; give the locks servers of their own".to_owned(),
+        };
+        let cause = if outcome == Ok(Err(RefillError::Off)) { Cause::RefillOff } else { Cause::NoRefill };
+        let seconds = quarantine.as_millis().div_ceil(1_000);
+        let obstacle = cause.because(format!("a restarted primary would not vote for {seconds} s: {reason}"));
+        // Every user may read the finding, so only the log names the key.
+        if let Ok(Err(error @ RefillError::UnprovenKey(..))) = &outcome
+            && self.rehearsals.finding().as_ref() != Some(&obstacle)
+        {
+            tracing::warn!(target: LOG_TARGET, key = refiller.set.logged_key(error), "this key would prevent a refill");
+        }
+        Err(obstacle)
+    }
+}
+
+async fn try_connection(settings: &Settings) -> Result<(), String> {
+    let limit = settings.connect_timeout + settings.silence_timeout;
+    let connected = timeout(limit, async { Wire::connect(settings).await?.demand(&[b"CLIENT", b"ID"]).await }).await;
+    connected.unwrap_or(Err(NoVoteReason::TimedOut(limit))).map(drop).map_err(|reason| {
+        format!("refuses new connections ({reason}); correct its entry in `primaries`, or the server's settings")
+    })
+}
+
+fn lacks_votes(obstacles: &[Obstacle]) -> bool {
+    obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes)
+}

@@ -1,0 +1,59 @@
+//! Notices a server that answers, but refuses writes. Every probe includes a write that changes nothing.
+//!
+//! Such a primary is reported as down. Its links stay open, since a full server can still extend and release locks.
+
+use std::sync::Mutex;
+
+use crate::lock::Moment;
+use crate::primary::NoVoteReason;
+use crate::primary::discovery::locator::{Locator, locked};
+use crate::primary::reason::classify;
+use crate::protocol::Answer;
+
+const LOG_TARGET: &str = "redlock_proxy::primary::writes";
+
+/// Why and since when a primary refuses writes.
+#[derive(Debug, Default)]
+pub(crate) struct WriteRefusal(Mutex<Option<(String, Moment)>>);
+
+impl WriteRefusal {
+    pub(crate) fn get(&self) -> Option<(String, Moment)> {
+        locked(&self.0).clone()
+    }
+
+    pub(crate) fn clear(&self) {
+        *locked(&self.0) = None;
+    }
+
+    /// Handles the reply to a probe's write.
+    pub(crate) fn record(&self, reply: &Answer, primary: &Locator, now: Moment) {
+        let reason = if let Answer::Error(error) = reply { describe(&classify(error)) } else { None };
+        let mut refusal = locked(&self.0);
+        if refusal.as_ref().map(|(known, _)| known) == reason.as_ref() {
+            return;
+        }
+        if let Some(reason) = &reason {
+            tracing::warn!(target: LOG_TARGET, %primary, %reason, "this primary does not vote");
+        } else {
+            tracing::info!(target: LOG_TARGET, %primary, "accepts writes again");
+        }
+        *refusal = reason.map(|reason| (reason, now));
+    }
+}
+
+/// Returns `None` for an error that reads get too, and that the link reports by itself.
+pub(crate) fn describe(reason: &NoVoteReason) -> Option<String> {
+    let remedy = match reason {
+        NoVoteReason::OutOfMemory => "raise its maxmemory, or move other data away",
+        NoVoteReason::Other(text) if text.starts_with("NOREPLICAS") => {
+            "restore its replicas, or set min-replicas-to-write to 0"
+        }
+        NoVoteReason::Other(text) if text.starts_with("MISCONF") => "repair its disk, or disable persistence",
+        NoVoteReason::Other(text) if text.starts_with("NOPERM") => "correct its ACL",
+        NoVoteReason::Other(_) | NoVoteReason::ReadOnly => "check its log",
+        _ => return None,
+    };
+    let reason = reason.to_string();
+    let first_sentence = reason.split(". ").next().unwrap_or_default().trim_end_matches('.');
+    Some(format!("refuses writes: {first_sentence}: {remedy}"))
+}

@@ -1,0 +1,227 @@
+//! The link: one ordered, pipelined connection to one primary, kept open for as long as the proxy runs.
+//!
+//! Operations queued since the last wake-up are written together as a batch, and their replies are processed in the
+//! same order. So on one primary, operations on a key take effect in the order in which they were submitted. Each batch
+//! ends with queries for the primary's clock and marker, whose replies show whether the batch's votes count.
+//!
+//! An operation has one of three outcomes. *Answered*: the server reported the result. *Silent*: it was written, but no
+//! usable reply arrived in time; it may have been executed, and it keeps its slot in the reply order. *Unsent*: it was
+//! never written, because there is no connection, the queue is full, or its round no longer needs it.
+//!
+//! A slow server keeps its connection, because reconnecting would lose the ordering. The connection is replaced only
+//! when it breaks, or stays silent while a new one is answered. The new connection kills the previous
+//! one on the server, sends the releases that are still pending, and only then takes new work.
+//!
+//! The logic does no I/O, so the simulation runs it unchanged: [`Link`] is the state that outlives connections, and
+//! [`Connection`](connection::Connection) is the state machine of one. `driver` runs both on tokio.
+
+pub(super) mod connection;
+pub(super) mod control;
+pub(super) mod driver;
+pub(super) mod groups;
+pub(super) mod handshake;
+pub(super) mod inbox;
+pub(super) mod pipeline;
+mod script_hang;
+pub(super) mod shard;
+pub(super) mod window;
+pub(super) mod wire;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use self::control::{AcquireForm, DeleteForm, Dialect, ReadForm, ScriptForm};
+use self::handshake::{RoleQuery, ServerRuns};
+use self::inbox::Inbox;
+use super::checks::durability::Durability;
+use super::checks::eviction::Evictions;
+use super::checks::writes::WriteRefusal;
+use super::discovery::locator::Locator;
+use super::members::{Membership, ServerId};
+use super::membership::own_keys::OwnKeys;
+use super::membership::shared::SharedMembers;
+use super::operation::{Script, scripts};
+use super::status::PrimaryState;
+use super::status::logged::Logged;
+use super::{Links, NoVoteReason};
+use crate::backoff::Backoff;
+use crate::counters::Counters;
+use crate::entropy::Entropy;
+use crate::limits::{RECONNECT_FIRST, RECONNECT_MAX};
+use crate::lock::NodeId;
+use crate::net::Tcp;
+use crate::net::tls::plain_hint;
+
+const LOG_TARGET: &str = "redlock_proxy::primary::link";
+
+/// The state of a link that survives reconnects: its settings and its operation queue.
+#[derive(Debug)]
+pub struct Link {
+    settings: Settings,
+    inbox: Arc<Inbox>,
+    /// The random number generator for the epochs of the markers that this connection writes.
+    entropy: Arc<dyn Entropy>,
+    /// Set to `true` once this link's first connection attempt has an outcome. The first lock commands after startup
+    /// wait for that.
+    tried: watch::Sender<bool>,
+}
+
+impl Link {
+    pub(crate) fn new(
+        settings: Settings,
+        inbox: Arc<Inbox>,
+        entropy: Arc<dyn Entropy>,
+        tried: watch::Sender<bool>,
+    ) -> Self {
+        Self { settings, inbox, entropy, tried }
+    }
+
+    /// Waits until there may be something to send to the primary: an operation was submitted, or the membership state
+    /// changed.
+    pub async fn notified(&self) {
+        self.inbox.filled().await;
+    }
+
+    /// Returns whether the link is idle: no operation is queued or in flight, and no release awaits a retry.
+    pub fn is_drained(&self) -> bool {
+        self.inbox.is_drained()
+    }
+
+    /// Runs `change` on the state that decides which primaries may vote, which all of the proxy's connections share.
+    /// Returns `None` if that state is not kept, because primaries are trusted never to lose data.
+    pub fn with_members<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> Option<R> {
+        self.settings.members.as_ref().map(|members| members.change(change))
+    }
+
+    /// Marks the link as disconnected: queued and new operations fail immediately instead of waiting for a connection.
+    pub fn disconnect(&self, reason: &NoVoteReason) {
+        self.inbox.disconnect(reason);
+        self.settings.write_refusal.clear();
+        self.log_no_vote(reason);
+        self.tried.send_replace(true);
+        self.with_members(|known| known.lost(self.settings.node));
+    }
+
+    /// Records `reason`, why there is no connection to the primary, in the status that `INFO` shows. Logs a warning
+    /// only when the primary's state changes.
+    fn log_no_vote(&self, reason: &NoVoteReason) {
+        let status = &self.inbox.status;
+        status.set_error(reason.to_string());
+        let state = PrimaryState::after(reason);
+        let Settings { locator, logged, .. } = &self.settings;
+        let is_new_state = status.state() != state && logged.is_new_state(state.to_string());
+        if is_new_state {
+            logged.forget_findings();
+        }
+        // A server that was unreachable may now say why it refuses.
+        let is_new_refusal = matches!(reason, NoVoteReason::Other(text) if logged.is_new_finding(&**text));
+        if is_new_state || is_new_refusal {
+            let is_untried = status.state() == PrimaryState::Connecting && locator.address.tls().is_none();
+            let hint = plain_hint(&reason.to_string()).filter(|_| is_untried);
+            tracing::warn!(target: LOG_TARGET, primary = %locator, %reason, hint, "this primary does not vote");
+        } else {
+            tracing::debug!(target: LOG_TARGET, primary = %locator, %reason, "still does not vote");
+        }
+        status.set_state(state, self.inbox.clock.now());
+    }
+}
+
+/// What the handshake has established about a connection and its server.
+#[derive(Debug)]
+pub struct Peer {
+    /// The server's `CLIENT ID` for this connection.
+    client_id: i64,
+    /// The run id of the server process.
+    run: String,
+    dialect: Dialect,
+    /// The server's last clock reading, in microseconds of Unix time.
+    time: u64,
+    /// The server's name and version.
+    server: String,
+    /// As of the handshake, except that the policy follows the probes.
+    evictions: Evictions,
+    role_query: RoleQuery,
+    /// Whether probes include a write. A simulated server refuses none.
+    may_refuse_writes: bool,
+}
+
+/// The Redis-compatible server products that support different commands, so that the proxy must send each its own
+/// variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerKind {
+    Redis6,
+    Redis7,
+    Valkey9,
+    Dragonfly,
+}
+
+impl Peer {
+    /// Builds the result of a connection handshake for a simulated server of the given `kind`; the real handshake
+    /// detects each capability instead. The simulated server should have the [`script_sources`] loaded.
+    pub fn new(kind: ServerKind, client_id: i64, run: &str, time: u64) -> Self {
+        let (acquire, delete, scripts) = match kind {
+            ServerKind::Redis6 => (AcquireForm::SetNxThenGet, DeleteForm::Script, ScriptForm::Grouped),
+            ServerKind::Redis7 => (AcquireForm::SetNxGet, DeleteForm::Script, ScriptForm::Grouped),
+            ServerKind::Valkey9 => (AcquireForm::SetNxGet, DeleteForm::Delifeq, ScriptForm::Grouped),
+            ServerKind::Dragonfly => (AcquireForm::SetNxGet, DeleteForm::DelexIfeq, ScriptForm::GroupedByThread(4)),
+        };
+        Self {
+            client_id,
+            run: run.to_owned(),
+            dialect: Dialect { acquire, delete, read_form: ReadForm::Mget, scripts, has_shard_channels_only: false },
+            time,
+            server: format!("{kind:?}"),
+            evictions: Evictions::default(),
+            role_query: RoleQuery::Role,
+            may_refuse_writes: false,
+        }
+    }
+}
+
+/// Returns the source of each script that the handshake loads, and that a link then calls by its digest.
+pub fn script_sources() -> impl Iterator<Item = &'static str> {
+    scripts().map(Script::source)
+}
+
+/// The backoff between connection attempts. Use it with jitter, so that proxies that lost a primary at the same time do
+/// not reconnect at the same time.
+pub(crate) const RECONNECT_BACKOFF: Backoff = Backoff::between(RECONNECT_FIRST, RECONNECT_MAX);
+
+/// The configuration of one link: the settings for its primary, and the state shared by all primaries of the set.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    pub(crate) node: NodeId,
+    pub(crate) locator: Arc<Locator>,
+    /// The addresses of all primaries, in configuration order.
+    pub(crate) addresses: Arc<[Arc<str>]>,
+    pub(crate) keys: Arc<OwnKeys>,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) silence_timeout: Duration,
+    pub(crate) probe_interval: Duration,
+    pub(crate) tcp: Tcp,
+    pub(crate) reply_nesting: usize,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) server_runs: Arc<ServerRuns>,
+    /// The number of links to this primary.
+    pub(crate) links: Arc<Links>,
+    /// The membership state, which decides whether a primary may vote. `None` if primaries are trusted never to lose
+    /// data.
+    pub(crate) members: Option<Arc<SharedMembers>>,
+    pub(crate) logged: Arc<Logged>,
+    pub(crate) write_refusal: Arc<WriteRefusal>,
+    pub(crate) durability: Arc<Durability>,
+}
+
+impl Settings {
+    /// Records the data loss on `server` that `reason` shows, if any.
+    pub(crate) fn record_loss(&self, server: ServerId, reason: &NoVoteReason) {
+        if let Some((members, loss)) = self.members.as_ref().zip(reason.data_loss()) {
+            members.change(|known| known.record_loss(self.node, server, loss));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,588 @@
+//! The state machine of one established connection to a primary. No I/O.
+//!
+//! As in quinn-proto, a driver feeds it input and time, and polls it for output:
+//!
+//! | when | the driver calls |
+//! |---|---|
+//! | replies have arrived | [`Connection::handle_replies`] |
+//! | the time from [`Connection::poll_timeout`] has come | [`Connection::handle_timeout`] |
+//! | after either, and when [`Link::notified`] completes | [`Connection::poll_transmit`], if all earlier output is written |
+//! | the socket does not accept all output | [`Connection::handle_blocked`] |
+//! | the connection [is suspended](Connection::is_suspended), but a new one is answered | [`Connection::close`] |
+//! | a call has failed, or the socket has | [`Connection::close`] |
+//!
+//! The output buffer belongs to the driver, so requests are encoded directly into the buffer that is written.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::time::Instant;
+
+use super::groups::{Groups, write_alone};
+use super::handshake::{StaleConnections, is_primary, other_role, unix_micros};
+use super::inbox::Backlog;
+use super::pipeline::{Event, Pipeline, Queued};
+use super::window::{Answered, Window};
+use super::{Link, Peer, Settings};
+use crate::clock;
+use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST};
+use crate::log::text;
+use crate::primary::checks::eviction::{READ_COUNT, READ_POLICY};
+use crate::primary::members::{MarkerTask, ServerId, process_of};
+use crate::primary::membership::shared;
+use crate::primary::operation::{Cancelled, Encoder, ScriptCall};
+use crate::primary::reason::{classify, sanitized_text, unexpected};
+use crate::primary::status::PrimaryState;
+use crate::primary::{NoVoteReason, Operation, QuarantineReason};
+use crate::protocol::{Answer, encode_request};
+
+const LOG_TARGET: &str = "redlock_proxy::primary::link::connection";
+
+/// Stands in for a timer that is not needed.
+const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+
+/// The state machine, without I/O, of one connection to a primary: it builds pipelined batches of lock operations,
+/// turns replies into votes, and enforces deadlines.
+#[derive(Debug)]
+pub struct Connection {
+    link: Arc<Link>,
+    peer: Peer,
+    pipeline: Pipeline,
+    /// The congestion window, which limits the number of operations in flight.
+    window: Window,
+    /// Operations taken from the link's submission queue and not yet written to the socket.
+    backlog: Backlog,
+    /// Operations held back while a batch is built, so that those with the same script can share one call. They are
+    /// written before the batch ends.
+    groups: Groups,
+    /// Operations to resend with the script's source, because the server did not have the script.
+    resend: Vec<Queued>,
+    /// Lock releases that the server failed to execute. They are retried when the next periodic health probe is sent.
+    refused: Vec<Operation>,
+    /// Whether the socket has not yet accepted all of the last batch.
+    is_blocked: bool,
+    /// Whether the connection only waits for a silent server's replies.
+    is_suspended: bool,
+    /// Start of the silence timeout: when data last arrived, or when a batch was written to an idle connection.
+    last_activity: Instant,
+    next_probe: Instant,
+    /// The voting state last reported for `INFO`: `Ok` if the primary votes, otherwise the reason why it does not.
+    votes: Result<(), NoVoteReason>,
+    /// When to check next whether the primary's marker must be written. `None` if no timer is needed, because only a
+    /// change of the membership state can make a write necessary.
+    marker_task_at: Option<Instant>,
+    /// The server's error from the last failed write of the primary's marker, if any.
+    marker_error: Option<Arc<str>>,
+    /// Membership revision at the last marker check.
+    revision: u64,
+    /// Whether the batch being built writes the primary's marker or membership record, which the same batch must then
+    /// read back.
+    has_marked: bool,
+}
+
+impl Connection {
+    /// Creates the state machine for a newly opened connection to a primary, after its handshake. From now on, `link`
+    /// accepts operations instead of failing them.
+    pub fn new(link: Arc<Link>, peer: Peer, now: Instant) -> Self {
+        let (inbox, moment) = (&link.inbox, link.inbox.clock.now());
+        inbox.status.read_clock(peer.time, moment, moment);
+        inbox.status.set_server(peer.server.clone());
+        if let Some(policy) = peer.evictions.policy {
+            inbox.status.set_error(format!("may evict keys, and drops live locks when it does: {policy}"));
+        }
+        let mut connection = Self {
+            pipeline: Pipeline::new(peer.dialect).counting(&inbox.status.votes),
+            window: Window::new(inbox.capacity, now),
+            backlog: Backlog::default(),
+            groups: Groups::default(),
+            resend: Vec::new(),
+            refused: Vec::new(),
+            is_blocked: false,
+            is_suspended: false,
+            last_activity: now,
+            next_probe: now,
+            votes: Err(NoVoteReason::NotConnected),
+            marker_task_at: Some(now),
+            marker_error: None,
+            revision: 0,
+            has_marked: false,
+
+            link,
+            peer,
+        };
+        connection.report_status();
+        connection.link.inbox.open();
+        connection
+    }
+
+    /// Encodes the next batch, if there is one, into `output`, which must be empty. Returns `true` if another batch can
+    /// follow immediately.
+    ///
+    /// A batch contains, in order: operations to resend with their script's source; the periodic role check; either
+    /// releases left undelivered by previous connections or queued operations; and the reads of the clock and the
+    /// marker, which show whether the batch's votes count.
+    pub fn poll_transmit(&mut self, now: Instant, output: &mut BytesMut) -> bool {
+        debug_assert!(output.is_empty(), "a batch is built only after the previous one is written");
+        self.is_blocked = false;
+        if self.is_suspended {
+            return false;
+        }
+        let was_idle = self.pipeline.is_empty();
+        for queued in std::mem::take(&mut self.resend) {
+            self.encode(queued, ScriptCall::Source, output);
+        }
+        let probes = self.next_probe <= now;
+        if probes {
+            for release in std::mem::take(&mut self.refused) {
+                self.link.inbox.keep_pending(&release);
+            }
+            self.next_probe = now + self.link.settings.probe_interval;
+            encode_request(self.peer.role_query.words(), output);
+            self.pipeline.push_probe(now);
+            if self.peer.may_refuse_writes {
+                encode_request(&[b"SET", &self.link.settings.keys.trial, b"0", b"XX"], output);
+                self.pipeline.push_trial();
+            }
+        }
+        let (window, in_flight) = (&mut self.window, self.pipeline.len());
+        if let Some(releases) = self.link.inbox.take_earlier_releases(|count| window.allowed(count, in_flight, now)) {
+            for release in releases {
+                self.encode(Queued::unawaited(release.into_operation()), ScriptCall::Digest, output);
+            }
+            // New operations wait in the backlog, where the timer enforces their deadlines.
+            self.backlog.fill(|queue| self.link.inbox.take_queued(queue));
+        } else {
+            self.encode_queued(now, output);
+        }
+        self.run_marker_task(probes, now, output);
+        self.end_batch(probes, now, output);
+        if was_idle && !output.is_empty() {
+            self.last_activity = now;
+        }
+        self.publish_load();
+        let waiting = self.backlog.len() + usize::from(self.link.inbox.has_capacity_for_pending());
+        self.window.allowed(waiting, self.link.inbox.windowed(self.pipeline.len()), now) > 0
+    }
+
+    /// Handles a full socket send buffer: moves newly submitted operations to this connection's backlog, where they can
+    /// time out. Call it instead of [`poll_transmit`](Self::poll_transmit) for as long as unwritten output remains.
+    pub fn handle_blocked(&mut self) {
+        self.is_blocked = true;
+        self.backlog.fill(|queue| self.link.inbox.take_queued(queue));
+        self.publish_load();
+    }
+
+    /// Processes the replies that have arrived from the primary. `next` decodes one reply from the caller's read
+    /// buffer, or returns `None` if more bytes are needed. After an error the connection must be closed.
+    pub fn handle_replies(
+        &mut self,
+        now: Instant,
+        mut next: impl FnMut() -> Result<Option<Answer>, NoVoteReason>,
+    ) -> Result<(), NoVoteReason> {
+        self.last_activity = now;
+        if std::mem::take(&mut self.is_suspended) {
+            self.link.inbox.open();
+            self.report_status();
+        }
+        clock::read_once(|| {
+            while let Some(answer) = next()? {
+                match self.pipeline.answered(answer) {
+                    Ok(false) => {}
+                    Ok(true) => self.settle_batch()?,
+                    Err(Answer::Error(error)) => return Err(classify(&error)),
+                    Err(_) => return Err(NoVoteReason::Other("an answer to nothing that was asked".into())),
+                }
+            }
+            Ok(())
+        })?;
+        self.publish_load();
+        Ok(())
+    }
+
+    /// Casts a failure vote for each operation whose deadline has passed. [Suspends](Self::is_suspended) the connection
+    /// if the server has sent nothing for the silence timeout.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        let inbox = &self.link.inbox;
+        inbox.status.unknown.add(self.pipeline.sweep(now));
+        // Operations whose deadline passed in the backlog were never sent.
+        self.backlog.take_due(now).into_iter().for_each(|queued| inbox.timed_out(queued));
+        if self.silence_deadline().is_some_and(|deadline| deadline <= now) {
+            self.suspend();
+        }
+        self.publish_load();
+    }
+
+    /// Whether the server is silent. The primary then counts as down and gets no new operations, but replies to those in
+    /// flight still count, and the first ends the suspension. The driver closes the connection if a new one works.
+    pub fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    fn suspend(&mut self) {
+        let Link { settings, inbox, .. } = &*self.link;
+        let reason = settings.locator.report_failure(NoVoteReason::TimedOut(settings.silence_timeout));
+        self.link.disconnect(&reason);
+        // Pending releases are sent first afterwards, so no operation that they could overtake may stay queued.
+        std::mem::take(&mut self.backlog).into_iter().for_each(|queued| inbox.unsent(queued, reason.clone()));
+        self.votes = Err(reason);
+        self.is_suspended = true;
+    }
+
+    fn silence_deadline(&self) -> Option<Instant> {
+        let is_waiting = !self.pipeline.is_empty() && !self.is_suspended;
+        is_waiting.then(|| self.last_activity + self.link.settings.silence_timeout)
+    }
+
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next. An earlier call is harmless.
+    pub fn poll_timeout(&self) -> Instant {
+        if self.is_suspended {
+            return self.pipeline.earliest_deadline().unwrap_or(self.last_activity + NEVER);
+        }
+        let silence = self.silence_deadline();
+        // While the socket is full, the probe cannot be written, but queued operations can still time out.
+        let probe = (!self.is_blocked).then_some(self.next_probe);
+        let marker_task = self.marker_task_at.filter(|_| !self.is_blocked && self.votes.is_err());
+        [silence, probe, marker_task, self.backlog.earliest_deadline(), self.pipeline.earliest_deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(self.next_probe)
+    }
+
+    /// Ends the connection: makes the link reject operations, and casts a failure vote for each one that a lock command
+    /// still waits for. Returns the remaining operations, for the caller to clean up.
+    ///
+    /// If requests are unanswered, the server may still run them, so the connection is added to `stale`, the list of
+    /// connections to kill after reconnecting.
+    pub fn close(self, reason: &NoVoteReason, stale: &mut StaleConnections) -> Leftovers {
+        let Self { link, peer, mut pipeline, mut backlog, groups, resend, refused, .. } = self;
+        if !pipeline.is_empty() {
+            stale.add(peer.client_id, process_of(&peer.run));
+        }
+        link.settings.record_loss(ServerId::Run(peer.run.into()), reason);
+        link.disconnect(reason);
+        let mut silent = pipeline.lose(reason);
+        for queued in backlog.take_awaited() {
+            link.inbox.unsent(queued, reason.clone());
+        }
+        // `groups` is empty unless a panic interrupted a batch.
+        for mut queued in resend.into_iter().chain(groups.into_operations()) {
+            if queued.operation.exchange_mut().cancel(Cancelled::Silent, reason.clone()) {
+                silent += 1;
+                link.inbox.status.votes.add(Some(reason));
+            }
+            link.inbox.keep_pending(&queued.operation);
+        }
+        link.inbox.status.unknown.add(silent);
+        let written = Box::new(pipeline.into_operations().chain(refused));
+        Leftovers { link, reason: reason.clone(), unsent: backlog.into_iter(), written }
+    }
+}
+
+/// The methods that build the next pipelined batch of commands for the primary.
+impl Connection {
+    /// Encodes as many queued operations into `output` as the congestion window and the batch size limit allow.
+    fn encode_queued(&mut self, now: Instant, output: &mut BytesMut) {
+        let inbox = &self.link.inbox;
+        let shortest = if self.backlog.has_priority_work() {
+            self.backlog.fill(|queue| inbox.take_queued(queue))
+        } else {
+            self.backlog.fill(|queue| inbox.take(queue))
+        };
+        if let Some(shortest) = shortest {
+            self.window.record_timeout(shortest);
+        }
+        let waiting = self.backlog.len();
+        let allowed = self.window.allowed(waiting, inbox.windowed(self.pipeline.len()), now);
+        // Under congestion, shed new work that would miss its deadline, rather than spend the primary's time on it.
+        let mut answered = now;
+        if allowed < waiting {
+            self.backlog.sort();
+            answered += self.window.target_delay();
+        }
+        let limit = self.pipeline.len() + allowed;
+        let (dialect, prefix) = (self.peer.dialect, &self.link.settings.keys.prefix);
+        let mut out = Encoder { dialect, call: ScriptCall::Digest, prefix, output };
+        while self.pipeline.len() + self.groups.len() < limit && out.output.len() < BATCH_BYTES {
+            let Some(queued) = self.backlog.next() else { break };
+            if queued.is_due(if queued.operation.exchange().has_priority() { now } else { answered }) {
+                // A release stays pending and is queued again with the next batch.
+                inbox.timed_out(queued);
+            } else if queued.operation.exchange().may_send() {
+                self.groups.add(queued, now, &mut out, &mut self.pipeline);
+            } else {
+                inbox.unsent(queued, NoVoteReason::NotConnected);
+            }
+        }
+        self.groups.flush(&mut out, &mut self.pipeline);
+        debug_assert!(self.pipeline.len() <= limit, "a batch exceeds the congestion window");
+    }
+
+    fn encode(&mut self, queued: Queued, call: ScriptCall, output: &mut BytesMut) {
+        let mut encoder = Encoder { dialect: self.peer.dialect, call, prefix: &self.link.settings.keys.prefix, output };
+        write_alone(queued, &mut encoder, &mut self.pipeline);
+    }
+
+    /// Does what the membership state machine requires for this primary: appends a write of the marker and membership
+    /// record to `output`, makes the next health probe due now, or sets a timer to check again.
+    ///
+    /// Does nothing while the primary votes and the membership state is unchanged, unless `probes` says that this batch
+    /// contains the periodic health probe.
+    fn run_marker_task(&mut self, probes: bool, now: Instant, output: &mut BytesMut) {
+        let Some(revision) = self.link.settings.members.as_ref().map(|members| members.revision()) else { return };
+        if matches!(self.votes, Err(NoVoteReason::ClusterDown | NoVoteReason::Unconfirmed)) {
+            self.marker_task_at = None;
+            return;
+        }
+        let has_changed = std::mem::replace(&mut self.revision, revision) != revision;
+        if self.votes.is_ok() && !has_changed && !probes {
+            return;
+        }
+        if self.votes.is_err() && has_changed {
+            // A reply on another link may have made this primary eligible to vote.
+            self.report_status();
+        }
+        let Link { settings, inbox, entropy, .. } = &*self.link;
+        let Some(members) = &settings.members else { return };
+        let moment = inbox.clock.now();
+        self.marker_task_at = match members.task(settings.node, moment, &**entropy) {
+            MarkerTask::Nothing => None,
+            MarkerTask::At(at) => Some(now + at.since(moment)),
+            MarkerTask::Probe => {
+                self.next_probe = now;
+                None
+            }
+            MarkerTask::Write { found, written } => {
+                if self.marker_error.is_none() {
+                    let [marker, record] =
+                        [&written.marker, &written.members].map(|value| text(value.as_deref().unwrap_or_default()));
+                    tracing::debug!(target: LOG_TARGET, primary = %settings.locator, marker, members = record, "marking");
+                }
+                settings.keys.encode_marking(&found, &written, output);
+                self.pipeline.push_marking();
+                self.has_marked = true;
+                None
+            }
+        };
+    }
+
+    /// Ends the batch with reads of the primary's clock and marker, which show whether the batch's votes count. If
+    /// membership is not tracked, only the clock is read, and only if the batch contains the periodic probe (`probes`).
+    fn end_batch(&mut self, probes: bool, now: Instant, output: &mut BytesMut) {
+        if !self.pipeline.has_open_batch() {
+            return;
+        }
+        let asked = self.link.inbox.clock.now();
+        let Settings { node, keys, members, .. } = &self.link.settings;
+        if let Some(members) = members {
+            if (probes || self.peer.evictions.policy.is_some()) && self.peer.evictions.count.is_some() {
+                let reads: &[_] = if probes { &[READ_POLICY, READ_COUNT] } else { &[READ_COUNT] };
+                for read in reads {
+                    encode_request(read, output);
+                }
+                self.pipeline.push_infos(reads.len());
+            }
+            output.extend_from_slice(&keys.tail);
+            self.pipeline.push_clock(asked);
+            self.pipeline.push_marker();
+            // A marker or record that was just written is read back in the same batch.
+            if std::mem::take(&mut self.has_marked) || members.read(|known| known.must_read_record(*node)) {
+                output.extend_from_slice(&keys.members_tail);
+                self.pipeline.push_members();
+            }
+        } else if probes {
+            encode_request(&[b"TIME"], output);
+            self.pipeline.push_clock(asked);
+        }
+        self.pipeline.end_batch(now);
+    }
+
+    /// Reports the number of unfinished operations and the congestion window to the link's submission queue, which uses
+    /// them to limit new operations.
+    fn publish_load(&mut self) {
+        let (inbox, unfinished) = (&self.link.inbox, self.resend.len() + self.refused.len());
+        inbox.set_waits_since((!self.pipeline.is_empty()).then_some(self.last_activity));
+        let unanswered = self.pipeline.len() + self.backlog.len() + unfinished;
+        if inbox.set_unanswered(unanswered, self.window.size() + unfinished) {
+            // Callers held operations back because the window was full, so the window was the limiting factor.
+            self.window.limited(self.last_activity);
+        }
+    }
+}
+
+/// The methods that turn the primary's replies into votes on lock operations.
+impl Connection {
+    /// Handles a batch whose replies have all arrived: checks that the primary has not lost data or its right to vote,
+    /// and casts each operation's vote. After an error the connection must be closed.
+    fn settle_batch(&mut self) -> Result<(), NoVoteReason> {
+        let now = self.last_activity;
+        if let Some((written, in_flight)) = self.pipeline.written_at() {
+            let one_way_delay = self.pipeline.tail().and_then(|tail| {
+                let shown = i64::try_from(unix_micros(tail.clock)?).ok()?;
+                Some(shown - i64::try_from(tail.asked.as_micros()).ok()?)
+            });
+            self.window.answered(Answered { written, in_flight, one_way_delay }, now);
+        }
+        let discard_reason = self.check_batch()?;
+        let Link { settings, inbox, .. } = &*self.link;
+        let oldest_valid_view = settings.members.as_ref().map_or(0, |members| members.oldest_valid_view());
+        while let Some(event) = self.pipeline.settle(discard_reason.as_ref(), oldest_valid_view, now) {
+            match event {
+                Event::Answered { release: true } => inbox.settled(),
+                Event::Answered { release: false } | Event::Noted => {}
+                Event::LateGrant => settings.counters.late_grants_undone.increment(),
+                Event::SendSource(queued) => self.resend.push(queued),
+                Event::GroupRefused => self.groups.refused(now),
+                Event::Repeat(release) => self.refused.push(release),
+                Event::Probed(role, round_trip) if is_primary(&role) => inbox.status.measure(round_trip),
+                // The server may still be a primary: report its error rather than a wrong role.
+                Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
+                Event::Probed(role, _) => return Err(other_role(&role)),
+                Event::Tried(reply) => settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now()),
+                Event::Clock(answer, asked) => {
+                    let micros = unix_micros(&answer).ok_or_else(unexpected)?;
+                    inbox.status.read_clock(micros, asked, inbox.clock.now());
+                    self.window.clock(micros, now);
+                }
+                Event::NotMarked(error) => {
+                    let reason = sanitized_text(&error);
+                    inbox.status.set_error(format!("the marker cannot be written: {reason}"));
+                    // The write is retried with each probe, so log only when the reason changes.
+                    if self.marker_error.as_ref() != Some(&reason) {
+                        tracing::warn!(target: LOG_TARGET, primary = %settings.locator, %reason, "the marker cannot be written");
+                    }
+                    self.marker_error = Some(reason);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the reads of the primary's clock and marker that end the answered batch. Returns `Ok(None)` if the
+    /// batch's votes count, and `Ok(Some(reason))` if they do not. After an `Err` the connection must be closed.
+    fn check_batch(&mut self) -> Result<Option<NoVoteReason>, NoVoteReason> {
+        let Link { settings, inbox, .. } = &*self.link;
+        let Some(members) = &settings.members else { return Ok(None) };
+        let answers = self.pipeline.tail();
+        debug_assert!(answers.is_some(), "invariant 16: every batch ends by reading the clock and the marker");
+        let Some(answers) = answers else { return Err(unexpected()) };
+        let mut infos = self.pipeline.infos().rev();
+        if let Some(count) = infos.next() {
+            infos.try_for_each(|policy| self.peer.evictions.update_policy(policy))?;
+            self.peer.evictions.check(count)?;
+        }
+        drop(infos);
+        let observation = match shared::parse_observation(&answers, inbox.clock.now()) {
+            Ok(observation) if settings.locator.is_confirmed(observation.clock.answered) => observation,
+            Ok(_) => return Ok(Some(self.stand_by(NoVoteReason::Unconfirmed))),
+            Err(NoVoteReason::ClusterDown) => return Ok(Some(self.stand_by(NoVoteReason::ClusterDown))),
+            Err(reason) => return Err(reason),
+        };
+        let discard_reason = members.change(|known| known.end_batch(settings.node, &self.peer.run, &observation)).err();
+        match discard_reason {
+            None if self.votes.is_ok() => return Ok(None),
+            Some(reason @ (NoVoteReason::OfAnotherSet(_) | NoVoteReason::ConnectionLost | NoVoteReason::Replaced)) => {
+                return Err(reason);
+            }
+            _ => {}
+        }
+        if members.read(|known| known.needs_recheck(settings.node, &observation)) {
+            self.next_probe = self.last_activity;
+        }
+        self.report_status();
+        Ok(discard_reason)
+    }
+
+    /// Counts the primary as unreachable, for a `reason` that may last only a moment. The connection stays open, and votes
+    /// count again from the first batch that succeeds.
+    fn stand_by(&mut self, reason: NoVoteReason) -> NoVoteReason {
+        let reason = self.link.settings.locator.report_failure(reason);
+        self.link.with_members(|known| known.lost(self.link.settings.node));
+        self.link.log_no_vote(&reason);
+        self.link.tried.send_replace(true);
+        self.votes = Err(reason.clone());
+        self.next_probe = self.next_probe.min(self.last_activity + RECONNECT_FIRST);
+        reason
+    }
+
+    /// Updates the primary's voting state in `INFO`, and logs it if it has changed.
+    fn report_status(&mut self) {
+        let Link { settings, inbox, tried, .. } = &*self.link;
+        let (status, now, address) = (&inbox.status, inbox.clock.now(), &settings.locator);
+        let (votes, is_beginning) = match &settings.members {
+            Some(members) => members.read(|known| (known.votes(settings.node, now), known.is_beginning(settings.node))),
+            None => (Ok(()), false),
+        };
+        if is_beginning && votes.is_err() {
+            // A new set starts voting within a few round trips: do not warn, and let the first commands wait for it.
+            self.votes = Err(NoVoteReason::MembersUnknown);
+            return status.set_state(PrimaryState::Quarantined, now);
+        }
+        match (&votes, &self.votes) {
+            (Err(NoVoteReason::Quarantined(reason, _)), Err(NoVoteReason::Quarantined(shown, _))) => {
+                if reason != shown {
+                    status.set_error(format!("quarantined: {reason}"));
+                }
+            }
+            (votes, shown) if votes == shown => {}
+            (Ok(()), _) => {
+                self.marker_error = None;
+                if settings.logged.is_new_state("votes") && status.state() == PrimaryState::Quarantined {
+                    tracing::info!(target: LOG_TARGET, primary = %address, "votes");
+                }
+            }
+            // A new set has forgotten nothing, and its wait is logged once for all primaries.
+            (Err(NoVoteReason::Quarantined(reason @ QuarantineReason::NewSet, _)), _) => {
+                status.set_error(format!("quarantined: {reason}"));
+            }
+            (Err(NoVoteReason::Quarantined(reason, left)), _) => {
+                if settings.logged.is_new_state(reason.to_string()) {
+                    let for_ms = left.as_millis();
+                    tracing::warn!(target: LOG_TARGET, primary = %address, %reason, for_ms, "this primary is quarantined: it may have forgotten locks");
+                }
+                status.set_error(format!("quarantined: {reason}"));
+            }
+            (Err(NoVoteReason::MembersUnknown), _) => {}
+            (Err(reason), _) => {
+                if settings.logged.is_new_state(reason.to_string()) {
+                    tracing::warn!(target: LOG_TARGET, primary = %address, %reason, "this primary does not vote");
+                }
+                status.set_error(reason.to_string());
+            }
+        }
+        status.set_state(votes.as_ref().err().map_or(PrimaryState::Up, PrimaryState::after), now);
+        self.votes = votes;
+        tried.send_if_modified(|tried| !std::mem::replace(tried, true));
+    }
+}
+
+/// The unfinished operations of a closed connection to a primary, for which no caller waits any longer. The lock
+/// releases among them must be kept for a retry. A stalled server leaves very many, so they are processed in chunks,
+/// between which the task can yield.
+#[must_use = "releases are lost unless they are settled"]
+pub struct Leftovers {
+    link: Arc<Link>,
+    reason: NoVoteReason,
+    unsent: Box<dyn Iterator<Item = Queued> + Send>,
+    written: Box<dyn Iterator<Item = Operation> + Send>,
+}
+
+impl Leftovers {
+    /// Discards the next chunk of a closed connection's unfinished operations, keeping the releases among them for a
+    /// retry. Returns `true` if it must be called again.
+    pub fn settle_chunk(&mut self) -> bool {
+        let inbox = &self.link.inbox;
+        for _ in 0..OPERATIONS_PER_YIELD {
+            if let Some(queued) = self.unsent.next() {
+                inbox.unsent(queued, self.reason.clone());
+            } else if let Some(operation) = self.written.next() {
+                inbox.keep_pending(&operation);
+            } else {
+                inbox.set_unanswered(0, 0);
+                return false;
+            }
+        }
+        true
+    }
+}

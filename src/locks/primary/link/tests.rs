@@ -1,0 +1,66 @@
+//! Tests that a panic in one link does not affect the others, using scripted servers.
+
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use support::{Action, ScriptedNode};
+
+use super::*;
+use crate::clock::Clock;
+use crate::lock::{AcquireVote, NodeId, Resource, Token, Ttl};
+use crate::primary::operation::Acquire;
+use crate::primary::{Ballot, LockNode, Primaries, Ticket};
+use crate::settings::{PrimariesConfig, PrimaryAddress, Quarantine};
+
+/// A test double for the receiver of the primaries' votes. It panics on a `Silent` vote.
+#[derive(Default)]
+struct Fragile(Mutex<Vec<AcquireVote>>);
+
+impl Ballot<AcquireVote> for Fragile {
+    fn may_send(&self, _node: NodeId) -> bool {
+        true
+    }
+
+    fn cast(&self, _node: NodeId, vote: AcquireVote, _reason: Option<NoVoteReason>) {
+        assert_ne!(vote, AcquireVote::Silent, "a bug");
+        self.0.lock().expect("the panic happens before the mutex is locked").push(vote);
+    }
+}
+
+impl Fragile {
+    fn ask(self: &Arc<Self>, primary: &dyn LockNode) {
+        let resource = Resource::new(Bytes::from_static(b"job"), 64).expect("a name");
+        let token = Token::new(Bytes::from_static(b"T1")).expect("a token");
+        let ticket = Ticket::new(Arc::clone(self) as Arc<dyn Ballot<AcquireVote>>, NodeId::new(0).expect("the first"));
+        let ttl = Ttl::from_millis(30_000).expect("in range");
+        let acquire = Acquire { resource, token, ttl, raise: None, wants_ttl: false, ticket };
+        primary.submit(acquire.into(), Duration::from_secs(60));
+    }
+}
+
+fn connect(nodes: &[ScriptedNode]) -> Primaries {
+    let address = |node: &ScriptedNode| PrimaryAddress::Server(node.address().parse().expect("an address"));
+    let defaults = PrimariesConfig::new(nodes.iter().map(address).collect()).expect("a few primaries");
+    Primaries::connect(PrimariesConfig { quarantine: Quarantine::Off, ..defaults }, Clock::runtime(), &Arc::default())
+}
+
+#[tokio::test]
+async fn panic_affects_only_one_link_which_reconnects() {
+    let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| ScriptedNode::start());
+    let primaries = connect(&nodes);
+    primaries.settled().await;
+    assert_eq!(primaries.voting(), 3);
+    // The connection closes, and the waiting round panics on the resulting `Silent` vote.
+    nodes[0].once("SET", Action::Close);
+    let round = Arc::new(Fragile::default());
+    round.ask(&*primaries.nodes()[0]);
+    let lost = async || primaries.voting() == 2;
+    support::eventually(lost, "the link to be lost").await;
+    assert_eq!(primaries.nodes()[0].last_error().as_deref(), Some("internal error"));
+    primaries.nodes()[1..].iter().for_each(|node| round.ask(&**node));
+    let answered = async || round.0.lock().expect("the mutex is not poisoned").len() == 2;
+    support::eventually(answered, "the others to answer").await;
+    support::eventually(async || primaries.voting() == 3, "the link to come back").await;
+    round.ask(&*primaries.nodes()[0]);
+    support::eventually(async || round.0.lock().expect("the mutex is not poisoned").len() == 3, "it to answer").await;
+}

@@ -1,0 +1,171 @@
+//! Pub/Sub subscriptions, one per primary, that receive other proxies' notices about locks that clients wait for.
+//!
+//! Notices are published over the links, directly after the command that they describe. Receiving them takes a separate
+//! connection, because a subscribed connection cannot run other commands. Each notice is
+//! passed to a [`NoticeReceiver`], as is each change of the subscription's state: while it is down, waiters detect
+//! releases by retrying.
+//!
+//! An idle subscription looks the same as a dead one, so the `SUBSCRIBE` is repeated at the links' probe interval.
+//! Unlike `PING`, that needs no further ACL permission.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
+use tokio::time::timeout;
+
+use super::link::handshake::NO_NOTICE;
+use super::link::wire::Wire;
+use super::link::{RECONNECT_BACKOFF, Settings};
+use super::operation::CHANNEL;
+use super::reason::{classify, is_authentication, needs_shard_channel};
+use super::{NoVoteReason, Notice, Primaries};
+use crate::entropy::{Entropy, SystemEntropy};
+use crate::lock::NodeId;
+use crate::protocol::{Answer, encode_request};
+use crate::settings::PrimariesConfig;
+
+const LOG_TARGET: &str = "redlock_proxy::primary::listener";
+
+/// Receives the notices that proxies publish. Implemented by the coordinator.
+pub trait NoticeReceiver: Send + Sync + 'static {
+    /// Called for each notice received from the primary `node`, including those that this proxy published.
+    fn on_notice(&self, notice: Notice, node: NodeId);
+
+    /// Called when the Pub/Sub subscription to the primary `node` has been established.
+    fn on_subscribed(&self, node: NodeId);
+
+    /// Called when the Pub/Sub subscription to the primary `node` has been lost.
+    fn on_unsubscribed(&self, node: NodeId);
+}
+
+/// The Pub/Sub subscriptions, one per primary, on which other proxies publish notices. Dropping this closes them.
+#[derive(Debug)]
+pub struct NoticeListeners {
+    _tasks: JoinSet<()>,
+}
+
+impl NoticeListeners {
+    /// Spawns one task per primary, which connects and subscribes in the background.
+    pub fn start(
+        config: impl Into<PrimariesConfig>,
+        primaries: &Primaries,
+        receiver: &Arc<impl NoticeReceiver>,
+    ) -> Self {
+        let key_bytes = config.into().key_bytes;
+        let mut tasks = JoinSet::new();
+        for settings in primaries.servers.iter() {
+            let listener = NoticeListener {
+                settings: settings.clone(),
+                channel: [&settings.keys.prefix[..], CHANNEL].concat(),
+                key_bytes,
+                receiver: Arc::clone(receiver) as Arc<dyn NoticeReceiver>,
+            };
+            tasks.spawn(listener.run());
+        }
+        Self { _tasks: tasks }
+    }
+}
+
+/// The task that subscribes to one primary's notices.
+struct NoticeListener {
+    settings: Settings,
+    channel: Vec<u8>,
+    key_bytes: usize,
+    receiver: Arc<dyn NoticeReceiver>,
+}
+
+impl NoticeListener {
+    /// Subscribes and listens forever, reconnecting with exponential backoff.
+    async fn run(self) {
+        let mut backoff = RECONNECT_BACKOFF;
+        let mut is_logged = false;
+        loop {
+            let location = self.settings.locator.locate().await;
+            let reason = match self.subscribe().await {
+                Ok((wire, command)) => {
+                    tracing::debug!(target: LOG_TARGET, primary = %self.settings.locator, "subscribed to notices");
+                    backoff = RECONNECT_BACKOFF;
+                    is_logged = false;
+                    self.receiver.on_subscribed(self.settings.node);
+                    let Err(reason) = self.listen(wire, command).await;
+                    self.receiver.on_unsubscribed(self.settings.node);
+                    reason
+                }
+                Err(reason) => reason,
+            };
+            self.log(&reason, &mut is_logged);
+            // Jitter keeps proxies that lost the primary at the same time from reconnecting in step.
+            location.back_off(backoff.next_with_equal_jitter(SystemEntropy.jitter())).await;
+        }
+    }
+
+    /// Logs why the Pub/Sub subscription is down. A rejection by the server is a warning, because an operator has to
+    /// grant the permission; `is_logged` ensures that it is given only once. An unreachable server and a refused
+    /// password are already reported by the link.
+    fn log(&self, reason: &NoVoteReason, is_logged: &mut bool) {
+        let primary = &self.settings.locator;
+        if matches!(reason, NoVoteReason::Other(_)) && !is_authentication(reason) && !std::mem::replace(is_logged, true)
+        {
+            tracing::warn!(
+                target: LOG_TARGET, %primary,
+                %reason,
+                "not subscribed to notices: waiters detect releases by polling"
+            );
+        } else {
+            tracing::debug!(target: LOG_TARGET, %primary, %reason, "not subscribed to notices");
+        }
+    }
+
+    /// Returns a subscribed connection, and the command that the server has accepted.
+    async fn subscribe(&self) -> Result<(Wire, &'static [u8]), NoVoteReason> {
+        let subscribe = async {
+            let mut wire = Wire::connect(&self.settings).await?;
+            match wire.ask(&[b"SUBSCRIBE", &self.channel]).await? {
+                Answer::Error(error) if needs_shard_channel(&error) => {
+                    wire.demand(&[b"SSUBSCRIBE", &self.channel]).await?;
+                    Ok((wire, &b"SSUBSCRIBE"[..]))
+                }
+                Answer::Error(error) => Err(classify(&error)),
+                _ => Ok((wire, &b"SUBSCRIBE"[..])),
+            }
+        };
+        let limit = self.settings.connect_timeout;
+        timeout(limit, subscribe).await.map_err(|_| NoVoteReason::TimedOut(limit))?
+    }
+
+    async fn listen(&self, mut wire: Wire, command: &[u8]) -> Result<Infallible, NoVoteReason> {
+        let Settings { probe_interval, silence_timeout, .. } = self.settings;
+        loop {
+            let answer = if let Ok(answer) = timeout(probe_interval, wire.next()).await {
+                answer
+            } else {
+                encode_request(&[command, &self.channel], &mut wire.output);
+                timeout(silence_timeout, wire.next()).await.map_err(|_| NoVoteReason::TimedOut(silence_timeout))?
+            };
+            match answer? {
+                // A confirmation ends with a number instead.
+                Answer::Array(parts) => {
+                    if let [_, _, Answer::Bulk(payload)] = &parts[..] {
+                        self.on_message(payload);
+                    }
+                }
+                Answer::Error(error) => return Err(classify(&error)),
+                _ => {}
+            }
+            consume_budget().await;
+        }
+    }
+
+    fn on_message(&self, payload: &[u8]) {
+        if payload == NO_NOTICE {
+            return;
+        }
+        if let Some(notice) = Notice::parse(payload, self.key_bytes) {
+            self.receiver.on_notice(notice, self.settings.node);
+        } else {
+            tracing::debug!(target: LOG_TARGET, primary = %self.settings.locator, "ignoring a notice of an unknown format");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The keys that the proxy keeps on one primary for itself, and the commands that read and write them.
+
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::{Bytes, BytesMut};
+
+use crate::lock::Resource;
+use crate::primary::discovery::slot;
+use crate::primary::members::Marks;
+use crate::primary::operation::{Script, UNDECLARED_KEYS};
+use crate::protocol::{encode_request, write_bulk, write_header};
+
+/// The name, without the key prefix, of the marker. Like the names below, it is not a valid lock name.
+pub(crate) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
+
+/// The prefix of the short-lived keys with which repairs claim a primary.
+pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
+/// The name, without the key prefix, of the membership record, which lists the members of the set.
+pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
+/// The name, without the key prefix, of the crash vector.
+const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
+/// The name, without the key prefix, of a key that never exists. The proxy runs trial commands on it, to find out what
+/// a server supports and permits.
+const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
+
+/// Compare-and-set of three keys on a primary: the marker, the membership record, and the crash vector.
+///
+/// KEYS: those three, then the Paxos state for membership changes. ARGV: the three expected values (empty if absent),
+/// then the three new ones. An empty new value leaves the stored one unchanged.
+///
+/// A crash vector or a Paxos state on a primary without a marker is left over from an earlier set, and is deleted.
+/// The marker of a grace period expires well after its end, in case only proxies that cannot read it are left.
+static MARK: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(
+        "for i = 1, 3 do if (redis.call('get', KEYS[i]) or '') ~= ARGV[i] then return 0 end end \
+         for i = 1, 3 do if ARGV[3 + i] ~= '' then redis.call('set', KEYS[i], ARGV[3 + i]) end end \
+         if ARGV[1] == '' then redis.call('del', KEYS[3]) redis.call('del', KEYS[4]) end \
+         local max_ttl = ARGV[4]:match('^%S+ %S+ %S+ (%d+) .* grace$') \
+         if max_ttl then redis.call('pexpire', KEYS[1], 2 * tonumber(max_ttl) + 120000) end \
+         return 1",
+    )
+});
+
+/// Lua code that is put before a script whose keys are passed as arguments, after their number. It rebuilds `KEYS` and
+/// `ARGV`.
+const KEYS_FROM_ARGUMENTS: &[u8] = b"local all, count, KEYS, ARGV = ARGV, tonumber(ARGV[1]), {}, {} \
+    for i = 2, #all do if i <= count + 1 then KEYS[i - 1] = all[i] else ARGV[i - 1 - count] = all[i] end end ";
+
+/// The full names of the proxy's own keys on one primary, and the pre-encoded commands that read them.
+#[derive(Debug)]
+pub(crate) struct OwnKeys {
+    /// The prefix of every key on this primary: the configured `key_prefix`, preceded by a hash tag if the primary is
+    /// one hash slot of a Redis Cluster.
+    pub(crate) prefix: Bytes,
+    pub(crate) marker: Bytes,
+    pub(crate) members: Bytes,
+    pub(crate) incarnations: Bytes,
+    pub(crate) trial: Bytes,
+    change: Bytes,
+    /// The encoded commands that end every batch: `TIME`, and reads of the crash vector and the marker.
+    pub(crate) tail: Bytes,
+    /// The encoded commands `TIME` and `GET members`, which are appended to a batch when the membership record must be
+    /// read too.
+    pub(crate) members_tail: Bytes,
+    /// Whether the server refuses a command that names several of the proxy's own keys. A Redis Cluster of one shard
+    /// does so, because those keys are in different hash slots.
+    is_cross_slot: AtomicBool,
+}
+
+impl OwnKeys {
+    /// Builds the keys of a primary under the configured `key_prefix`. `slot` is the primary's hash slot, if it is on a
+    /// cluster.
+    pub(crate) fn new(key_prefix: &[u8], slot: Option<u16>) -> Self {
+        let prefix: Bytes = [slot.map(slot::hash_tag).unwrap_or_default().as_bytes(), key_prefix].concat().into();
+        let full = |name: &[u8]| Bytes::from([&prefix, name].concat());
+        let [marker, members, incarnations, trial] = [MARKER_KEY, MEMBERS_KEY, INCARNATIONS_KEY, TRIAL_KEY].map(full);
+        let tail = |reads: &[&[&[u8]]]| {
+            let mut tail = BytesMut::new();
+            // A keyless command is a barrier: the reads run after everything before it, even on a server that handles
+            // different keys in parallel.
+            encode_request(&[b"TIME"], &mut tail);
+            for read in reads {
+                encode_request(read, &mut tail);
+            }
+            tail.freeze()
+        };
+        // While a slot migrates, its master refuses every command that names an absent key.
+        let vector: &[&[u8]] =
+            if slot.is_some() { &[b"MGET", &incarnations, &trial] } else { &[b"GET", &incarnations] };
+        Self {
+            tail: tail(&[vector, &[b"GET", &marker]]),
+            members_tail: tail(&[&[b"GET", &members]]),
+            change: full(Resource::of_change().as_bytes()),
+            is_cross_slot: AtomicBool::new(false),
+            prefix,
+            marker,
+            members,
+            incarnations,
+            trial,
+        }
+    }
+
+    /// Records whether the server refuses a command with keys from different hash slots.
+    pub(crate) fn set_cross_slot(&self, is_refused: bool) {
+        self.is_cross_slot.store(is_refused, Ordering::Relaxed);
+    }
+
+    /// Encodes the start of an `EVAL` of a script with several keys. The caller must append that many `keys`, and then
+    /// that many `arguments`.
+    ///
+    /// A cluster of one shard refuses declared keys from different slots, but lets a script reach every key that it
+    /// stores. There the keys are passed as arguments, so that their names can stay as earlier versions wrote them.
+    pub(crate) fn encode_eval(&self, script: &Script, keys: usize, arguments: usize, out: &mut BytesMut) {
+        let is_cross_slot = self.is_cross_slot.load(Ordering::Relaxed);
+        write_header(b'*', (3 + usize::from(is_cross_slot) + keys + arguments) as u64, out);
+        write_bulk([b"EVAL".as_slice()], out);
+        if is_cross_slot {
+            write_bulk([UNDECLARED_KEYS, KEYS_FROM_ARGUMENTS, script.source().as_bytes()], out);
+            write_bulk([b"0".as_slice()], out);
+        } else {
+            write_bulk([script.source().as_bytes()], out);
+        }
+        write_bulk([itoa::Buffer::new().format(keys).as_bytes()], out);
+    }
+
+    /// Encodes a call of the [`MARK`] script, which replaces the primary's marker and membership keys with `written` if
+    /// they still equal `found`.
+    pub(crate) fn encode_marking(&self, found: &Marks, written: &Marks, out: &mut BytesMut) {
+        self.encode_eval(&MARK, 4, 6, out);
+        for key in [&self.marker, &self.members, &self.incarnations, &self.change] {
+            write_bulk([&key[..]], out);
+        }
+        for Marks { marker, members, incarnations } in [found, written] {
+            for value in [marker, members, incarnations] {
+                write_bulk([value.as_deref().unwrap_or_default()], out);
+            }
+        }
+    }
+}

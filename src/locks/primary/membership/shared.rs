@@ -1,0 +1,250 @@
+//! Shares [`Membership`] between a proxy's tasks: the state machine behind a mutex, lock-free copies of the results
+//! that every command needs, and the parsing of its probes.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::waits::Reclaimed;
+use crate::counters::Counters;
+use crate::entropy::Entropy;
+use crate::limits::{NAME_MOVE_TIME, SENTINEL_CONFIRMATION};
+use crate::lock::{Moment, NodeId, Quorum, Ttl};
+use crate::log::NOTICE;
+use crate::net::names;
+use crate::primary::link::handshake::unix_micros;
+use crate::primary::link::pipeline::TailAnswers;
+use crate::primary::members::{
+    ClockReading, Epoch, MarkerTask, MemberRules, Membership, Name, Observation, SetWait, WaitCause,
+};
+use crate::primary::reason::{classify, is_wrong_type, unexpected};
+use crate::primary::{NoVoteReason, Primaries};
+use crate::protocol::Answer;
+use crate::settings::{NewSet, PrimariesConfig, PrimaryAddress};
+
+/// How often a task that waits for a write on the primaries checks whether the write has taken effect.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The longest lock ttl, as shared and atomically updated values: the one that may be granted now, and the configured
+/// one, which is higher until every primary has stored it.
+#[derive(Debug, Clone)]
+pub struct MaxTtl(Arc<MaxTtlMillis>);
+
+#[derive(Debug)]
+struct MaxTtlMillis {
+    in_force: AtomicU64,
+    /// The value that the operator has set, or 0.
+    explicit: AtomicU64,
+}
+
+impl MaxTtl {
+    pub fn new(config: impl Into<PrimariesConfig>) -> Self {
+        let config = config.into();
+        let millis = config.max_ttl.as_millis();
+        let explicit = if config.is_max_ttl_explicit { millis } else { 0 };
+        Self(Arc::new(MaxTtlMillis { in_force: millis.into(), explicit: explicit.into() }))
+    }
+
+    /// Returns the longest ttl that may be granted now.
+    pub fn ttl(&self) -> Ttl {
+        Ttl::clamped(self.0.in_force.load(Ordering::Acquire))
+    }
+
+    /// Returns the limit that will be in force once the primaries have stored any raise.
+    pub fn configured(&self) -> Ttl {
+        Ttl::from_millis(self.0.explicit.load(Ordering::Relaxed)).unwrap_or_else(|| self.ttl())
+    }
+
+    fn set(&self, max_ttl: Ttl) {
+        self.0.in_force.store(max_ttl.as_millis(), Ordering::Release);
+    }
+}
+
+/// The parts of the membership state that the server reports and reconfigures.
+impl Primaries {
+    /// Changes `max_ttl_ms`. A lower value is in force immediately, and a higher one once every primary has stored it.
+    pub fn set_max_ttl(&self, max_ttl: Ttl, is_explicit: bool) {
+        self.max_ttl_limit.0.explicit.store(if is_explicit { max_ttl.as_millis() } else { 0 }, Ordering::Relaxed);
+        match self.shared() {
+            Ok(shared) => shared.change(|known| known.set_max_ttl(max_ttl, is_explicit)),
+            Err(_) => self.max_ttl_limit.set(max_ttl),
+        }
+    }
+
+    /// Waits for as long as a raised `max_ttl_ms` is being stored on the primaries.
+    pub async fn max_ttl_stored(&self) {
+        while self.shared().is_ok_and(|shared| shared.read(Membership::is_raising)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The [`Membership`] that all links of a proxy share.
+#[derive(Debug)]
+pub(crate) struct SharedMembers {
+    known: Mutex<Membership>,
+    /// The handles used to wake the tasks of the connections to the primaries when the membership state changes.
+    wakes: Mutex<Vec<Arc<Notify>>>,
+    max_ttl_limit: MaxTtl,
+    /// A copy of the current quorum that can be read without the mutex, encoded by [`Quorum::to_bits`].
+    quorum: AtomicU64,
+    oldest_valid_view: AtomicU32,
+    revision: AtomicU64,
+    /// Whether any marker shows a grace period.
+    has_grace: AtomicBool,
+    pub(crate) reclaimed: Reclaimed,
+    /// The setting `reclaim`.
+    pub(crate) reclaims: bool,
+    counters: Arc<Counters>,
+}
+
+impl SharedMembers {
+    pub(crate) fn new(config: &PrimariesConfig, counters: Arc<Counters>) -> Self {
+        let votes_when_replaced = |primary: &PrimaryAddress| match primary {
+            PrimaryAddress::Service { .. } => SENTINEL_CONFIRMATION,
+            PrimaryAddress::Server(server) if names::movable(&server.address).is_some() => NAME_MOVE_TIME,
+            PrimaryAddress::Server(_) | PrimaryAddress::Slot { .. } => Duration::ZERO,
+        };
+        let rules = MemberRules {
+            set: config.set_name.as_str().into(),
+            quorum: config.quorum,
+            max_ttl: config.max_ttl,
+            is_max_ttl_explicit: config.is_max_ttl_explicit,
+            drift: config.drift,
+            node_timeout: config.node_timeout,
+            probe_interval: config.probe_interval,
+            silence_timeout: config.silence_timeout,
+            members_memory: config.members_memory,
+            at_once: config.new_set == NewSet::AtOnce,
+            confirmation: config.primaries.iter().map(votes_when_replaced).max().unwrap_or_default(),
+        };
+        let name = |primary: &PrimaryAddress| {
+            let given = primary.name().and_then(Name::new);
+            given.unwrap_or_else(|| Name::of_address(&primary.to_string()))
+        };
+        let names = config.primaries.iter().map(name).collect();
+        let known = Membership::new(rules, names).expect("1 to 9 primaries, each configured once");
+        Self {
+            max_ttl_limit: MaxTtl::new(config.clone()),
+            quorum: AtomicU64::new(known.quorum().to_bits()),
+            oldest_valid_view: AtomicU32::new(known.oldest_valid_view()),
+            revision: AtomicU64::new(1),
+            has_grace: false.into(),
+            reclaimed: Reclaimed::default(),
+            reclaims: config.reclaim,
+            known: Mutex::new(known),
+            wakes: Mutex::default(),
+            counters,
+        }
+    }
+
+    /// Registers `wake` to be notified whenever the membership state changes, so that a link can check whether its
+    /// primary's marker must be written.
+    pub(crate) fn wakes(&self, wake: Arc<Notify>) {
+        self.wakes.lock().unwrap_or_else(PoisonError::into_inner).push(wake);
+    }
+
+    pub(crate) fn max_ttl_limit(&self) -> &MaxTtl {
+        &self.max_ttl_limit
+    }
+
+    /// The current quorum for lock operations.
+    pub(crate) fn quorum(&self) -> Quorum {
+        Quorum::from_bits(self.quorum.load(Ordering::Acquire))
+    }
+
+    /// Returns the oldest view whose rounds may count further votes; see [`Membership::oldest_valid_view`]. Call this
+    /// after the check for data loss at the end of a batch, because a loss found there may raise it.
+    pub(crate) fn oldest_valid_view(&self) -> u32 {
+        self.oldest_valid_view.load(Ordering::Acquire)
+    }
+
+    /// A counter that increases with each change of the membership state, so that links know when to recheck their
+    /// primary's marker and voting state.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_grace(&self) -> bool {
+        self.has_grace.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn wait(&self, now: Moment) -> Option<SetWait> {
+        let mut wait = self.read(|known| known.wait(now))?;
+        if let WaitCause::Grace(reclaimed) = &mut wait.cause {
+            *reclaimed = self.reclaimed.get();
+        }
+        Some(wait)
+    }
+
+    /// Returns what the link to `node` must do next about that primary's marker and membership record: write them, read
+    /// them, ask again later, or nothing.
+    pub(crate) fn task(&self, node: NodeId, now: Moment, entropy: &dyn Entropy) -> MarkerTask {
+        let [bytes @ .., _, _, _, _] = entropy.token_bytes();
+        self.change(|known| known.task(node, now, Epoch(u128::from_be_bytes(bytes))))
+    }
+
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&Membership) -> R) -> R {
+        read(&self.known.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs `change` on the membership state machine and returns its result. If the state changed, wakes the links
+    /// after updating the lock-free copies of the quorum, the maximum ttl and the oldest valid view.
+    pub(crate) fn change<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> R {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = known.quarantines();
+        let stored = known.stored_max_ttl();
+        let result = change(&mut known);
+        if known.take_changed() {
+            self.counters.quarantines.add(known.quarantines() - before);
+            self.max_ttl_limit.set(known.max_ttl_limit());
+            if let Some((from, to)) = stored.zip(known.stored_max_ttl()).filter(|(from, to)| from < to) {
+                let [from, to] = [from, to].map(Ttl::as_millis);
+                tracing::info!(target: NOTICE, "the set's max_ttl_ms is raised from {from} to {to}");
+            }
+            self.quorum.store(known.quorum().to_bits(), Ordering::Release);
+            self.oldest_valid_view.store(known.oldest_valid_view(), Ordering::Release);
+            self.has_grace.store(known.marked_for_grace().next().is_some(), Ordering::Relaxed);
+            self.revision.fetch_add(1, Ordering::Release);
+            drop(known);
+            let wakes = self.wakes.lock().unwrap_or_else(PoisonError::into_inner);
+            wakes.iter().for_each(|wake| wake.notify_one());
+        }
+        result
+    }
+}
+
+/// Parses the replies to the reads of a primary's clock, marker and membership keys into an input for the membership
+/// state machine. `answered` is when the replies arrived.
+pub(crate) fn parse_observation(answers: &TailAnswers<'_>, answered: Moment) -> Result<Observation, NoVoteReason> {
+    let TailAnswers { clock, asked, incarnations, marker, members } = *answers;
+    let micros = match clock {
+        Answer::Error(error) => return Err(classify(error)),
+        clock => unix_micros(clock).ok_or_else(unexpected)?,
+    };
+    Ok(Observation {
+        incarnations: value(incarnations)?,
+        marker: value(marker)?,
+        record: members.map(value).transpose()?,
+        clock: ClockReading { micros, asked, answered },
+    })
+}
+
+/// Parses the reply to a `GET` of the marker or a membership key. Returns `None` if the key is absent, and the
+/// placeholder `?` if its value is oversized or not a string.
+fn value(answer: &Answer) -> Result<Option<Bytes>, NoVoteReason> {
+    match answer {
+        Answer::Null => Ok(None),
+        Answer::Bulk(value) => Ok(Some(value.clone())),
+        // A foreign value. The placeholder is not a valid marker, and no compare-and-set matches it.
+        Answer::Oversized => Ok(Some(Bytes::from_static(b"?"))),
+        // The crash vector of a cluster's slot is read together with other values, and comes first.
+        Answer::Array(values) => values.first().ok_or_else(unexpected).and_then(value),
+        Answer::Error(error) if is_wrong_type(error) => Ok(Some(Bytes::from_static(b"?"))),
+        Answer::Error(error) => Err(classify(error)),
+        _ => Err(unexpected()),
+    }
+}

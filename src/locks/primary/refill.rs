@@ -1,0 +1,1174 @@
+//! Refill: copies lock records from the other members to a primary that has lost data (the *target*), so that it can
+//! vote again without waiting for those locks to expire.
+//!
+//! A lock needs a copy on that primary only if the primary's vote counted towards it before the loss. The *sources* are
+//! other members, of which at least one has also voted for any such lock. They have stored the primary's new
+//! incarnation before they are read, so a vote that a source casts later voids the lost one. Proxies of version 0.3 and
+//! older know no incarnations, so while one is connected a refill first waits until their rounds have ended.
+//!
+//! 1. *Wait*. Meanwhile count the locks, and check that every key on the primary and the sources is [in
+//!    scope](RefillScope). The later steps check each key again before they touch it.
+//! 2. *Sweep*: delete the records that are on the primary but on [no source](leftovers).
+//! 3. *Copy*: read every key of any source from all sources, and write the value that they [agree](agreed) on. Retry
+//!    keys on which they disagree. Sweep each copy shortly afterwards, since a release may have overtaken it.
+//! 4. *Mark* the primary as sound.
+//!
+//! Every write first compares the primary's marker. So any number of proxies may refill concurrently, pause at any
+//! point and resume an hour later; the claim stored on the primary only avoids duplicate work. If a refill cannot
+//! complete, the quarantine still ends after its full length, and only the fencing `counters` are copied.
+//!
+//! This module does no I/O: a [`RefillSet`] sends the requests, to real servers (`servers`) or to the simulation.
+
+mod counters;
+mod dispute;
+mod dry_run;
+pub(super) mod scope;
+mod scripts;
+pub(super) mod servers;
+pub(super) mod veto;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{try_join, try_join_all, try_join4};
+use tokio::time::sleep;
+
+use self::counters::CountersCopied;
+use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
+pub use self::scope::RefillScope;
+pub(crate) use self::scope::is_proxy_token;
+use self::scope::{are_readers, may_be_lock};
+use self::veto::VETO_KEY;
+use super::members::{Members, Promise};
+use super::membership::own_keys::{GUARD_PREFIX, MARKER_KEY};
+use super::{Marker, NoVoteReason, RefillOrder};
+use crate::backoff::Backoff;
+use crate::clock::Clock;
+use crate::limits::{
+    DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND,
+    REFILL_LEGACY_WAIT, REFILL_NAMES_MAX, REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL, REFILL_READ_BATCH,
+    REFILL_READERS_PER_EDIT, REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY,
+    REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH,
+};
+use crate::lock::{
+    AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
+    Resource, SafetyBounds,
+};
+
+/// The key, without the configured prefix, that holds one proxy's claim on a refill, so that other proxies do not
+/// duplicate the work.
+pub(crate) const CLAIM_KEY: &[u8] = b"redlock-proxy:refill";
+
+/// The I/O interface of a refill. Key names do not include the configured prefix.
+///
+/// A read from a source fails unless that source may vote. A write fails, and has no effect, unless the primary's
+/// marker still has the given value.
+pub trait RefillSet {
+    /// Returns the marker and the sources of `node` if it should be refilled now.
+    fn order(&self, node: NodeId) -> Option<RefillOrder>;
+
+    /// Likewise, if only its fencing counters can be copied now.
+    fn counters_order(&self, _node: NodeId) -> Option<RefillOrder> {
+        None
+    }
+
+    /// Waits until the result of [`order`](Self::order) may have changed. Waits at most [`REFILL_POLL`].
+    fn order_changed(&self) -> impl Future<Output = ()> + Send {
+        sleep(REFILL_POLL)
+    }
+
+    /// The primary's address, for messages.
+    fn address(&self, node: NodeId) -> String {
+        node.index().to_string()
+    }
+
+    /// Fails if refilling `node` from `sources` is not allowed: a proxy has `refill: off`, a primary is also an
+    /// upstream, or a proxy of version 0.2 or older may be connected. Otherwise returns whether older proxies, which
+    /// require a longer wait, may be connected.
+    fn check_users(&self, node: NodeId, sources: &[NodeId]) -> impl Future<Output = Refilled<Peers>> + Send;
+
+    /// Whether every proxy that is connected to `members` knows [`KEY_BLOCKER`]. Older ones take it for another holder,
+    /// and would delete it or the records of the lock that it protects.
+    fn knows_key_blockers(&self, _members: &[NodeId]) -> impl Future<Output = bool> + Send {
+        async { true }
+    }
+
+    /// Returns one page of key names and the next cursor. As with `SCAN`, cursor 0 both starts and ends the iteration.
+    /// The names may be slices of the whole reply, so copy any that are kept for long.
+    fn scan(&self, node: NodeId, cursor: u64) -> impl Future<Output = Refilled<(u64, Vec<Bytes>)>> + Send;
+
+    /// Reads the value and remaining ttl of each key on `node`, in order. To bound the work, an implementation may
+    /// return only the leading keys, but at least the first.
+    fn read(&self, node: NodeId, names: &[Bytes]) -> impl Future<Output = Refilled<Vec<Stored>>> + Send;
+
+    /// Reads only the string value of each key, without its ttl. An entry is `None` unless the key holds a string short
+    /// enough to be a lock token. An implementation for which this is not much cheaper than a full `read` returns an
+    /// empty list.
+    fn strings(&self, _node: NodeId, _names: &[Bytes]) -> impl Future<Output = Refilled<Vec<Option<Bytes>>>> + Send {
+        async { Ok(Vec::new()) }
+    }
+
+    /// Writes the edits to `node` if its marker still equals `marker`, which shows that it has not lost data again.
+    /// With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
+    fn write(
+        &self,
+        node: NodeId,
+        marker: &Marker,
+        edits: &[(Bytes, Edit)],
+    ) -> impl Future<Output = Refilled<()>> + Send;
+
+    /// Takes or renews this proxy's claim on refilling `node`, and publishes `progress` with it. Returns `None` on
+    /// success, or the progress of the other proxy that holds the claim.
+    fn claim(
+        &self,
+        node: NodeId,
+        marker: &Marker,
+        progress: RefillProgress,
+    ) -> impl Future<Output = Refilled<Option<RefillProgress>>> + Send;
+
+    /// Gives up this proxy's claim on refilling the primary, if it has one. Best effort: the claim also expires.
+    fn release_claim(&self, _node: NodeId, _marker: &Marker) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Ends the refilled primary's quarantine, by changing its marker from `forgot` to `sound`.
+    fn mark(&self, node: NodeId, marker: &Marker) -> impl Future<Output = Refilled<()>> + Send;
+
+    /// Sets the refill status that operators see for `node`; `None` if it needs no refill.
+    fn show(&self, node: NodeId, status: Option<RefillStatus>);
+}
+
+/// The result of one step of a refill.
+pub type Refilled<T> = Result<T, RefillError>;
+
+/// Whether any proxy connected to the primaries may be of an older version, in which case a refill must wait longer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Peers {
+    /// Every connected proxy is newer than version 0.3, and so discards votes that a primary cast before it lost its
+    /// data.
+    Current,
+    /// A connected proxy may be of version 0.3 or older, and so may still count a vote that a primary cast before it
+    /// lost its data.
+    Legacy,
+}
+
+/// The content of one key on one primary. Times are remaining milliseconds, since the servers' clocks differ.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub enum Stored {
+    /// The key does not exist on the primary.
+    Nothing,
+    /// The key holds application data and cannot be a lock: it has no expiry, or is a string too long for a token.
+    Data,
+    Text(Bytes, u64),
+    /// The key is the sorted set of a shared lock. Holds each holder's token with its remaining milliseconds, and then
+    /// the remaining milliseconds of the key itself.
+    Set(Vec<(Bytes, u64)>, u64),
+    /// A key that is neither a string nor a shared lock's sorted set, or a set that is too large to read, with its
+    /// remaining ttl in milliseconds.
+    Other(u64),
+}
+
+/// A change to one key on the target. Times are ttls in milliseconds.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub enum Edit {
+    /// Sets an exclusive lock's key to this value and ttl. A different value is overwritten, since it may belong to an
+    /// attempt that fails and deletes its records. If the value is already there, the later expiry is kept.
+    Put(Bytes, u64),
+    /// Adds this token, with this ttl, to the holders of a shared lock, replacing an exclusive holder if there is one.
+    PutReader(Bytes, u64),
+    /// Sets a fencing counter to this number, with this ttl, unless the stored number is higher.
+    Raise(u64, u64),
+    /// Sets the Paxos state for the next membership change, without an expiry.
+    Promise(Bytes),
+    /// Deletes the key if it has this value.
+    Delete(Bytes, DeleteReason),
+    DeleteReader(Bytes, DeleteReason),
+}
+
+/// The progress of a refill, or the reason why it is not running.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RefillStatus {
+    Running(RefillProgress),
+    Blocked(RefillError),
+}
+
+/// The progress of a refill.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RefillProgress {
+    pub copied: u64,
+    /// Number of locks found so far that must be copied; never less than the number copied.
+    pub locks: u64,
+    /// Number of keys that cannot be copied yet, because the sources keep reporting different values for them.
+    pub disputed: u64,
+    /// Estimated time until the primary votes.
+    pub left: Duration,
+}
+
+/// Why a primary is not being refilled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RefillError {
+    /// Refills are disabled in this proxy's configuration (`refill: off`).
+    Off,
+    /// Another proxy is configured with `refill: off`, and has disabled refills for the whole set by writing the key
+    /// with this name.
+    Vetoed(String),
+    /// The primary at this address has a key with this name that cannot be shown to be a lock. Only the log shows the
+    /// name, which may be a secret such as a session id.
+    UnprovenKey(String, Bytes),
+    /// The configured `clock_drift_factor` is above 0.05. With that much drift, a lock attempt on another proxy could
+    /// outlast the wait that precedes copying.
+    Drift,
+    /// One of the primaries is also the upstream, so a refill would copy and delete application keys.
+    Upstream,
+    /// A proxy of version 0.2 or older is connected. Its lock attempts have no time limit, so a refill cannot wait for
+    /// them to end.
+    OldVersion,
+    /// `CLIENT LIST` is denied or does not show the proxies' connections, so a proxy too old for a safe refill cannot
+    /// be ruled out.
+    UnknownClients,
+    /// Another set of primaries uses this server with a key prefix that starts with this set's prefix, so a refill
+    /// could overwrite that set's locks.
+    InnerSet,
+    /// Too few other primaries vote to serve as sources for a refill: the number that do, and the number required.
+    FewSources(usize, usize),
+    /// The sources disagree on more keys than can be tracked in memory.
+    Disputes,
+    /// The marker or voting state of the target or a source has changed since this attempt began.
+    Changed,
+    /// Another proxy is already refilling the primary, and has reported this progress.
+    Claimed(RefillProgress),
+    /// The primary at this address gave no usable reply, for this reason.
+    Failed(String, NoVoteReason),
+}
+
+/// Runs one proxy's refills.
+#[derive(Debug)]
+pub struct Refiller<S> {
+    pub set: S,
+    pub clock: Clock,
+    pub drift: Drift,
+    pub scope: RefillScope,
+    /// How long to wait for lock attempts in flight to end before copying (`refill_wait_ms`).
+    pub wait: Duration,
+}
+
+/// One attempt at a refill. It reads from the same sources throughout.
+struct Attempt<'a, S> {
+    refiller: &'a Refiller<S>,
+    node: NodeId,
+    order: RefillOrder,
+    progress: RefillProgress,
+    /// When copying may start. Until then, the proxy waits for the lock attempts that were in flight at the data loss
+    /// to end.
+    begins: Moment,
+    next_claim: Mutex<Moment>,
+    /// Batches of copied locks, each with the time at which to sweep it.
+    unswept: VecDeque<(Moment, Vec<(Bytes, Edit)>)>,
+    /// Keys whose token may be outdated on the target, because a source has a different token of the same owner.
+    outdated: Vec<Bytes>,
+    /// Whether the sources have disagreed on some keys for too long for requests in flight to be the cause. If so, a
+    /// [blocker](AdoptedRecord::blocker) is written instead of a copy for each such key that is an adopted lock. The
+    /// target then abstains on the key, so that its votes on all other keys are not delayed.
+    writes_blockers: bool,
+    /// Whether the disagreement has outlasted every attempt, so that any other disputed key gets a [`KEY_BLOCKER`].
+    blocks_keys: bool,
+}
+
+/// The result of comparing some keys across the sources: what to copy, what they disagree on, and what is still unread.
+#[derive(Default)]
+struct Compared {
+    /// The writes that copy the keys on which all sources agree.
+    edits: Vec<(Bytes, Edit)>,
+    disputes: Disputes,
+    /// The keys that must be read again, because the primary stopped at its per-request work limit before it reached
+    /// them.
+    unread: Vec<Bytes>,
+}
+
+type Disputes = BTreeMap<Bytes, Dispute>;
+
+/// A candidate for deletion on the target: a lock that it has, but that none of the sources checked so far has. For a
+/// shared lock, it lists only the holders not yet found on a source.
+struct Leftover {
+    name: Bytes,
+    own: Stored,
+    /// Whether a source has a different token of the same owner under this key. If so, the lock is rechecked instead of
+    /// deleted.
+    is_outdated: bool,
+}
+
+/// Deduplicates scanned key names: most keys are on every source, but need copying only once.
+///
+/// Names are stored as 128-bit keyed hashes, so collisions are negligible. Once the table is full, further names are
+/// copied once per source. Its capacity is fixed up front, because rehashing would stall all lock operations.
+struct ScannedNames {
+    hashers: [RandomState; 2],
+    seen: HashSet<u128>,
+}
+
+impl<S: RefillSet> Refiller<S> {
+    /// Refills `node` whenever it has lost data. Never returns.
+    pub async fn run(&self, node: NodeId) {
+        let mut copied = CountersCopied::default();
+        loop {
+            self.refill_while_quarantined(node, &mut copied).await;
+            self.set.show(node, None);
+            self.copy_counters(node, &mut copied).await;
+            self.set.order_changed().await;
+        }
+    }
+
+    /// Retries the refill of `node` until it no longer needs one.
+    async fn refill_while_quarantined(&self, node: NodeId, copied: &mut CountersCopied) {
+        let mut backoff = Backoff::between(REFILL_POLL, REFILL_RETRY_MAX);
+        let mut failures = 0_usize;
+        let mut unproven = None;
+        // A shorter quarantine ends before a refill could begin.
+        while let Some(order) = self.set.order(node).filter(|order| order.quarantine > self.wait) {
+            let began = self.clock.now();
+            let wait_ends = order.since.after(self.wait);
+            match self.refill_and_release(node, order, failures, unproven.take()).await {
+                Ok(()) => return,
+                Err(RefillError::Changed) => self.set.order_changed().await,
+                Err(RefillError::Claimed(progress)) => {
+                    self.set.show(node, Some(RefillStatus::Running(progress)));
+                    self.set.order_changed().await;
+                }
+                Err(few @ RefillError::FewSources(..)) => {
+                    // Right after a loss this is normal: the sources have yet to store the new incarnation.
+                    if began >= wait_ends {
+                        self.set.show(node, Some(RefillStatus::Blocked(few)));
+                        self.copy_counters(node, copied).await;
+                    }
+                    self.set.order_changed().await;
+                }
+                Err(error) => {
+                    if let RefillError::UnprovenKey(_, name) = &error {
+                        unproven = Some(name.clone());
+                    }
+                    self.set.show(node, Some(RefillStatus::Blocked(error)));
+                    failures = failures.wrapping_add(1);
+                    // Pause for about as long as the attempt worked, so that repeated failures load the servers only
+                    // half of the time.
+                    let worked = self.clock.now().since(began.max(wait_ends));
+                    sleep(worked.clamp(backoff.next_delay(), REFILL_PAUSE_LONGEST)).await;
+                }
+            }
+        }
+    }
+
+    /// Makes one attempt at a refill. If it fails, gives up this proxy's claim: another proxy may have the permissions,
+    /// the configuration or the connectivity that this one lacks.
+    async fn refill_and_release(
+        &self,
+        node: NodeId,
+        order: RefillOrder,
+        failures: usize,
+        unproven: Option<Bytes>,
+    ) -> Refilled<()> {
+        let marker = order.marker.clone();
+        let result = self.refill(node, order, failures, unproven).await;
+        if result.is_err() {
+            self.set.release_claim(node, &marker).await;
+        }
+        result
+    }
+
+    /// Makes one attempt to refill `node`. `failures` counts earlier attempts, and rotates the choice of sources.
+    /// `unproven` is a key that stopped the previous attempt because it did not look like a lock; checking it first
+    /// saves scanning the servers again.
+    async fn refill(
+        &self,
+        node: NodeId,
+        mut order: RefillOrder,
+        failures: usize,
+        unproven: Option<Bytes>,
+    ) -> Refilled<()> {
+        self.check_drift()?;
+        let (voting, needed) = (order.sources.len(), order.needed.max(1));
+        if voting < needed {
+            return Err(RefillError::FewSources(voting, needed));
+        }
+        let others: Vec<NodeId> = order.sources.iter().map(|(source, _)| *source).collect();
+        order.sources.rotate_left(failures % voting);
+        order.sources.truncate(needed);
+        let now = self.clock.now();
+        let (begins, progress) = (order.since.after(self.wait).max(now), RefillProgress::default());
+        let (unswept, outdated) = (VecDeque::new(), Vec::new());
+        let mut attempt = Attempt {
+            refiller: self,
+            node,
+            order,
+            progress,
+            begins,
+            next_claim: now.into(),
+            unswept,
+            outdated,
+            writes_blockers: false,
+            blocks_keys: false,
+        };
+
+        // Check before claiming: a claim would block another proxy that is allowed to refill.
+        attempt.check_users(&others).await?;
+        attempt.require_locks(unproven.as_slice()).await?;
+        attempt.survey().await?;
+        attempt.wait().await?;
+        // Meanwhile another proxy may have vetoed the refill, or an older one may have connected.
+        attempt.check_users(&others).await?;
+        attempt.wait().await?;
+        attempt.check_inner_sets().await?;
+        attempt.sweep_own().await?;
+        attempt.copy_all().await?;
+        attempt.sweep_remaining().await?;
+        self.set.check_users(node, &others).await?;
+        attempt.check_order()?;
+        self.set.mark(node, &attempt.order.marker).await
+    }
+
+    fn check_drift(&self) -> Refilled<()> {
+        if self.drift.during(Duration::from_secs(1)) > REFILL_DRIFT_PER_SECOND {
+            Err(RefillError::Drift)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns those of `names` on `node` whose type and ttl must be read to decide whether they are locks. One `MGET`
+    /// first filters out the usual case, a key whose value is a proxy's token with a valid checksum.
+    async fn suspects(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Bytes>> {
+        let mut names: Vec<Bytes> = names.iter().filter(|name| !self.scope.trusts(name)).cloned().collect();
+        if names.iter().any(|name| is_inner_marker(name)) {
+            return Err(RefillError::InnerSet);
+        }
+        if !names.is_empty() {
+            let mut values = self.set.strings(node, &names).await?.into_iter();
+            names.retain(|_| !values.next().flatten().is_some_and(|value| is_proxy_token(&value)));
+        }
+        Ok(names)
+    }
+}
+
+impl<S: RefillSet> Attempt<'_, S> {
+    fn sources(&self) -> Vec<NodeId> {
+        self.order.sources.iter().map(|(source, _)| *source).collect()
+    }
+
+    /// Fails if a proxy's configuration or version forbids the refill. Delays copying if a proxy of version 0.3 or
+    /// older may be connected to the target or the `others`, so that its lock attempts in flight end first.
+    async fn check_users(&mut self, others: &[NodeId]) -> Refilled<()> {
+        if self.refiller.set.check_users(self.node, others).await? == Peers::Legacy {
+            self.begins = self.begins.max(self.order.since.after(REFILL_LEGACY_WAIT));
+        }
+        Ok(())
+    }
+
+    /// Scans the keys before any lock is copied. Counts the locks of one source, for progress reports, and fails if a
+    /// key on any source or on the target cannot be shown to be a lock. With `refill: on` keys are not checked, and
+    /// counting stops when copying is due to begin.
+    async fn survey(&mut self) -> Refilled<()> {
+        let Refiller { clock, scope, .. } = self.refiller;
+        let is_checking = *scope == RefillScope::Proven;
+        let nodes = self.sources_and_primary().into_iter().take(if is_checking { usize::MAX } else { 1 });
+        let mut scans: Vec<_> = nodes.map(|node| (node, Some(0), Vec::new())).collect();
+        let (mut checked, mut suspects) = (ScannedNames::new(0), Vec::new());
+        while scans.iter().any(|(_, cursor, page)| cursor.is_some() || !page.is_empty()) || !suspects.is_empty() {
+            self.report().await?;
+            if clock.now() < self.begins {
+                sleep(REFILL_COUNT_PAUSE).await;
+            } else if !is_checking {
+                break;
+            }
+            let steps = scans
+                .iter()
+                .map(|(node, cursor, page)| try_join(self.scan(*node, *cursor), self.refiller.suspects(*node, page)));
+            let (steps, ()) = try_join(try_join_all(steps), self.require_locks(&suspects)).await?;
+            suspects.clear();
+            for ((_, cursor, page), (next, found)) in scans.iter_mut().zip(steps) {
+                (*cursor, *page) = next;
+                suspects.extend(checked.retain_new(found));
+            }
+            self.progress.locks += scans.first().map_or(0, |(.., page)| count_locks(page));
+        }
+        Ok(())
+    }
+
+    /// Fails if one of these keys cannot be shown to be a lock, on the target or on a source.
+    async fn require_locks(&self, names: &[Bytes]) -> Refilled<()> {
+        let nodes = self.sources_and_primary();
+        let mut names = names.to_vec();
+        while !names.is_empty() {
+            let rows = self.read_rows(&nodes, &names).await?;
+            for (name, found) in std::mem::take(&mut names).into_iter().zip(rows) {
+                let Some(found) = found else {
+                    names.push(name);
+                    continue;
+                };
+                if let Some(node) = self.first_foreign(&name, &found).and_then(|index| nodes.get(index)) {
+                    return Err(RefillError::UnprovenKey(
+                        self.refiller.set.address(*node),
+                        Bytes::copy_from_slice(&name),
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn first_foreign(&self, name: &[u8], found: &[Stored]) -> Option<usize> {
+        self.refiller.scope.first_foreign(name, found, self.order.quarantine)
+    }
+
+    fn sources_and_primary(&self) -> Vec<NodeId> {
+        [self.sources(), vec![self.node]].concat()
+    }
+
+    /// Waits until copying may begin: lock attempts that started before the primary lost its data must have ended,
+    /// because older proxies and Redlock libraries would still count its lost vote.
+    async fn wait(&self) -> Refilled<()> {
+        loop {
+            self.report().await?;
+            let left = self.begins.since(self.refiller.clock.now());
+            if left.is_zero() {
+                return Ok(());
+            }
+            sleep(left.min(REFILL_POLL)).await;
+        }
+    }
+
+    /// Fails if the target's server also belongs to another set of primaries whose key prefix starts with ours, as
+    /// shown by that set's marker. That set may already be counting this server's votes, so its records must not be
+    /// replaced.
+    async fn check_inner_sets(&self) -> Refilled<()> {
+        let mut cursor = 0;
+        loop {
+            let (next, names) = self.refiller.set.scan(self.node, cursor).await?;
+            if names.iter().any(|name| is_inner_marker(name)) {
+                return Err(RefillError::InnerSet);
+            }
+            if next == 0 {
+                return Ok(());
+            }
+            cursor = next;
+            self.report().await?;
+        }
+    }
+
+    /// Deletes the target's locks that no source has. Such locks come from an old snapshot, or from an earlier attempt
+    /// that was abandoned.
+    async fn sweep_own(&mut self) -> Refilled<()> {
+        let (mut cursor, mut names) = (Some(0), Vec::new());
+        while cursor.is_some() || !names.is_empty() {
+            let next = take_full_chunks(&mut names, cursor.is_none());
+            let (this, set) = (&*self, &self.refiller.set);
+            let sweep =
+                |names| async move { this.sweep_changed(names, set.strings(this.node, names).await?, &[]).await };
+            let ((next_cursor, page), outdated) =
+                try_join(self.scan(self.node, cursor), try_join_all(read_chunks(&next).map(sweep))).await?;
+            self.add_outdated(outdated.concat());
+            cursor = next_cursor;
+            names.extend(page);
+            self.report().await?;
+        }
+        // Exclude the sweep from the measured copy rate.
+        self.begins = self.refiller.clock.now();
+        Ok(())
+    }
+
+    /// Copies all keys from the sources to the target, pipelined at one round trip per `SCAN` page: while one page is
+    /// scanned, the previous one is read, the one before that is written, and an older one is swept.
+    async fn copy_all(&mut self) -> Refilled<()> {
+        let mut scans: Vec<_> = self.sources().into_iter().map(|source| (source, Some(0), 0)).collect();
+        let mut scanned = ScannedNames::new(self.progress.locks);
+        let (mut names, mut edits) = (Vec::new(), Vec::new());
+        let mut disputes = Disputes::new();
+        let mut unread = Vec::new();
+        while scans.iter().any(|(_, cursor, _)| cursor.is_some()) || names.len() + edits.len() + unread.len() > 0 {
+            let due = self.take_due_copies();
+            // Locks with many readers take several reads per page. Scanning pauses meanwhile, which bounds the memory.
+            let (next, active) = if unread.is_empty() {
+                (take_full_chunks(&mut names, scans.iter().all(|(_, cursor, _)| cursor.is_none())), &mut scans[..])
+            } else {
+                (unread, &mut scans[..0])
+            };
+            let pages = try_join_all(active.iter().map(|(source, cursor, _)| self.scan(*source, *cursor)));
+            let (pages, compared, (), outdated) =
+                try_join4(pages, self.compare(&next, &disputes), self.write(&edits), self.sweep_copies(&due)).await?;
+            self.schedule_sweep(std::mem::replace(&mut edits, compared.edits));
+            self.add_outdated(outdated);
+            unread = compared.unread;
+            disputes.extend(compared.disputes);
+            if disputes.len() > REFILL_DISPUTES {
+                return Err(RefillError::Disputes);
+            }
+            for ((_, cursor, locks), (next, page)) in active.iter_mut().zip(pages) {
+                (*cursor, *locks) = (next, *locks + count_locks(&page));
+                names.extend(scanned.retain_new(page));
+            }
+            let found = scans.iter().map(|(.., locks)| *locks).max().unwrap_or(0);
+            let done = found.saturating_sub(count_locks(&names) + count_locks(&unread));
+            self.progress.copied = self.progress.copied.max(done);
+            self.progress.locks = self.progress.locks.max(found);
+            self.report().await?;
+        }
+        drop(scanned);
+        self.progress.locks = self.progress.copied;
+        self.resolve_disputes(disputes).await
+    }
+
+    /// Rereads the keys on which the sources disagree, with exponential backoff, and copies each once they agree. If
+    /// two values persist, there is no way to tell which is the held lock, so the key is blocked.
+    async fn resolve_disputes(&mut self, mut disputes: Disputes) -> Refilled<()> {
+        let mut backoff = Backoff::between(REFILL_RETRY_FIRST, REFILL_RETRY_MAX);
+        let Refiller { set, clock, .. } = self.refiller;
+        let attempts_end = clock.now().after(SafetyBounds::ROUND);
+        while !disputes.is_empty() {
+            self.blocks_keys = clock.now() > attempts_end && set.knows_key_blockers(&self.sources_and_primary()).await;
+            self.writes_blockers = backoff.peek() >= REFILL_BLOCKER_DELAY;
+            sleep(backoff.next_delay()).await;
+            let earlier = std::mem::take(&mut disputes);
+            for names in read_chunks(&earlier.keys().cloned().collect::<Vec<_>>()) {
+                disputes.extend(self.copy(names, &earlier).await?);
+            }
+            self.progress.disputed = if backoff.peek() == REFILL_RETRY_MAX { disputes.len() as u64 } else { 0 };
+            self.progress.copied = self.progress.locks.saturating_sub(count_locks(disputes.keys()));
+            self.report().await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the keys on which the sources agree, and returns the others. `earlier` holds what previous reads of
+    /// disputed keys found.
+    async fn copy(&mut self, names: &[Bytes], earlier: &Disputes) -> Refilled<Disputes> {
+        let mut names = names.to_vec();
+        let mut disputes = Disputes::new();
+        while !names.is_empty() {
+            let compared = self.compare(&names, earlier).await?;
+            self.write(&compared.edits).await?;
+            self.schedule_sweep(compared.edits);
+            disputes.extend(compared.disputes);
+            names = compared.unread;
+        }
+        Ok(disputes)
+    }
+
+    /// Reads these keys from the sources, and decides what to copy. For a key on which they disagreed in `earlier`
+    /// reads, only the values that every read has shown are considered.
+    async fn compare(&self, names: &[Bytes], earlier: &Disputes) -> Refilled<Compared> {
+        let rows = self.read_rows(&self.sources(), names).await?;
+        let mut compared = Compared::default();
+        let mut unproven = Vec::new();
+        let change_key = Resource::of_change();
+        for (name, found) in names.iter().zip(rows) {
+            let Some(found) = found else {
+                compared.unread.push(name.clone());
+                continue;
+            };
+            if name == change_key.as_bytes() {
+                compared.edits.extend(merged_promise(&found, &self.order.members).map(|edit| (name.clone(), edit)));
+                continue;
+            }
+            if self.first_foreign(name, &found).is_some() {
+                unproven.push(Bytes::copy_from_slice(name));
+                continue;
+            }
+            let agreed = |found: &[Stored]| agreed(name, found, self.order.quarantine, self.refiller.drift);
+            let narrowed = earlier.get(name).map(|dispute| dispute.narrow(found.clone()));
+            let remaining = narrowed.as_deref().unwrap_or(&found);
+            // Narrowing drops a record that reached its source after the first read, although the sources now agree.
+            let edits = agreed(remaining).or_else(|| agreed(&found));
+            let edits = edits.or_else(|| agreed(&as_blockers(remaining).filter(|_| self.writes_blockers)?));
+            match edits.or_else(|| agreed(&[as_key_blocker(remaining).filter(|_| self.blocks_keys)?])) {
+                Some(edits) => compared.edits.extend(edits.into_iter().map(|edit| (name.clone(), edit))),
+                None => _ = compared.disputes.insert(Bytes::copy_from_slice(name), Dispute::new(remaining)),
+            }
+        }
+        // A key that is gone by now is retried like a disputed one.
+        self.require_locks(&unproven).await?;
+        compared.disputes.extend(unproven.into_iter().map(|name| (name, Dispute::default())));
+        Ok(compared)
+    }
+
+    /// Schedules a sweep of locks that were just copied, to delete those released meanwhile. A release may have run on
+    /// the target before the copy arrived. The delay lets it also reach the sources before they are read again.
+    fn schedule_sweep(&mut self, edits: Vec<(Bytes, Edit)>) {
+        if !edits.is_empty() {
+            self.unswept.push_back((self.refiller.clock.now().after(REFILL_SWEEP_DELAY), edits));
+        }
+    }
+
+    fn take_due_copies(&mut self) -> Vec<(Bytes, Edit)> {
+        let now = self.refiller.clock.now();
+        let due = self.unswept.partition_point(|(due, _)| *due <= now);
+        self.unswept.drain(..due).flat_map(|(_, edits)| edits).collect()
+    }
+
+    fn add_outdated(&mut self, names: Vec<Bytes>) {
+        self.outdated.extend(names);
+        self.outdated.truncate(REFILL_DISPUTES);
+    }
+
+    /// Sweeps each remaining batch of copies when it is due. Then rechecks or recopies the locks that were taken over
+    /// on the sources.
+    async fn sweep_remaining(&mut self) -> Refilled<()> {
+        while let Some((due, edits)) = self.unswept.pop_front() {
+            // Even a zero-length sleep takes one timer tick.
+            if due > self.refiller.clock.now() {
+                sleep(due.since(self.refiller.clock.now())).await;
+            }
+            let outdated = self.sweep_copies(&edits).await?;
+            self.add_outdated(outdated);
+            self.report().await?;
+        }
+        // An owner's previous record is safe to keep, but no release will delete it. Check each once more before
+        // replacing it, since most belong to owners that have just reacquired their lock.
+        let mut outdated = std::mem::take(&mut self.outdated);
+        for sweep in 0..REFILL_SWEEPS {
+            if sweep % 2 == 1 {
+                self.copy(&outdated, &Disputes::new()).await?;
+            }
+            if !outdated.is_empty() {
+                sleep(REFILL_RETRY_FIRST).await;
+                outdated = self.sweep(&outdated, &[]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// [Sweeps](Self::sweep) the locks that these edits copied. Returns the keys for which a source has a different
+    /// token of the same owner.
+    async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
+        let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
+        records.dedup_by_key(|(name, _)| name);
+        let sweeps = records.chunks(REFILL_SCAN_BATCH).map(|part| async move {
+            let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
+            self.sweep_changed(&names, part.iter().map(|(_, edit)| edit.string().cloned()).collect(), edits).await
+        });
+        Ok(try_join_all(sweeps).await?.concat())
+    }
+
+    /// [Sweeps](Self::sweep) these locks. Returns the keys for which a source has a different token of the same owner.
+    ///
+    /// `own` holds each key's value on the target. Keys for which the first source has the same value are skipped, and
+    /// that is nearly all of them.
+    async fn sweep_changed(
+        &self,
+        names: &[Bytes],
+        own: Vec<Option<Bytes>>,
+        copies: &[(Bytes, Edit)],
+    ) -> Refilled<Vec<Bytes>> {
+        let (source, _) = self.order.sources.first().ok_or(RefillError::Changed)?;
+        let found = self.refiller.set.strings(*source, names).await?;
+        let mut same = own.iter().zip(&found).map(|(own, found)| own.is_some() && own == found);
+        let changed: Vec<Bytes> = names.iter().filter(|_| same.next() != Some(true)).cloned().collect();
+        self.sweep(&changed, copies).await
+    }
+
+    /// Deletes the target's locks under `names` that no source has. Returns the names for which a source has a
+    /// different token of the same owner. `copies` are the keys that this proxy has just copied, which are therefore
+    /// known to be locks.
+    async fn sweep(&self, names: &[Bytes], copies: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
+        let is_unproven = |name: &Bytes, own: &Stored| {
+            let is_copy = |(copied, edit): &(Bytes, Edit)| {
+                copied == name && edit.string().is_some_and(|value| own.text() == Some(value))
+            };
+            !self.refiller.scope.is_proven(name, own) && !copies.iter().any(is_copy)
+        };
+        let mut names = names.to_vec();
+        let mut outdated = Vec::new();
+        while !names.is_empty() {
+            // Read the primary first: a record that the sources lack afterwards has been released or has expired.
+            let read = self.read(self.node, &names).await?;
+            let (mut open, mut unproven) = (Vec::new(), Vec::new());
+            for (name, own) in std::mem::take(&mut names).into_iter().zip(read) {
+                match own {
+                    None => names.push(name),
+                    Some(own) if is_unproven(&name, &own) => unproven.push(name),
+                    Some(own) if is_record(&name) && may_be_lock(&own, self.order.quarantine) => {
+                        open.push(Leftover { name, own, is_outdated: false });
+                    }
+                    Some(_) => {}
+                }
+            }
+            self.require_locks(&unproven).await?;
+            for source in self.sources() {
+                open = self.missing_from(source, open).await?;
+            }
+            let mut edits = Vec::new();
+            for Leftover { name, own, is_outdated } in open {
+                if is_outdated {
+                    outdated.push(Bytes::copy_from_slice(&name));
+                } else {
+                    edits.extend(leftovers(&own, &[]).into_iter().map(|edit| (name.clone(), edit)));
+                }
+            }
+            self.write(&edits).await?;
+        }
+        Ok(outdated)
+    }
+
+    /// Reads the keys of these deletion candidates from the primary `source`, and returns the locks, or holders of
+    /// shared locks, that `source` does not have.
+    async fn missing_from(&self, source: NodeId, mut unread: Vec<Leftover>) -> Refilled<Vec<Leftover>> {
+        let mut missing = Vec::new();
+        while !unread.is_empty() {
+            let names: Vec<Bytes> = unread.iter().map(|leftover| leftover.name.clone()).collect();
+            let read = self.read(source, &names).await?;
+            for (leftover, found) in std::mem::take(&mut unread).into_iter().zip(read) {
+                match found {
+                    Some(found) => missing.extend(leftover.without(found)),
+                    None => unread.push(leftover),
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Runs one `SCAN` on the primary `node`, and returns the next cursor and a page of key names. A cursor of `None`
+    /// means that the scan is complete.
+    async fn scan(&self, node: NodeId, cursor: Option<u64>) -> Refilled<(Option<u64>, Vec<Bytes>)> {
+        let Some(cursor) = cursor else { return Ok((None, Vec::new())) };
+        let (next, names) = self.refiller.set.scan(node, cursor).await?;
+        Ok(((next != 0).then_some(next), names))
+    }
+
+    /// Reads these keys from `node`, in concurrent chunks. Returns one entry per key, which is `None` if its request
+    /// reached the work limit first, so that the key must be read again. The first key is always read.
+    async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
+        let read = try_join_all(read_chunks(names).map(|names| self.refiller.set.read(node, names))).await?;
+        self.report().await?;
+        let padded = read_chunks(names)
+            .zip(read)
+            .flat_map(|(names, found)| found.into_iter().map(Some).chain(std::iter::repeat(None)).take(names.len()));
+        Ok(padded.collect())
+    }
+
+    /// Like [`read`](Self::read), for several primaries: returns one row per key, with its content on each of `nodes`.
+    /// A row is `None` if any primary did not get to that key, so that it must be read again.
+    async fn read_rows(&self, nodes: &[NodeId], names: &[Bytes]) -> Refilled<Vec<Option<Vec<Stored>>>> {
+        let read = try_join_all(nodes.iter().map(|node| self.read(*node, names))).await?;
+        let mut columns: Vec<_> = read.into_iter().map(Vec::into_iter).collect();
+        let mut next_row = || {
+            // Collected twice, so that every column advances even if an earlier one lacks the key.
+            let row: Vec<Option<Stored>> = columns.iter_mut().map(|column| column.next().flatten()).collect();
+            row.into_iter().collect()
+        };
+        Ok(names.iter().map(|_| next_row()).collect())
+    }
+
+    async fn write(&self, edits: &[(Bytes, Edit)]) -> Refilled<()> {
+        let write = |edits| self.refiller.set.write(self.node, &self.order.marker, edits);
+        try_join_all(write_requests(edits).map(write)).await.map(drop)
+    }
+
+    /// Fails if this attempt is no longer valid: more sources are now required, or the marker of the target or a source
+    /// has changed since it began. Epochs never repeat, so a marker cannot have changed and changed back.
+    fn check_order(&self) -> Refilled<()> {
+        let now = self.refiller.set.order(self.node).ok_or(RefillError::Changed)?;
+        let RefillOrder { marker, sources, .. } = &self.order;
+        let stays = |(source, marker): &(NodeId, Marker)| {
+            now.sources.iter().any(|(other, found)| other == source && found.describes_same_data(marker))
+        };
+        let is_same = now.marker == *marker && now.needed <= sources.len() && sources.iter().all(stays);
+        if is_same { Ok(()) } else { Err(RefillError::Changed) }
+    }
+
+    /// Renews this proxy's claim and publishes its progress, at most once per `REFILL_POLL`. Fails if the refill is no
+    /// longer valid or another proxy holds the claim.
+    async fn report(&self) -> Refilled<()> {
+        let Refiller { set, clock, .. } = self.refiller;
+        self.check_order()?;
+        let now = clock.now();
+        {
+            let mut next_claim = locked(&self.next_claim);
+            if now < *next_claim {
+                return Ok(());
+            }
+            *next_claim = now.after(REFILL_POLL);
+        }
+        let mut progress = self.progress;
+        let times = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        let pace = now.since(self.begins).checked_div(times(progress.copied)).unwrap_or(REFILL_TIME_PER_LOCK);
+        let work = pace.saturating_mul(times(progress.locks.saturating_sub(progress.copied)));
+        let by_time = self.order.since.after(self.order.quarantine).since(now);
+        let by_refill = work.saturating_add(self.begins.since(now) + REFILL_SWEEP_DELAY);
+        progress.left = if progress.disputed > 0 { by_time } else { by_refill.min(by_time) };
+        if let Some(others) = set.claim(self.node, &self.order.marker, progress).await? {
+            return Err(RefillError::Claimed(others));
+        }
+        set.show(self.node, Some(RefillStatus::Running(progress)));
+        Ok(())
+    }
+}
+
+impl Leftover {
+    /// Removes the tokens that were `found` under the same key on a source, since those are still held. Returns `None`
+    /// if no token is left to delete.
+    fn without(mut self, found: Stored) -> Option<Self> {
+        // A key blocker stands for any lock, on either side.
+        let is_blocked = [&self.own, &found].into_iter().filter_map(Stored::text).any(|value| value == KEY_BLOCKER);
+        if is_blocked && found != Stored::Nothing || self.own.text().is_some() && self.own.text() == found.text() {
+            return None;
+        }
+        let deletions = leftovers(&self.own, &[found]);
+        if let Stored::Set(members, _) = &mut self.own {
+            let reader = |edit| if let Edit::DeleteReader(token, _) = edit { Some((token, 0)) } else { None };
+            *members = deletions.into_iter().filter_map(reader).collect();
+            return (!members.is_empty()).then_some(self);
+        }
+        self.is_outdated |= deletions.is_empty();
+        self.own.text().is_some().then_some(self)
+    }
+}
+
+impl ScannedNames {
+    /// Creates an empty set of key names with capacity for twice the number of `locks`, to allow for fencing counters
+    /// and locks acquired meanwhile.
+    fn new(locks: u64) -> Self {
+        let expected = usize::try_from(locks).unwrap_or(usize::MAX).saturating_mul(2);
+        let capacity = expected.clamp(REFILL_NAMES_MIN, REFILL_NAMES_MAX);
+        Self { hashers: Default::default(), seen: HashSet::with_capacity(capacity) }
+    }
+
+    /// Records these scanned names, and returns those that were not seen before.
+    fn retain_new(&mut self, names: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
+        names.into_iter().filter(|name| {
+            let [high, low] = self.hashers.each_ref().map(|hasher| u128::from(hasher.hash_one(name)));
+            let (hash, has_capacity) = (high << 64 | low, self.seen.len() < self.seen.capacity());
+            if has_capacity { self.seen.insert(hash) } else { !self.seen.contains(&hash) }
+        })
+    }
+}
+
+impl Stored {
+    pub(crate) fn text(&self) -> Option<&Bytes> {
+        if let Self::Text(value, _) = self { Some(value) } else { None }
+    }
+}
+
+impl Edit {
+    /// Returns the token that this edit writes if it sets an exclusive lock, and `None` for any other edit.
+    fn string(&self) -> Option<&Bytes> {
+        if let Self::Put(value, _) = self { Some(value) } else { None }
+    }
+}
+
+/// Returns the edits that copy the key `name`, given what was `found` on each source, or `None` if they disagree.
+///
+/// A copy gets the longest remaining ttl on any source, plus an allowance for clock drift. So that copies of copies do
+/// not grow without bound, the allowance never raises the ttl above `quarantine`, the longest that a lock granted now
+/// can last. If the remaining ttl already exceeds `quarantine`, because the lock was granted before `max_ttl_ms` was
+/// lowered, the cap is instead the constant `RECORD_MS`, the longest ttl that any configuration allows a record.
+pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift) -> Option<Vec<Edit>> {
+    if name.starts_with(FENCE_PREFIX) {
+        let counter = |stored: &Stored| match stored {
+            Stored::Text(digits, left_ms) => Some((std::str::from_utf8(digits).ok()?.parse::<u64>().ok()?, *left_ms)),
+            _ => None,
+        };
+        let highest = found.iter().filter_map(counter).reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)));
+        return Some(highest.map(|(number, left_ms)| Edit::Raise(number, left_ms.max(1))).into_iter().collect());
+    }
+    if AdoptedRecord::is_in_doubt(found.iter().map(Stored::text)) {
+        return None;
+    }
+    let (mut holder, mut readers) = (None::<(&Bytes, u64)>, BTreeMap::<&Bytes, u64>::new());
+    for stored in found.iter().filter(|stored| is_record(name) && may_be_lock(stored, quarantine)) {
+        match stored {
+            Stored::Text(value, left_ms) if holder.is_none_or(|(other, _)| other == value) => {
+                holder = holder.max(Some((value, *left_ms)));
+            }
+            Stored::Set(members, _) if are_readers(members) => {
+                for (token, left_ms) in members {
+                    let longest = readers.entry(token).or_default();
+                    *longest = (*longest).max(*left_ms);
+                }
+            }
+            _ => return None,
+        }
+    }
+    let life = |left_ms: u64| {
+        let left = Duration::from_millis(left_ms.min(RECORD_MS));
+        let cap = if left <= quarantine { quarantine } else { Duration::from_millis(RECORD_MS) };
+        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(cap);
+        u64::try_from(life.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(left_ms)
+    };
+    match holder {
+        Some((value, left_ms)) => readers.is_empty().then(|| vec![Edit::Put(value.clone(), life(left_ms))]),
+        None => {
+            Some(readers.into_iter().map(|(token, left_ms)| Edit::PutReader(token.clone(), life(left_ms))).collect())
+        }
+    }
+}
+
+/// Merges the sources' Paxos states for the next membership change into one write to the target, or returns `None` if
+/// they have none. States left from an earlier set on the same servers are ignored, so that they cannot displace the
+/// current one.
+fn merged_promise(found: &[Stored], members: &Members) -> Option<Edit> {
+    let promises = found.iter().filter_map(|stored| Promise::parse(stored.text()?)?.within(members));
+    Promise::merged(promises).map(|promise| Edit::Promise(promise.encode()))
+}
+
+/// Returns the edits that delete a stale lock from the target. `own` is the lock on the target, and `found` is what a
+/// later read showed on the sources. The lock, or each of its shared holders, is deleted if none of them has it.
+///
+/// An exclusive lock stays if a source has another token of the same owner: that may be from a failed take-over, in
+/// which case the previous grant is still valid.
+pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
+    // The target's vote counts only for validities from before its loss. Each of those also has a record on a source,
+    // for its whole length, so the sources may be read at different moments.
+    let reason = DeleteReason::NoValidityLeft;
+    let is_related = |value: &Bytes, other: &Bytes| owner(other) == owner(value) || may_succeed(value, other);
+    match own {
+        Stored::Text(value, _) if !found.iter().filter_map(Stored::text).any(|other| is_related(value, other)) => {
+            vec![Edit::Delete(value.clone(), reason)]
+        }
+        Stored::Set(members, _) if are_readers(members) => {
+            let mut left: BTreeSet<&Bytes> = members.iter().map(|(token, _)| token).collect();
+            for stored in found {
+                match stored {
+                    Stored::Set(others, _) => others.iter().for_each(|(token, _)| _ = left.remove(token)),
+                    // This may be a shared lock that has grown too large to read.
+                    Stored::Other(_) => left.clear(),
+                    Stored::Nothing | Stored::Data | Stored::Text(..) => {}
+                }
+            }
+            left.into_iter().cloned().map(|token| Edit::DeleteReader(token, reason)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the owner part of a lock's value, which stays the same in a take-over: everything up to and including the
+/// last colon, or the whole value if it has none.
+fn owner(value: &[u8]) -> &[u8] {
+    value.iter().rposition(|byte| *byte == b':').map_or(value, |colon| &value[..=colon])
+}
+
+/// Whether two consecutive edits both add, or both remove, a holder of the same shared lock. A run of such edits is
+/// applied with one command.
+fn is_same_group((name, edit): &(Bytes, Edit), (next_name, next): &(Bytes, Edit)) -> bool {
+    matches!(
+        (edit, next),
+        (Edit::PutReader(..), Edit::PutReader(..)) | (Edit::DeleteReader(..), Edit::DeleteReader(..))
+    ) && name == next_name
+}
+
+/// Splits edits into write requests of about equal cost. Consecutive edits of one shared lock's holders share a
+/// command, so each after the first counts as only a fraction of an edit.
+fn write_requests(mut edits: &[(Bytes, Edit)]) -> impl Iterator<Item = &[(Bytes, Edit)]> {
+    std::iter::from_fn(move || {
+        let mut work = REFILL_READERS_PER_EDIT;
+        let further = edits.windows(2).take_while(|pair| {
+            work += if is_same_group(&pair[0], &pair[1]) { 1 } else { REFILL_READERS_PER_EDIT };
+            work <= REFILL_WRITE_BATCH * REFILL_READERS_PER_EDIT
+        });
+        let (request, rest) = edits.split_at_checked(1 + further.count())?;
+        edits = rest;
+        Some(request)
+    })
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn read_chunks<T>(all: &[T]) -> std::slice::Chunks<'_, T> {
+    all.chunks(REFILL_READ_BATCH)
+}
+
+/// Removes and returns the largest multiple of `REFILL_READ_BATCH` key names, leaving the remainder for later; if
+/// `is_last`, returns all. `SCAN` pages vary in length, and a read request for a page's last few names would cost
+/// nearly as much as a full one.
+fn take_full_chunks(names: &mut Vec<Bytes>, is_last: bool) -> Vec<Bytes> {
+    let rest = if is_last { 0 } else { names.len() % REFILL_READ_BATCH };
+    names.drain(..names.len() - rest).collect()
+}
+
+/// Whether a key with this name can be a lock record.
+fn is_record(name: &[u8]) -> bool {
+    !name.starts_with(FENCE_PREFIX)
+        && !name.starts_with(GUARD_PREFIX)
+        && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
+}
+
+/// Whether `name` is the marker of another set of primaries that uses the same server, with a key prefix that starts
+/// with ours.
+fn is_inner_marker(name: &[u8]) -> bool {
+    name.ends_with(MARKER_KEY) && name != MARKER_KEY
+}
+
+fn count_locks<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> u64 {
+    names.into_iter().filter(|name| !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX)).count()
+        as u64
+}
+
+impl RefillStatus {
+    pub fn progress(&self) -> Option<RefillProgress> {
+        if let Self::Running(progress) = self { Some(*progress) } else { None }
+    }
+}
+
+impl fmt::Display for RefillStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Running(progress) => progress.fmt(f),
+            Self::Blocked(error) => write!(f, "not refilled: {error}"),
+        }
+    }
+}
+
+impl fmt::Display for RefillProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fn grouped(count: u64) -> String {
+            if count < 1_000 { count.to_string() } else { format!("{},{:03}", grouped(count / 1_000), count % 1_000) }
+        }
+        let (seconds, [copied, locks]) =
+            (self.left.as_millis().div_ceil(1_000), [self.copied, self.locks].map(grouped));
+        write!(f, "votes in {seconds} s")?;
+        // The count is zero until the first keys have been read.
+        if self.locks > 0 {
+            write!(f, ", {copied} of {locks} locks copied")?;
+        }
+        if self.disputed > 0 {
+            write!(f, "; sooner if the others agree on {} more", grouped(self.disputed))?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for RefillError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Off => f.write_str("refill is off"),
+            Self::Vetoed(key) => write!(
+                f,
+                "refill is off for the whole set; to allow it, remove refill: off from all proxies, then delete {key} on every primary"
+            ),
+            Self::UnprovenKey(address, _) => write!(
+                f,
+                "{address} has a key that cannot be shown to be a lock; move other data away or use a key_prefix for locks alone, \
+                 or set refill: on if all keys are locks"
+            ),
+            Self::Drift => f.write_str("clock_drift_factor is above 0.05"),
+            Self::Upstream => f.write_str("a primary is also the upstream"),
+            Self::OldVersion => f.write_str("a proxy of version 0.2 or older is connected"),
+            Self::UnknownClients => {
+                f.write_str("CLIENT LIST does not show which proxies are connected; allow it, or set refill: on")
+            }
+            Self::InnerSet => f.write_str("the key_prefix of another set on it begins with this one's"),
+            Self::FewSources(voting, needed) => write!(f, "it takes {needed} others that vote, and there are {voting}"),
+            Self::Disputes => {
+                write!(f, "more than {REFILL_DISPUTES} keys differ between the others, or are of other types")
+            }
+            Self::Changed => f.write_str("a primary has changed meanwhile"),
+            Self::Claimed(_) => f.write_str("another proxy does it"),
+            Self::Failed(address, reason) => write!(f, "{address}: {reason}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

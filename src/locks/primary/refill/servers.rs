@@ -1,0 +1,841 @@
+//! The network side of a refill: its commands and scripts, sent over dedicated connections that are open only while it
+//! runs.
+//!
+//! The links are a last resort, because lock operations would queue behind the large replies. Like a link's batch,
+//! every request ends by reading the clock and the marker, and is validated by the same rules. Apart from `SCAN`, a
+//! refill needs no ACL permissions beyond those for locks. It uses `STRLEN`, if allowed, to avoid reading large values.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::future::join_all;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::scripts::{CLAIM, FINISH, READ, WRITE};
+use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
+use super::{
+    CLAIM_KEY, Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller,
+    Stored, is_same_group, locked,
+};
+use crate::clock::Clock;
+use crate::entropy::{Entropy, SystemEntropy};
+use crate::limits::{
+    HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_POLL,
+    REFILL_READERS, REFILL_READERS_PER_READ, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH,
+    REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
+};
+use crate::lock::{NodeId, NodeSet, RESERVED_PREFIX, Resource};
+use crate::net::naming_command;
+use crate::primary::checks::eviction::{Evictions, READ_COUNT};
+use crate::primary::discovery::slot;
+use crate::primary::key_scan::escaped;
+use crate::primary::link::Settings;
+use crate::primary::link::handshake::read_run;
+use crate::primary::link::inbox::Inbox;
+use crate::primary::link::pipeline::TailAnswers;
+use crate::primary::link::wire::Wire;
+use crate::primary::members::ServerId;
+use crate::primary::membership::own_keys::{MARKER_KEY, OwnKeys};
+use crate::primary::membership::shared::{SharedMembers, parse_observation};
+use crate::primary::operation::{Query, Script};
+use crate::primary::reason::{classify, is_wrong_type, unexpected};
+use crate::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
+use crate::protocol::{Answer, encode_request, write_bulk, write_header};
+use crate::settings::{PrimariesConfig, Refill, Upstream};
+
+const LOG_TARGET: &str = "redlock_proxy::primary::refill::servers";
+
+/// The name of this version's connections to primaries in `CLIENT LIST`. It tells a refilling proxy that this one
+/// limits the duration of its lock attempts, and discards votes that a primary cast before it lost its data.
+pub(crate) const CLIENT_NAME: &str = "redlock-proxy/4";
+
+/// The connection name of version 0.4, which knows no key blockers.
+const CLIENT_NAME_0_4: &str = "redlock-proxy/3";
+/// The name of version 0.3's connections in `CLIENT LIST`. That version limits the duration of its lock attempts, but
+/// may count a vote that a primary cast before it lost its data.
+const CLIENT_NAME_0_3: &str = "redlock-proxy/2";
+/// The name of the connections of versions 0.1 and 0.2 in `CLIENT LIST`. Their lock attempts have no time limit, so a
+/// refill cannot wait for them to end.
+const CLIENT_NAME_0_2: &str = "redlock-proxy";
+/// Maximum number of bytes of a key name that are logged.
+const LOGGED_KEY_BYTES: usize = 64;
+
+/// The I/O of a refill against real Redis servers; the simulation has its own implementation of `RefillSet`. There is
+/// one instance for each primary.
+#[derive(Debug)]
+pub(crate) struct RefillWire {
+    /// The target. It is the only primary whose replies are used even though it does not vote.
+    node: NodeId,
+    mode: Refill,
+    upstream: Option<Upstream>,
+    upstream_check: Mutex<Option<UpstreamCheck>>,
+    servers: Arc<[Settings]>,
+    /// One link to each primary.
+    inboxes: Vec<Arc<Inbox>>,
+    /// The primaries whose servers only the links reach.
+    over_links: Mutex<NodeSet>,
+    /// For each primary, the key names that the current scan has yet to return, if the primary is one hash slot of a
+    /// Redis Cluster and its keys were listed with a single command. An entry is `None` if the scan uses `SCAN`.
+    listed: Vec<Mutex<Option<Vec<Bytes>>>>,
+    /// For each primary, whether the current scan has returned its marker.
+    has_shown_marker: Vec<AtomicBool>,
+    members: Arc<SharedMembers>,
+    /// Notified when the membership state changes.
+    members_changed: Arc<Notify>,
+    clock: Clock,
+    /// A random id by which this proxy recognizes its own claim, which is stored on the target.
+    claimant: u64,
+    /// Idle connections, each with its primary and the server's run id. A connection is closed if its request fails or
+    /// is cancelled.
+    connections: Mutex<Vec<(NodeId, Dedicated)>>,
+    /// The limits on requests in flight, for each primary.
+    in_flight: Vec<InFlight>,
+    pacer: Pacer,
+    /// Whether this proxy may currently hold the claim, and so must release it after a failure.
+    has_claim: AtomicBool,
+    /// Whether a server has refused `STRLEN` during this refill, so that the command is not tried again.
+    lacks_strlen: AtomicBool,
+    /// Whether keys must be read by a Lua script for the rest of this refill, because an `MGET` was refused or returned
+    /// an oversized reply.
+    needs_scripts: AtomicBool,
+    status: Mutex<Option<RefillStatus>>,
+    /// The last reason for not refilling the primary that was logged during this quarantine, kept so that it is not
+    /// logged again.
+    logged: Mutex<Option<String>>,
+    changes: Mutex<KeyChanges>,
+}
+
+/// Limits the requests in flight to one primary.
+#[derive(Debug)]
+struct InFlight {
+    /// Limits the concurrent refill requests to this primary, with one permit per connection.
+    requests: Semaphore,
+    /// Allows one call of the [`READ`] script at a time: it can take milliseconds, and lock operations must get a turn
+    /// between two calls.
+    read_scripts: Semaphore,
+}
+
+/// A connection of the refill.
+#[derive(Debug)]
+struct Dedicated {
+    wire: Wire,
+    run: String,
+    evictions: Evictions,
+}
+
+/// The cached result of checking whether the upstream is also one of the primaries.
+#[derive(Debug, Clone)]
+struct UpstreamCheck {
+    is_primary: bool,
+    at: Instant,
+    /// The primaries' run ids when the upstream was compared with them. The cached result is invalid once they change.
+    runs: Vec<Option<String>>,
+}
+
+/// How many keys this proxy has written and deleted to refill the primary during this quarantine, for the log.
+#[derive(Debug, Default)]
+struct KeyChanges {
+    written: u64,
+    deleted: u64,
+    /// The key that was written last. The holders of a shared lock are copied by consecutive edits of one key, which
+    /// must be counted only once.
+    last_written: Option<Bytes>,
+}
+
+/// Creates the refiller of the primary `node`, which reads from the other `servers`.
+pub(crate) fn refiller(
+    config: &PrimariesConfig,
+    node: NodeId,
+    members: Arc<SharedMembers>,
+    clock: Clock,
+    servers: &Arc<[Settings]>,
+    inboxes: &[Arc<Inbox>],
+) -> Refiller<RefillWire> {
+    let members_changed = Arc::new(Notify::new());
+    members.wakes(Arc::clone(&members_changed));
+    let set = RefillWire {
+        node,
+        mode: config.refill,
+        upstream: config.upstream.clone(),
+        upstream_check: Mutex::default(),
+        servers: Arc::clone(servers),
+        inboxes: inboxes.to_vec(),
+        over_links: Mutex::new(NodeSet::EMPTY),
+        listed: servers.iter().map(|_| Mutex::default()).collect(),
+        has_shown_marker: servers.iter().map(|_| false.into()).collect(),
+        members,
+        members_changed,
+        clock,
+        claimant: SystemEntropy.jitter(),
+        connections: Mutex::default(),
+        in_flight: servers
+            .iter()
+            .map(|_| InFlight { requests: Semaphore::new(REFILL_CONNECTIONS), read_scripts: Semaphore::new(1) })
+            .collect(),
+        pacer: Pacer::new(),
+        has_claim: AtomicBool::new(false),
+        lacks_strlen: AtomicBool::new(false),
+        needs_scripts: AtomicBool::new(false),
+        status: Mutex::default(),
+        logged: Mutex::default(),
+        changes: Mutex::default(),
+    };
+    let scope = if config.refill == Refill::On { RefillScope::Everything } else { RefillScope::Proven };
+    Refiller { set, clock, drift: config.drift, scope, wait: config.refill_wait }
+}
+
+impl RefillWire {
+    pub(crate) fn status(&self) -> Option<RefillStatus> {
+        locked(&self.status).clone()
+    }
+
+    /// Sends `count` encoded commands to the primary `node`, followed by reads of its clock and marker. Returns the
+    /// commands' replies, each limited to `longest` bytes.
+    async fn pipeline(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
+        let _permit = self.in_flight[node.index()].requests.acquire().await;
+        let _turn = self.pacer.wait().await;
+        let exchange = async {
+            let Some(mut connection) = self.connection(node).await? else {
+                let (query, outcome) = Query::new(commands, count);
+                self.inboxes[node.index()].submit(query.into(), self.servers[node.index()].silence_timeout);
+                return outcome.await.unwrap_or(Err(NoVoteReason::ConnectionLost));
+            };
+            connection.wire.limit_answers(longest.max(PRIMARY_REPLY_BYTES));
+            connection.wire.output.extend_from_slice(commands);
+            let outcome = self.finish_request(node, &mut connection, count).await;
+            match &outcome {
+                Ok(_) => locked(&self.connections).push((node, connection)),
+                Err(reason) => self.servers[node.index()].record_loss(ServerId::Run(connection.run.into()), reason),
+            }
+            outcome
+        };
+        match exchange.await {
+            Ok((answers, counts)) if counts || node == self.node => Ok(answers),
+            failed => {
+                locked(&self.connections).retain(|(other, _)| *other != node);
+                Err(failed.err().map_or(RefillError::Changed, |reason| self.failed(node, reason)))
+            }
+        }
+    }
+
+    /// Appends the checks for data loss to `count` commands. Returns their replies, and whether those count as votes.
+    async fn finish_request(
+        &self,
+        node: NodeId,
+        Dedicated { wire, run, evictions }: &mut Dedicated,
+        count: usize,
+    ) -> Result<(Vec<Answer>, bool), NoVoteReason> {
+        let may_evict = evictions.policy.and(evictions.count).is_some();
+        if may_evict {
+            encode_request(READ_COUNT, &mut wire.output);
+        }
+        wire.output.extend_from_slice(&self.keys(node).tail);
+        let asked = self.clock.now();
+        let limit = self.servers[node.index()].silence_timeout;
+        let answers = timeout(limit, wire.answers(count + usize::from(may_evict) + 3)).await;
+        let mut answers = answers.map_err(|_| NoVoteReason::TimedOut(limit))??;
+        let [info @ .., clock, incarnations, marker] = &answers.split_off(count)[..] else { return Err(unexpected()) };
+        info.iter().try_for_each(|info| evictions.check(info))?;
+        if !self.servers[node.index()].locator.is_confirmed(self.clock.now()) {
+            return Err(NoVoteReason::Unconfirmed);
+        }
+        let tail = TailAnswers { clock, asked, incarnations, marker, members: None };
+        let observation = parse_observation(&tail, self.clock.now())?;
+        Ok((answers, self.members.change(|known| known.end_batch(node, run, &observation)).is_ok()))
+    }
+
+    /// Sends one command and returns its reply. An error reply becomes an `Err`.
+    async fn request(&self, node: NodeId, name: &str, command: &[u8]) -> Refilled<Answer> {
+        match self.pipeline(node, command, 1, REFILL_REPLY_BYTES).await?.pop() {
+            Some(Answer::Error(error)) => Err(self.failed(node, classify(&naming_command(&error, &[name])))),
+            None | Some(Answer::Oversized) => Err(self.failed(node, unexpected())),
+            Some(answer) => Ok(answer),
+        }
+    }
+
+    /// Returns an idle or new connection, or `None` if the link must be used. Making the link reconnect instead would lose
+    /// a second member while the first is quarantined.
+    async fn connection(&self, node: NodeId) -> Result<Option<Dedicated>, NoVoteReason> {
+        let idle = locked(&self.connections).extract_if(.., |(other, _)| *other == node).next();
+        if idle.is_some() || locked(&self.over_links).contains(node) {
+            return Ok(idle.map(|(_, connection)| connection));
+        }
+        let settings = &self.servers[node.index()];
+        let open = async {
+            let mut wire = Wire::connect(settings).await?;
+            let (run, evictions) = read_run(&mut wire, settings).await?;
+            if settings.server_runs.snapshot()[node.index()].as_ref() != Some(&run) {
+                return Err(NoVoteReason::Other("its address now leads to another server".into()));
+            }
+            evictions.record(&mut wire, settings, &run).await?;
+            Ok(Dedicated { wire, run, evictions })
+        };
+        match timeout(settings.connect_timeout, open)
+            .await
+            .map_err(|_| NoVoteReason::TimedOut(settings.connect_timeout))?
+        {
+            Err(
+                reason @ (NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed | NoVoteReason::TooManyClients),
+            ) => {
+                if settings.logged.is_new_finding(format!("refill: {reason}")) {
+                    tracing::warn!(target: LOG_TARGET, primary = %settings.locator, %reason, "only open connections reach this primary; the refill uses them");
+                }
+                locked(&self.over_links).insert(node);
+                Ok(None)
+            }
+            opened => opened.map(Some),
+        }
+    }
+
+    fn failed(&self, node: NodeId, reason: NoVoteReason) -> RefillError {
+        RefillError::Failed(self.address(node), reason)
+    }
+
+    fn keys(&self, node: NodeId) -> &OwnKeys {
+        &self.servers[node.index()].keys
+    }
+
+    /// Appends the keys that have these `names` on the primary `node`.
+    fn encode_keys(&self, node: NodeId, names: impl IntoIterator<Item: AsRef<[u8]>>, out: &mut BytesMut) {
+        names.into_iter().for_each(|name| write_bulk([&self.keys(node).prefix, name.as_ref()], out));
+    }
+
+    /// Appends a `command` whose arguments are the keys that have these `names` on the primary `node`.
+    fn encode(
+        &self,
+        node: NodeId,
+        command: &[u8],
+        names: impl ExactSizeIterator<Item: AsRef<[u8]>>,
+        out: &mut BytesMut,
+    ) {
+        write_header(b'*', 1 + names.len() as u64, out);
+        write_bulk([command], out);
+        self.encode_keys(node, names, out);
+    }
+
+    /// Encodes an `EVAL`, for the target, of a script that does nothing unless the marker still equals `marker`. The
+    /// keys are the marker and `names`; the first argument is `marker`. The caller must append `more` further
+    /// arguments.
+    fn guarded(
+        &self,
+        script: &Script,
+        marker: &Marker,
+        names: impl ExactSizeIterator<Item: AsRef<[u8]>>,
+        more: usize,
+    ) -> BytesMut {
+        let (mut call, keys) = (BytesMut::new(), self.keys(self.node));
+        keys.encode_eval(script, 1 + names.len(), 1 + more, &mut call);
+        write_bulk([&keys.marker[..]], &mut call);
+        self.encode_keys(self.node, names, &mut call);
+        write_bulk([marker.to_string().as_bytes()], &mut call);
+        call
+    }
+
+    /// Returns the next cursor and page of key names of the primary `node`, if that primary is one hash slot of a Redis
+    /// Cluster. The slot's keys are listed without visiting the shard's other keys. Returns `None` if the scan must use
+    /// `SCAN` instead.
+    async fn scan_slot(&self, node: NodeId, cursor: u64) -> Refilled<Option<(u64, Vec<Bytes>)>> {
+        let Some(slot) = self.servers[node.index()].locator.address.slot() else { return Ok(None) };
+        if cursor == 0 {
+            let (mut list, [subcommand, slot, count]) = (BytesMut::new(), slot::list_keys(slot));
+            encode_request(&[b"CLUSTER", subcommand.as_bytes(), slot.as_bytes(), count.as_bytes()], &mut list);
+            *locked(&self.listed[node.index()]) = match self.pipeline(node, &list, 1, REFILL_REPLY_BYTES).await?.pop() {
+                Some(Answer::Array(all)) => {
+                    slot::own_names(all.into_iter().filter_map(bulk).collect(), &self.keys(node).prefix)
+                        .filter(|names| names.iter().any(|name| name == MARKER_KEY))
+                }
+                _ => None,
+            };
+        }
+        let mut listed = locked(&self.listed[node.index()]);
+        let Some(names) = &mut *listed else { return Ok(None) };
+        let page = names.split_off(names.len().saturating_sub(REFILL_SCAN_BATCH));
+        Ok(Some((names.len() as u64, page)))
+    }
+
+    async fn request_guarded(&self, node: NodeId, call: &[u8]) -> Refilled<Answer> {
+        Some(self.request(node, "EVAL", call).await?)
+            .filter(|answer| *answer != Answer::Null)
+            .ok_or(RefillError::Changed)
+    }
+
+    /// Returns the indexes of the `names` that `MGET` may read: all but long strings and other types. Returns an empty
+    /// list if `MGET` has failed since the refill began, so that keys are read by script instead.
+    async fn short_strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<usize>> {
+        if names.is_empty() || self.needs_scripts.load(Ordering::Relaxed) {
+            return Ok(Vec::new());
+        }
+        if !self.lacks_strlen.load(Ordering::Relaxed) {
+            let mut commands = BytesMut::new();
+            for name in names {
+                self.encode(node, b"STRLEN", [name].into_iter(), &mut commands);
+            }
+            let lengths = self.pipeline(node, &commands, names.len(), HOLDER_BYTES).await?;
+            if !lengths.iter().any(|length| matches!(length, Answer::Error(error) if !is_wrong_type(error))) {
+                let is_short = |length: &Answer| matches!(length, Answer::Integer(bytes) if bytes.unsigned_abs() <= HOLDER_BYTES as u64);
+                return Ok((0..names.len()).filter(|index| lengths.get(*index).is_some_and(is_short)).collect());
+            }
+            self.lacks_strlen.store(true, Ordering::Relaxed);
+        }
+        Ok((0..names.len()).collect())
+    }
+
+    /// Sends `count` encoded commands, of which the first is an `MGET`, and returns their replies. If the `MGET` fails,
+    /// keys are read by script instead for the rest of this refill.
+    async fn pipeline_mget(&self, node: NodeId, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
+        let answers = self.pipeline(node, commands, count, 2 * REFILL_SCAN_BATCH * HOLDER_BYTES).await?;
+        self.needs_scripts.fetch_or(!matches!(answers[..], [Answer::Array(_), ..]), Ordering::Relaxed);
+        Ok(answers)
+    }
+
+    /// Reads the value and ttl of string keys with `MGET`, `PTTL` and `MGET` again, at a fraction of a script's cost.
+    /// Returns `None` for each key that must be read by the `READ` script instead: it is not a short string, or it
+    /// changed between the commands.
+    async fn read_by_mget(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
+        let mut found = vec![None; names.len()];
+        let short = self.short_strings(node, names).await?;
+        if short.is_empty() {
+            return Ok(found);
+        }
+        let keys = || short.iter().map(|index| &names[*index]);
+        let mut commands = BytesMut::new();
+        self.encode(node, b"MGET", keys(), &mut commands);
+        for name in keys() {
+            self.encode(node, b"PTTL", [name].into_iter(), &mut commands);
+        }
+        self.encode(node, b"MGET", keys(), &mut commands);
+        let answers = self.pipeline_mget(node, &commands, short.len() + 2).await?;
+        if let [Answer::Array(before), left @ .., Answer::Array(after)] = &answers[..] {
+            for (((index, before), left), after) in short.iter().zip(before).zip(left).zip(after) {
+                found[*index] = unchanged_string(before, left, after);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn read_by_script(&self, node: NodeId, names: &[&Bytes]) -> Refilled<Vec<Answer>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut call = BytesMut::new();
+        self.keys(node).encode_eval(&READ, names.len(), 4, &mut call);
+        self.encode_keys(node, names, &mut call);
+        self.encode_keys(node, [Resource::of_change().as_bytes()], &mut call);
+        for limit in [HOLDER_BYTES, REFILL_READERS, REFILL_READERS_PER_READ] {
+            write_bulk([limit.to_string().as_bytes()], &mut call);
+        }
+        let _permit = self.in_flight[node.index()].read_scripts.acquire().await;
+        Ok(elements(self.request(node, "EVAL", &call).await?))
+    }
+
+    /// Returns a function that tells whether `member` has a connection of a given name.
+    async fn client_names(&self, member: NodeId) -> Refilled<impl Fn(&str) -> bool + use<>> {
+        let list = match self.request(member, "CLIENT", b"*2\r\n$6\r\nCLIENT\r\n$4\r\nLIST\r\n").await {
+            Err(RefillError::Failed(_, NoVoteReason::Other(_))) => return Err(RefillError::UnknownClients),
+            list => bulk(list?).unwrap_or_default(),
+        };
+        Ok(move |name: &str| {
+            list.split(u8::is_ascii_whitespace).any(|field| field.strip_prefix(b"name=") == Some(name.as_bytes()))
+        })
+    }
+
+    /// Uses `CLIENT LIST` to find out whether proxies of version 0.3 are connected to `member`. Fails if one may be of
+    /// version 0.2 or older.
+    async fn peers_of(&self, member: NodeId) -> Refilled<Peers> {
+        if self.servers[member.index()].locator.address.slot().is_some() {
+            // No earlier version can use a cluster, whose list of clients may be very long.
+            return Ok(Peers::Current);
+        }
+        let shows = self.client_names(member).await?;
+        if shows(CLIENT_NAME_0_2) {
+            Err(RefillError::OldVersion)
+        } else if !shows(CLIENT_NAME) {
+            // A list that lacks this proxy's own link would not show other proxies' links either.
+            Err(RefillError::UnknownClients)
+        } else if shows(CLIENT_NAME_0_3) {
+            Ok(Peers::Legacy)
+        } else {
+            Ok(Peers::Current)
+        }
+    }
+
+    /// Fails if refills are forbidden by `refill: off` or because a primary is also an upstream, according to this
+    /// proxy or to a veto key that another proxy stored on one of the `members`. Stores this proxy's own veto for the
+    /// other proxies to read.
+    async fn check_vetoes(&self, members: &[NodeId]) -> Refilled<()> {
+        if self.mode == Refill::Off {
+            self.veto(&[VETO_OFF]).await;
+            return Err(RefillError::Off);
+        }
+        let read = |member: NodeId| async move {
+            let mut get = BytesMut::new();
+            self.encode(member, b"GET", [VETO_KEY].into_iter(), &mut get);
+            self.request(member, "GET", &get).await
+        };
+        let mut is_upstream = false;
+        let vetoes = join_all(members.iter().copied().map(read)).await;
+        for (member, veto) in members.iter().zip(vetoes) {
+            match bulk(veto?) {
+                None => {}
+                Some(veto) if veto == VETO_UPSTREAM => is_upstream = true,
+                Some(veto) => {
+                    // The decision must survive a rolling restart during which no proxy with `refill: off` runs.
+                    if *member != self.node {
+                        self.veto(&[&veto]).await;
+                    }
+                    let key = [&self.keys(*member).prefix, VETO_KEY].concat();
+                    return Err(RefillError::Vetoed(key.escape_ascii().to_string()));
+                }
+            }
+        }
+        if self.mode == Refill::On {
+            return Ok(());
+        }
+        if self.is_own_upstream_a_primary().await {
+            self.veto(&[VETO_UPSTREAM, b"PX", REFILL_VETO_MS.to_string().as_bytes()]).await;
+            is_upstream = true;
+        }
+        if is_upstream { Err(RefillError::Upstream) } else { Ok(()) }
+    }
+
+    /// Writes the veto on the target. `arguments` are the value and the options of the `SET`. A failure is ignored,
+    /// since the next refill attempt writes the key again.
+    async fn veto(&self, arguments: &[&[u8]]) {
+        // A rehearsal must not restore a veto that the operator is deleting.
+        if self.order(self.node).is_none() {
+            return;
+        }
+        let (key, mut set) = ([&self.keys(self.node).prefix, VETO_KEY].concat(), BytesMut::new());
+        encode_request(&[&[b"SET", &key[..]], arguments].concat(), &mut set);
+        let _ = self.request(self.node, "SET", &set).await;
+    }
+
+    async fn is_own_upstream_a_primary(&self) -> bool {
+        let Some(upstream) = &self.upstream else { return false };
+        let runs = self.servers[self.node.index()].server_runs.snapshot();
+        let cached = locked(&self.upstream_check).clone();
+        if let Some(check) = cached.filter(|check| check.runs == runs && check.at.elapsed() < REFILL_UPSTREAM_CACHE) {
+            return check.is_primary;
+        }
+        let is_primary = is_upstream_a_primary(upstream, &self.servers).await;
+        *locked(&self.upstream_check) = Some(UpstreamCheck { is_primary, at: Instant::now(), runs });
+        is_primary
+    }
+
+    /// Takes or renews, for `life_ms`, this proxy's claim, storing `progress` in it. Returns an empty value on success,
+    /// or the claim of the other proxy that holds it.
+    async fn set_claim(&self, marker: &Marker, progress: RefillProgress, life_ms: u64) -> Refilled<Bytes> {
+        let RefillProgress { copied, locks, disputed, left } = progress;
+        let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
+        let words = [format!("{:032x}", marker.epoch.0), self.claimant.to_string(), progress, life_ms.to_string()];
+        let mut call = self.guarded(&CLAIM, marker, [CLAIM_KEY].iter(), words.len());
+        for word in words {
+            write_bulk([word.as_bytes()], &mut call);
+        }
+        bulk(self.request_guarded(self.node, &call).await?).ok_or_else(|| self.failed(self.node, unexpected()))
+    }
+
+    /// Adds to the counts of written and deleted keys, from the `outcomes` (one character per key) that the [`WRITE`]
+    /// script returned. Fails if the script stopped early, as it does at a key that is not a lock.
+    fn count_changes(&self, names: &[&Bytes], outcomes: &[u8]) -> Refilled<()> {
+        let mut changes = locked(&self.changes);
+        for (&name, outcome) in names.iter().zip(outcomes) {
+            match outcome {
+                b'w' => changes.written += u64::from(changes.last_written.replace(name.clone()).as_ref() != Some(name)),
+                b'd' => changes.deleted += 1,
+                b'x' => return Err(RefillError::UnprovenKey(self.address(self.node), Bytes::copy_from_slice(name))),
+                _ => {}
+            }
+        }
+        if outcomes.len() == names.len() { Ok(()) } else { Err(self.failed(self.node, unexpected())) }
+    }
+
+    /// Logs why the primary is not being refilled, unless the reason is the same as last time.
+    fn log_error(&self, error: &RefillError) {
+        let (primary, reason) = (self.address(self.node), error.to_string());
+        if locked(&self.logged).replace(reason.clone()).as_ref() == Some(&reason) {
+            return;
+        }
+        if let Some(key) = self.logged_key(error) {
+            tracing::warn!(target: LOG_TARGET, %primary, %reason, %key, "not refilled");
+        } else {
+            tracing::info!(target: LOG_TARGET, %primary, %reason, "not refilled");
+        }
+    }
+
+    /// Returns the key that `error` is about, shortened and escaped.
+    pub(crate) fn logged_key(&self, error: &RefillError) -> Option<String> {
+        let RefillError::UnprovenKey(_, name) = error else { return None };
+        let key = [&self.keys(self.node).prefix, &name[..name.len().min(LOGGED_KEY_BYTES)]].concat();
+        Some(key.escape_ascii().to_string())
+    }
+}
+
+impl RefillSet for RefillWire {
+    fn address(&self, node: NodeId) -> String {
+        self.servers[node.index()].locator.to_string()
+    }
+
+    fn order(&self, node: NodeId) -> Option<RefillOrder> {
+        self.members.read(|known| known.refill_order(node, self.clock.now()))
+    }
+
+    fn counters_order(&self, node: NodeId) -> Option<RefillOrder> {
+        self.members.read(|known| known.counters_order(node, self.clock.now()))
+    }
+
+    async fn order_changed(&self) {
+        let _ = timeout(REFILL_POLL, self.members_changed.notified()).await;
+    }
+
+    /// Checks that `node` may be refilled from `sources`: no proxy has vetoed it, and no connected proxy is too old.
+    ///
+    /// The other members need no check. A lock attempt that counts a vote that `node` has lost also needs the vote of
+    /// one of the `sources` to reach a quorum. So its proxy is either still connected to that primary or has already
+    /// received that vote.
+    async fn check_users(&self, node: NodeId, sources: &[NodeId]) -> Refilled<Peers> {
+        let members = [&[node], sources].concat();
+        self.check_vetoes(&members).await?;
+        let mut peers = Peers::Current;
+        for found in join_all(members.iter().map(|member| self.peers_of(*member))).await {
+            match found {
+                Ok(Peers::Current) => {}
+                Ok(Peers::Legacy) => peers = Peers::Legacy,
+                Err(_) if self.mode == Refill::On => peers = Peers::Legacy,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(peers)
+    }
+
+    async fn knows_key_blockers(&self, members: &[NodeId]) -> bool {
+        let older = [CLIENT_NAME_0_2, CLIENT_NAME_0_3, CLIENT_NAME_0_4];
+        let lists = join_all(members.iter().map(|member| self.client_names(*member))).await;
+        lists.into_iter().all(|list| list.is_ok_and(|shows| shows(CLIENT_NAME) && !older.into_iter().any(shows)))
+    }
+
+    async fn scan(&self, node: NodeId, cursor: u64) -> Refilled<(u64, Vec<Bytes>)> {
+        if let Some(page) = self.scan_slot(node, cursor).await? {
+            return Ok(page);
+        }
+        let prefix = &self.keys(node).prefix;
+        let (mut scan, pattern) = (BytesMut::new(), [&escaped(prefix)[..], b"*"].concat());
+        let (cursor, count) = (cursor.to_string(), REFILL_SCAN_BATCH.to_string());
+        encode_request(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()], &mut scan);
+        let page = |answer| {
+            let Ok([Answer::Bulk(next), Answer::Array(keys)]) = <[Answer; 2]>::try_from(elements(answer)) else {
+                return None;
+            };
+            let name = |key| {
+                let mut name = bulk(key).filter(|key| key.len() >= prefix.len())?;
+                name.advance(prefix.len());
+                Some(name)
+            };
+            Some((str::from_utf8(&next).ok()?.parse().ok()?, keys.into_iter().map(name).collect::<Option<_>>()?))
+        };
+        let (next, names): (u64, Vec<Bytes>) =
+            page(self.request(node, "SCAN", &scan).await?).ok_or_else(|| self.failed(node, unexpected()))?;
+        // A scan that misses the marker would miss locks too.
+        let shown = &self.has_shown_marker[node.index()];
+        let has_shown = (cursor != "0" && shown.load(Ordering::Relaxed)) || names.iter().any(|name| name == MARKER_KEY);
+        shown.store(has_shown, Ordering::Relaxed);
+        if next == 0 && !has_shown {
+            return Err(self.failed(node, NoVoteReason::Other("SCAN does not list all keys".into())));
+        }
+        Ok((next, names))
+    }
+
+    async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
+        let found = self.read_by_mget(node, names).await?;
+        let others: Vec<&Bytes> =
+            names.iter().zip(&found).filter_map(|(name, found)| found.is_none().then_some(name)).collect();
+        let mut others = self.read_by_script(node, &others).await?.into_iter();
+        let found = found.into_iter().map_while(|found| found.or_else(|| stored(&others.next()?, others.next()?)));
+        let found: Vec<Stored> = found.collect();
+        if found.is_empty() && !names.is_empty() { Err(self.failed(node, unexpected())) } else { Ok(found) }
+    }
+
+    async fn strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Bytes>>> {
+        let mut found = vec![None; names.len()];
+        let short = self.short_strings(node, names).await?;
+        if !short.is_empty() {
+            let mut command = BytesMut::new();
+            self.encode(node, b"MGET", short.iter().map(|index| &names[*index]), &mut command);
+            let values = self.pipeline_mget(node, &command, 1).await?.into_iter().flat_map(elements);
+            for (index, value) in short.iter().zip(values) {
+                found[*index] = bulk(value);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
+        let groups = || edits.chunk_by(is_same_group);
+        let names: Vec<&Bytes> = groups().map(|group| &group[0].0).collect();
+        let mut call = self.guarded(&WRITE, marker, names.iter(), 2 + 2 * names.len() + 2 * edits.len());
+        write_bulk(
+            [&self.keys(self.node).prefix, if self.mode == Refill::On { b"" } else { RESERVED_PREFIX }],
+            &mut call,
+        );
+        write_bulk([itoa::Buffer::new().format(HOLDER_BYTES).as_bytes()], &mut call);
+        for (index, group, edit) in
+            groups().flat_map(|group| group.iter().enumerate().map(move |(i, (_, edit))| (i, group, edit)))
+        {
+            let mut digits = itoa::Buffer::new();
+            let (kind, value, life_ms): (_, &[u8], _) = match edit {
+                Edit::Put(value, life_ms) => ("put", value, *life_ms),
+                Edit::PutReader(token, life_ms) => ("join", token, *life_ms),
+                Edit::Raise(number, life_ms) => ("raise", digits.format(*number).as_bytes(), *life_ms),
+                Edit::Promise(value) => ("keep", value, 0),
+                Edit::Delete(value, _) => ("delete", value, 0),
+                Edit::DeleteReader(token, _) => ("leave", token, 0),
+            };
+            if index == 0 {
+                write_bulk([kind.as_bytes()], &mut call);
+                write_bulk([itoa::Buffer::new().format(group.len()).as_bytes()], &mut call);
+            }
+            write_bulk([itoa::Buffer::new().format(life_ms).as_bytes()], &mut call);
+            write_bulk([value], &mut call);
+        }
+        self.count_changes(&names, &bulk(self.request_guarded(node, &call).await?).unwrap_or_default())
+    }
+
+    async fn claim(
+        &self,
+        _node: NodeId,
+        marker: &Marker,
+        progress: RefillProgress,
+    ) -> Refilled<Option<RefillProgress>> {
+        // Set first: the request may take effect even if it fails or is cancelled.
+        self.has_claim.store(true, Ordering::Relaxed);
+        let other = self.set_claim(marker, progress, REFILL_CLAIM_MS).await?;
+        self.has_claim.store(other.is_empty(), Ordering::Relaxed);
+        let other = String::from_utf8_lossy(&other);
+        let mut numbers = other.split(' ').skip(2).map_while(|word| word.parse().ok());
+        let [copied, locks, disputed, left_ms] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        Ok((!other.is_empty()).then_some(RefillProgress {
+            copied,
+            locks,
+            disputed,
+            left: Duration::from_millis(left_ms),
+        }))
+    }
+
+    async fn release_claim(&self, _node: NodeId, marker: &Marker) {
+        if self.has_claim.swap(false, Ordering::Relaxed) {
+            let _ = self.set_claim(marker, RefillProgress::default(), 1).await;
+        }
+    }
+
+    async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
+        let mut call = self.guarded(&FINISH, marker, [CLAIM_KEY].iter(), 1);
+        write_bulk([Marker { state: MarkerState::Sound, ..marker.clone() }.to_string().as_bytes()], &mut call);
+        self.request_guarded(node, &call).await?;
+        self.has_claim.store(false, Ordering::Relaxed);
+        self.servers[node.index()].counters.refills.increment();
+        let KeyChanges { written, deleted, .. } = std::mem::take(&mut *locked(&self.changes));
+        tracing::info!(target: LOG_TARGET, primary = %self.address(node), written, deleted, "refilled from the others");
+        Ok(())
+    }
+
+    fn show(&self, node: NodeId, status: Option<RefillStatus>) {
+        locked(&self.status).clone_from(&status);
+        match &status {
+            None => {
+                locked(&self.connections).clear();
+                *locked(&self.over_links) = NodeSet::EMPTY;
+                self.listed.iter().for_each(|names| *locked(names) = None);
+                self.needs_scripts.store(false, Ordering::Relaxed);
+                self.lacks_strlen.store(false, Ordering::Relaxed);
+                *locked(&self.logged) = None;
+                let KeyChanges { written, deleted, .. } = std::mem::take(&mut *locked(&self.changes));
+                if written + deleted > 0 {
+                    tracing::info!(target: LOG_TARGET, primary = %self.address(node), written, deleted, "refill ended before it was complete");
+                }
+            }
+            Some(RefillStatus::Blocked(error)) => self.log_error(error),
+            Some(RefillStatus::Running(_)) => {}
+        }
+    }
+}
+
+/// Paces the requests of a refill: they run one at a time as long as they keep to a schedule.
+///
+/// Concurrent requests keep several servers busy, and on a small machine lock operations then wait for a CPU core. But
+/// leaving the primary without a vote for longer is worse. So when distant or slow servers make requests fall behind
+/// schedule, they run concurrently.
+#[derive(Debug)]
+struct Pacer {
+    turn: tokio::sync::Mutex<()>,
+    /// When the latest request was scheduled to start. The next one is scheduled a fixed interval later.
+    due: Mutex<Instant>,
+}
+
+impl Pacer {
+    fn new() -> Self {
+        Self { turn: ().into(), due: Instant::now().into() }
+    }
+
+    /// Waits until the previous of the paced requests has finished or this one's scheduled start has come. In the first
+    /// case it returns a guard, for which the next request waits; in the second it returns `None`, and requests
+    /// overlap.
+    async fn wait(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let now = Instant::now();
+        let due = {
+            let mut due = locked(&self.due);
+            *due = (*due + REFILL_REQUEST_INTERVAL).max(now.checked_sub(REFILL_MAX_LAG).unwrap_or(now));
+            *due
+        };
+        if due <= now { None } else { timeout_at(due, self.turn.lock()).await.ok() }
+    }
+}
+
+/// Combines the replies to `MGET`, `PTTL` and a second `MGET` for one key. Returns `None` if the value changed or is
+/// not a short string with a ttl, so that the key must be read atomically by the [`READ`] script. Other clients may
+/// write between the three commands, and one record's ttl must not be paired with another's value.
+fn unchanged_string(before: &Answer, left: &Answer, after: &Answer) -> Option<Stored> {
+    match (before, left) {
+        (_, Answer::Integer(-2)) => Some(Stored::Nothing),
+        (Answer::Bulk(value), Answer::Integer(left)) if before == after && value.len() <= HOLDER_BYTES => {
+            Some(Stored::Text(value.clone(), u64::try_from(*left).ok()?))
+        }
+        _ => None,
+    }
+}
+
+fn bulk(answer: Answer) -> Option<Bytes> {
+    if let Answer::Bulk(value) = answer { Some(value) } else { None }
+}
+
+fn elements(answer: Answer) -> Vec<Answer> {
+    if let Answer::Array(elements) = answer { elements } else { Vec::new() }
+}
+
+/// Parses one key's remaining ttl (`left`) and content (`found`) from the reply to the [`READ`] script. Returns `None`
+/// if they are malformed.
+fn stored(left: &Answer, found: Answer) -> Option<Stored> {
+    let millis =
+        |left: &Answer| if let Answer::Integer(left) = left { Some(u64::try_from(*left).unwrap_or(0)) } else { None };
+    let member = |pair: &[Answer]| match pair {
+        [Answer::Bulk(token), left] => Some((token.clone(), millis(left)?)),
+        _ => None,
+    };
+    match found {
+        Answer::Integer(0) => Some(Stored::Nothing),
+        Answer::Integer(1) => Some(Stored::Other(millis(left)?)),
+        // No lock lacks an expiry.
+        Answer::Integer(2) if *left == Answer::Integer(-1) => Some(Stored::Nothing),
+        Answer::Integer(2) => Some(Stored::Data),
+        Answer::Bulk(value) => Some(Stored::Text(value, millis(left)?)),
+        Answer::Array(members) => {
+            Some(Stored::Set(members.chunks(2).map(member).collect::<Option<_>>()?, millis(left)?))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

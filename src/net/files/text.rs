@@ -1,0 +1,99 @@
+//! Text that operators provide: reading it as editors save it, and showing it in messages.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use crate::limits::CONFIG_FILE_BYTES;
+
+/// Reads a text file of at most `CONFIG_FILE_BYTES`. The error has the offending line, if any, and the reason.
+pub fn read_text(path: &Path) -> Result<String, (Option<usize>, String)> {
+    let unreadable = |error| (None, format!("cannot be read: {error}"));
+    let mut bytes = Vec::new();
+    let max = u64::try_from(CONFIG_FILE_BYTES).unwrap_or(u64::MAX);
+    File::open(path).map_err(unreadable)?.take(max + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() > CONFIG_FILE_BYTES {
+        return Err((None, format!("is larger than {CONFIG_FILE_BYTES} bytes")));
+    }
+    decode(bytes)
+}
+
+/// Decodes a text file as editors, spreadsheets and shells save it: UTF-8 or UTF-16, with or without a byte-order mark.
+/// The error has the line of the first invalid byte, if known, and a message with the fix.
+pub fn decode(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
+    match bytes.as_slice() {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err((None, "is UTF-32; save it as UTF-8".to_owned())),
+        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
+        // Without a byte-order mark, assume that the first character is ASCII. In UTF-16, one of its two bytes is zero.
+        [1..=0x7f, 0, ..] => utf16(&bytes, u16::from_le_bytes),
+        [0, 1..=0x7f, ..] => utf16(&bytes, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] => utf8(text.to_vec()),
+        _ => utf8(bytes),
+    }
+}
+
+fn utf8(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
+    String::from_utf8(bytes).map_err(|error| {
+        let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
+        let line = before.filter(|&&byte| byte == b'\n').count() + 1;
+        (Some(line), "is not UTF-8, perhaps an older encoding; save it as UTF-8".to_owned())
+    })
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, (Option<usize>, String)> {
+    let (units, rest) = bytes.as_chunks::<2>();
+    let text = if rest.is_empty() {
+        String::from_utf16(&units.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    } else {
+        None
+    };
+    text.ok_or_else(|| (None, "looks like UTF-16 and is cut off or damaged; save it as UTF-8".to_owned()))
+}
+
+/// Quotes `text` for the configuration file: in double quotes, with escapes, and with each `$` doubled.
+pub fn quote(text: &str) -> String {
+    let mut quoted = String::with_capacity(text.len() + 2);
+    quoted.push('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => quoted.extend(['\\', c]),
+            '$' => quoted.push_str("$$"),
+            '\n' => quoted.push_str("\\n"),
+            '\t' => quoted.push_str("\\t"),
+            c if is_invisible(c) => {
+                let _ = write!(quoted, "\\U{:08X}", u32::from(c));
+            }
+            c => quoted.push(c),
+        }
+    }
+    quoted.push('"');
+    quoted
+}
+
+/// Returns whether `c` is a control or format character, or any whitespace except the ASCII space.
+pub fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || (c.is_whitespace() && c != ' ')
+        || matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
+        || matches!(c, '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{e0000}'..='\u{e0fff}')
+}
+
+/// Names an invisible character for a message.
+pub fn describe_invisible(invisible: char) -> String {
+    match invisible {
+        '\r' => "a carriage return (a line end from Windows?)".to_owned(),
+        '\n' => "a line end".to_owned(),
+        other => format!("an invisible character (U+{:04X})", u32::from(other)),
+    }
+}
+
+/// Parses a boolean. Many tools that write YAML treat `yes` and `on` as booleans.
+pub fn parse_boolean(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Some(true),
+        "false" | "no" | "off" => Some(false),
+        _ => None,
+    }
+}

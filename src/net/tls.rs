@@ -1,0 +1,502 @@
+//! TLS configuration: certificates, keys and trust roots loaded from files, and actionable messages for TLS failures.
+//!
+//! A [`Tls`] caches the configuration that was last loaded from its files. Certificates are renewed while the proxy
+//! runs, so [`crate::files`] polls the files for changes. A reload applies to new connections and leaves open ones
+//! alone. If the files do not match each other, the previous configuration stays in use, because a renewal writes them
+//! one at a time.
+//!
+//! This module does only file I/O. The TLS stream is in `net`.
+
+pub(crate) mod fields;
+mod verifiers;
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage, RootCertStore, ServerConfig};
+
+pub use self::fields::{FieldValue, TlsFields};
+use self::verifiers::{NoVerifier, Pinning};
+use crate::files::{Reloadable, When, decode};
+
+const LOG_TARGET: &str = "redlock_proxy::tls";
+
+/// TLS configuration for connections from the proxy to a server.
+pub type ClientTls = Tls<ClientFiles>;
+/// TLS configuration for connections from clients to the proxy.
+pub type ServerTls = Tls<ServerFiles>;
+
+/// The files from which a client or server TLS configuration is built.
+pub trait Files: fmt::Debug + Send + Sync {
+    /// The rustls configuration built from the files.
+    type Parts: Send + Sync;
+
+    /// Returns the paths of all configured files.
+    fn paths(&self) -> Vec<&Path>;
+
+    /// Reads the files and builds the configuration.
+    fn read(&self) -> Result<Self::Parts, FileError>;
+}
+
+/// The error for a certificate or key file that cannot be used. Its message also says what the file should contain.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct FileError {
+    /// The configuration key that names the file, such as `ca_file`.
+    pub field: &'static str,
+    text: String,
+}
+
+/// A reloadable TLS configuration: a set of files and the configuration last loaded from them.
+pub struct Tls<F: Files> {
+    files: F,
+    last: Mutex<Loaded<F::Parts>>,
+}
+
+/// The most recent configuration that loaded successfully, and the state of the files.
+struct Loaded<P> {
+    parts: Option<Arc<P>>,
+    /// Each file's metadata at the last load attempt, even a failed one, for detecting changes. `None` if it could not
+    /// be read.
+    stamps: Vec<Option<Stamp>>,
+}
+
+/// The metadata used to detect that a file has changed: device, inode, length, and mtime and ctime in seconds and
+/// nanoseconds.
+type Stamp = (u64, u64, u64, [i64; 4]);
+
+impl<F: Files> Tls<F> {
+    /// Creates a configuration that reads `files` on first use.
+    pub fn new(files: F) -> Self {
+        Self { files, last: Mutex::new(Loaded { parts: None, stamps: Vec::new() }) }
+    }
+
+    /// Returns the files that the configuration is loaded from.
+    pub fn files(&self) -> &F {
+        &self.files
+    }
+
+    /// Returns the configuration for a new connection, loading it if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the files cannot be loaded and have never been loaded successfully.
+    pub fn parts(&self) -> Result<Arc<F::Parts>, FileError> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        match &last.parts {
+            Some(parts) => Ok(Arc::clone(parts)),
+            None => self.read(&mut last),
+        }
+    }
+
+    /// Reloads the files, and returns whether it did.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the files cannot be used. The previous configuration then stays in effect.
+    pub fn renew(&self, when: When) -> Result<bool, FileError> {
+        // Stat the files before taking the lock, because a file system can be slow.
+        let stamps = self.stamps();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if when == When::Changed && last.stamps == stamps {
+            return Ok(false);
+        }
+        self.read(&mut last).map(|_| true)
+    }
+
+    fn read(&self, last: &mut Loaded<F::Parts>) -> Result<Arc<F::Parts>, FileError> {
+        // Take the stamps first, so that a file that changes during the read is reloaded again.
+        last.stamps = self.stamps();
+        let parts = Arc::new(self.files.read()?);
+        last.parts = Some(Arc::clone(&parts));
+        Ok(parts)
+    }
+
+    fn stamps(&self) -> Vec<Option<Stamp>> {
+        let stamp = |file: Metadata| {
+            let times = [file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()];
+            (file.dev(), file.ino(), file.len(), times)
+        };
+        self.files.paths().into_iter().map(|path| path.metadata().ok().map(stamp)).collect()
+    }
+}
+
+/// Two configurations are equal if they name the same files and settings.
+impl<F: Files + PartialEq> PartialEq for Tls<F> {
+    fn eq(&self, other: &Self) -> bool {
+        self.files == other.files
+    }
+}
+
+impl<F: Files + Eq> Eq for Tls<F> {}
+
+impl<F: Files> fmt::Debug for Tls<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.files.fmt(f)
+    }
+}
+
+impl<F: Files> Reloadable for Tls<F> {
+    fn reload(&self, when: When) {
+        match self.renew(when) {
+            Ok(false) => {}
+            Ok(true) => {
+                let files: Vec<_> = self.files.paths().iter().map(|path| path.display().to_string()).collect();
+                tracing::info!(target: LOG_TARGET, files = files.join(", "), "certificates reloaded; they apply to new connections");
+            }
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, %error, "cannot reload certificates; keeping the previous ones");
+            }
+        }
+    }
+}
+
+/// TLS files and settings for connections from the proxy to a server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClientFiles {
+    /// `ca_file`: the trusted CA certificates. Defaults to the system's trust store.
+    pub ca: Option<PathBuf>,
+    /// `cert_file` and `key_file`: the proxy's client certificate, for servers that require one.
+    pub identity: Option<IdentityFiles>,
+    /// `server_name`: the name to verify the server's certificate against, if it differs from the host in the address.
+    pub server_name: Option<String>,
+    /// `insecure_skip_verify`: accept any server certificate.
+    pub insecure: bool,
+}
+
+/// TLS files for connections from clients to the proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerFiles {
+    /// `cert_file` and `key_file`: the proxy's server certificate and its key.
+    pub identity: IdentityFiles,
+    /// `client_ca_file`: if set, clients must present a certificate issued by one of these CAs.
+    pub client_ca: Option<PathBuf>,
+}
+
+impl Files for ClientFiles {
+    type Parts = ClientConfig;
+
+    fn paths(&self) -> Vec<&Path> {
+        let identity = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
+        self.ca.iter().chain(identity).map(PathBuf::as_path).collect()
+    }
+
+    fn read(&self) -> Result<ClientConfig, FileError> {
+        let provider = provider();
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .map_err(|error| FileError { field: "", text: format!("TLS cannot be used here: {error}") })?;
+        let builder = if self.insecure {
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier(provider)))
+        } else {
+            let (roots, pinned) = match &self.ca {
+                Some(path) => load_roots("ca_file", path)?,
+                None => (system_roots()?, Vec::new()),
+            };
+            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
+            let verifier = verifier.map_err(|error| FileError { field: "ca_file", text: error.to_string() })?;
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(Pinning { verifier, pinned }))
+        };
+        let Some((certificate, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
+        let (chain, secret) = identity(certificate, key)?;
+        builder.with_client_auth_cert(chain, secret).map_err(|error| key_pair_error(certificate, key, &error))
+    }
+}
+
+impl Files for ServerFiles {
+    type Parts = ServerConfig;
+
+    fn paths(&self) -> Vec<&Path> {
+        let (certificate, key) = &self.identity;
+        [certificate, key].into_iter().chain(&self.client_ca).map(PathBuf::as_path).collect()
+    }
+
+    fn read(&self) -> Result<ServerConfig, FileError> {
+        let builder = ServerConfig::builder_with_provider(provider());
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .map_err(|error| FileError { field: "", text: format!("TLS cannot be used here: {error}") })?;
+        let builder = match &self.client_ca {
+            None => builder.with_no_client_auth(),
+            Some(path) => {
+                let (roots, pinned) = load_roots("client_ca_file", path)?;
+                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+                let verifier = verifier.map_err(|error| file_error("client_ca_file", path, error))?;
+                builder.with_client_cert_verifier(Arc::new(Pinning { verifier, pinned }))
+            }
+        };
+        let (certificate, key) = &self.identity;
+        let (chain, secret) = identity(certificate, key)?;
+        let mut config =
+            builder.with_single_cert(chain, secret).map_err(|error| key_pair_error(certificate, key, &error))?;
+        // Resume TLS sessions only from stateless tickets, with a new ticket key for each reload. Otherwise a client
+        // whose CA is no longer trusted could keep connecting by resuming a session.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        if let Ok(ticketer) = rustls::crypto::ring::Ticketer::new() {
+            config.ticketer = ticketer;
+        }
+        Ok(config)
+    }
+}
+
+/// Reads the certificates in a PEM file.
+fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    let text = read(field, path)?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    match certificates {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) => Err(file_error(field, path, "holds no certificate; it must begin with `-----BEGIN CERTIFICATE-----`")),
+        Err(error) => Err(file_error(field, path, format_args!("is not a PEM certificate file: {error}"))),
+    }
+}
+
+/// Reads a PEM file, and undoes what editors and copying do to one: UTF-16, byte-order marks, indentation, and files
+/// that were concatenated without a newline between them. The PEM parser would silently skip such a certificate.
+fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
+    let bytes =
+        std::fs::read(path).map_err(|error| file_error(field, path, format_args!("cannot be read: {error}")))?;
+    // An ASN.1 sequence with a long length, which no text begins with.
+    if matches!(bytes.as_slice(), [0x30, 0x80..=0x84, ..]) {
+        let text = "is binary (DER or PKCS #12); export it as PEM (Base-64), or convert it with openssl";
+        return Err(file_error(field, path, text));
+    }
+    // The text around the PEM sections may be in any encoding.
+    let text = decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text.split(['\r', '\n']).flat_map(|line| line.trim().bytes().chain(*b"\n")).collect())
+}
+
+/// Reads a file of trusted certificates. Returns them as trust anchors, and also unchanged.
+fn load_roots(field: &'static str, path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), FileError> {
+    let certificates = certificates(field, path)?;
+    let mut store = RootCertStore::empty();
+    for certificate in &certificates {
+        let added = store.add(certificate.clone());
+        added.map_err(|error| file_error(field, path, format_args!("holds an unusable certificate: {error}")))?;
+    }
+    Ok((store, certificates))
+}
+
+fn system_roots() -> Result<RootCertStore, FileError> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut store = RootCertStore::empty();
+    // Among the hundreds of system roots there is always one that no longer parses, so skip those.
+    store.add_parsable_certificates(found.certs);
+    if store.is_empty() {
+        let text = "this system trusts no certificate authority; set `ca_file`, or install ca-certificates";
+        return Err(FileError { field: "", text: text.to_owned() });
+    }
+    Ok(store)
+}
+
+/// Reads a certificate chain and its private key.
+fn identity(
+    certificate: &Path,
+    key: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), FileError> {
+    let chain = certificates("cert_file", certificate)?;
+    let secret = PrivateKeyDer::from_pem_slice(&read("key_file", key)?).map_err(|_| {
+        file_error("key_file", key, "holds no private key; it must be a PEM file with an unencrypted key")
+    })?;
+    Ok((chain, secret))
+}
+
+fn key_pair_error(certificate: &Path, key: &Path, error: &rustls::Error) -> FileError {
+    match error {
+        Error::InvalidCertificate(error) if is_version_1(error) => file_error("cert_file", certificate, VERSION_1),
+        Error::InvalidCertificate(error) => file_error("cert_file", certificate, format_args!("is unusable: {error}")),
+        rustls::Error::InconsistentKeys(_) => {
+            file_error("key_file", key, format_args!("is not the key of the certificate in {}", quoted(certificate)))
+        }
+        error => file_error("key_file", key, format_args!("holds an unusable key: {error}")),
+    }
+}
+
+/// Error text for an X.509 version 1 certificate, which `openssl x509 -req` produces when given no extensions.
+const VERSION_1: &str = "is X.509 version 1: sign it again with a subjectAltName (openssl x509 -req -extfile)";
+
+fn is_version_1(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion"))
+}
+
+/// Returns whether the peer's own certificate is marked as a CA's, as `openssl req -x509` marks a self-signed one.
+fn is_ca_certificate(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity"))
+}
+
+/// Returns a hint to use TLS if the `reason` for which a plaintext connection failed suggests that the server requires
+/// it. Such a server closes the connection or sends an alert.
+pub fn plain_hint(reason: &str) -> Option<&'static str> {
+    let signs = ["connection lost", "connection closed", "reset by peer", "a reply begins with"];
+    signs.iter().any(|sign| reason.contains(sign)).then_some("if it speaks TLS, write rediss://")
+}
+
+/// Returns the crypto provider used for all connections.
+#[expect(deprecated, reason = "it has no post-quantum key exchange; what does takes longer to build than all the rest")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Quotes a path for an error message.
+fn quoted(path: &Path) -> String {
+    format!("`{}`", path.display())
+}
+
+fn file_error(field: &'static str, path: &Path, text: impl fmt::Display) -> FileError {
+    FileError { field, text: format!("{} {text}", quoted(path)) }
+}
+
+/// The paths of a certificate and its private key.
+type IdentityFiles = (PathBuf, PathBuf);
+
+/// The role of the peer in a TLS connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// A server that the proxy connects to.
+    Server,
+    /// A client that connects to the proxy.
+    Client,
+}
+
+/// The reason why a TLS handshake or connection failed. `Display` gives one line that tells an operator what to do. It
+/// never contains `; `, which separates the reasons when those of several primaries are listed.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Failure {
+    /// rustls reported this error on a connection whose peer is a server or a client, as `Side` says.
+    Protocol(Side, Error),
+    /// The server did not complete the handshake in time.
+    TimedOut,
+}
+
+impl Failure {
+    /// Returns the TLS failure wrapped in `error`, if there is one.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// Whether the peer sent data that is not TLS.
+    pub fn is_plain(&self) -> bool {
+        matches!(self, Self::Protocol(_, Error::InvalidMessage(what)) if !matches!(what, InvalidMessage::MessageTooLarge))
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl From<Failure> for io::Error {
+    fn from(failure: Failure) -> Self {
+        let kind = if failure == Failure::TimedOut { io::ErrorKind::TimedOut } else { io::ErrorKind::InvalidData };
+        Self::new(kind, failure)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TimedOut => f.write_str("TLS handshake timed out: if the server does not use TLS, write redis://"),
+            Self::Protocol(Side::Server, _) if self.is_plain() => f.write_str("speaks no TLS: write redis://"),
+            Self::Protocol(Side::Client, _) if self.is_plain() => f.write_str("speaks no TLS"),
+            Self::Protocol(Side::Client, Error::NoCertificatesPresented) => {
+                f.write_str("presented no certificate, which client_ca_file requires")
+            }
+            Self::Protocol(
+                Side::Client,
+                Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature),
+            ) => f.write_str("its certificate was not issued by a CA in client_ca_file"),
+            Self::Protocol(Side::Client, Error::InvalidCertificate(error)) if is_ca_certificate(error) => {
+                f.write_str("its certificate is self-signed or a CA's own, and is not in client_ca_file")
+            }
+            Self::Protocol(_, Error::InvalidCertificate(error)) => certificate(f, error),
+            Self::Protocol(side, Error::AlertReceived(alert)) => refused(f, *side, *alert),
+            Self::Protocol(_, Error::PeerIncompatible(what)) => {
+                write!(f, "no common TLS version or cipher: {what:?}")
+            }
+            Self::Protocol(_, error) => write!(f, "TLS: {error}"),
+        }
+    }
+}
+
+fn certificate(f: &mut fmt::Formatter<'_>, error: &CertificateError) -> fmt::Result {
+    match error {
+        CertificateError::Expired => f.write_str("its certificate has expired"),
+        CertificateError::ExpiredContext { time, not_after } => {
+            let since = time.as_secs().saturating_sub(not_after.as_secs());
+            write!(f, "its certificate expired {} ago", span(since))
+        }
+        CertificateError::NotValidYet => {
+            f.write_str("its certificate is not valid yet: is this machine's clock right?")
+        }
+        CertificateError::NotValidYetContext { time, not_before } => {
+            let left = not_before.as_secs().saturating_sub(time.as_secs());
+            write!(f, "its certificate is valid only in {}: is this machine's clock right?", span(left))
+        }
+        CertificateError::UnknownIssuer => {
+            f.write_str("its certificate was issued by an unknown authority: set ca_file to that CA's certificate")
+        }
+        CertificateError::BadSignature => f.write_str(
+            "its certificate was issued by another authority with the same name: is ca_file the current one?",
+        ),
+        CertificateError::NotValidForName => f.write_str("its certificate is for another name: see server_name"),
+        error if is_version_1(error) => write!(f, "its certificate {VERSION_1}"),
+        CertificateError::NotValidForNameContext { expected, presented } if presented.is_empty() => {
+            write!(f, "its certificate has no subjectAltName: sign it again with one for {}", expected.to_str())
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            // `DnsName("a.example")`
+            let names: Vec<&str> =
+                presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name.as_str())).take(3).collect();
+            let names = names.join(", ");
+            write!(f, "its certificate is for {names}, not for {}: see server_name", expected.to_str())
+        }
+        error if is_ca_certificate(error) => {
+            f.write_str("its certificate is self-signed or a CA's own: set ca_file to that very certificate")
+        }
+        error => write!(f, "its certificate is unusable: {error}"),
+    }
+}
+
+/// Describes a fatal alert received from the peer.
+fn refused(f: &mut fmt::Formatter<'_>, side: Side, alert: AlertDescription) -> fmt::Result {
+    match (side, alert) {
+        (Side::Server, AlertDescription::CertificateRequired) => {
+            f.write_str("requires a client certificate: set cert_file and key_file")
+        }
+        // TLS 1.2 servers report a missing client certificate this way.
+        (Side::Server, AlertDescription::HandshakeFailure) => f.write_str(
+            "refuses the TLS connection, perhaps because it requires a client certificate: see cert_file and key_file",
+        ),
+        (Side::Server, AlertDescription::UnknownCA) => {
+            f.write_str("refuses the proxy's certificate: it does not trust its authority")
+        }
+        (Side::Server, AlertDescription::CertificateExpired) => {
+            f.write_str("says that the proxy's certificate has expired")
+        }
+        (Side::Client, AlertDescription::UnknownCA) => {
+            f.write_str("does not trust the authority of the proxy's certificate")
+        }
+        (Side::Client, AlertDescription::CertificateExpired) => f.write_str("finds the proxy's certificate expired"),
+        (_, alert) => write!(f, "ends the TLS connection: {alert:?}"),
+    }
+}
+
+/// Formats a duration in the largest unit that fits, from seconds to days.
+fn span(seconds: u64) -> String {
+    let (number, unit) = match seconds {
+        86_400.. => (seconds / 86_400, "day"),
+        3_600.. => (seconds / 3_600, "hour"),
+        60.. => (seconds / 60, "minute"),
+        _ => (seconds, "second"),
+    };
+    format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests;

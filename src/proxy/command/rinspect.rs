@@ -1,0 +1,129 @@
+//! `RINSPECT key`: show the state of a lock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::table::{Action, Argument, Entry, Keys, LockVerb};
+use super::{ArgumentCursor, CommandError, CommandLimits};
+use crate::lock::{InspectTally, InspectVote, LockMode, LockState, NodeId, Resource, Token, fingerprint};
+use crate::protocol::Reply;
+
+/// `RINSPECT key`
+///
+/// Queries every primary for the holder and remaining TTL of `key`. Changes nothing and reveals no token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rinspect {
+    /// The lock to inspect.
+    pub resource: Resource,
+}
+
+/// The result of inspecting a lock, together with what this proxy knows about it locally.
+#[derive(Debug)]
+pub struct FoundLock<'a> {
+    pub state: LockState,
+    pub mode: Option<LockMode>,
+    /// Number of holders.
+    pub holders: usize,
+    /// One holder's token and remaining TTL. The TTL is `None` if the record never expires.
+    pub holder: Option<(&'a [u8], Option<Duration>)>,
+    /// A description of the client that holds the lock, if it is a session lock on this proxy.
+    pub session: Option<String>,
+    /// The number of this proxy's clients that are waiting for the lock.
+    pub waiters: usize,
+    /// Each primary's answer about the lock: free, held, quarantined or unknown.
+    pub inspect: &'a InspectTally,
+}
+
+impl Rinspect {
+    /// Parses the arguments after the command name.
+    pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
+        let mut arguments = ArgumentCursor::new(RINSPECT.name, arguments);
+        let command = Self { resource: arguments.resource(limits)? };
+        arguments.finish()?;
+        Ok(command)
+    }
+
+    /// Builds the reply to `RINSPECT`. `primaries` yields the ID and address of each primary.
+    pub fn found<'a>(found: FoundLock<'_>, primaries: impl Iterator<Item = (NodeId, &'a str)>) -> Reply {
+        let FoundLock { state, mode, holders, holder, session, waiters, inspect } = found;
+        let (token, remaining) = holder.unzip();
+        let primary = |(node, address): (NodeId, &str)| {
+            let (state, remaining) = match inspect.vote(node) {
+                InspectVote::Free => ("free", None),
+                InspectVote::Held(_, remaining) => ("held", *remaining),
+                InspectVote::Quarantined => ("quarantined", None),
+                InspectVote::Unknown => ("unknown", None),
+            };
+            Reply::Map(vec![
+                (word("address"), text(address.to_owned())),
+                (word("state"), word(state)),
+                (word("ttl"), remaining.map_or(Reply::Null, millis)),
+            ])
+        };
+        Reply::Map(vec![
+            (
+                word("state"),
+                word(match state {
+                    LockState::Free => "free",
+                    LockState::Held => "held",
+                    LockState::Contested => "contested",
+                    LockState::Unknown => "unknown",
+                }),
+            ),
+            (word("ttl"), remaining.flatten().map_or(Reply::Null, millis)),
+            (
+                word("owner"),
+                token.and_then(Token::owner_in).map_or(Reply::Null, |name| Reply::Bulk(Bytes::copy_from_slice(name))),
+            ),
+            (word("holder"), token.map_or(Reply::Null, |token| text(fingerprint(token)))),
+            (word("session"), session.map_or(Reply::Null, text)),
+            (word("waiters"), number(waiters)),
+            (word("primaries"), Reply::Array(primaries.map(primary).collect())),
+            (word("mode"), mode.map_or(Reply::Null, mode_word)),
+            (word("holders"), number(holders)),
+        ])
+    }
+}
+
+pub(super) fn word(word: &'static str) -> Reply {
+    Reply::Bulk(Bytes::from_static(word.as_bytes()))
+}
+
+/// Returns the name of a lock mode as it appears in replies.
+pub(super) fn mode_word(mode: LockMode) -> Reply {
+    word(match mode {
+        LockMode::Exclusive => "exclusive",
+        LockMode::Shared => "shared",
+        LockMode::Permit => "permits",
+    })
+}
+
+pub(super) fn number(count: usize) -> Reply {
+    Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+}
+
+pub(super) fn text(text: String) -> Reply {
+    Reply::Bulk(Bytes::from(text))
+}
+
+pub(super) fn millis(duration: Duration) -> Reply {
+    Reply::Integer(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// The command table entry for RINSPECT.
+pub(super) static RINSPECT: Entry = Entry {
+    name: "rinspect",
+    action: Action::Lock(LockVerb::Rinspect),
+    arity: 2,
+    flags: &["readonly", "noscript", "no_multi"],
+    keys: Keys::First(&["RO", "access"]),
+    categories: &["@read", "@slow"],
+    tips: &["nondeterministic_output"],
+    summary: "Shows who holds a lock, for how long, and on which primaries",
+    since: "0.1.0",
+    group: "redlock",
+    complexity: "O(N) where N is the number of primaries, all of which are asked at once",
+    arguments: &[Argument::key("key")],
+    subcommands: &[],
+};

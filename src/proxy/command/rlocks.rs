@@ -1,0 +1,108 @@
+//! `RLOCKS [MATCH pattern] [COUNT n]`: list the held locks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::rinspect::{millis, mode_word, number, text, word};
+use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
+use super::{ArgumentCursor, CommandError, CommandLimits, integer};
+use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT};
+use crate::lock::{LockMode, Resource, Token, fingerprint};
+use crate::protocol::Reply;
+
+/// `RLOCKS [MATCH pattern] [COUNT n]`
+///
+/// Scans the primaries for lock names in batches, and queries all primaries for the holders of each lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rlocks {
+    /// A glob-style pattern that lock names must match.
+    pub pattern: Bytes,
+    /// Maximum number of entries to list.
+    pub count: usize,
+}
+
+/// One entry of the `RLOCKS` reply: a holder of a lock that a quorum of primaries reports as held.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldLock {
+    /// The lock's name as clients know it, without the `key_prefix` that it has on the primaries.
+    pub resource: Resource,
+    pub mode: LockMode,
+    /// The remaining TTL, or `None` if the record never expires.
+    pub remaining: Option<Duration>,
+    /// The holder's token.
+    pub token: Bytes,
+    /// A description of the client that holds the lock, if it is a session lock on this proxy.
+    pub session: Option<String>,
+    /// The number of this proxy's clients that are waiting for the lock.
+    pub waiters: usize,
+}
+
+impl Rlocks {
+    /// Parses the arguments after the command name.
+    pub fn parse(arguments: &[Bytes], _limits: &CommandLimits) -> Result<Self, CommandError> {
+        let mut arguments = ArgumentCursor::new(RLOCKS.name, arguments);
+        let (mut pattern, mut count) = (None, None);
+        while let Some(option) = arguments.option() {
+            if option.eq_ignore_ascii_case(b"match") && pattern.is_none() {
+                pattern = Some(arguments.value()?.clone());
+            } else if option.eq_ignore_ascii_case(b"count") && count.is_none() {
+                let wanted = integer(arguments.value()?).and_then(|count| usize::try_from(count).ok());
+                count =
+                    Some(wanted.filter(|count| (1..=LISTED_LOCKS).contains(count)).ok_or(CommandError::ListedLocks)?);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        let pattern = pattern.unwrap_or(Bytes::from_static(b"*"));
+        Ok(Self { pattern, count: count.unwrap_or(LISTED_LOCKS_DEFAULT) })
+    }
+
+    /// Builds the reply: an array with one map for each holder of each lock.
+    pub fn found(locks: Vec<HeldLock>) -> Reply {
+        Reply::Array(locks.into_iter().map(HeldLock::into_reply).collect())
+    }
+}
+
+impl HeldLock {
+    /// Returns approximately how many bytes this lock adds to the `RLOCKS` reply.
+    pub fn reply_bytes(&self) -> usize {
+        200 + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
+    }
+
+    fn into_reply(self) -> Reply {
+        let owner = Token::owner_in(&self.token).map_or(Reply::Null, |name| Reply::Bulk(Bytes::copy_from_slice(name)));
+        Reply::Map(vec![
+            (word("key"), Reply::Bulk(Bytes::copy_from_slice(self.resource.as_bytes()))),
+            (word("ttl"), self.remaining.map_or(Reply::Null, millis)),
+            (word("owner"), owner),
+            (word("holder"), text(fingerprint(&self.token))),
+            (word("mode"), mode_word(self.mode)),
+            (word("session"), self.session.map_or(Reply::Null, text)),
+            (word("waiters"), number(self.waiters)),
+        ])
+    }
+}
+
+/// The command table entry for RLOCKS.
+pub(super) static RLOCKS: Entry = Entry {
+    name: "rlocks",
+    action: Action::Lock(LockVerb::Rlocks),
+    arity: -1,
+    flags: &["readonly", "noscript", "no_multi"],
+    keys: Keys::None,
+    categories: &["@read", "@slow", "@dangerous"],
+    tips: &["nondeterministic_output"],
+    summary: "Lists the locks that are held",
+    since: "0.1.0",
+    group: "redlock",
+    complexity: "O(N) where N is the number of keys on the primaries, which are read some at a time",
+    arguments: &[
+        Argument::new("pattern", ArgumentKind::Pattern).token("MATCH").optional(),
+        Argument::new("count", ArgumentKind::Integer).token("COUNT").optional(),
+    ],
+    subcommands: &[],
+};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,86 @@
+//! The `adopt` and `adopt_scripts` settings: which keys are adopted locks, and descriptions of the scripts that use
+//! them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::keys;
+use super::keys::{Texts, Typed};
+use super::raw::Raw;
+use super::read::{Values, text};
+use crate::command::adopt::{Adopt, Form, ScriptDigest};
+use crate::files::quote;
+
+impl Values {
+    /// Reads `adopt` and `adopt_scripts`. Returns `None` if there are no patterns.
+    pub(super) fn adopt(&mut self, has_upstream: bool) -> Option<Arc<Adopt>> {
+        let patterns = self.words(&keys::ADOPT, "lock:*", check_pattern);
+        let mut scripts = HashMap::new();
+        let example = "<SHA-1> release value -> 1 0 0";
+        self.words(&keys::ADOPT_SCRIPTS, example, |line| {
+            let (digest, form) = line.trim().split_once(' ').unwrap_or((line, ""));
+            let digest = ScriptDigest::parse(digest.as_bytes())
+                .ok_or_else(|| format!("must begin with the script's SHA-1 in 40 hex digits, as in `{example}`"))?;
+            let form = Form::parse(form).map_err(|error| format!("{error}, as in `{example}`"))?;
+            match scripts.insert(digest, form) {
+                None => Ok(()),
+                Some(_) => Err("names a script that stands in the list already; keep one".to_owned()),
+            }
+        });
+        if !patterns.is_empty() && !has_upstream {
+            self.report(&keys::ADOPT, "needs an `upstream`, which answers everything else that applications say");
+        }
+        if patterns.iter().any(|pattern| pattern.bytes().all(|byte| byte == b'*')) {
+            self.warn(&keys::ADOPT, "makes every key a lock: nothing else can be stored");
+        }
+        if patterns.is_empty() && !scripts.is_empty() {
+            self.warn(&keys::ADOPT_SCRIPTS, "does nothing without `adopt`");
+        }
+        let may_overwrite = self.boolean(&keys::ADOPT_OVERWRITE);
+        let mut adopt = Adopt::new(patterns, scripts)?;
+        adopt.protects_holder = !may_overwrite;
+        Some(Arc::new(adopt))
+    }
+
+    /// Reads a possibly empty list of strings, and validates each with `check`.
+    pub(super) fn words(
+        &mut self,
+        key: &'static Typed<Texts>,
+        example: &str,
+        mut check: impl FnMut(&str) -> Result<(), String>,
+    ) -> Vec<String> {
+        let mut words = Vec::new();
+        let is_empty = |raw: &Raw| match raw {
+            Raw::List(entries) => entries.is_empty(),
+            Raw::Nothing => true,
+            Raw::Text(text) | Raw::Loose { text, .. } => matches!(text.trim(), "" | "[]"),
+            _ => false,
+        };
+        let is_given = self.settings.given(key).is_some_and(|given| !is_empty(&given.value));
+        let entries = if is_given { self.entries(key, key.value.0, example) } else { None };
+        for entry in entries.unwrap_or_default() {
+            let word = text(&entry.value).map(str::to_owned);
+            match word.and_then(|word| check(&word).map(|()| word)) {
+                Ok(word) => words.push(word),
+                Err(text) => self.entry_error(&entry, text),
+            }
+        }
+        if words.is_empty() {
+            self.show(key, "[]");
+        } else {
+            self.show_list(key, words.iter().map(|word| format!("- {}", quote(word))).collect());
+        }
+        words
+    }
+}
+
+/// Validates one entry of a list of key patterns.
+pub(super) fn check_pattern(pattern: &str) -> Result<(), String> {
+    if pattern.is_empty() {
+        Err("is empty; write a key or a pattern".to_owned())
+    } else if ["[\"", "['", "[*"].iter().any(|begin| pattern.starts_with(begin)) && !pattern.starts_with("[*]") {
+        Err("looks like a list, and is none; write `[\"lock:*\", \"*:mutex\"]` or `lock:*,*:mutex`".to_owned())
+    } else {
+        Ok(())
+    }
+}

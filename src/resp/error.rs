@@ -1,0 +1,349 @@
+//! The errors for commands that are rejected before they have any effect.
+//!
+//! Where Redis has a message for the same error, ours matches it byte for byte, because clients compare them.
+
+use std::borrow::Cow;
+use std::fmt::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+use redlock_core::lock::NameError;
+
+use crate::Reply;
+use crate::limits::{ADOPTED_VALUE_BYTES, KEYS_PER_COMMAND, LISTED_LOCKS, OWNER_BYTES, PERMITS, TOKEN_BYTES};
+
+/// The advice in every error about a ttl above `max_ttl_ms`.
+const RAISE: &str = "for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it (SIGHUP), or restart \
+                     the proxy with --set max_ttl_ms=N";
+
+/// Maximum number of bytes of client input that an error reply quotes. It applies to the command name, and separately
+/// to all arguments together.
+const SHOWN_BYTES: usize = 128;
+
+/// A rejected command. The connection stays usable. `Display` gives the error line, including its code.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CommandError {
+    /// The command does not exist. In `arguments`, each argument is quoted and followed by a space.
+    #[error("ERR unknown command '{name}', with args beginning with: {arguments}")]
+    UnknownCommand {
+        /// The unknown command's name as the client sent it, truncated for the error message.
+        name: String,
+        /// The unknown command's arguments, quoted and truncated for the error message.
+        arguments: String,
+    },
+    /// A container command, such as `CLIENT`, has no such subcommand.
+    #[error("ERR unknown subcommand '{name}'. Try {} HELP.", .container.to_uppercase())]
+    UnknownSubcommand {
+        /// The unknown subcommand's name as the client sent it, truncated for the error message.
+        name: String,
+        /// The name of the parent command, such as `client`, in lower case.
+        container: &'static str,
+    },
+    /// Wrong number of arguments for the named command.
+    #[error("ERR wrong number of arguments for '{0}' command")]
+    Arity(&'static str),
+    /// The connection has to authenticate first.
+    #[error("NOAUTH Authentication required.")]
+    NoAuthentication,
+    /// The connection's user lacks a right that the command needs.
+    #[error("NOPERM User {user} has no permissions to {action}")]
+    NoPermission {
+        /// The user's name.
+        user: String,
+        /// What was refused, with the key or the command: `lock the 'job' key`.
+        action: String,
+    },
+    /// The command has an option that is unknown, is repeated, or lacks its value.
+    #[error("ERR syntax error")]
+    Syntax,
+    /// An argument is not an integer in Redis' syntax, or is too large for 64 bits.
+    #[error("ERR value is not an integer or out of range")]
+    Integer,
+    /// The ttl is so short that nothing remains after the clock drift allowance, or too short for a `SESSION` lock.
+    #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds")]
+    TtlRange {
+        /// The command's name, in lower case.
+        command: &'static str,
+        /// The smallest ttl that is allowed.
+        smallest_ms: u64,
+        /// The largest ttl that is allowed.
+        largest_ms: u64,
+    },
+    /// The ttl exceeds the configured `max_ttl_ms`.
+    #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE}")]
+    TtlTooLong {
+        /// The command's name, in lower case.
+        command: &'static str,
+        /// The smallest ttl that is allowed.
+        smallest_ms: u64,
+        /// The largest ttl that is allowed.
+        largest_ms: u64,
+    },
+    /// The ttl is within the configured `max_ttl_ms`, but that setting is not in effect yet, because some primary still
+    /// stores a lower maximum.
+    #[error(
+        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until all primaries have \
+         learnt max_ttl_ms={configured_ms}, for which all of them must be connected"
+    )]
+    TtlNotInForce {
+        /// The command's name, in lower case.
+        command: &'static str,
+        /// The smallest ttl that is allowed.
+        smallest_ms: u64,
+        /// The largest ttl that is currently allowed.
+        largest_ms: u64,
+        /// The configured `max_ttl_ms`, which is not in effect yet.
+        configured_ms: u64,
+    },
+    /// The name given with `OWNER` is empty or too long.
+    #[error("ERR invalid owner: 1 to {OWNER_BYTES} bytes")]
+    Owner,
+    /// The lock token in the command is empty or too long.
+    #[error("ERR invalid token: 1 to {TOKEN_BYTES} bytes")]
+    Token,
+    /// The value that an application writes to an adopted key is too long.
+    #[error("ERR value is too long for an adopted lock: at most {ADOPTED_VALUE_BYTES} bytes")]
+    AdoptedValue,
+    /// The command is not supported on an adopted key.
+    #[error("ERR {command} is not run on '{key}': the proxy's setting `adopt` makes that a lock over its primaries")]
+    AdoptedCommand {
+        /// The name of the refused command, in upper case.
+        command: String,
+        /// The lock key on which the command was refused.
+        key: String,
+    },
+    /// A write would leave this adopted key without an expiry.
+    #[error(
+        "ERR SET is not run on '{0}' without an expiry: the proxy's setting `adopt` makes that a lock over its primaries"
+    )]
+    AdoptedNoExpiry(String),
+    /// A script on an adopted key uses unsupported Lua, or does something other than a lock operation.
+    #[error(
+        "ERR script {script} is not run on '{key}', which the proxy's setting `adopt` makes a lock over its primaries: {reason}"
+    )]
+    AdoptedScript {
+        /// The SHA-1 digest of the refused script, in hex.
+        script: String,
+        /// The lock key on which the script was refused.
+        key: String,
+        /// Why the script is refused.
+        reason: String,
+    },
+    /// An application's command or script would overwrite this key while it is held through `RLOCK` or a Redlock
+    /// library.
+    #[error(
+        "ERR '{0}' is held through RLOCK or a Redlock library, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
+    )]
+    AdoptedOverwrite(String),
+    /// Lock code would replace the holder's value under this key, and `adopt_overwrite` is false.
+    #[error(
+        "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
+    )]
+    AdoptedHolder(String),
+    /// A transaction on an adopted key is not supported. Contains the key, and a sentence for the client that says why.
+    #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
+    AdoptedTransaction(String, &'static str),
+    /// A command or script on a lock needs the wall-clock time, as `EXPIREAT` and `TIME` do, but no primary has
+    /// reported it yet.
+    #[error("TRYAGAIN NOQUORUM no primary has told the time yet")]
+    AdoptedClock,
+    /// A command or script gives an adopted lock a ttl above `max_ttl_ms`.
+    #[error(
+        "ERR invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \
+         {RAISE}"
+    )]
+    AdoptedTtl {
+        /// The command's name, in lower case.
+        command: &'static str,
+        /// The largest ttl that is allowed.
+        largest_ms: u64,
+    },
+    /// The request exceeds this many bytes before all its keys have been read. It cannot be relayed, because a later
+    /// key might be adopted.
+    #[error(
+        "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
+    )]
+    AdoptedKeysUnseen(usize),
+    /// The named command has an expiry that Redis would also reject: one that is not positive, or would overflow.
+    #[error("ERR invalid expire time in '{0}' command")]
+    ExpireTime(&'static str),
+    /// A command reads the value of a lock key that is not a string, for example because it is held as a shared lock.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// The `numkeys` argument of a script call is negative.
+    #[error("ERR Number of keys can't be negative")]
+    NegativeKeys,
+    /// The `holder` argument of `RBREAK` is not 12 hex digits, the token digest that `RINSPECT` and `RLOCKS` show.
+    #[error("ERR invalid holder: the 12 hex digits that RINSPECT and RLOCKS show")]
+    Holder,
+    /// The `COUNT` of `RLOCKS`, the number of locks to list, is out of range.
+    #[error("ERR COUNT is out of range: 1 to {LISTED_LOCKS}")]
+    ListedLocks,
+    /// The lock name exceeds the configured maximum of this many bytes.
+    #[error("ERR key is too long: at most {0} bytes")]
+    KeyTooLong(usize),
+    /// The lock name has the prefix that is reserved for the proxy's own keys.
+    #[error("ERR names beginning with 'redlock-proxy:' are reserved")]
+    KeyReserved,
+    /// `numkeys` is not a positive integer.
+    #[error("ERR numkeys should be greater than 0")]
+    NoKeys,
+    /// The command's `numkeys` is greater than the number of arguments that follow it.
+    #[error("ERR Number of keys can't be greater than number of args")]
+    MoreKeysThanArguments,
+    /// The command names more locks than one command may use.
+    #[error("ERR too many keys: at most {KEYS_PER_COMMAND}")]
+    TooManyKeys,
+    /// A multi-lock command names the same lock twice.
+    #[error("ERR a key is named twice")]
+    DuplicateKey,
+    /// The wait timeout is not an integer in Redis' syntax.
+    #[error("ERR timeout is not an integer or out of range")]
+    Timeout,
+    /// The wait timeout is negative.
+    #[error("ERR timeout is negative")]
+    TimeoutNegative,
+    /// The wait timeout exceeds the configured maximum.
+    #[error("ERR timeout is out of range: at most {} milliseconds", .0.as_millis())]
+    TimeoutRange(Duration),
+    /// The count given with the `PERMITS` option is out of range.
+    #[error("ERR PERMITS is out of range: 1 to {PERMITS}")]
+    Permits,
+    /// `FENCE` was combined with the named option, `SHARED` or `PERMITS`, which allows concurrent holders. Fencing
+    /// tokens would let only the latest of those holders write.
+    #[error("ERR FENCE cannot be combined with {0}: concurrent holders have no order")]
+    FenceConflict(&'static str),
+    /// SHARED and PERMITS are mutually exclusive.
+    #[error("ERR SHARED cannot be combined with PERMITS: a lock has either unlimited or counted holders")]
+    SharedPermits,
+    /// An extension has both WITHIN and WAIT.
+    #[error("ERR WITHIN cannot be combined with WAIT: pass either your remaining validity or a timeout")]
+    WithinWait,
+    /// NOTIFY was requested on a RESP2 connection, which has no push messages.
+    #[error("ERR NOTIFY needs RESP3: send HELLO 3 first")]
+    NotifyWithoutPushes,
+    /// Under `upstream_sharing`, a client's `WAIT` failed because the upstream rejected the `PUBLISH` that the proxy
+    /// sends before it. `WAIT` covers only its own connection's writes, so that extra write is needed to cover those
+    /// that the client made on shared connections.
+    #[error("NOPERM with upstream_sharing, WAIT needs the right to PUBLISH on the channel redlock-proxy:mark")]
+    WaitWithoutPublish,
+    /// The upstream rejected the `SET` that the proxy sends before a client's `WAITAOF` under `upstream_sharing`. That
+    /// extra write reaches the append-only file, and so makes `WAITAOF` cover the client's earlier writes on shared
+    /// connections.
+    #[error("NOPERM with upstream_sharing, WAITAOF must SET the key redlock-proxy:mark, and the upstream refused that")]
+    WaitAofWithoutSet,
+    /// `WAIT` or `WAITAOF` was sent inside a transaction under `upstream_sharing`. They cover the client's earlier
+    /// writes on shared connections only if the proxy sends a dummy write first, which it cannot do inside a
+    /// transaction.
+    #[error(
+        "ERR with upstream_sharing, WAIT and WAITAOF inside a transaction would miss earlier writes: send them after EXEC"
+    )]
+    WaitInTransaction,
+    /// Under `upstream_sharing`, `WAIT` or `WAITAOF` follows a command that may get no reply, as with `CLIENT REPLY
+    /// SKIP`. The proxy has to send a dummy write before them, and could not tell that write's reply from a reply to
+    /// the earlier command.
+    #[error("ERR with upstream_sharing, WAIT and WAITAOF cannot follow a command whose reply is skipped or uncounted")]
+    WaitAfterUnanswered,
+    /// A lock command was sent to a proxy that has no `primaries` configured, and only relays commands to the upstream.
+    #[error("ERR locks need `primaries`, and this proxy has none: name three independent servers in its configuration")]
+    NoPrimaries,
+}
+
+impl CommandError {
+    /// The error for a request whose first word names no command.
+    pub fn unknown_command(name: &[u8], arguments: &[Bytes]) -> Self {
+        let mut shown = String::new();
+        for argument in arguments {
+            // As in Redis, the quotes and spaces of earlier arguments count toward the limit, but those of the last one
+            // do not.
+            let Some(max_bytes @ 1..) = SHOWN_BYTES.checked_sub(shown.len()) else { break };
+            let _ = write!(shown, "'{}' ", printable(argument, max_bytes));
+        }
+        Self::UnknownCommand { name: printable(name, SHOWN_BYTES), arguments: shown }
+    }
+
+    /// The error for an unknown subcommand of a container command.
+    pub fn unknown_subcommand(container: &'static str, name: &[u8]) -> Self {
+        Self::UnknownSubcommand { name: printable(name, SHOWN_BYTES), container }
+    }
+
+    /// Returns the category under which the proxy's error statistics count this error.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::NoAuthentication | Self::NoPermission { .. } => ErrorKind::Authentication,
+            Self::KeyTooLong(_) | Self::TooManyKeys | Self::AdoptedKeysUnseen(_) => ErrorKind::Limit,
+            _ => ErrorKind::Syntax,
+        }
+    }
+
+    /// Returns advice for the operator if the command was rejected only because its key is adopted. Returns `None` if a
+    /// plain Redis server would reject it too.
+    pub fn remedy(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::AdoptedCommand { .. } => {
+                "name one lock in a command, or leave the key out of `adopt` if it is not a lock"
+            }
+            Self::AdoptedScript { .. } => {
+                "declare in `adopt_scripts` what the script does, or leave the key out of `adopt`"
+            }
+            Self::AdoptedNoExpiry(_) => "give the lock an expiry, or leave the key out of `adopt`",
+            Self::AdoptedOverwrite(_) => "delete the key and take it with NX, or leave it out of `adopt`",
+            Self::AdoptedHolder(_) => "delete the key and take it with NX, or set `adopt_overwrite: true`",
+            Self::AdoptedTransaction(..) => "give the lock a transaction of its own, or leave the key out of `adopt`",
+            Self::AdoptedTtl { .. } => "raise `max_ttl_ms`, or ask for a shorter lock",
+            Self::AdoptedValue => "store less in the lock, or leave the key out of `adopt`",
+            Self::AdoptedKeysUnseen(_) => "raise `limits.request_bytes`, or split the request",
+            Self::TooManyKeys => "delete fewer locks in one command",
+            Self::KeyTooLong(_) => "raise `limits.key_bytes`, or shorten the key",
+            _ => return None,
+        })
+    }
+}
+
+impl From<NameError> for CommandError {
+    fn from(error: NameError) -> Self {
+        match error {
+            NameError::ResourceTooLong(max_bytes) => Self::KeyTooLong(max_bytes),
+            NameError::ResourceReserved => Self::KeyReserved,
+            NameError::Owner => Self::Owner,
+            NameError::Token => Self::Token,
+            NameError::Value => Self::AdoptedValue,
+        }
+    }
+}
+
+impl From<CommandError> for Reply {
+    fn from(error: CommandError) -> Self {
+        Self::Error(Cow::Owned(error.to_string()))
+    }
+}
+
+/// Sanitizes client input for an error line. Keeps at most `max_bytes` bytes and stops at the first NUL, as Redis does.
+/// Control characters become spaces, so that the error stays on one line, and invalid UTF-8 becomes a question mark.
+pub fn printable(bytes: &[u8], max_bytes: usize) -> String {
+    let bytes = bytes.split(|&byte| byte == 0).next().unwrap_or_default();
+    let mut text = String::new();
+    for chunk in bytes.get(..max_bytes).unwrap_or(bytes).utf8_chunks() {
+        text.extend(chunk.valid().chars().map(|c| if c.is_control() { ' ' } else { c }));
+        if !chunk.invalid().is_empty() {
+            text.push('?');
+        }
+    }
+    text
+}
+
+/// The category under which an error reply to a client is counted in the statistics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// An unknown or malformed command.
+    Syntax,
+    /// A password that is missing or wrong, or a right that the user lacks.
+    Authentication,
+    /// The error reply was sent because a request exceeded a configured limit.
+    Limit,
+    /// Input that is not valid RESP.
+    Protocol,
+}
+
+#[cfg(test)]
+mod tests;
