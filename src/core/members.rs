@@ -63,7 +63,7 @@ pub use self::grace::Grace;
 pub use self::incarnations::{Incarnation, Incarnations};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 use self::peer::KnownPrimary;
-pub use self::reason::{BEGIN, BEGIN_NOW, EvictionPolicy, NoVoteReason, QuarantineReason};
+pub use self::reason::{BEGIN, BEGIN_NOW, EvictionPolicy, NoVoteReason, OtherError, OtherKind, QuarantineReason};
 pub use self::record::{Members, Name, is_member_name};
 pub use self::server::{ServerId, process_of};
 pub use self::wait::{SetWait, WaitCause, Waiver};

@@ -58,7 +58,7 @@ use self::refill::servers::{RefillWire, refiller};
 use self::refill::veto::publish_off;
 use self::refill::{RefillStatus, Refiller};
 use self::status::Status;
-pub use self::status::{PrimaryState, VOTES};
+pub use self::status::{LastError, PrimaryState, VOTES};
 pub use self::vote::{Ballot, Ticket, Vote};
 pub(crate) use self::vote::{Count, NO_REASONS, NoVoteReasons, SingleRound, Watched};
 use crate::clock::Clock;
@@ -132,7 +132,7 @@ pub struct PrimarySnapshot {
     /// Whether its replies count, even if it refuses writes.
     pub is_readable: bool,
     /// The most recent error on the connection to this primary, if any.
-    pub last_error: Option<String>,
+    pub last_error: Option<LastError>,
     /// The maximum lock ttl recorded in the marker on this primary; `None` if it has no marker.
     pub max_ttl: Option<Ttl>,
     /// The median of the latest round-trip times to the primary. If it has several connections, this is the largest of
@@ -171,7 +171,7 @@ impl PrimarySnapshot {
             refill: None,
             is_in_grace: false,
             is_readable: false,
-            last_error: Some("a member of the set that this proxy is not configured with".to_owned()),
+            last_error: Some(LastError::Note("a member of the set that this proxy is not configured with".to_owned())),
             max_ttl: None,
             round_trip: Duration::ZERO,
             operations: 0,
@@ -465,7 +465,9 @@ impl Primary {
                 .and_then(|refiller| refiller.set.status()),
             is_in_grace: self.grace().is_some(),
             is_readable: self.state() == PrimaryState::Up,
-            last_error: refusal.map(|(reason, _)| reason).or_else(|| self.representative().last_error()),
+            last_error: refusal
+                .map(|(reason, _)| LastError::Note(reason))
+                .or_else(|| self.representative().last_error()),
             max_ttl: self.members.as_ref().and_then(|members| members.read(|known| known.max_ttl_of(self.node))),
             round_trip: statuses().map(|status| status.round_trip()).max().unwrap_or_default(),
             operations: statuses().map(|status| status.operations.value()).sum(),
@@ -574,7 +576,7 @@ impl LockNode for Primary {
     }
 
     fn last_error(&self) -> Option<String> {
-        self.representative().last_error()
+        Some(self.representative().last_error()?.to_string())
     }
 
     fn not_configured(&self) -> Vec<String> {

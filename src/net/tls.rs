@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
+use redlock_resp::ReplyError;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -333,11 +334,14 @@ fn is_ca_certificate(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity"))
 }
 
-/// Returns a hint to use TLS if the `reason` for which a plaintext connection failed suggests that the server requires
-/// it. Such a server closes the connection or sends an alert.
-pub fn plain_hint(reason: &str) -> Option<&'static str> {
-    let signs = ["connection lost", "connection closed", "reset by peer", "a reply begins with"];
-    signs.iter().any(|sign| reason.contains(sign)).then_some("if it speaks TLS, write rediss://")
+/// The advice after a plaintext connection has failed as it does at a server that expects TLS.
+pub const PLAIN_HINT: &str = "if it speaks TLS, write rediss://";
+
+/// Returns [`PLAIN_HINT`] if `error` is such a failure: the server closed the connection, or sent an alert.
+pub fn plain_hint(error: &io::Error) -> Option<&'static str> {
+    let is_closed = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+    let is_alert = matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(ReplyError::Type(_)));
+    (is_closed || is_alert).then_some(PLAIN_HINT)
 }
 
 /// Returns the crypto provider used for all connections.

@@ -49,7 +49,6 @@ use crate::drain::Drain;
 use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
-use crate::tls::plain_hint;
 
 /// Why ordinary commands would get `NOAUTH`.
 pub(crate) const LACKS_PASSWORD: &str = "the upstream requires a password, and with `users` or `auth.password` the clients' own \
@@ -444,7 +443,7 @@ impl Upstreams {
                 self.health.record_failure(&error);
                 if logged.replace(UpstreamState::Down) != Some(UpstreamState::Down) {
                     let is_plain = self.chosen.borrow().server().is_none_or(|server| server.tls.is_none());
-                    let hint = plain_hint(&error.text()).filter(|_| is_plain);
+                    let hint = error.plain_hint.filter(|_| is_plain);
                     let state = match (error.is_rejection(), self.chosen.borrow().server()) {
                         (true, _) => "refuses the proxy's connections",
                         (false, None) => "has no usable server",

@@ -164,12 +164,58 @@ pub enum NoVoteReason {
     AnsweredTooLate,
     /// The request was never sent, because too many operations were waiting for this primary.
     Overloaded,
-    /// The server gave no vote because of an error that no other variant covers. Holds the error text, truncated and
-    /// free of control characters.
-    Other(Arc<str>),
+    /// The server gave no vote because of an error that no other variant covers.
+    Other(OtherError),
+}
+
+/// An error that is shown in the server's or the system's words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OtherError {
+    pub kind: OtherKind,
+    /// Truncated, and free of control characters.
+    pub text: Arc<str>,
+}
+
+/// The kinds of [`OtherError`] that the proxy treats differently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OtherKind {
+    /// The server requires a password and none is configured, or the reverse.
+    Password,
+    /// The ACL denies a command or a key.
+    Forbidden,
+    UnknownCommand,
+    /// `min-replicas-to-write` is not met.
+    TooFewReplicas,
+    /// The server refuses writes because it cannot save.
+    CannotSave,
+    /// The server behaved as one that expects TLS does on a plaintext connection.
+    MayExpectTls,
+    Unclassified,
+}
+
+impl OtherKind {
+    pub fn because(self, text: impl Into<Arc<str>>) -> NoVoteReason {
+        NoVoteReason::Other(OtherError { kind: self, text: text.into() })
+    }
+}
+
+impl<T: Into<Arc<str>>> From<T> for OtherError {
+    fn from(text: T) -> Self {
+        Self { kind: OtherKind::Unclassified, text: text.into() }
+    }
 }
 
 impl NoVoteReason {
+    /// Returns the kind of an [`Other`](Self::Other) error.
+    pub const fn other_kind(&self) -> Option<OtherKind> {
+        if let Self::Other(error) = self { Some(error.kind) } else { None }
+    }
+
+    /// Whether the server did not answer, as opposed to refusing.
+    pub const fn is_silence(&self) -> bool {
+        matches!(self, Self::ConnectionRefused | Self::ConnectionLost | Self::NotConnected | Self::TimedOut(_))
+    }
+
     /// If this failure shows that the primary has lost data, returns the reason for its quarantine. Otherwise returns
     /// `None`.
     pub const fn data_loss(&self) -> Option<QuarantineReason> {
@@ -233,7 +279,7 @@ impl fmt::Display for NoVoteReason {
             Self::AuthenticationFailed => f.write_str("authentication failed"),
             Self::AnsweredTooLate => f.write_str("answered too late"),
             Self::Overloaded => f.write_str("overloaded"),
-            Self::Other(words) => f.write_str(words),
+            Self::Other(error) => f.write_str(&error.text),
         }
     }
 }

@@ -39,20 +39,20 @@ use super::checks::durability::Durability;
 use super::checks::eviction::Evictions;
 use super::checks::writes::WriteRefusal;
 use super::discovery::locator::Locator;
-use super::members::{Membership, ServerId};
+use super::members::{Membership, OtherKind, ServerId};
 use super::membership::own_keys::OwnKeys;
 use super::membership::shared::SharedMembers;
 use super::operation::{Script, scripts};
 use super::status::PrimaryState;
 use super::status::logged::Logged;
-use super::{Links, NoVoteReason};
+use super::{LastError, Links, NoVoteReason};
 use crate::backoff::Backoff;
 use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::limits::{RECONNECT_FIRST, RECONNECT_MAX};
 use crate::lock::NodeId;
 use crate::net::Tcp;
-use crate::net::tls::plain_hint;
+use crate::net::tls::PLAIN_HINT;
 
 const LOG_TARGET: &str = "redlock_proxy::primary::link";
 
@@ -108,7 +108,7 @@ impl Link {
     /// only when the primary's state changes.
     fn log_no_vote(&self, reason: &NoVoteReason) {
         let status = &self.inbox.status;
-        status.set_error(reason.to_string());
+        status.set_error(LastError::NoVote(reason.clone()));
         let state = PrimaryState::after(reason);
         let Settings { locator, logged, .. } = &self.settings;
         let is_new_state = status.state() != state && logged.is_new_state(state.to_string());
@@ -116,10 +116,12 @@ impl Link {
             logged.forget_findings();
         }
         // A server that was unreachable may now say why it refuses.
-        let is_new_refusal = matches!(reason, NoVoteReason::Other(text) if logged.is_new_finding(&**text));
+        let is_new_refusal = matches!(reason, NoVoteReason::Other(error) if logged.is_new_finding(&*error.text));
         if is_new_state || is_new_refusal {
             let is_untried = status.state() == PrimaryState::Connecting && locator.address.tls().is_none();
-            let hint = plain_hint(&reason.to_string()).filter(|_| is_untried);
+            let may_expect_tls =
+                *reason == NoVoteReason::ConnectionLost || reason.other_kind() == Some(OtherKind::MayExpectTls);
+            let hint = (is_untried && may_expect_tls).then_some(PLAIN_HINT);
             tracing::warn!(target: LOG_TARGET, primary = %locator, %reason, hint, "this primary does not vote");
         } else {
             tracing::debug!(target: LOG_TARGET, primary = %locator, %reason, "still does not vote");

@@ -18,8 +18,9 @@ use tokio::time::timeout;
 use super::link::handshake::NO_NOTICE;
 use super::link::wire::Wire;
 use super::link::{RECONNECT_BACKOFF, Settings};
+use super::members::OtherKind;
 use super::operation::CHANNEL;
-use super::reason::{classify, is_authentication, needs_shard_channel};
+use super::reason::{classify, needs_shard_channel};
 use super::{NoVoteReason, Notice, Primaries};
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::lock::NodeId;
@@ -106,8 +107,7 @@ impl NoticeListener {
     /// password are already reported by the link.
     fn log(&self, reason: &NoVoteReason, is_logged: &mut bool) {
         let primary = &self.settings.locator;
-        if matches!(reason, NoVoteReason::Other(_)) && !is_authentication(reason) && !std::mem::replace(is_logged, true)
-        {
+        if reason.other_kind().is_some_and(|kind| kind != OtherKind::Password) && !std::mem::replace(is_logged, true) {
             tracing::warn!(
                 target: LOG_TARGET, %primary,
                 %reason,

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::NoVoteReason;
+use super::members::OtherKind;
 use crate::limits::{REASON_BYTES, TOKEN_HEX_DIGITS};
 
 /// Returns whether the error, from a command or a script, says that the key has the wrong type.
@@ -31,26 +32,13 @@ pub(crate) fn is_forbidden_in_script(error: &[u8]) -> bool {
         || (contains(error, b"Error running script") && contains(error, b"has no ACL permissions"))
 }
 
-/// Returns whether the server did not accept the proxy's credentials, or the lack of them.
-pub(crate) fn is_authentication(reason: &NoVoteReason) -> bool {
-    match reason {
-        NoVoteReason::Other(text) => [NO_PASSWORD, NEEDLESS_PASSWORD].contains(&&**text),
-        reason => *reason == NoVoteReason::AuthenticationFailed,
-    }
-}
-
-/// The reason for a server that requires a password when the proxy has none for it.
-const NO_PASSWORD: &str = "authentication failed: it requires a password, and none is configured";
-/// The reason for a server that requires no password when the proxy has one for it.
-const NEEDLESS_PASSWORD: &str = "authentication failed: it has no password, but one is configured";
-
 /// Converts a server's error reply to the reason shown in `NOQUORUM` errors.
 pub(crate) fn classify(error: &[u8]) -> NoVoteReason {
     if has_code(error, b"NOAUTH") {
-        return NoVoteReason::Other(NO_PASSWORD.into());
+        return OtherKind::Password.because("authentication failed: it requires a password, and none is configured");
     }
     if contains(error, b"called without any password configured") {
-        return NoVoteReason::Other(NEEDLESS_PASSWORD.into());
+        return OtherKind::Password.because("authentication failed: it has no password, but one is configured");
     }
     if has_code(error, b"DENIED") && contains(error, b"protected mode") {
         return NoVoteReason::Other("in protected mode: give it a password, or set protected-mode no".into());
@@ -78,11 +66,21 @@ pub(crate) fn classify(error: &[u8]) -> NoVoteReason {
     }
     if is_forbidden_in_script(error) {
         // The server does not name the command, but all other commands are tested before a primary may vote.
-        return NoVoteReason::Other("NOPERM its user may not run 'pttl' or 'pexpire', which extend locks".into());
+        return OtherKind::Forbidden.because("NOPERM its user may not run 'pttl' or 'pexpire', which extend locks");
     }
     let said = strip_script_location(error);
     let has_code = said.iter().take_while(|byte| byte.is_ascii_uppercase()).count() > 2;
-    NoVoteReason::Other(sanitized_text(if has_code { said } else { error }))
+    kind_of(error).because(sanitized_text(if has_code { said } else { error }))
+}
+
+fn kind_of(error: &[u8]) -> OtherKind {
+    match error {
+        _ if has_code(error, b"NOPERM") => OtherKind::Forbidden,
+        _ if has_code(error, b"NOREPLICAS") => OtherKind::TooFewReplicas,
+        _ if has_code(error, b"MISCONF") => OtherKind::CannotSave,
+        _ if contains(error, b"unknown command") => OtherKind::UnknownCommand,
+        _ => OtherKind::Unclassified,
+    }
 }
 
 /// A run of at least this many hex digits in a server's error text is redacted, because it may be a lock token or part

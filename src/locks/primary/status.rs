@@ -6,9 +6,45 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{array, fmt};
 
-use super::{NoVoteReason, WallClock};
+use super::members::OtherKind;
+use super::{NoVoteReason, QuarantineReason, WallClock};
 use crate::counters::Counter;
 use crate::lock::Moment;
+
+/// The most recent trouble with a primary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LastError {
+    NoVote(NoVoteReason),
+    Quarantined(QuarantineReason),
+    /// A finding that is only shown.
+    Note(String),
+}
+
+impl LastError {
+    /// Returns the text for a place that shows the primary's state beside it.
+    pub fn cause(&self) -> String {
+        match self {
+            Self::Quarantined(reason) | Self::NoVote(NoVoteReason::Quarantined(reason, _)) => reason.to_string(),
+            _ => self.to_string(),
+        }
+    }
+
+    /// Whether the server did not answer. The state `down` does not say so: a server that refuses the password, or is
+    /// a cluster node, has that state too.
+    pub(crate) const fn is_silence(&self) -> bool {
+        matches!(self, Self::NoVote(reason) if reason.is_silence())
+    }
+}
+
+impl fmt::Display for LastError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoVote(reason) => reason.fmt(f),
+            Self::Quarantined(reason) => write!(f, "quarantined: {reason}"),
+            Self::Note(text) => f.write_str(text),
+        }
+    }
+}
 
 /// A primary's state in one word, for INFO and the metrics. Why it does not vote is a [`NoVoteReason`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +142,7 @@ struct LinkDetails {
     /// The server's name and version, as last reported.
     server: Option<String>,
     /// The link's most recent error, if any.
-    last_error: Option<String>,
+    last_error: Option<LastError>,
     round_trips: [Duration; ROUND_TRIPS],
     /// Total number of round-trip times measured. It also gives the next position in the ring buffer of recent ones.
     measured: usize,
@@ -159,11 +195,11 @@ impl Status {
         self.with(|seen| seen.server.clone())
     }
 
-    pub(crate) fn set_error(&self, error: String) {
+    pub(crate) fn set_error(&self, error: LastError) {
         self.with(|seen| seen.last_error = Some(error));
     }
 
-    pub(crate) fn last_error(&self) -> Option<String> {
+    pub(crate) fn last_error(&self) -> Option<LastError> {
         self.with(|seen| seen.last_error.clone())
     }
 
@@ -275,7 +311,7 @@ fn label_index(reason: &NoVoteReason) -> usize {
         NoVoteReason::AuthenticationFailed => 14,
         NoVoteReason::AnsweredTooLate => 15,
         NoVoteReason::Overloaded => 16,
-        NoVoteReason::Other(_) if super::reason::is_authentication(reason) => 14,
+        NoVoteReason::Other(error) if error.kind == OtherKind::Password => 14,
         NoVoteReason::Other(_) => 17,
         NoVoteReason::Sentinel => 18,
         NoVoteReason::ClusterNode | NoVoteReason::ClusterDown => 19,

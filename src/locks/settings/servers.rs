@@ -43,6 +43,11 @@ impl PrimaryAddress {
         if let Self::Slot { slot, .. } = self { Some(*slot) } else { None }
     }
 
+    /// Parses the name under which a membership record stores a hash slot.
+    pub(crate) fn slot_named(name: &str) -> Option<u16> {
+        name.strip_prefix("slot:")?.parse().ok()
+    }
+
     /// Returns the TLS settings for connecting to the primary's server, or `None` if the connection is unencrypted.
     pub fn tls(&self) -> Option<&Arc<ClientTls>> {
         match self {

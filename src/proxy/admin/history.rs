@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::state::{millis, problem};
+use super::state::millis;
 use crate::counters::Counters;
 use crate::limits::{EVENT_MERGE_WINDOW, HISTORY_EVENTS, HISTORY_SAMPLES};
 use crate::lock::Moment;
-use crate::primary::PrimaryState;
+use crate::primary::{LastError, PrimaryState};
 use crate::relay::{UpstreamState, UpstreamStatus};
 use crate::session::Service;
 
@@ -108,7 +108,7 @@ impl Observation {
             address: primary.address.clone(),
             state: primary.state,
             since: primary.since,
-            problem: problem(primary).map(str::to_owned),
+            problem: primary.last_error.as_ref().map(LastError::cause),
             missed: primary.unknown,
             missed_at: None,
         });
@@ -266,7 +266,7 @@ fn primary_event(before: Option<&ObservedPrimary>, primary: &ObservedPrimary) ->
 
 /// Describes how the upstream has changed between two observations, or returns `None` if it has not.
 fn upstream_event(before: Option<&UpstreamStatus>, upstream: Option<&UpstreamStatus>) -> Option<(Level, String)> {
-    let UpstreamStatus { state, address, error } = upstream?;
+    let UpstreamStatus { state, address, error, .. } = upstream?;
     if before.is_some_and(|before| before.state == *state && before.address == *address) {
         return None;
     }

@@ -16,7 +16,7 @@ use crate::local::ServerView;
 use crate::local::figures::upstream_state;
 use crate::lock::{Moment, Token};
 use crate::primary::refill::RefillStatus;
-use crate::primary::{PrimarySnapshot, PrimaryState};
+use crate::primary::{LastError, PrimarySnapshot, PrimaryState};
 use crate::session::Service;
 use crate::telemetry::text;
 
@@ -59,6 +59,7 @@ fn upstream(service: &Service, history: &History, now: Moment) -> Value {
         "state": upstream_state(status.state),
         "address": status.address,
         "error": status.error,
+        "problem": status.cause,
         "since_s": history.upstream_age(status.state, now).as_secs(),
     })
 }
@@ -83,18 +84,11 @@ fn primary(primary: &PrimarySnapshot, history: &History, now: Moment) -> Value {
         "votes_in_ms": millis(votes_in),
         "refill": progress.map(|done| json!({ "copied": done.copied, "locks": done.locks, "disputed": done.disputed })),
         "not_refilled": not_refilled,
-        "problem": problem(primary).filter(|_| primary.state != PrimaryState::Up),
+        "problem": primary.last_error.as_ref().map(LastError::cause).filter(|_| primary.state != PrimaryState::Up),
         "rtt_us": u64::try_from(primary.round_trip.as_micros()).unwrap_or(u64::MAX),
         "queue": primary.queue,
         "missed_ms_ago": history.since_last_miss(&primary.address, now).map(millis),
     })
-}
-
-/// Returns a primary's last error without the prefix of a quarantine. That prefix may state a remaining time, which was
-/// true only when the error was recorded.
-pub(super) fn problem(primary: &PrimarySnapshot) -> Option<&str> {
-    let error = primary.last_error.as_deref()?;
-    Some(error.strip_prefix("quarantined").and_then(|rest| rest.split_once(": ")).map_or(error, |(_, cause)| cause))
 }
 
 /// Returns a JSON array of the locks with the most waiting clients, each with its holder if that is known.

@@ -37,6 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `primaries apply` retries while the proxy reports that the membership change is blocked. That can be
 /// transient, just after another membership change or a lost connection to a primary.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
+/// How often `primaries apply` reports that it is still waiting.
+const REMIND_AFTER: Duration = Duration::from_secs(30);
 /// Timeout for one `RPRIMARIES APPLY` or `RPRIMARIES BEGIN` request, for which the proxy makes several round trips to
 /// the primaries.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -65,16 +67,15 @@ async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
     loop {
         let proxy = proxies.choose().await;
         let asked = Instant::now();
-        let found = fetch_set(proxy).await.map(|set| (set.next_restart(&args.accept), set));
-        let is_healthy_now = matches!(found, Ok((Ok(()), _)));
+        let found = fetch_set(proxy).await;
+        let is_healthy_now = found.as_ref().is_ok_and(|set| set.obstacle(&args.accept).is_none());
         healthy_since = healthy_since.or_else(|| Some(Instant::now())).filter(|_| is_healthy_now);
         let is_healthy = healthy_since.is_some_and(|since| args.wait.is_none() || since.elapsed() >= HEALTHY_FOR);
         if is_healthy || args.wait.is_none_or(|wait| began.elapsed() >= wait) {
-            return report(&proxy.address, found, is_healthy);
+            return report(&proxy.address, found, &args.accept, is_healthy);
         }
         if Instant::now() >= next_line {
-            for primary in found.iter().flat_map(|(_, set)| &set.primaries).filter(|primary| !primary.refill.is_empty())
-            {
+            for primary in found.iter().flat_map(|set| &set.primaries).filter(|primary| !primary.refill.is_empty()) {
                 log(format_args!("{}: {}", primary.address, primary.refill));
                 // Print progress less and less often, because a wait can last a day.
                 next_line = Instant::now() + (began.elapsed() / 10).max(Duration::from_secs(1));
@@ -85,10 +86,10 @@ async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
 }
 
 /// Prints the table of primaries and whether one may be restarted, and returns the exit code. `found` is the result of
-/// querying the proxy at `address`: whether a quorum would survive a restart (or why not), and the primaries.
-/// `is_healthy` is true if a restart is safe now and, with `--wait`, has been for `HEALTHY_FOR`.
-fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_healthy: bool) -> Exit {
-    let (next_restart, set) = match found {
+/// querying the proxy at `address`. `is_healthy` is true if a restart is safe now and, with `--wait`, has been for
+/// `HEALTHY_FOR`.
+fn report(address: &Address, found: io::Result<Set>, accepted: &[String], is_healthy: bool) -> Exit {
+    let set = match found {
         Ok(found) => found,
         Err(error) => {
             log(format_args!("no answer from {address}: {error}"));
@@ -96,25 +97,27 @@ fn report(address: &Address, found: io::Result<(Result<(), String>, Set)>, is_he
         }
     };
     print(&format!("{set}\n"));
-    if set.primaries.iter().filter(|primary| primary.why == "quarantined: new set").count() >= set.quorum.max(1) {
+    if set.is_new {
         print(&format!("A new set waits, as expected. If no lock is held, end the wait with `{BEGIN_NOW}`.\n"));
     }
-    match next_restart {
-        Ok(()) if is_healthy => {
+    match set.obstacle(accepted) {
+        None if is_healthy => {
             for obstacle in &set.obstacles {
                 print(&format!("Note that {}.\n", obstacle.text));
             }
             print("The next one may be restarted.\n");
             return Exit::Done;
         }
-        Ok(()) => log("do not restart another one: the set has only just become healthy; wait longer"),
-        Err(reason) => {
+        None => log("do not restart another one: the set has only just become healthy; wait longer"),
+        Some(first @ Obstacle { cause, text }) => {
             // This one endangers locks even if nothing is restarted, so another obstacle must not hide it.
-            let is_hidden = |it: &&Obstacle| {
-                matches!(it.cause, Cause::NoSync | Cause::SyncUnknown) && !reason.starts_with(&it.text)
-            };
+            let is_hidden = |it: &&Obstacle| matches!(it.cause, Cause::NoSync | Cause::SyncUnknown) && *it != first;
             set.obstacles.iter().filter(is_hidden).for_each(|it| print(&format!("Note that {}.\n", it.text)));
-            log(format_args!("do not restart another one: {reason}"));
+            let advice = match cause {
+                Cause::FewVotes | Cause::NoAccess => String::new(),
+                _ => format!(". To go ahead, add --accept {}", cause.name()),
+            };
+            log(format_args!("do not restart another one: {text}{advice}"));
         }
     }
     Exit::NotYet
@@ -127,6 +130,7 @@ struct ListedPrimary {
     /// The address at which the primary's server currently runs, for example as reported by Sentinel. Empty if that is
     /// unknown or the same as the configured `address`.
     current_address: String,
+    is_slot: bool,
     state: String,
     /// The remaining quarantine, or zero if there is none or it is unknown.
     quarantine: Duration,
@@ -140,6 +144,8 @@ struct ListedPrimary {
 struct Set {
     primaries: Vec<ListedPrimary>,
     quorum: usize,
+    /// Whether the set waits because it is new.
+    is_new: bool,
     obstacles: Vec<Obstacle>,
 }
 
@@ -153,6 +159,7 @@ impl ListedPrimary {
         Voter {
             name: &self.address,
             server: if self.current_address.is_empty() { &self.address } else { &self.current_address },
+            is_slot: self.is_slot,
             votes: self.votes(),
             is_joining: matches!(self.state.as_str(), "quarantined" | "connecting"),
             why_not: &self.why,
@@ -180,6 +187,7 @@ impl ListedPrimary {
         (!address.is_empty() && !state.is_empty()).then_some(Self {
             current_address: Some(text(b"current_address")).filter(|current| *current != address).unwrap_or_default(),
             address,
+            is_slot: matches!(field(b"slot"), Some(Answer::Integer(_))),
             state,
             quarantine,
             why,
@@ -189,15 +197,10 @@ impl ListedPrimary {
 }
 
 impl Set {
-    /// Fails with the first obstacle that the operator has not accepted, by a flag or in the configuration.
-    fn next_restart(&self, accepted: &[String]) -> Result<(), String> {
-        self.obstacles.iter().try_for_each(|Obstacle { cause, text }| match cause {
-            Cause::RefillOff | Cause::SyncUnknown => Ok(()),
-            _ if accepted.iter().any(|name| name == cause.name()) => Ok(()),
-            Cause::SharedHost | Cause::NoRefill | Cause::NoSync => {
-                Err(format!("{text}. To go ahead, add --accept {}", cause.name()))
-            }
-            Cause::FewVotes | Cause::NoAccess => Err(text.clone()),
+    /// Returns the first obstacle that the operator has not accepted, by a flag or in the configuration.
+    fn obstacle(&self, accepted: &[String]) -> Option<&Obstacle> {
+        self.obstacles.iter().find(|Obstacle { cause, .. }| {
+            !matches!(cause, Cause::RefillOff | Cause::SyncUnknown) && !accepted.iter().any(|name| name == cause.name())
         })
     }
 }
@@ -234,15 +237,16 @@ async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
     let checked = match checked {
         Ok(Answer::Array(all)) => Some(all.iter().map(obstacle).collect::<io::Result<_>>()?),
         // A proxy of 0.4 or older does not rehearse.
-        Err(error) if ["ERR wrong number", "ERR syntax"].iter().any(|text| error.to_string().starts_with(text)) => None,
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => None,
         other => return Err(other.err().unwrap_or_else(not_a_proxy)),
     };
     let Answer::Array(primaries) = proxy.ask(&[b"RPRIMARIES"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let Answer::Bulk(info) = proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let primaries: Vec<_> = primaries.iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
     let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
+    let is_new = info_field(&info, "set_wait") == Some("new_set");
     let voters: Vec<_> = primaries.iter().map(ListedPrimary::voter).collect();
-    Ok(Set { obstacles: checked.unwrap_or_else(|| health::obstacles(&voters, quorum)), primaries, quorum })
+    Ok(Set { obstacles: checked.unwrap_or_else(|| health::obstacles(&voters, quorum)), primaries, quorum, is_new })
 }
 
 fn obstacle(answer: &Answer) -> io::Result<Obstacle> {
@@ -259,7 +263,7 @@ async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
     let mut words = vec!["APPLY"];
     words.extend(without.first().map(|_| "WITHOUT").into_iter().chain(without.iter().map(String::as_str)));
     let mut proxy = Proxy::connect(proxy).await?;
-    let (mut shown, mut blocked_since) = (String::new(), None);
+    let (mut shown, mut blocked_since) = (None::<(String, String, Instant)>, None);
     loop {
         let [state, sentence, _] = step(&mut proxy, &words).await?;
         if state == "done" {
@@ -273,11 +277,14 @@ async fn apply(proxy: &Endpoint, without: &[String]) -> io::Result<Exit> {
             }
         } else {
             blocked_since = None;
-            // The remaining time changes with every step, so ignore it when deciding whether the message is new.
-            let summary = sentence.split(": in ").next().unwrap_or_default();
-            if summary != shown {
+            // The message of a wait changes with the remaining time.
+            let is_new = shown.as_ref().is_none_or(|(last_state, last_sentence, at)| {
+                *last_sentence != sentence
+                    && (*last_state != state || state != "waiting" || at.elapsed() >= REMIND_AFTER)
+            });
+            if is_new {
                 print(&format!("{sentence}\n"));
-                summary.clone_into(&mut shown);
+                shown = Some((state, sentence, Instant::now()));
             }
         }
         sleep(POLL_INTERVAL).await;

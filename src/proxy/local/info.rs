@@ -101,6 +101,9 @@ fn redlock(section: &mut Section<'_>, view: &ServerView<'_>) {
     section.field("rlock_usec_p50", percentiles.p50);
     section.field("rlock_usec_p99", percentiles.p99);
     section.field("rlock_usec_p999", percentiles.p999);
+    if let Some(wait) = snapshot.wait {
+        section.field("set_wait", if wait.follows_loss() { "data_loss" } else { "new_set" });
+    }
     for (index, primary) in snapshot.primaries.iter().enumerate() {
         let mut line = format!("address={},state={}", primary.address, primary.state);
         for stat in PRIMARY_STATS {
@@ -158,7 +161,7 @@ fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView
         (bulk("rtt_us"), integer(primary.round_trip.as_micros())),
         (bulk("clock_offset_ms"), primary.clock_offset_ms.map_or(Reply::Null, Reply::Integer)),
         (bulk("quarantine_ms"), integer(primary.quarantine.as_millis())),
-        (bulk("last_error"), known(&primary.last_error)),
+        (bulk("last_error"), known(&primary.last_error.as_ref().map(ToString::to_string))),
         (bulk("max_ttl_ms"), primary.max_ttl.map_or(Reply::Null, |max_ttl| integer(max_ttl.as_millis().into()))),
         (
             bulk("refill"),

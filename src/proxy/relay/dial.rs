@@ -1,8 +1,7 @@
 //! Connecting to the upstream, and the handshake that precedes a client's first command.
 
-use std::fmt;
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
@@ -14,6 +13,7 @@ use crate::config::{Address, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 use crate::net::{Conversation, auth_command, connect};
 use crate::protocol::{Answer, Version};
+use crate::tls::plain_hint;
 
 /// Client settings that the handshake replays on a new connection. The client made them on an earlier connection, or
 /// while the upstream was unreachable.
@@ -75,6 +75,8 @@ pub struct OpenError {
     address: String,
     reason: OpenReason,
     is_fail_fast: bool,
+    /// The advice that applies if the connection was in plaintext.
+    pub(crate) plain_hint: Option<&'static str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,7 +114,7 @@ impl fmt::Display for OpenReason {
 
 impl OpenError {
     fn new(address: impl fmt::Display, reason: OpenReason) -> Self {
-        Self { address: address.to_string(), reason, is_fail_fast: false }
+        Self { address: address.to_string(), reason, is_fail_fast: false, plain_hint: None }
     }
 
     pub(crate) fn timed_out(address: impl fmt::Display, after: Duration) -> Self {
@@ -133,6 +135,11 @@ impl OpenError {
         Self::new(what, OpenReason::Other(sanitize(reasons.join(", ").as_bytes())))
     }
 
+    /// Adds the advice of the errors from which this one was built.
+    pub(crate) fn caused_by<'a, T: 'a>(self, results: impl IntoIterator<Item = &'a Result<T, Self>>) -> Self {
+        Self { plain_hint: results.into_iter().find_map(|result| result.as_ref().err()?.plain_hint), ..self }
+    }
+
     /// Marks the error as a [fast failure](Self::is_fail_fast): the attempt to connect had only a short timeout, or was
     /// skipped because of a recent failure.
     pub(crate) fn fail_fast(self) -> Self {
@@ -151,6 +158,11 @@ impl OpenError {
     /// Returns the message without the error code.
     pub(crate) fn text(&self) -> String {
         format!("{}: {}", self.address, self.reason)
+    }
+
+    /// Returns the message for a place that shows `address` beside it.
+    pub(crate) fn cause(&self, address: Option<&str>) -> String {
+        if address == Some(&self.address) { self.reason.to_string() } else { self.text() }
     }
 
     /// Returns whether the attempt to connect timed out or was turned away by the server. Retries would then probably
@@ -194,7 +206,7 @@ impl OpenError {
             }
             _ => OpenReason::Other(words()),
         };
-        Self::new(address, reason)
+        Self { plain_hint: plain_hint(error), ..Self::new(address, reason) }
     }
 }
 

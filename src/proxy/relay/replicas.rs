@@ -59,7 +59,7 @@ impl Upstreams {
         let checks = join_all(servers.iter().map(|server| self.check_server(server))).await;
         let Some(best) = checks.iter().filter_map(rank).min() else {
             let reasons = servers.iter().zip(&checks).map(|(server, check)| rejection_reason(server, check));
-            return (current, Err(OpenError::missing("no replica and no primary", reasons)));
+            return (current, Err(OpenError::missing("no replica and no primary", reasons).caused_by(&checks)));
         };
         let (usable, mut checks): (Vec<_>, Vec<_>) =
             servers.iter().zip(checks).filter(|(_, check)| rank(check) == Some(best)).unzip();

@@ -122,7 +122,7 @@ impl Upstreams {
             return (Some(Arc::new(server.clone())), check.clone());
         }
         let reasons = servers.iter().zip(&checks).map(|(server, check)| rejection_reason(server, check));
-        (None, Err(OpenError::missing("no primary", reasons)))
+        (None, Err(OpenError::missing("no primary", reasons).caused_by(&checks)))
     }
 
     /// Selects the primary that the Sentinels report as the upstream, and returns it with the result of its health

@@ -12,6 +12,8 @@ pub struct UpstreamStatus {
     pub address: Option<String>,
     /// Why the upstream is down, or `None` if it is not.
     pub error: Option<String>,
+    /// The same, without repeating `address`.
+    pub cause: Option<String>,
 }
 
 impl Upstreams {
@@ -20,11 +22,13 @@ impl Upstreams {
         let (state, chosen) = (self.state(), self.chosen.borrow().clone());
         let error = match &chosen.server {
             _ if state != UpstreamState::Down => None,
-            ChosenServer::Missing(error) => Some(error.text()),
+            ChosenServer::Missing(error) => Some(error.clone()),
             ChosenServer::Is(_) | ChosenServer::Undetermined => {
-                Some(self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.text())
+                Some(self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()?)
             }
         };
-        Some(UpstreamStatus { state, address: chosen.server().map(|server| server.address.to_string()), error })
+        let address = chosen.server().map(|server| server.address.to_string());
+        let cause = error.as_ref().map(|error| error.cause(address.as_deref()));
+        Some(UpstreamStatus { state, address, error: error.map(|error| error.text()), cause })
     }
 }

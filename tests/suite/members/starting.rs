@@ -43,6 +43,7 @@ async fn a_new_set_names_the_command_that_ends_its_wait() {
         assert!(text.contains("new set: as expected, no lock is granted for 872") && text.contains(COMMAND), "{text}");
     }
     assert!(lock(&proxy).await.is_error_with("NOQUORUM new set: "));
+    assert_eq!(proxy.info("set_wait").await.as_deref(), Some("new_set"));
     for words in [&[][..], &["begin", "--yes"]] {
         let (code, text) = primaries(&proxy, words, "").await;
         assert!(code == Some(1) && text.contains(COMMAND), "{text}");

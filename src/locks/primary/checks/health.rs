@@ -2,12 +2,12 @@
 //!
 //! Readiness, the status page, the metrics and `redlock-proxy primaries` all report this one [`Snapshot`].
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::net::Ipv4Addr;
 
 use crate::lock::Quorum;
 use crate::primary::members::SetWait;
-use crate::primary::{Primaries, PrimarySnapshot, PrimaryState};
+use crate::primary::{LastError, Primaries, PrimarySnapshot, PrimaryState};
 
 impl Primaries {
     /// Judges the set by its current state and its latest rehearsal.
@@ -66,7 +66,7 @@ impl Snapshot {
         for (primary, separator) in silent.zip([":"].into_iter().chain(std::iter::repeat(";"))) {
             // Writing to a string cannot fail.
             let _ = match primary.state {
-                PrimaryState::Down if !primary.last_error.as_deref().is_none_or(is_silence) => {
+                PrimaryState::Down if !primary.last_error.as_ref().is_none_or(LastError::is_silence) => {
                     write!(reason, "{separator} {} cannot vote", primary.address)
                 }
                 PrimaryState::Replica => write!(reason, "{separator} {} cannot vote", primary.address),
@@ -76,7 +76,7 @@ impl Snapshot {
                 let _ = write!(reason, " for {} s", primary.quarantine.as_secs() + 1);
             }
             if let Some(error) = &primary.last_error {
-                let _ = write!(reason, " ({})", error.strip_prefix("quarantined: ").unwrap_or(error));
+                let _ = write!(reason, " ({})", error.cause());
             }
         }
         if let Some(wait) = wait {
@@ -84,12 +84,6 @@ impl Snapshot {
         }
         reason
     }
-}
-
-/// Returns whether a primary's last error says that the server did not answer. The state `down` does not: a server that
-/// refuses the password, or is a cluster node, has that state too.
-fn is_silence(error: &str) -> bool {
-    ["connection refused", "connection lost", "not connected", "timed out"].iter().any(|text| error.starts_with(text))
 }
 
 /// A reason not to restart a primary.
@@ -154,15 +148,17 @@ impl Cause {
 }
 
 /// The facts about a primary that [`obstacles`] needs. Proxies of every version report them.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub struct Voter<'a> {
     pub name: &'a str,
     /// The address of its current server.
     pub server: &'a str,
+    /// Whether it is a hash slot of a cluster.
+    pub is_slot: bool,
     pub votes: bool,
     /// Whether it is connecting or quarantined.
     pub is_joining: bool,
-    pub why_not: &'a str,
+    pub why_not: &'a dyn fmt::Display,
 }
 
 impl<'a> Voter<'a> {
@@ -170,9 +166,10 @@ impl<'a> Voter<'a> {
         Self {
             name: &primary.address,
             server: primary.current_address.as_ref().unwrap_or(&primary.address),
+            is_slot: primary.slot.is_some(),
             votes: primary.state == PrimaryState::Up,
             is_joining: matches!(primary.state, PrimaryState::Connecting | PrimaryState::Quarantined),
-            why_not: primary.last_error.as_deref().unwrap_or("not connected"),
+            why_not: primary.last_error.as_ref().map_or(&"not connected", |error| error),
         }
     }
 
@@ -213,9 +210,7 @@ fn shared_host(voters: &[Voter<'_>], quorum: usize) -> Option<String> {
     }
     let remedy = match voters.iter().find(|voter| voter.name != voter.server) {
         None => "move one to another machine",
-        Some(voter) if voter.name.starts_with("slot:") => {
-            "fail one back with CLUSTER FAILOVER on a replica on another machine"
-        }
+        Some(voter) if voter.is_slot => "fail one back with CLUSTER FAILOVER on a replica on another machine",
         Some(_) => "fail one back to another machine with SENTINEL FAILOVER and the name of its service",
     };
     Some(format!("{}; {remedy}", crowding(voters, quorum, Voter::host)?))

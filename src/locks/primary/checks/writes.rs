@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use crate::lock::Moment;
 use crate::primary::NoVoteReason;
 use crate::primary::discovery::locator::{Locator, locked};
+use crate::primary::members::OtherKind;
 use crate::primary::reason::classify;
 use crate::protocol::Answer;
 
@@ -45,12 +46,13 @@ impl WriteRefusal {
 pub(crate) fn describe(reason: &NoVoteReason) -> Option<String> {
     let remedy = match reason {
         NoVoteReason::OutOfMemory => "raise its maxmemory, or move other data away",
-        NoVoteReason::Other(text) if text.starts_with("NOREPLICAS") => {
-            "restore its replicas, or set min-replicas-to-write to 0"
-        }
-        NoVoteReason::Other(text) if text.starts_with("MISCONF") => "repair its disk, or disable persistence",
-        NoVoteReason::Other(text) if text.starts_with("NOPERM") => "correct its ACL",
-        NoVoteReason::Other(_) | NoVoteReason::ReadOnly => "check its log",
+        NoVoteReason::Other(error) => match error.kind {
+            OtherKind::TooFewReplicas => "restore its replicas, or set min-replicas-to-write to 0",
+            OtherKind::CannotSave => "repair its disk, or disable persistence",
+            OtherKind::Forbidden => "correct its ACL",
+            _ => "check its log",
+        },
+        NoVoteReason::ReadOnly => "check its log",
         _ => return None,
     };
     let reason = reason.to_string();

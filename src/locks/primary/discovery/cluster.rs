@@ -222,7 +222,7 @@ fn cause_of_move(slot: u16, before: &Topology, shard: &Shard) -> QuarantineReaso
 /// known it stays in use, because locks must not depend on the topology being readable.
 fn fail_if_unknown(locator: &Locator, reason: &str) {
     if locator.current().address().is_none() {
-        locator.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()))));
+        locator.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()).into())));
     }
 }
 

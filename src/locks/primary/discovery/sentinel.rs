@@ -108,7 +108,7 @@ impl Follower<'_> {
             (Some(master), _) => self.locator.set(Ok(self.service.server(master.address.clone()))),
             (None, Some(errors)) => {
                 let reason = format!("no sentinel reports its master: {errors}");
-                self.locator.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()))));
+                self.locator.set(Err(NoVoteReason::Other(sanitized_text(reason.as_bytes()).into())));
             }
             (None, None) => {}
         }

@@ -34,7 +34,7 @@ use crate::primary::membership::shared;
 use crate::primary::operation::{Cancelled, Encoder, ScriptCall};
 use crate::primary::reason::{classify, sanitized_text, unexpected};
 use crate::primary::status::PrimaryState;
-use crate::primary::{NoVoteReason, Operation, QuarantineReason};
+use crate::primary::{LastError, NoVoteReason, Operation, QuarantineReason};
 use crate::protocol::{Answer, encode_request};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::link::connection";
@@ -89,7 +89,9 @@ impl Connection {
         inbox.status.read_clock(peer.time, moment, moment);
         inbox.status.set_server(peer.server.clone());
         if let Some(policy) = peer.evictions.policy {
-            inbox.status.set_error(format!("may evict keys, and drops live locks when it does: {policy}"));
+            inbox
+                .status
+                .set_error(LastError::Note(format!("may evict keys, and drops live locks when it does: {policy}")));
         }
         let mut connection = Self {
             pipeline: Pipeline::new(peer.dialect).counting(&inbox.status.votes),
@@ -447,7 +449,7 @@ impl Connection {
                 }
                 Event::NotMarked(error) => {
                     let reason = sanitized_text(&error);
-                    inbox.status.set_error(format!("the marker cannot be written: {reason}"));
+                    inbox.status.set_error(LastError::Note(format!("the marker cannot be written: {reason}")));
                     // The write is retried with each probe, so log only when the reason changes.
                     if self.marker_error.as_ref() != Some(&reason) {
                         tracing::warn!(target: LOG_TARGET, primary = %settings.locator, %reason, "the marker cannot be written");
@@ -522,7 +524,7 @@ impl Connection {
         match (&votes, &self.votes) {
             (Err(NoVoteReason::Quarantined(reason, _)), Err(NoVoteReason::Quarantined(shown, _))) => {
                 if reason != shown {
-                    status.set_error(format!("quarantined: {reason}"));
+                    status.set_error(LastError::Quarantined(*reason));
                 }
             }
             (votes, shown) if votes == shown => {}
@@ -534,21 +536,21 @@ impl Connection {
             }
             // A new set has forgotten nothing, and its wait is logged once for all primaries.
             (Err(NoVoteReason::Quarantined(reason @ QuarantineReason::NewSet, _)), _) => {
-                status.set_error(format!("quarantined: {reason}"));
+                status.set_error(LastError::Quarantined(*reason));
             }
             (Err(NoVoteReason::Quarantined(reason, left)), _) => {
                 if settings.logged.is_new_state(reason.to_string()) {
                     let for_ms = left.as_millis();
                     tracing::warn!(target: LOG_TARGET, primary = %address, %reason, for_ms, "this primary is quarantined: it may have forgotten locks");
                 }
-                status.set_error(format!("quarantined: {reason}"));
+                status.set_error(LastError::Quarantined(*reason));
             }
             (Err(NoVoteReason::MembersUnknown), _) => {}
             (Err(reason), _) => {
                 if settings.logged.is_new_state(reason.to_string()) {
                     tracing::warn!(target: LOG_TARGET, primary = %address, %reason, "this primary does not vote");
                 }
-                status.set_error(reason.to_string());
+                status.set_error(LastError::NoVote(reason.clone()));
             }
         }
         status.set_state(votes.as_ref().err().map_or(PrimaryState::Up, PrimaryState::after), now);

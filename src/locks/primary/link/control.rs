@@ -61,7 +61,7 @@ impl Survey {
         };
         let info = info.as_ref().map_err(|error| reason_for("INFO", error)).and_then(|info| {
             InfoDict::from_redis_value_ref(info)
-                .map_err(|error| NoVoteReason::Other(sanitized_text(error.to_string().as_bytes())))
+                .map_err(|error| NoVoteReason::Other(sanitized_text(error.to_string().as_bytes()).into()))
         })?;
         let rights = others.get(..handshake::PERMISSION_CHECKS).unwrap_or_default();
         for (consequence, reason) in handshake::check(rights)? {
@@ -208,8 +208,8 @@ pub(crate) fn reason(error: &RedisError) -> NoVoteReason {
 /// Converts the error that `command` returned to a reason, which names the command if the user may not run it.
 pub(crate) fn reason_for(command: &str, error: &RedisError) -> NoVoteReason {
     match reason(error) {
-        NoVoteReason::Other(text) => {
-            NoVoteReason::Other(sanitized_text(&net::naming_command(text.as_bytes(), &[command])))
+        NoVoteReason::Other(error) => {
+            error.kind.because(sanitized_text(&net::naming_command(error.text.as_bytes(), &[command])))
         }
         reason => reason,
     }

@@ -24,7 +24,7 @@ use crate::lock::NodeId;
 use crate::net::cluster::Topology;
 use crate::primary::NoVoteReason;
 use crate::primary::checks::eviction::Evictions;
-use crate::primary::members::{ServerId, process_of};
+use crate::primary::members::{OtherKind, ServerId, process_of};
 use crate::primary::membership::shared;
 use crate::primary::operation::{CHANNEL, Script};
 use crate::primary::reason::{classify, unexpected};
@@ -157,7 +157,7 @@ async fn identify(settings: &Settings) -> Result<(Wire, i64, RoleQuery, (String,
     let client_id = match wire.answer_to(CLIENT_ID).await.and_then(accepted) {
         Ok(Answer::Integer(id)) => id,
         Ok(_) => return Err(NoVoteReason::Other("CLIENT ID was not answered by a number".into())),
-        Err(NoVoteReason::Other(text)) if text.contains("unknown command") => {
+        Err(reason) if reason.other_kind() == Some(OtherKind::UnknownCommand) => {
             return Err(NoVoteReason::Other(
                 "not supported: it blocks CLIENT, which is needed to end a lost connection".into(),
             ));
@@ -306,7 +306,7 @@ async fn kill_stale_connections(wire: &mut Wire, stale: &mut StaleConnections, r
         let ended = match wire.ask(&[b"CLIENT", b"KILL", b"ID", client_id.to_string().as_bytes()]).await? {
             Answer::Integer(ended) => Some(ended),
             Answer::Error(error) => match classify(&error) {
-                NoVoteReason::Other(reason) => {
+                reason @ NoVoteReason::Other(_) => {
                     tracing::warn!(target: LOG_TARGET, %reason, "CLIENT KILL was refused: commands in flight on a lost connection may still run");
                     None
                 }
@@ -371,9 +371,8 @@ pub(crate) fn check(answers: &[RedisResult<Value>]) -> Result<Vec<Missing>, NoVo
 /// Returns the reason if `command` is forbidden for this user or unknown to the server. Other errors are not about
 /// permissions, and are ignored.
 pub(crate) fn refusal(answer: &RedisResult<Value>, command: &str) -> Option<NoVoteReason> {
-    Some(reason_for(command, answer.as_ref().err()?)).filter(|reason| {
-        matches!(reason, NoVoteReason::Other(words) if words.starts_with("NOPERM") || words.contains("unknown command"))
-    })
+    Some(reason_for(command, answer.as_ref().err()?))
+        .filter(|reason| matches!(reason.other_kind(), Some(OtherKind::Forbidden | OtherKind::UnknownCommand)))
 }
 
 /// The last known run id of each primary, used to keep one server from voting under two addresses.

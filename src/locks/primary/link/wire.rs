@@ -10,12 +10,12 @@ use tokio::io::Interest;
 
 use super::Settings;
 use crate::limits::PRIMARY_REPLY_BYTES;
-use crate::net::tls::Failure;
+use crate::net::tls::{Failure, plain_hint};
 use crate::net::{Conversation, Socket, Transport, connect};
 use crate::primary::NoVoteReason;
 use crate::primary::discovery::locator::{Location, Reached};
-use crate::primary::members::process_of;
-use crate::primary::reason::{classify, is_authentication, sanitized_text};
+use crate::primary::members::{OtherKind, process_of};
+use crate::primary::reason::{classify, sanitized_text};
 use crate::protocol::{Answer, encode_request};
 
 /// Number of bytes requested from the socket per read.
@@ -78,7 +78,7 @@ impl Wire {
         let mut wire = Self(conversation);
         if let Some(error) = wire.log_in(endpoint).await.map_err(|error| lost(&error))? {
             return Err(match classify(&error) {
-                reason @ NoVoteReason::Other(_) if error.starts_with(b"ERR") && !is_authentication(&reason) => {
+                NoVoteReason::Other(other) if error.starts_with(b"ERR") && other.kind != OtherKind::Password => {
                     NoVoteReason::AuthenticationFailed
                 }
                 reason => reason,
@@ -168,8 +168,8 @@ pub(super) fn accepted(answer: Answer) -> Result<Answer, NoVoteReason> {
 /// `ConnectionLost`.
 fn lost(error: &io::Error) -> NoVoteReason {
     match Failure::of(error) {
-        Some(failure) => NoVoteReason::Other(sanitized_text(failure.to_string().as_bytes())),
-        None if error.kind() == io::ErrorKind::Other => NoVoteReason::Other(error.to_string().into()),
+        Some(failure) => NoVoteReason::Other(sanitized_text(failure.to_string().as_bytes()).into()),
+        None if error.kind() == io::ErrorKind::Other => kind_of(error).because(error.to_string()),
         None => NoVoteReason::ConnectionLost,
     }
 }
@@ -178,6 +178,10 @@ fn connect_failure(error: &io::Error, limit: Duration) -> NoVoteReason {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => NoVoteReason::ConnectionRefused,
         io::ErrorKind::TimedOut if error.get_ref().is_none() => NoVoteReason::TimedOut(limit),
-        _ => NoVoteReason::Other(sanitized_text(error.to_string().as_bytes())),
+        _ => kind_of(error).because(sanitized_text(error.to_string().as_bytes())),
     }
+}
+
+fn kind_of(error: &io::Error) -> OtherKind {
+    if plain_hint(error).is_some() { OtherKind::MayExpectTls } else { OtherKind::Unclassified }
 }

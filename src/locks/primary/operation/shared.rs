@@ -16,6 +16,7 @@ use super::{GroupScript, Script};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{AcquireVote, Holder, KEY_BLOCKER};
 use crate::primary::NoVoteReason;
+use crate::primary::members::OtherKind;
 use crate::primary::reason::{classify, is_forbidden_in_script, is_wrong_type, unexpected};
 use crate::protocol::Answer;
 
@@ -158,7 +159,7 @@ pub(super) fn no_vote_reason(error: &[u8]) -> NoVoteReason {
     if is_forbidden_in_script(error) || error.ends_with(b"has no ACL permissions") {
         // Redis does not report which command was denied.
         let rights = "'zadd', 'zcount', 'zrange', 'zrem', 'zremrangebyscore' or 'zscore'";
-        return NoVoteReason::Other(format!("NOPERM its user may not run {rights}, which shared locks need").into());
+        return OtherKind::Forbidden.because(format!("NOPERM its user may not run {rights}, which shared locks need"));
     }
     classify(error)
 }

@@ -24,8 +24,11 @@ fn server_errors_are_recognised_inside_scripts_too() {
         ("LOADING Redis is loading the dataset in memory", "loading"),
         ("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.", "busy"),
         ("ERR max number of clients reached", "too many clients"),
-        ("NOAUTH Authentication required.", NO_PASSWORD),
-        ("ERR AUTH <password> called without any password configured for the default user.", NEEDLESS_PASSWORD),
+        ("NOAUTH Authentication required.", "authentication failed: it requires a password, and none is configured"),
+        (
+            "ERR AUTH <password> called without any password configured for the default user.",
+            "authentication failed: it has no password, but one is configured",
+        ),
         ("WRONGPASS invalid username-password pair or user is disabled.", "authentication failed"),
         ("MOVED 866 10.0.0.7:6379", "a node of a cluster: name it with --cluster"),
         ("CLUSTERDOWN Hash slot not served", "the cluster is down"),

@@ -163,9 +163,9 @@ function primaryCard(primary) {
   ]);
 }
 
-function upstreamCard({ state, address, error, since_s: since }) {
+function upstreamCard({ state, address, problem: cause, since_s: since }) {
   return card("Upstream", address ?? "no server", UPSTREAM_STATES[state], [
-    problem(error?.startsWith(`${address}: `) ? error.slice(address.length + 2) : error),
+    problem(cause),
     detail(since !== undefined && `for ${duration(since)}`),
   ]);
 }

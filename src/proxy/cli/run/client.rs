@@ -9,7 +9,7 @@ use super::embedded::Embedded;
 use super::options::{Source, SourceArgs};
 use crate::cli::args::shown;
 use crate::cli::failover::Proxies;
-use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, printable};
+use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, lacks_option, printable};
 use crate::clock::Clock;
 use crate::config::{Endpoint, Secret, Tcp, URL_VARIABLE};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
@@ -51,6 +51,10 @@ impl RequestError {
             TimedOut | HostUnreachable | NetworkUnreachable => Self::Silent(text),
             _ => Self::Failed(text),
         }
+    }
+
+    pub(super) fn lacks_option(&self) -> bool {
+        matches!(self, Self::Reply(words) if lacks_option(words.as_bytes()))
     }
 
     pub(super) fn class(&self) -> ErrorClass {

@@ -160,7 +160,7 @@ impl HeldLock {
             let within = ["WITHIN".to_owned(), until.since(sent_at).as_millis().to_string()];
             let mut reply = connection.ask(&endpoint, &[&command[..], &within].concat(), time_limit).await;
             // A proxy of 0.4 or older may be upgraded at any time, so the next renewal tries the option again.
-            let is_old = matches!(&reply, Err(RequestError::Reply(error)) if error.starts_with("ERR wrong number"));
+            let is_old = reply.as_ref().is_err_and(RequestError::lacks_option);
             // A reclaim counts only within the previous validity.
             let is_late = matches!(reply, Ok(Answer::Integer(_))) && (sent_at..=now()).contains(&until);
             if is_old || is_late {

@@ -5,9 +5,10 @@ fn judge(servers: &str, name: Option<&str>) -> Option<Obstacle> {
     let voters = servers.split(' ').map(|server| Voter {
         name: name.unwrap_or(server),
         server,
+        is_slot: name == Some("slot:1"),
         votes: !server.starts_with(['-', '+']),
         is_joining: server.starts_with('+'),
-        why_not: "loading",
+        why_not: &"loading",
     });
     let voters: Vec<_> = voters.collect();
     obstacles(&voters, voters.len() / 2 + 1).pop()

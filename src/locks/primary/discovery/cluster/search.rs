@@ -125,7 +125,7 @@ impl Search {
         let (records, later_error) = masters.read(&marked, &[&self.key_prefix, MEMBERS_KEY].concat()).await;
         let trace = |(slot, record): (u16, Bytes)| {
             let (members, _) = Members::parse_kept(&record)?;
-            let names = members.names().iter().map(|name| name.as_str().strip_prefix("slot:")?.parse().ok());
+            let names = members.names().iter().map(|name| PrimaryAddress::slot_named(name.as_str()));
             let mut slots: Vec<u16> = names.collect::<Option<_>>()?;
             slots.sort_unstable();
             let is_sound = markers.iter().any(|(it, marker)| *it == slot && marker.state == MarkerState::Sound);
