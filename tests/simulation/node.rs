@@ -49,7 +49,7 @@ pub(super) fn nodes(world: &Arc<World>, proxy: usize) -> Vec<Arc<dyn LockNode>> 
 impl LockNode for Node {
     fn submit(&self, operation: Operation, timeout: Duration) {
         if matches!(&operation, Operation::Reclaim(it) if matches!(it.details.1, ReclaimStep::Create(_, None))) {
-            // This is submitted while a vote is counted, so the world is locked already.
+            // This is submitted while a reply is handled, so the world is locked already.
             return self.production.submit(operation, timeout);
         }
         let operation = self.world.with(|state| {

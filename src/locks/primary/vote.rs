@@ -247,12 +247,21 @@ pub(crate) type NoVoteReasons = [Option<NoVoteReason>; PRIMARIES];
 
 pub(crate) const NO_REASONS: NoVoteReasons = [const { None }; PRIMARIES];
 
+/// Work that follows from a vote. It runs after the round's mutex has been released.
+pub(crate) type FollowUp = Box<dyn FnOnce()>;
+
 /// The vote counter of a [`SingleRound`]: accumulates the votes and decides when there are enough.
 pub(crate) trait Count: Send + 'static {
     type Vote: Vote;
 
-    /// Adds one vote. Returns `true` if the votes so far decide the result.
+    /// Adds one vote, and does nothing else. Returns `true` if the votes so far decide the result.
     fn count(&mut self, node: NodeId, vote: Self::Vote, quorum: Quorum) -> bool;
+
+    /// Returns the work that the votes so far call for, and that has not been returned before. It is for work that a
+    /// vote after the verdict can cause, when no task waits for the round any more.
+    fn poll_follow_up(&mut self) -> Option<FollowUp> {
+        None
+    }
 
     /// Whether the votes have been collected for so long that further ones must not count; see [`Ballot::is_overdue`].
     fn is_overdue(&self) -> bool {
@@ -339,7 +348,7 @@ impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
             if reason.is_some() {
                 votes.reasons.get_or_insert_with(|| Box::new(NO_REASONS))[node.index()] = reason;
             }
-            votes.is_enough && !was_enough || votes.awaited.is_empty()
+            (votes.is_enough && !was_enough || votes.awaited.is_empty(), votes.count.poll_follow_up())
         });
     }
 }
@@ -363,11 +372,15 @@ impl<S> Watched<S> {
         change(&mut self.lock().0)
     }
 
-    /// Updates the state, and wakes the waiting task if `change` returns `true`.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut S) -> bool) {
+    /// Updates the state. `change` returns whether to wake the waiting task, and any work to do before that.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut S) -> (bool, Option<FollowUp>)) {
         let mut guard = self.lock();
-        let waker = if change(&mut guard.0) { guard.1.take() } else { None };
+        let (is_ready, follow_up) = change(&mut guard.0);
+        let waker = if is_ready { guard.1.take() } else { None };
         drop(guard);
+        if let Some(follow_up) = follow_up {
+            follow_up();
+        }
         if let Some(waker) = waker {
             waker.wake();
         }

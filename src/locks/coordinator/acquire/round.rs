@@ -18,7 +18,7 @@ use crate::lock::{
     AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Drift, Fence, FenceNumber, FenceStep, Forecast, Holder,
     InspectVote, Moment, NodeId, NodeSet, Owner, Quorum, RaiseVote, TakeOverVote, Ttl, Validity,
 };
-use crate::primary::{Ballot, NO_REASONS, NoVoteReason, NoVoteReasons, Ticket, Watched};
+use crate::primary::{Ballot, FollowUp, NO_REASONS, NoVoteReason, NoVoteReasons, Ticket, Watched};
 
 /// The inputs from which a lock's remaining validity is computed: when its request was sent, its ttl, and the allowance
 /// for clock drift.
@@ -242,11 +242,9 @@ impl AcquireRound {
 
     /// Repairs the granted lock if it turns out to be missing somewhere, once every primary has voted.
     pub(crate) fn repair_when_complete(&self, lock: impl FnOnce() -> Repairable) {
-        self.state.with(|state| {
-            if state.core.granted().len() < self.quorum.total() {
-                state.granted = Some(lock());
-                state.repair_if_complete(self);
-            }
+        self.state.change(|state| {
+            state.granted = (state.core.granted().len() < self.quorum.total()).then(lock);
+            (false, state.poll_repair(self))
         });
     }
 
@@ -284,17 +282,19 @@ impl AcquireRound {
 }
 
 impl AcquireState {
-    fn repair_if_complete(&mut self, round: &AcquireRound) {
-        let Some(lock) = self.granted.take_if(|_| self.core.is_complete()) else { return };
+    /// Returns the start of a repair, once all primaries have voted on a granted lock and one of them lacks it.
+    #[inline]
+    fn poll_repair(&mut self, round: &AcquireRound) -> Option<FollowUp> {
+        let lock = self.granted.take_if(|_| self.core.is_complete())?;
         let missing = round.quorum.nodes().collect::<NodeSet>().without(self.core.granted());
-        if !missing.is_empty() {
-            // A take-over also writes the token on primaries that refused the `SET`.
-            let is_plain = self.core.taken_over().is_empty();
-            let refused =
-                if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
-            let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
-            lock.repair(missing, Some(origin));
+        if missing.is_empty() {
+            return None;
         }
+        // A take-over also writes the token on primaries that refused the `SET`.
+        let is_plain = self.core.taken_over().is_empty();
+        let refused = if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
+        let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
+        Some(Box::new(move || lock.repair(missing, Some(origin))))
     }
 
     /// Updates the attempt's state from the votes so far. Returns the verdict, or `Abandoned` if there is none yet.
@@ -356,12 +356,11 @@ impl AcquireRound {
         self.state.change(|state| {
             vote(&mut state.core);
             state.record_reason(node, reason);
-            state.repair_if_complete(self);
             if state.verdict.is_some() {
-                return state.core.is_complete();
+                return (state.core.is_complete(), state.poll_repair(self));
             }
             state.poll(self);
-            state.has_work()
+            (state.has_work(), None)
         });
     }
 
@@ -371,13 +370,13 @@ impl AcquireRound {
         self.state.change(|state| {
             state.record_reason(node, reason);
             if state.verdict.is_some() {
-                return false;
+                return (false, None);
             }
             if let Some(fence) = &mut state.fence {
                 vote(fence);
             }
             state.poll(self);
-            state.has_work()
+            (state.has_work(), None)
         });
     }
 

@@ -3,9 +3,9 @@
 //! An extension may have a *deadline*. A late success is as good as an early one, so it then waits and retries until that
 //! time instead of `node_timeout_ms`. Only a deadline that is the end of the holder's validity permits a reclaim.
 
-use std::fmt;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
+use std::{fmt, mem};
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -24,7 +24,7 @@ use crate::lock::{
     Ttl, Validity, renewal,
 };
 use crate::primary::operation::ReclaimStep;
-use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, operation};
+use crate::primary::{Count, FollowUp, NoVoteReason, NoVoteReasons, SingleRound, operation};
 
 /// How long a client's extension keeps trying.
 #[derive(Debug, Clone)]
@@ -114,6 +114,9 @@ pub(crate) struct Extending {
     missing: NodeSet,
     /// Whether one of them has lost no data since it could have had the record.
     is_denied: bool,
+    is_extended: bool,
+    /// Whether the last vote has completed the quorum, or has since found another primary to reclaim the lock on.
+    should_reclaim: bool,
     /// The end of the previous validity, if it is known.
     deadline: Option<Moment>,
     clock: Clock,
@@ -135,21 +138,6 @@ impl Extending {
             && self.deadline.is_some_and(|deadline| self.clock.now() < deadline)
             && self.lock.as_ref().is_some_and(|lock| lock.coordinator.reclaims(&lock.token))
     }
-
-    /// After a success, reclaims the lock on the primaries that the quorum did not need.
-    fn reclaim_remaining(&self) {
-        let Some(Repairable { coordinator, resource, token }) = &self.lock else { return };
-        for node in self.votes.reclaimable().iter() {
-            if let Some(grace) = coordinator.grace_of(node, token) {
-                coordinator.submit_reclaim(
-                    node,
-                    (resource, token),
-                    (grace, ReclaimStep::Create(self.window.ttl, None)),
-                    SafetyBounds::ROUND,
-                );
-            }
-        }
-    }
 }
 
 impl Count for Extending {
@@ -164,14 +152,26 @@ impl Count for Extending {
         let is_late = vote == ExtendVote::Lacking && self.clock.now() > self.late_at;
         self.votes.handle_vote(node, if is_late { ExtendVote::Unknown } else { vote });
         let verdict = self.verdict();
-        if verdict == Some(ExtendVerdict::Extended) && (!was_decided || vote == ExtendVote::Reclaimable) {
-            self.reclaim_remaining();
-        }
-        let needs_repair = !self.missing.is_empty() && verdict == Some(ExtendVerdict::Extended);
-        if let Some(lock) = self.lock.take_if(|_| needs_repair) {
-            lock.repair(self.missing, None);
-        }
+        self.is_extended = verdict == Some(ExtendVerdict::Extended);
+        self.should_reclaim = self.is_extended && (!was_decided || vote == ExtendVote::Reclaimable);
         verdict.is_some()
+    }
+
+    /// After a success, reclaims or repairs the lock on the primaries that the quorum did not need.
+    fn poll_follow_up(&mut self) -> Option<FollowUp> {
+        let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
+        let (missing, ttl) = (self.missing, self.window.ttl);
+        if !self.is_extended || reclaimable.is_empty() && missing.is_empty() {
+            return None;
+        }
+        // Only one repair is started.
+        let lock = if missing.is_empty() { self.lock.clone() } else { self.lock.take() }?;
+        Some(Box::new(move || {
+            lock.reclaim(reclaimable, ttl);
+            if !missing.is_empty() {
+                lock.repair(missing, None);
+            }
+        }))
     }
 
     /// A primary that is far behind the quorum skips the extension, or it would never catch up.
@@ -429,6 +429,8 @@ impl Coordinator {
             lock: Some(Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: token.clone() }),
             missing: NodeSet::EMPTY,
             is_denied: false,
+            is_extended: false,
+            should_reclaim: false,
             deadline,
             clock: self.clock,
         };

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use super::repair::Repairable;
 use crate::coordinator::Coordinator;
-use crate::lock::{NodeId, Resource, Token};
+use crate::lock::{NodeId, NodeSet, Resource, SafetyBounds, Token, Ttl};
 use crate::primary::members::Grace;
 use crate::primary::operation::{Reclaim, ReclaimStep};
 use crate::primary::refill::is_proxy_token;
@@ -49,5 +50,18 @@ impl Coordinator {
     ) {
         let reclaim = Reclaim { resource: resource.clone(), token: token.clone(), details: Box::new(details) };
         self.nodes[node.index()].submit(reclaim.into(), timeout);
+    }
+}
+
+impl Repairable {
+    /// Reclaims the lock on those of `nodes` that are still in their grace period, without awaiting their replies.
+    pub(super) fn reclaim(&self, nodes: NodeSet, ttl: Ttl) {
+        let Self { coordinator, resource, token } = self;
+        for node in nodes.iter() {
+            if let Some(grace) = coordinator.grace_of(node, token) {
+                let details = (grace, ReclaimStep::Create(ttl, None));
+                coordinator.submit_reclaim(node, (resource, token), details, SafetyBounds::ROUND);
+            }
+        }
     }
 }

@@ -82,6 +82,7 @@ impl Repairs {
 }
 
 /// A lock that a round may find in need of repair.
+#[derive(Clone)]
 pub(crate) struct Repairable {
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) resource: Resource,
