@@ -1,12 +1,13 @@
 //! An application that holds locks of every kind, and keeps taking others. It fails at the first sign of an outage.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::resp::encode_command;
-use support::{ByteClient, Proxy, Value, eventually, unique_key};
+use support::{ByteClient, Proxy, TIMEOUT, Value, eventually, unique_key};
 use tokio::task::JoinHandle;
 
 use crate::common::granted;
@@ -73,7 +74,8 @@ impl Shared {
         let key = unique_key("taken");
         let lock = granted(&self.ask(&format!("RLOCK {key} 30000 OWNER me")).await);
         let release = format!("RUNLOCK {key} {}", lock.token);
-        while self.ask(&release).await.is_error() {}
+        let retries = async { while self.ask(&release).await.is_error() {} };
+        tokio::time::timeout(TIMEOUT, retries).await.unwrap_or_else(|_| panic!("{release} gets no verdict"));
     }
 
     /// Moves on from a proxy that is stopping. The second pass covers a restart that moves on too.
