@@ -13,6 +13,7 @@ mod membership;
 pub mod operation;
 mod reason;
 pub mod refill;
+pub mod scripts;
 mod status;
 mod vote;
 

@@ -17,7 +17,7 @@ use super::{from_environment, run};
 
 /// A deliberate bug that the simulation must detect, as in mutation testing. Each variant describes the faulty
 /// behaviour.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Canary {
     /// Deliberate bug: half of the primaries count as a quorum.
     QuorumOfHalf,

@@ -1,9 +1,9 @@
 //! Randomized fault injection in many small simulated deployments (worlds), each generated from one seed.
 //!
 //! A deterministic simulation. The production coordinator, lock core and links run unchanged on tokio's paused clock,
-//! as several proxies over the same primaries. Everything beyond a link's socket is a model: [`driver`] (the socket and
+//! as several proxies over the same primaries. The scripts are the real ones too ([`lua`]). The rest is a model: [`driver`] (the socket and
 //! its timer), [`network`] (connections that delay, stall, break and deliver late, as [`faults`] dictates), [`server`]
-//! and [`resp`] (commands and replies) and [`primary`] (keys, expiry, a drifting clock).
+//! and [`resp`] (commands and replies) and [`primary`] (a [`store`] of keys, and a drifting clock).
 //!
 //! [`client`]s generate the workload, and those in [`sessions`] let their proxy renew their
 //! locks. [`checker`] sees every client's replies and reports violated guarantees; [`fences`] does the same for fencing
@@ -35,15 +35,17 @@ mod discovery;
 mod driver;
 mod entropy;
 mod failover;
+mod faults;
 mod fences;
-mod members;
-mod memory_loss;
 mod history;
 mod invariants;
 mod keeping;
-mod wait_queue;
 mod linearizable;
 mod lock_code;
+mod lua;
+mod members;
+mod memory;
+mod memory_loss;
 mod network;
 mod node;
 mod notices;
@@ -53,19 +55,19 @@ mod permits;
 mod plan;
 mod primary;
 mod proxy;
-mod reclaim;
-mod record;
+mod quarantine;
 mod refill;
 mod refill_access;
-mod repair;
 mod resp;
+mod scripts;
 mod server;
 mod sessions;
-mod test_bed;
+mod store;
 mod tally;
+mod test_bed;
 mod values;
-mod quarantine;
-mod faults;
+mod wait_queue;
+mod work;
 
 use std::fmt;
 use std::ops::Range;

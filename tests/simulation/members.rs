@@ -15,9 +15,10 @@ use redlock_locks::limits::REFILL_WAIT_MS_DEFAULT;
 use redlock_locks::lock::{Moment, NodeId, Quorum, Ttl};
 use redlock_locks::primary::members::{CandidateState, ChangeStep, Membership, Name};
 use redlock_locks::primary::refill::{
-    Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, Stored,
+    Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, ScriptCalls,
+    Stored,
 };
-use redlock_locks::primary::{Marker, MarkerState, RefillOrder};
+use redlock_locks::primary::{Marker, RefillOrder};
 use redlock_locks::settings::{NewSet, PrimariesConfig};
 use support::{Random, from_environment};
 use tokio::task::JoinSet;
@@ -221,10 +222,6 @@ fn name_of(key: usize) -> Bytes {
     Bytes::copy_from_slice(resource_of(key).as_bytes())
 }
 
-fn key_named(name: &Bytes) -> usize {
-    (0..KEYS).find(|key| name_of(*key) == *name).expect("a lock's name")
-}
-
 impl Sources {
     /// Simulates one round trip of a refill, which runs `work` on `node`. Fails if `node` is unreachable, or if it is a
     /// source that may have lost data.
@@ -257,18 +254,12 @@ impl RefillSet for Sources {
     }
 
     async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        self.ask(node, |primary, now| {
-            Some(names.iter().map(|name| primary.stored(now, (key_named(name), false))).collect())
-        })
-        .await
+        self.ask(node, |primary, now| Some(primary.refill_read(now, names))).await
     }
 
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        self.ask(node, |primary, now| {
-            let is_same = primary.seen(now).marker == Some(marker.encode());
-            is_same.then(|| edits.iter().for_each(|(name, edit)| primary.edit(now, key_named(name), edit)))
-        })
-        .await
+        let calls = ScriptCalls::new(RefillScope::Proven);
+        self.ask(node, |primary, now| primary.refill_write(now, &calls, marker, edits)).await?
     }
 
     async fn claim(&self, _: NodeId, _: &Marker, _: RefillProgress) -> Refilled<Option<RefillProgress>> {
@@ -276,8 +267,7 @@ impl RefillSet for Sources {
     }
 
     async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
-        let sound = Marker { state: MarkerState::Sound, ..marker.clone() }.encode();
-        self.ask(node, |primary, _| primary.mark(Some(&marker.encode()), &sound).then_some(())).await?;
+        self.ask(node, |primary, now| primary.refill_finish(now, marker)).await?;
         self.0.world.state().refills += 1;
         Ok(())
     }

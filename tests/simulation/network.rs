@@ -6,7 +6,7 @@
 //! stop at any message and deliver the rest much later, even after the connection has been dropped. A stalled primary
 //! runs its backlog when it wakes, in order within each connection and in random order across connections.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -190,9 +190,6 @@ pub(super) struct State {
     pub(super) world: Weak<World>,
     pub(super) counters: Arc<Counters>,
     pub(super) proxies: Vec<Proxy>,
-    /// Maps the name of each lock that the safety checker does not track to the index under which the simulated servers
-    /// store it.
-    pub(super) other_keys: HashMap<Vec<u8>, usize>,
     pub(super) primaries: Vec<Primary>,
     pub(super) links: Vec<Link>,
     pub(super) connections: Vec<Connection>,
@@ -242,7 +239,6 @@ impl State {
             world,
             counters: Arc::clone(counters),
             proxies: Vec::new(),
-            other_keys: HashMap::new(),
             health: primaries.iter().map(|_| Health::default()).collect(),
             faulty_until: Vec::new(),
             slow: Vec::new(),

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlock_locks::lock::{Moment, NodeId, Ttl};
-use redlock_locks::primary::members::{Marks, MemberRules, Members, Membership, Name};
+use redlock_locks::primary::members::{MemberRules, Members, Membership, Name};
 use redlock_locks::primary::{ClockReading, Epoch, Marker, MarkerState, NoVoteReason, Observation, RefillOrder};
 
 use super::network::State;
 use super::plan::Plan;
 use super::primary::{Micros, Primary, Seen};
 use super::proxy::NAMES;
+use super::resp::{MARKER_KEY, MEMBERS_KEY};
 
 #[derive(Debug, Default)]
 pub(super) struct Trackers {
@@ -47,8 +48,9 @@ pub(super) fn mark_as_sound(plan: &Plan, number: usize, primary: &mut Primary) {
     let (total, run, epoch) = (plan.total, primary.run(), Epoch(0));
     let marker =
         Marker { set, total, max_ttl, run, epoch, state: MarkerState::Sound, is_in_grace: false, needs_record: false };
-    let members = Members::first(names(total)).map(|members| members.encode_for(&names(total)[number]));
-    primary.set_marks(&Marks::default(), Marks { marker: Some(marker.encode()), members, incarnations: None });
+    let members = Members::first(names(total)).expect("a few members").encode_for(&names(total)[number]);
+    primary.call(0, &[b"SET", MARKER_KEY, &marker.encode()]);
+    primary.call(0, &[b"SET", MEMBERS_KEY, &members]);
 }
 
 impl State {

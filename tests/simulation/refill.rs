@@ -9,12 +9,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use redlock_locks::coordinator::{AcquireRequest, Acquired, ClientPresence, Extended, Grant};
 use redlock_locks::entropy::{Entropy as _, SystemEntropy};
 use redlock_locks::limits::REFILL_WAIT_MS_DEFAULT;
-use redlock_locks::lock::{LockKind, Owner, Quorum, Token, Ttl};
-use redlock_locks::primary::refill::{Edit, RefillScope, Refiller};
+use redlock_locks::lock::{FENCE_PREFIX, LockKind, Owner, Quorum, Token, Ttl};
+use redlock_locks::primary::refill::{RefillScope, Refiller};
 use support::{Random, from_environment};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -57,15 +56,15 @@ impl Stage {
         let plan = Plan { pace, memory_loss: Some(MemoryLoss::Steps), probe_interval: 200_000, ..plan };
         let (around, _) = begin(&plan, &mut Random::stream(plan.seed, 3), &Arc::default());
         let controls: Vec<Arc<Controls>> = (0..plan.proxies).map(|_| Arc::default()).collect();
-        let mut refillers = JoinSet::new();
+        let (mut refillers, scope) = (JoinSet::new(), RefillScope::Proven);
         for (proxy, controls) in controls.iter().enumerate() {
             for node in plan.quorum.nodes() {
-                let set = RefillAccess::new(&around.world, proxy, node, Arc::clone(controls));
+                let set = RefillAccess::new(&around.world, proxy, node, scope, Arc::clone(controls));
                 let refiller = Refiller {
                     set,
                     clock: around.world.clock(),
                     drift: plan.drift(),
-                    scope: RefillScope::Proven,
+                    scope,
                     wait: Duration::from_millis(REFILL_WAIT_MS_DEFAULT),
                 };
                 refillers.spawn(async move { refiller.run(node).await });
@@ -227,7 +226,7 @@ fn a_snapshots_record_is_replaced_by_the_current_lock() {
         stage.take_without(B, AcquireRequest::plain(resource_of(1), plain().ttl)).await.unwrap();
         stage.with(|state| {
             state.primaries[P].save();
-            state.primaries[A].vacate(1);
+            state.primaries[A].vacate(state.now, 1);
         });
         stage.around.proxies.get(1).release(resource_of(0), previous.clone()).await;
         stage.take_without(B, plain()).await.unwrap();
@@ -357,7 +356,7 @@ fn a_retry_abandoned_after_its_take_over_frees_nothing() {
             stage.stopped_at(step).await;
             let unread = stage.ask(0, owned()).await.unwrap().expect("it takes over");
             // The first grant never depended on this primary.
-            stage.with(|state| state.primaries[B].vacate(0));
+            stage.with(|state| state.primaries[B].vacate(state.now, 0));
             stage.stop_at(None);
             stage.is_refilled(P).await;
             drop(unread);
@@ -421,7 +420,8 @@ fn fence_numbers_rise_across_a_refill() {
         // So far ahead of the clocks that only the counters preserve the order.
         stage.with(|state| {
             let ahead = state.primaries[P].wall_clock(state.now) + 3_600_000_000;
-            state.primaries[P].edit(state.now, 0, &Edit::Raise(ahead, 1));
+            let counter = [FENCE_PREFIX, resource_of(0).as_bytes()].concat();
+            state.primaries[P].call(state.now, &[b"SET", &counter, ahead.to_string().as_bytes(), b"PX", b"86400000"]);
         });
         let number =
             async || stage.ask(0, AcquireRequest { kind: LockKind::Fenced, ..plain() }).await.unwrap().unwrap().fence();
@@ -462,11 +462,11 @@ fn a_key_that_stays_disputed_is_blocked_for_its_holder() {
     play(async |stage| {
         stage.take_without(B, plain()).await.unwrap();
         let rival = Token::sign(None, SystemEntropy.token_bytes());
-        stage.with(|state| state.primaries[B].edit(state.now, 0, &put(rival.as_bytes())));
+        stage.with(|state| state.primaries[B].occupy(state.now, 0, rival.as_bytes(), Some(OUTLIVING_MS)));
         stage.lose_data(P).await;
         until(|| stage.votes(P)).await;
         assert_eq!(stage.refills(), 1);
-        stage.with(|state| state.primaries[B].vacate(0));
+        stage.with(|state| state.primaries[B].vacate(state.now, 0));
         stage.assert_rival_is_refused().await;
     });
 }
@@ -478,7 +478,7 @@ fn data_that_appears_after_the_survey_is_left_alone() {
             stage.lose_data(P).await;
             sleep(150).await;
             let digest = Token::sign(None, [1; 20]);
-            stage.with(|state| state.primaries[primary].edit(state.now, 0, &put(digest.as_bytes())));
+            stage.with(|state| state.primaries[primary].occupy(state.now, 0, digest.as_bytes(), Some(OUTLIVING_MS)));
             until(|| stage.votes(P)).await;
             let has_it = |other: usize| stage.with(|state| state.primaries[other].holders(0, state.now).count() > 0);
             assert!(stage.refills() == 0 && [P, A, B].into_iter().all(|other| has_it(other) == (other == primary)));
@@ -486,8 +486,5 @@ fn data_that_appears_after_the_survey_is_left_alone() {
     }
 }
 
-/// Returns a write that stores `value` as a string. Its TTL is ten times the longest lock's, so that it outlives a
-/// quarantine.
-fn put(value: &[u8]) -> Edit {
-    Edit::Put(Bytes::copy_from_slice(value), 10 * LONGEST_MS)
-}
+/// A ttl that outlives a quarantine.
+const OUTLIVING_MS: u64 = 10 * LONGEST_MS;

@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use redlock_locks::lock::{FENCE_PREFIX, NodeId, Token};
 use redlock_locks::primary::refill::{
-    Edit, Peers, RefillError, RefillProgress, RefillSet, RefillStatus, Refilled, Stored,
+    Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, ScriptCalls, Stored,
 };
-use redlock_locks::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
+use redlock_locks::primary::{Marker, NoVoteReason, RefillOrder};
+use redlock_locks::protocol::Answer;
 
 use super::adversary::scheduler::Target;
 use super::canaries::Canary;
@@ -45,16 +46,23 @@ pub(super) struct RefillAccess {
     /// The names of all lock records, followed by the names of all fencing counters.
     names: Vec<Bytes>,
     refilled: NodeId,
+    calls: ScriptCalls,
     controls: Arc<Controls>,
 }
 
 impl RefillAccess {
-    pub(super) fn new(world: &Arc<World>, proxy: usize, refilled: NodeId, controls: Arc<Controls>) -> Self {
+    pub(super) fn new(
+        world: &Arc<World>,
+        proxy: usize,
+        refilled: NodeId,
+        scope: RefillScope,
+        controls: Arc<Controls>,
+    ) -> Self {
         let (first_link, keys) = world.with(|state| (state.proxies[proxy].first_link, state.plan.all_keys()));
         let with_prefix =
             |prefix: &'static [u8]| (0..keys).map(move |key| [prefix, resource_of(key).as_bytes()].concat().into());
         let names = with_prefix(b"").chain(with_prefix(FENCE_PREFIX)).collect();
-        Self { world: Arc::clone(world), first_link, names, refilled, controls }
+        Self { world: Arc::clone(world), first_link, names, refilled, calls: ScriptCalls::new(scope), controls }
     }
 
     /// Simulates one round trip of a refill: applies `run` to `node`, then checks `node` for data loss. Waits first
@@ -103,7 +111,7 @@ impl RefillAccess {
             if let Some(token) = &token {
                 state.checker.endings.written_unguarded(state.now, token);
             }
-            state.checker.history.add(state.now, self.key(name).0, actor, what, token.as_ref(), None);
+            state.checker.history.add(state.now, self.key(name), actor, what, token.as_ref(), None);
         }
         if step == Step::Mark {
             state.checker.history.add_event(state.now, actor, "is refilled", 0);
@@ -111,11 +119,9 @@ impl RefillAccess {
         state.check_all_invariants("a step of a refill");
     }
 
-    /// Returns the lock's index for a key name, and whether the name is that of its fencing counter.
-    fn key(&self, name: &Bytes) -> (usize, bool) {
-        let (index, keys) =
-            (self.names.iter().position(|known| known == name).expect("it was scanned"), self.names.len() / 2);
-        (index % keys, index >= keys)
+    /// Returns the index of the lock whose record or fencing counter has this name.
+    fn key(&self, name: &Bytes) -> usize {
+        self.names.iter().position(|known| known == name).expect("it was scanned") % (self.names.len() / 2)
     }
 }
 
@@ -140,33 +146,27 @@ impl RefillSet for RefillAccess {
         let mut pages = self.names.chunks(5).skip(usize::try_from(cursor).expect("the count is small"));
         let (mut names, next) = (pages.next().expect("a page").to_vec(), pages.next().map_or(0, |_| cursor + 1));
         self.ask(node, (Step::Scan, &[]), |primary, now| {
-            names.retain(|name| primary.stored(now, self.key(name)) != Stored::Nothing);
+            names.retain(|name| primary.call(now, &[b"PTTL", name]) != Answer::Integer(-2));
             Some((next, names))
         })
         .await
     }
 
     async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        self.ask(node, (Step::Read, &[]), |primary, now| {
-            Some(names.iter().map(|name| primary.stored(now, self.key(name))).collect())
-        })
-        .await
+        self.ask(node, (Step::Read, &[]), |primary, now| Some(primary.refill_read(now, names))).await
     }
 
     async fn strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Bytes>>> {
-        let string = |stored| if let Stored::Text(value, _) = stored { Some(value) } else { None };
+        let string = |reply| if let Answer::Bulk(value) = reply { Some(value) } else { None };
         self.ask(node, (Step::Scan, &[]), |primary, now| {
-            Some(names.iter().map(|name| string(primary.stored(now, self.key(name)))).collect())
+            Some(names.iter().map(|name| string(primary.call(now, &[b"GET", name]))).collect())
         })
         .await
     }
 
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        self.ask(node, (Step::Write, edits), |primary, now| {
-            let is_same = primary.seen(now).marker == Some(marker.encode());
-            is_same.then(|| edits.iter().for_each(|(name, edit)| primary.edit(now, self.key(name).0, edit)))
-        })
-        .await
+        self.ask(node, (Step::Write, edits), |primary, now| primary.refill_write(now, &self.calls, marker, edits))
+            .await?
     }
 
     async fn claim(&self, _: NodeId, _: &Marker, _: RefillProgress) -> Refilled<Option<RefillProgress>> {
@@ -174,9 +174,7 @@ impl RefillSet for RefillAccess {
     }
 
     async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
-        let sound = Marker { state: MarkerState::Sound, ..marker.clone() }.encode();
-        self.ask(node, (Step::Mark, &[]), |primary, _| primary.mark(Some(&marker.encode()), &sound).then_some(()))
-            .await?;
+        self.ask(node, (Step::Mark, &[]), |primary, now| primary.refill_finish(now, marker)).await?;
         self.controls.marks.fetch_add(1, Relaxed);
         Ok(())
     }

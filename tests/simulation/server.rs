@@ -2,16 +2,16 @@
 //! other connections' commands may run between two parts of a batch that arrive separately.
 
 use bytes::{Buf, Bytes, BytesMut};
-use redlock_locks::primary::members::Marks;
 use redlock_locks::primary::{Marker, MarkerState};
 use redlock_locks::protocol::Answer;
 
 use super::canaries::Canary;
 use super::history::Actor;
 use super::network::{Connection, Direction, Event, Reply, Request, State};
-use super::node::index_of;
-use super::primary::{Micros, Work};
-use super::resp::{self, Command, Mark, digits, error};
+use super::node::{index_of, resource_of};
+use super::primary::Micros;
+use super::resp::{self, Command, INCARNATIONS_KEY, MARKER_KEY, MEMBERS_KEY, digits, error};
+use super::work::{Work, adopted};
 
 impl State {
     pub(super) fn arrive(&mut self, connection: usize, request: Request) {
@@ -89,37 +89,89 @@ impl State {
 
     fn run(&mut self, connection: usize, command: Command<'_>) -> Answer {
         let server = self.connections[connection].server;
-        let now = self.take_turn(server, if let Command::Many(works) = &command { works.len() } else { 1 });
-        match command {
-            Command::Role => {
+        let words = match &command {
+            Command::Plain(words) => &words[..],
+            Command::Script { script, .. } if script.name() == "mark" => return self.write_marks(connection, command),
+            Command::Script { .. } => &[],
+        };
+        if !matches!(
+            words,
+            [b"ROLE" | b"TIME" | b"PUBLISH", ..] | [b"GET", MARKER_KEY | MEMBERS_KEY | INCARNATIONS_KEY]
+        ) {
+            return self.run_on_locks(connection, &command);
+        }
+        let now = self.take_turn(server, 1);
+        match *words {
+            [b"ROLE"] => {
                 // A probe always rereads the marks.
                 self.connections[connection].cached_marks = None;
                 Answer::Array(vec![Answer::Bulk(
                     if self.primaries[server].is_replica { "slave" } else { "master" }.into(),
                 )])
             }
-            Command::Time => {
+            [b"TIME"] => {
                 let at = if self.plan.canary == Some(Canary::QueueHiddenFromTheWindow) { self.now } else { now };
                 let micros = self.primaries[server].time(at);
                 Answer::Array(vec![digits(micros / 1_000_000), digits(micros % 1_000_000)])
             }
-            Command::Publish(notice) => {
-                self.publish(server, &notice);
+            [b"PUBLISH", _, notice] => {
+                self.publish(server, &Bytes::copy_from_slice(notice));
                 Answer::Integer(0)
             }
-            Command::GetMark(mark) => self.read_mark(connection, mark).map_or(Answer::Null, Answer::Bulk),
-            Command::SetMarks { .. } if self.primaries[server].is_replica => error(READ_ONLY),
-            Command::SetMarks { found, written } => {
-                Answer::Integer(self.write_marks(connection, &found, written).into())
-            }
-            Command::One(name, work) => {
-                self.refusal(server, &work).unwrap_or_else(|| self.work(connection, now, name, &work))
-            }
-            // A grouped script fails before its first write, or not at all.
-            Command::Many(works) => self.refusal(server, &works[0].1).unwrap_or_else(|| {
-                Answer::Array(works.iter().map(|(name, work)| self.work(connection, now, name, work)).collect())
-            }),
+            _ => self.read_mark(connection, words[1]).map_or(Answer::Null, Answer::Bulk),
         }
+    }
+
+    fn run_on_locks(&mut self, connection: usize, command: &Command<'_>) -> Answer {
+        let (server, (works, is_group)) = (self.connections[connection].server, Work::of(command));
+        let now = self.take_turn(server, works.len());
+        // A grouped script fails before its first write, or not at all.
+        if let Some(refusal) = self.refusal(server, &works[0]) {
+            return refusal;
+        }
+        let answer = self.execute(server, now, command, &works);
+        match &answer {
+            Answer::Array(answers) if is_group => {
+                works.iter().zip(answers).for_each(|(work, answer)| self.report(connection, work, answer));
+            }
+            answer => works.iter().for_each(|work| self.report(connection, work, answer)),
+        }
+        answer
+    }
+
+    /// Runs a command on locks, with the deliberate bugs that are not in a script.
+    fn execute(&mut self, server: usize, now: Micros, command: &Command<'_>, works: &[Work<'_>]) -> Answer {
+        let primary = &mut self.primaries[server];
+        let mut replacements: Vec<(&[u8], Vec<u8>)> = Vec::new();
+        match self.plan.canary {
+            Some(Canary::InventedHolder) if works[0].name == "GET" => {
+                let answer = primary.execute(now, command);
+                let is_unconfirmed =
+                    matches!(&answer, Answer::Bulk(it) if adopted(it).is_some_and(|it| it.accepted() == 0));
+                return if is_unconfirmed { Answer::Bulk("stranger".into()) } else { answer };
+            }
+            // The server takes a lock's alias for the same key.
+            Some(Canary::ReleaseOvertakesAcquire) => {
+                let proper = |key| Some((key, resource_of(index_of(key)?).as_bytes().to_vec()));
+                replacements.extend(works.iter().filter_map(|work| proper(work.key)));
+            }
+            Some(Canary::ConfirmedGrantWithdrawn) => {
+                for Work { key, arguments, .. } in works.iter().filter(|work| work.is_release()) {
+                    if let Some(withdrawn) = adopted(arguments[0]).filter(|record| record.promised() == 0)
+                        && let Answer::Bulk(stored) = primary.call(now, &[b"GET", key])
+                        && adopted(&stored).is_some_and(|stored| stored.grant() == withdrawn.grant())
+                    {
+                        replacements.push((arguments[0], stored.to_vec()));
+                    }
+                }
+            }
+            _ => return primary.execute(now, command),
+        }
+        let mut command = command.clone();
+        for word in command.words_mut() {
+            *word = replacements.iter().find(|(old, _)| old == word).map_or(word, |(_, new)| new);
+        }
+        primary.execute(now, &command)
     }
 
     /// Reserves the server's time for a command on `keys` keys, and returns when the command will have run. The server
@@ -130,38 +182,33 @@ impl State {
         *busy_until
     }
 
-    fn refusal(&mut self, server: usize, work: &Work) -> Option<Answer> {
-        if self.primaries[server].is_replica && !matches!(work, Work::Get | Work::Ttl | Work::GetCounter) {
+    fn refusal(&mut self, server: usize, work: &Work<'_>) -> Option<Answer> {
+        if self.primaries[server].is_replica && !work.is_read() {
             return Some(error(READ_ONLY));
         }
         let is_full = work.allocates() && self.health[server].full_until > self.now && self.random.percent(50);
         is_full.then(|| error("OOM command not allowed when used memory > 'maxmemory'."))
     }
 
-    fn work(&mut self, connection: usize, now: Micros, name: &[u8], work: &Work) -> Answer {
+    /// Reports what has run to the checkers, if they follow this lock.
+    fn report(&mut self, connection: usize, work: &Work<'_>, answer: &Answer) {
         let Connection { link, server, is_abandoned, .. } = self.connections[connection];
-        let Some(key) = index_of(name) else {
-            // The checker does not follow this lock.
-            let next = self.plan.all_keys() + self.other_keys.len();
-            let key = *self.other_keys.entry(name.to_vec()).or_insert(next);
-            return self.primaries[server].execute(now, key, work).answer;
-        };
+        let Some(key) = index_of(work.lock()) else { return };
         self.incidents.late_requests += u64::from(is_abandoned);
-        let done = self.primaries[server].execute(now, key, work);
-        if let Some(token) = work.token().filter(|_| done.is_grant) {
+        let (token, what) = (work.token(), work.describe(answer));
+        if let Some(token) = token.as_ref().filter(|_| work.is_grant(answer)) {
             self.fences().recorded(self.links[link].node.index(), token);
-            if !matches!(work, Work::TakeOver { .. }) {
+            if work.name != "take_over" {
                 self.checker.endings.written_unguarded(self.now, token);
             }
         }
         let proxy = self.links[link].proxy as u64;
-        self.checker.history.add(self.now, key, Actor::Primary(server), done.what, work.token(), Some(proxy));
-        self.check_invariants(key, done.what);
-        done.answer
+        self.checker.history.add(self.now, key, Actor::Primary(server), what, token.as_ref(), Some(proxy));
+        self.check_invariants(key, what);
     }
 
     /// Returns the value of one of the proxies' bookkeeping keys. A deliberate bug may make it stale or hide it.
-    fn read_mark(&mut self, connection: usize, mark: Mark) -> Option<Bytes> {
+    fn read_mark(&mut self, connection: usize, key: &[u8]) -> Option<Bytes> {
         let Connection { link, server, cached_marks, .. } = &mut self.connections[connection];
         let stored = self.primaries[*server].marks();
         let marks = match self.plan.canary {
@@ -169,34 +216,37 @@ impl State {
             Some(Canary::ExistsInsteadOfGet | Canary::ProbesOnly) => cached_marks.get_or_insert_with(|| stored.clone()),
             _ => stored,
         };
-        match mark {
-            Mark::Marker => marks.marker.clone(),
-            Mark::Members => marks.members.clone(),
-            Mark::Incarnations
-                if self.plan.canary == Some(Canary::IncarnationsHidden) && self.links[*link].proxy > 0 =>
-            {
-                None
-            }
-            Mark::Incarnations => marks.incarnations.clone(),
+        match key {
+            MARKER_KEY => marks.marker.clone(),
+            MEMBERS_KEY => marks.members.clone(),
+            _ if self.plan.canary == Some(Canary::IncarnationsHidden) && self.links[*link].proxy > 0 => None,
+            _ => marks.incarnations.clone(),
         }
     }
 
-    fn write_marks(&mut self, connection: usize, found: &Marks, mut written: Marks) -> bool {
+    fn write_marks(&mut self, connection: usize, command: Command<'_>) -> Answer {
         let Connection { link, server, .. } = self.connections[connection];
+        let now = self.take_turn(server, 1);
+        if self.primaries[server].is_replica {
+            return error(READ_ONLY);
+        }
         self.connections[connection].cached_marks = None;
+        let mut command = command;
+        let [_, _, _, _, found, _, _, written, _, _] = command.words_mut() else { panic!("four keys and six values") };
         let skips_quarantine = match self.plan.canary {
             Some(Canary::MaxTtlNotWaitedOut) => true,
-            Some(Canary::NewSetToldByUptime) => found.marker.is_none(),
+            Some(Canary::NewSetToldByUptime) => found.is_empty(),
             _ => false,
         };
-        let marker = written.marker.as_deref().and_then(Marker::parse).expect("what a proxy writes");
-        let is_sound = skips_quarantine || marker.state == MarkerState::Sound;
-        let is_in_grace = marker.is_in_grace;
+        let marker = Marker::parse(written).expect("what a proxy writes");
+        let (is_sound, is_in_grace) = (skips_quarantine || marker.state == MarkerState::Sound, marker.is_in_grace);
+        let sound = Marker { state: MarkerState::Sound, ..marker }.encode();
         if skips_quarantine {
-            written.marker = Some(Marker { state: MarkerState::Sound, ..marker }.encode());
+            *written = &sound;
         }
-        let is_changed = written.marker != found.marker;
-        let is_written = self.primaries[server].set_marks(found, written);
+        let is_changed = written != found;
+        let answer = self.primaries[server].execute(now, &command);
+        let is_written = answer == Answer::Integer(1);
         if is_written && is_changed {
             let what = match (is_sound, is_in_grace) {
                 (true, _) => "is marked sound by",
@@ -209,7 +259,7 @@ impl State {
             self.checker.history.add_event(self.now, Actor::Primary(server), what, self.links[link].proxy as u64);
             self.check_all_invariants(what);
         }
-        is_written
+        answer
     }
 
     fn seen(&self, server: usize) -> super::primary::Seen {

@@ -171,7 +171,9 @@ fn waiter_anticipates_the_expiry_of_the_lock() {
 fn release_without_a_notice_is_found_within_a_second() {
     in_worlds_without_faults(&async |around, message| {
         let foreign = Token::new(Bytes::from_static(b"a library's")).expect("short");
-        around.world.with(|state| state.primaries.iter_mut().for_each(|primary| primary.occupy(0, foreign.clone())));
+        around.world.with(|state| {
+            state.primaries.iter_mut().for_each(|primary| primary.occupy(state.now, 0, foreign.as_bytes(), None));
+        });
         let waiting = tokio::spawn({
             let around = Arc::clone(around);
             async move { wait(&around, 1, 0, 3_000).await.hand_over() }
@@ -180,7 +182,7 @@ fn release_without_a_notice_is_found_within_a_second() {
         tokio::time::sleep(Duration::from_millis(7_777)).await;
         assert!(!waiting.is_finished());
         let began = around.world.with(|state| {
-            state.primaries.iter_mut().for_each(|primary| primary.vacate(0));
+            state.primaries.iter_mut().for_each(|primary| primary.vacate(state.now, 0));
             state.now
         });
         waiting.await.expect("it is served");

@@ -1,5 +1,4 @@
-//! On real servers, the scripts that revise an adopted lock's record match [`Revision::apply`], the specification that
-//! the simulation runs.
+//! On real servers, the scripts that revise an adopted lock's record match [`Revision::apply`], their specification.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -24,9 +24,7 @@ mod take_over;
 pub use self::acquire::Acquire;
 pub(crate) use self::announce::CHANNEL;
 pub use self::announce::{Announce, Notice, NoticeKind};
-pub(crate) use self::exchange::{
-    Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, ScriptCall, UNDECLARED_KEYS,
-};
+pub(crate) use self::exchange::{Cancelled, Completion, Encoder, Exchange, GroupPart, Replies, ScriptCall};
 pub use self::extend::Extend;
 pub use self::inspect::Inspect;
 pub use self::inspect_permits::InspectPermits;
@@ -42,6 +40,7 @@ pub use self::release::{Release, Successor};
 pub use self::repair::Repair;
 pub use self::revise::Revise;
 pub use self::take_over::TakeOver;
+use super::scripts::{GroupScript, Script};
 use crate::lock::Resource;
 
 macro_rules! operations {

@@ -19,11 +19,11 @@
 //!
 //! This module does no I/O: a [`RefillSet`] sends the requests, to real servers (`servers`) or to the simulation.
 
+mod calls;
 mod counters;
 mod dispute;
 mod dry_run;
 pub(super) mod scope;
-mod scripts;
 pub(super) mod servers;
 pub(super) mod veto;
 
@@ -37,6 +37,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use tokio::time::sleep;
 
+pub use self::calls::ScriptCalls;
 use self::counters::CountersCopied;
 use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
 pub use self::scope::RefillScope;

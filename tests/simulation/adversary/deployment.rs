@@ -64,7 +64,7 @@ impl Deployment {
                 let wait = Duration::from_millis(random.pick(&[500, 500, 1_500]));
                 let scope = random.pick(&[RefillScope::Proven, RefillScope::Everything]);
                 for node in config.quorum.nodes() {
-                    let set = RefillAccess::new(&world, number, node, Arc::default());
+                    let set = RefillAccess::new(&world, number, node, scope, Arc::default());
                     let refiller = Refiller { set, clock: world.clock(), drift: config.drift, scope, wait };
                     tasks.spawn(async move { refiller.run(node).await });
                 }

@@ -5,12 +5,10 @@
 //! count is part of the run id. Elsewhere older proxies would not accept that, so the marker is made to look like one
 //! from before a restart.
 
-use std::sync::LazyLock;
-
 use crate::primary::link::Settings;
 use crate::primary::link::wire::Wire;
-use crate::primary::operation::Script;
 use crate::primary::reason::{classify, unexpected};
+use crate::primary::scripts::RECORD_EVICTIONS;
 use crate::primary::{EvictionPolicy, NoVoteReason};
 use crate::protocol::{Answer, info_field, write_bulk};
 
@@ -21,27 +19,6 @@ pub(crate) const READ_POLICY: &[&[u8]] = &[b"INFO", b"memory"];
 
 /// Holds `<run id> <evicted_keys>` as of the last recorded eviction, or with 0 if there was none.
 const COUNT_KEY: &[u8] = b"redlock-proxy:evicted";
-
-/// Replaces the stored count by compare-and-set and, unless the new one is the first and 0, the run id in the marker. The
-/// rest of the marker still shows that the set was in use, and its `max_ttl_ms`. A full server lets a script write only
-/// after it has deleted.
-///
-/// KEYS: the count, the marker. ARGV: the expected count, the new one, the set's name, and `1` if keys were evicted.
-/// Returns 0 if no marker was changed.
-static RECORD: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "if (redis.call('get', KEYS[1]) or '') ~= ARGV[1] then return 1 end
-         local marker = ARGV[4] == '1' and redis.call('get', KEYS[2])
-         if marker and marker:match('^%S+ (%S+)') ~= ARGV[3] then return 0 end
-         redis.call('del', KEYS[marker and 2 or 1])
-         if marker then
-           marker = marker:gsub('^(%S+ %S+ %S+ %S+) %S+', '%1 evicted'):gsub(' grace$', ' forgot')
-           redis.call('set', KEYS[2], marker)
-         end
-         redis.call('set', KEYS[1], ARGV[2])
-         return marker and 1 or 0",
-    )
-});
 
 /// What a server reports about evicting keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -115,7 +92,7 @@ impl Evictions {
         // Another proxy may have stored a newer count than this connection has read.
         self.check(&wire.ask(READ_COUNT).await?)?;
         let set = members.read(|known| known.set_name().clone());
-        keys.encode_eval(&RECORD, 2, 4, &mut wire.output);
+        keys.encode_eval(&RECORD_EVICTIONS, 2, 4, &mut wire.output);
         let flag = if has_evicted { b"1" } else { b"0" };
         for word in [&key[..], &keys.marker, &stored, current.as_bytes(), set.as_bytes(), flag] {
             write_bulk([word], &mut wire.output);

@@ -15,10 +15,11 @@ use crate::primary::discovery::locator::locked;
 use crate::primary::link::Settings;
 use crate::primary::link::wire::Wire;
 use crate::primary::members::Membership;
-use crate::primary::operation::{Query, Script};
+use crate::primary::operation::Query;
 use crate::primary::reason::{classify, is_no_script};
 use crate::primary::refill::servers::RefillWire;
 use crate::primary::refill::{RefillError, RefillSet as _, Refiller};
+use crate::primary::scripts::TRIAL;
 use crate::primary::{LockNode as _, NoVoteReason, Primaries, PrimaryState};
 use crate::protocol::{Answer, encode_request};
 
@@ -101,7 +102,7 @@ impl Primaries {
 
     /// Permissions may have changed since the handshake.
     async fn try_commands(&self, Settings { node, keys, silence_timeout, .. }: &Settings) -> Result<(), String> {
-        let (key, script) = (&keys.trial[..], Script::new("return 0"));
+        let (key, script) = (&keys.trial[..], &TRIAL);
         let commands: [&[&[u8]]; 6] = [
             &[b"SET", key, b"0", b"XX"],
             &[b"DEL", key],

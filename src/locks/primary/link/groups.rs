@@ -21,7 +21,8 @@ use super::shard::shard_of;
 use crate::limits::{GROUP_OPERATIONS, GROUPS_COOLDOWN};
 use crate::lock::Resource;
 use crate::primary::Operation;
-use crate::primary::operation::{Encoder, GroupPart, GroupScript, ScriptCall};
+use crate::primary::operation::{Encoder, GroupPart, ScriptCall};
+use crate::primary::scripts::GroupScript;
 use crate::protocol::Answer;
 
 /// The operations that a connection holds back while it builds a batch, so that those with the same Lua script can
@@ -147,7 +148,7 @@ impl Group {
         let mut calls = Calls::one(self.operations.len());
         if let ScriptForm::GroupedByThread(threads) = out.dialect.scripts {
             let thread = |queued: &Queued| {
-                let key = [out.prefix, self.script.key_prefix(), queued.operation.resource().as_bytes()];
+                let key = [out.prefix, self.script.key_prefix, queued.operation.resource().as_bytes()];
                 shard_of(&key, threads.into())
             };
             let mut sorted: Vec<_> = self.operations.drain(..).map(|queued| (thread(&queued), queued)).collect();

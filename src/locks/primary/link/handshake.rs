@@ -26,9 +26,10 @@ use crate::primary::NoVoteReason;
 use crate::primary::checks::eviction::Evictions;
 use crate::primary::members::{OtherKind, ServerId, process_of};
 use crate::primary::membership::shared;
-use crate::primary::operation::{CHANNEL, Script};
+use crate::primary::operation::CHANNEL;
 use crate::primary::reason::{classify, unexpected};
 use crate::primary::refill::servers::CLIENT_NAME;
+use crate::primary::scripts::TRIAL;
 use crate::protocol::{Answer, info_field, parse_integer};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::link::handshake";
@@ -336,7 +337,7 @@ const CHECKED_COMMANDS: [&str; 8] = ["EVAL", "EVALSHA", "GET", "DEL", "PTTL", "P
 /// them all when it connects. The primary does not vote until it can acquire and release locks. If only other
 /// permissions are missing it votes, and the log says what will not work.
 pub(crate) fn ask(pipeline: &mut Pipeline, trial: &[u8], key_prefix: &[u8]) {
-    pipeline.cmd("EVAL").arg(Script::new("return 0").source()).arg(1).arg(trial).arg(0).arg(1);
+    pipeline.cmd("EVAL").arg(TRIAL.source()).arg(1).arg(trial).arg(0).arg(1);
     // No script has this digest; a user who may call it gets NOSCRIPT.
     pipeline.cmd("EVALSHA").arg("0".repeat(40)).arg(1).arg(trial).arg(0).arg(1);
     pipeline.cmd("GET").arg(trial);

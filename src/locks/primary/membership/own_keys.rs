@@ -1,6 +1,5 @@
 //! The keys that the proxy keeps on one primary for itself, and the commands that read and write them.
 
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
@@ -8,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use crate::lock::Resource;
 use crate::primary::discovery::slot;
 use crate::primary::members::Marks;
-use crate::primary::operation::{Script, UNDECLARED_KEYS};
+use crate::primary::scripts::{KEYS_FROM_ARGUMENTS, MARK, Script, UNDECLARED_KEYS};
 use crate::protocol::{encode_request, write_bulk, write_header};
 
 /// The name, without the key prefix, of the marker. Like the names below, it is not a valid lock name.
@@ -23,29 +22,6 @@ const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 /// The name, without the key prefix, of a key that never exists. The proxy runs trial commands on it, to find out what
 /// a server supports and permits.
 const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
-
-/// Compare-and-set of three keys on a primary: the marker, the membership record, and the crash vector.
-///
-/// KEYS: those three, then the Paxos state for membership changes. ARGV: the three expected values (empty if absent),
-/// then the three new ones. An empty new value leaves the stored one unchanged.
-///
-/// A crash vector or a Paxos state on a primary without a marker is left over from an earlier set, and is deleted.
-/// The marker of a grace period expires well after its end, in case only proxies that cannot read it are left.
-static MARK: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "for i = 1, 3 do if (redis.call('get', KEYS[i]) or '') ~= ARGV[i] then return 0 end end \
-         for i = 1, 3 do if ARGV[3 + i] ~= '' then redis.call('set', KEYS[i], ARGV[3 + i]) end end \
-         if ARGV[1] == '' then redis.call('del', KEYS[3]) redis.call('del', KEYS[4]) end \
-         local max_ttl = ARGV[4]:match('^%S+ %S+ %S+ (%d+) .* grace$') \
-         if max_ttl then redis.call('pexpire', KEYS[1], 2 * tonumber(max_ttl) + 120000) end \
-         return 1",
-    )
-});
-
-/// Lua code that is put before a script whose keys are passed as arguments, after their number. It rebuilds `KEYS` and
-/// `ARGV`.
-const KEYS_FROM_ARGUMENTS: &[u8] = b"local all, count, KEYS, ARGV = ARGV, tonumber(ARGV[1]), {}, {} \
-    for i = 2, #all do if i <= count + 1 then KEYS[i - 1] = all[i] else ARGV[i - 1 - count] = all[i] end end ";
 
 /// The full names of the proxy's own keys on one primary, and the pre-encoded commands that read them.
 #[derive(Debug)]
@@ -116,7 +92,7 @@ impl OwnKeys {
         write_header(b'*', (3 + usize::from(is_cross_slot) + keys + arguments) as u64, out);
         write_bulk([b"EVAL".as_slice()], out);
         if is_cross_slot {
-            write_bulk([UNDECLARED_KEYS, KEYS_FROM_ARGUMENTS, script.source().as_bytes()], out);
+            write_bulk([UNDECLARED_KEYS, KEYS_FROM_ARGUMENTS.as_bytes(), script.source().as_bytes()], out);
             write_bulk([b"0".as_slice()], out);
         } else {
             write_bulk([script.source().as_bytes()], out);

@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use super::exchange::is_script_missing;
 use super::inspect::remaining;
-use super::raise::RAISE_MANY;
-use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, shared};
+use super::{
+    Cancelled, Completion, CounterRaise, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, raise, shared,
+};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{AcquireVote, Holder, Resource, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, Dialect};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
+use crate::primary::scripts::SHARED_TAKE;
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
@@ -54,7 +56,7 @@ impl Acquire {
 
 impl Exchange for Acquire {
     fn scripts() -> Vec<&'static Script> {
-        vec![&shared::TAKE]
+        vec![&SHARED_TAKE]
     }
 
     fn resource(&self) -> &Resource {
@@ -63,7 +65,7 @@ impl Exchange for Acquire {
 
     fn encode(&self, out: &mut Encoder<'_>) {
         if self.token.is_shared() {
-            out.script(&shared::TAKE, 2);
+            out.script(&SHARED_TAKE, 2);
             self.encode_part(GroupPart::Key, out);
             self.encode_part(GroupPart::Arguments, out);
         } else {
@@ -80,8 +82,8 @@ impl Exchange for Acquire {
     fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
         match &self.raise {
             _ if self.wants_ttl => None,
-            None if self.token.is_shared() => Some(&shared::TAKE_MANY),
-            Some(raise) if !raise.reads_record && !self.token.is_shared() => Some(&RAISE_MANY),
+            None if self.token.is_shared() => Some(&shared::TAKE_GROUP),
+            Some(raise) if !raise.reads_record && !self.token.is_shared() => Some(&raise::GROUP),
             _ => None,
         }
     }

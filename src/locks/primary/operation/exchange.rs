@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::{CHANNEL, PendingRelease, shared};
-use crate::limits::HOLDER_BYTES;
 use crate::lock::{FENCE_PREFIX, PERMIT_PREFIX, Resource, Token};
 use crate::primary::link::control::{Dialect, ScriptForm};
 use crate::primary::reason::{classify, is_no_script, is_wrong_type, unexpected};
+use crate::primary::scripts::{GroupScript, Script, UNDECLARED_KEYS};
 use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Ticket, Vote};
 use crate::protocol::{Answer, write_bulk, write_header};
@@ -276,13 +276,13 @@ impl Encoder<'_> {
     pub(crate) fn group_script(&mut self, group: &GroupScript, operations: usize, call: ScriptCall) {
         let keys = operations as u64;
         write_header(b'*', 3 + keys * (1 + group.arguments), self.output);
-        self.name_script(&group.script, call);
+        self.name_script(group.script, call);
         self.integer(keys);
     }
 
     fn name_script(&mut self, script: &Script, call: ScriptCall) {
         match call {
-            ScriptCall::Digest => self.literal(script.evalsha.as_bytes()),
+            ScriptCall::Digest => self.literal(script.evalsha()),
             ScriptCall::Source => {
                 self.literal(b"$4\r\nEVAL\r\n");
                 self.bulk(script.source().as_bytes());
@@ -325,85 +325,5 @@ impl Encoder<'_> {
         });
         write_bulk([self.prefix, CHANNEL], self.output);
         self.bulk(notice);
-    }
-}
-
-/// The first line of every script: an empty list of Dragonfly script flags. Other servers treat it as a Lua comment.
-///
-/// An operator can configure Dragonfly to run scripts non-atomically (`default_lua_flags`, `disable-atomicity`). Other
-/// clients could then write in the middle of a script: an extend could find its own record and then set the expiry of
-/// the next holder's. A script that declares its own flags overrides that default and runs atomically.
-const NO_FLAGS: &str = "--!df flags=\n";
-/// The line that lets a script on Dragonfly use keys that it gets as arguments. It overrides later flags.
-pub(crate) const UNDECLARED_KEYS: &[u8] = b"--!df flags=allow-undeclared-keys\n";
-
-/// A Lua script and its SHA-1 digest.
-#[derive(Debug)]
-pub(crate) struct Script {
-    source: String,
-    /// `EVALSHA` and the digest, encoded as RESP.
-    evalsha: String,
-}
-
-impl Script {
-    pub(crate) fn new(body: &str) -> Self {
-        let source = [NO_FLAGS, body].concat();
-        let digest = redis::Script::new(&source).get_hash().to_owned();
-        Self { source, evalsha: format!("$7\r\nEVALSHA\r\n$40\r\n{digest}\r\n") }
-    }
-
-    pub(crate) fn source(&self) -> &str {
-        &self.source
-    }
-
-    pub(crate) fn digest(&self) -> &str {
-        self.evalsha.lines().last().unwrap_or_default()
-    }
-}
-
-/// The batch form of a single-key script: it processes each of its keys, which must be distinct, and returns an array
-/// of the results.
-///
-/// A failure on one key yields an error element at that position. The script as a whole can fail only before its first
-/// write.
-#[derive(Debug)]
-pub(crate) struct GroupScript {
-    script: Script,
-    /// Number of arguments per key.
-    arguments: u64,
-    key_prefix: &'static [u8],
-}
-
-impl GroupScript {
-    pub(super) fn new(body: &str, arguments: u64) -> Self {
-        Self { script: Script::new(body), arguments, key_prefix: b"" }
-    }
-
-    /// Declares that the script's keys are fencing counters instead of lock records.
-    pub(super) fn on_fence_keys(self) -> Self {
-        Self { key_prefix: FENCE_PREFIX, ..self }
-    }
-
-    /// Returns what each of the script's keys has between the configured prefix and the lock's name.
-    pub(crate) fn key_prefix(&self) -> &'static [u8] {
-        self.key_prefix
-    }
-
-    /// Builds a script that runs `prelude` once and then the script `one` for each key. String results are truncated to
-    /// one byte more than `HOLDER_BYTES`, enough to show that they are too long for a holder's token.
-    pub(super) fn each(prelude: &str, one: &str, arguments: u64) -> Self {
-        let body = format!(
-            "{prelude}local function one(KEYS, ARGV) {one} end \
-             local answers, key, arguments = {{}}, {{}}, {{}} \
-             for i = 1, #KEYS do \
-             key[1] = KEYS[i] \
-             for j = 1, {arguments} do arguments[j] = ARGV[(i - 1) * {arguments} + j] end \
-             local ok, answer = pcall(one, key, arguments) \
-             if not ok then answer = {{err = type(answer) == 'table' and answer.err or answer}} \
-             elseif type(answer) == 'string' then answer = answer:sub(1, {HOLDER_BYTES} + 1) end \
-             answers[i] = answer end \
-             return answers"
-        );
-        Self::new(&body, arguments)
     }
 }

@@ -10,6 +10,7 @@ use crate::limits::READERS_LISTED;
 use crate::lock::{ReadersVote, Resource};
 use crate::primary::link::control::Dialect;
 use crate::primary::reason::{is_wrong_type, unexpected};
+use crate::primary::scripts::SHARED_LIST;
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
@@ -22,7 +23,7 @@ pub struct InspectReaders {
 
 impl Exchange for InspectReaders {
     fn scripts() -> Vec<&'static Script> {
-        vec![&shared::NAME]
+        vec![&SHARED_LIST]
     }
 
     fn resource(&self) -> &Resource {
@@ -30,7 +31,7 @@ impl Exchange for InspectReaders {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.script(&shared::NAME, 1);
+        out.script(&SHARED_LIST, 1);
         out.key(&self.resource);
         out.integer(READERS_LISTED as u64);
     }

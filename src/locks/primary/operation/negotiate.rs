@@ -1,7 +1,7 @@
 //! *Negotiate*: a compare-and-set of a member's Paxos state for the next membership change. It returns the previous
 //! value, so that a proposer that lost the race learns the current state.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -10,18 +10,9 @@ use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
 use crate::lock::Resource;
 use crate::primary::link::control::Dialect;
 use crate::primary::reason::{classify, unexpected};
+use crate::primary::scripts::NEGOTIATE;
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
-
-/// Compare-and-set of a primary's Paxos state for membership changes. KEYS: the Paxos state. ARGV: the expected value
-/// (empty if absent), the new value. Returns the previous value.
-static REPLACE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "local found = redis.call('get', KEYS[1]) or '' \
-         if found == ARGV[1] then redis.call('set', KEYS[1], ARGV[2]) end \
-         return found",
-    )
-});
 
 /// A member's reply to a compare-and-set of its Paxos state: the previous value (empty if it had none), or `Unknown` if
 /// there was no usable reply.
@@ -43,7 +34,7 @@ pub struct Negotiate {
 
 impl Exchange for Negotiate {
     fn scripts() -> Vec<&'static Script> {
-        vec![&REPLACE]
+        vec![&NEGOTIATE]
     }
 
     fn resource(&self) -> &Resource {
@@ -51,7 +42,7 @@ impl Exchange for Negotiate {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.script(&REPLACE, 2);
+        out.script(&NEGOTIATE, 2);
         out.key(&self.resource);
         out.bulk(&self.found);
         out.bulk(&self.kept);

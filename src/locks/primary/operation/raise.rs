@@ -3,7 +3,6 @@
 //!
 //! Raising a counter needlessly is harmless, so cancellation needs no cleanup.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::exchange::is_script_missing;
@@ -11,39 +10,11 @@ use super::{Cancelled, Completion, Encoder, Exchange, GroupScript, Replies, Scri
 use crate::lock::{CounterBefore, FenceNumber, RaiseVote, RecordCheck, Resource, Token};
 use crate::primary::link::control::Dialect;
 use crate::primary::reason::{classify, unexpected};
+use crate::primary::scripts::{RAISE, RAISE_MANY};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, parse_integer};
 
-/// Raises a fencing counter to a number, unless it is already as high. KEYS: the counter. ARGV: the number, the
-/// counter's TTL. Returns the counter's previous value, or null.
-///
-/// The 16-digit numbers compare exactly in Lua, because they stay below 2^53.
-pub(super) static RAISE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "local before = redis.call('get', KEYS[1]) \
-         if not before or tonumber(before) < tonumber(ARGV[1]) then \
-         redis.call('set', KEYS[1], ARGV[1], 'px', ARGV[2]) end \
-         return before",
-    )
-});
-
-/// Raises several fencing counters in one call; the multi-key form of [`RAISE`]. `MGET` reports a key of another type
-/// as absent, which the `SET` with `NX` then detects.
-pub(super) static RAISE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
-    GroupScript::new(
-        "local answers = redis.call('mget', unpack(KEYS)) \
-         for i = 1, #KEYS do \
-         local before, number = answers[i], ARGV[2 * i - 1] \
-         local value = before and #before < 20 and tonumber(before) \
-         if value then \
-         if value < number + 0 then redis.call('set', KEYS[i], number, 'px', ARGV[2 * i]) end \
-         elseif before or not redis.call('set', KEYS[i], number, 'px', ARGV[2 * i], 'nx') then \
-         answers[i] = 'no number' end end \
-         return answers",
-        2,
-    )
-    .on_fence_keys()
-});
+pub(super) static GROUP: GroupScript = GroupScript::on_counters(&RAISE_MANY, 2);
 
 /// A request to raise a fencing counter. Operations store it boxed, because most have none.
 #[derive(Debug)]

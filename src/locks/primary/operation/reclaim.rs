@@ -4,67 +4,26 @@
 //! with the grace period. A release also leaves a tombstone. That outlasts every validity, because a raise of
 //! `max_ttl_ms` or a change of the members begins a new grace period, with new notes, although no data is lost.
 
-use std::sync::LazyLock;
-
 use xxhash_rust::xxh64::xxh64;
 
 use super::exchange::is_script_missing;
-use super::repair::{TOMBSTONE, write_guard};
-use super::shared::IS_FOREIGN;
+use super::repair::write_guard;
 use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
 use crate::lock::{ExtendVote, ReleaseVote, Resource, SafetyBounds, Token, Ttl};
 use crate::primary::link::control::Dialect;
 use crate::primary::members::Grace;
 use crate::primary::membership::own_keys::{GUARD_PREFIX, MARKER_KEY};
 use crate::primary::reason::{classify, unexpected};
+use crate::primary::scripts::RECLAIM;
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, write_bulk};
 
+// The results of the script.
 const DONE: i64 = 1;
 const ENDED: i64 = 0;
 const UNCLAIMED: i64 = -1;
 const OCCUPIED: i64 = -2;
 const CHANGED: i64 = -3;
-
-/// KEYS: the record, the note, the count of reclaimed locks, the tombstone, the marker; on a cluster of one shard they
-/// precede the arguments instead. ARGV: the expected marker, the step, the token, its kind, the ttl of the record
-/// or tombstone, the note's lifetime.
-///
-/// It avoids needless calls, since each is a hop between threads on Dragonfly.
-static RECLAIM: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(&format!(
-        "{IS_FOREIGN}local key, note, count, tombstone, marker = unpack(KEYS[1] and KEYS or ARGV)
-         local expected, step, token, kind, ttl, life = unpack(ARGV, #ARGV - 5)
-         if redis.call('get', marker) ~= expected then return {CHANGED} end
-         local noted, found = redis.call('get', note), redis.pcall('get', key)
-         if (noted or redis.call('get', tombstone)) == '{TOMBSTONE}' then return {ENDED} end
-         local ends = kind == 'shared' and redis.pcall('zscore', key, token)
-         local is_occupied = found and found ~= token and (kind ~= 'shared' or type(ends) == 'table' or is_foreign(key))
-         if step == 'end' then
-           redis.call('set', note, '{TOMBSTONE}', 'px', life)
-           redis.call('set', tombstone, '{TOMBSTONE}', 'px', ttl)
-           if is_occupied then return {OCCUPIED} end
-           if kind == 'shared' then redis.call('zrem', key, token) else redis.call('del', key) end
-         else
-           if is_occupied then return {OCCUPIED} end
-           if step == 'renew' and not (noted and (ends or found == token)) then return {UNCLAIMED} end
-           if not noted then
-             redis.call('set', note, 'held', 'px', life)
-             redis.call('set', count, tonumber(redis.call('get', count) or 0) + 1, 'px', life)
-           end
-           local is_longer = kind ~= 'shared' and (not found or redis.call('pttl', key) < tonumber(ttl))
-           if is_longer then redis.call('set', key, token, 'px', ttl) end
-         end
-         if kind == 'shared' then
-           local time = redis.call('time')
-           local now = time[1] * 1000 + math.floor(time[2] / 1000)
-           if step ~= 'end' and tonumber(ends or 0) < now + ttl then redis.call('zadd', key, now + ttl, token) end
-           local last = redis.call('zrange', key, -1, -1, 'withscores')
-           if last[2] then redis.call('pexpire', key, math.floor(last[2] - now)) end
-         end
-         return {DONE}"
-    ))
-});
 
 /// Returns the name, without the key prefix, of the key that counts the locks reclaimed in this grace period.
 pub(crate) fn count_key(grace: &Grace) -> Vec<u8> {

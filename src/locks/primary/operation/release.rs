@@ -7,34 +7,16 @@
 //! that missed it, where the owner's previous record would otherwise outlive the lock's release. Such a
 //! *follow-up* must precede that release, so it waits for a reconnect but is never sent twice.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use super::exchange::{changed_of, is_script_missing};
-use super::revise::DELETE_GRANT;
-use super::take_over::TAKE_OVER;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Operation, Replies, Script, shared};
 use crate::lock::{AdoptedRecord, Moment, ReleaseVote, Resource, Token, Ttl};
 use crate::primary::link::control::{DeleteForm, Dialect};
+use crate::primary::scripts::{RELEASE, RELEASE_ADOPTED, RELEASE_MANY, SHARED_RELEASE, TAKE_OVER};
 use crate::primary::{NoVoteReason, Ticket};
 
-/// KEYS: the record. ARGV: the token. Returns 1 if the record was deleted, otherwise 0. This is the script from the
-/// Redis documentation of Redlock.
-pub(super) static DELETE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new("if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end")
-});
-
-/// Releases several locks in one call; the multi-key form of [`DELETE`]. `MGET` reports a key of another type as
-/// absent, which is fine: it cannot hold the token.
-static DELETE_MANY: LazyLock<GroupScript> = LazyLock::new(|| {
-    GroupScript::new(
-        "local answers, ours = redis.call('mget', unpack(KEYS)), {} \
-         for i = 1, #KEYS do \
-         if answers[i] == ARGV[i] then answers[i] = 1 ours[#ours + 1] = KEYS[i] else answers[i] = 0 end end \
-         if ours[1] then redis.call('del', unpack(ours)) end \
-         return answers",
-        1,
-    )
-});
+static GROUP: GroupScript = GroupScript::on_records(&RELEASE_MANY, 1);
 
 /// Deletes the record if it holds the token.
 #[derive(Debug)]
@@ -70,7 +52,7 @@ impl Release {
         match form {
             DeleteForm::DelexIfeq => out.literal(b"*4\r\n$5\r\nDELEX\r\n"),
             DeleteForm::Delifeq => out.literal(b"*3\r\n$7\r\nDELIFEQ\r\n"),
-            DeleteForm::Script => out.script(special.unwrap_or(&DELETE), 1),
+            DeleteForm::Script => out.script(special.unwrap_or(&RELEASE), 1),
         }
         out.key(&self.resource);
         if form == DeleteForm::DelexIfeq {
@@ -83,9 +65,9 @@ impl Release {
     /// it was granted. `None` if a plain compare-and-delete suffices.
     fn special_script(&self) -> Option<&'static Script> {
         if self.token.is_shared() {
-            Some(&shared::RELEASE)
+            Some(&SHARED_RELEASE)
         } else {
-            AdoptedRecord::marks_release(self.token.as_bytes()).then(|| &*DELETE_GRANT)
+            AdoptedRecord::marks_release(self.token.as_bytes()).then_some(&RELEASE_ADOPTED)
         }
     }
 }
@@ -99,7 +81,7 @@ impl Operation {
 
 impl Exchange for Release {
     fn scripts() -> Vec<&'static Script> {
-        vec![&DELETE, &DELETE_GRANT, &shared::RELEASE]
+        vec![&RELEASE, &RELEASE_ADOPTED, &SHARED_RELEASE]
     }
 
     fn resource(&self) -> &Resource {
@@ -125,8 +107,8 @@ impl Exchange for Release {
     fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
         match dialect.delete {
             _ if self.notice.is_some() || self.successor.is_some() => None,
-            _ if self.token.is_shared() => Some(&shared::RELEASE_MANY),
-            DeleteForm::Script if self.special_script().is_none() => Some(&DELETE_MANY),
+            _ if self.token.is_shared() => Some(&shared::RELEASE_GROUP),
+            DeleteForm::Script if self.special_script().is_none() => Some(&GROUP),
             DeleteForm::Script | DeleteForm::DelexIfeq | DeleteForm::Delifeq => None,
         }
     }

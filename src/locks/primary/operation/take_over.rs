@@ -3,30 +3,14 @@
 //! A take-over that is cancelled after it was sent may still replace the record. It is never withdrawn, because another
 //! grant to the same owner may depend on the record by then. The record expires with its TTL instead.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use super::exchange::{changed, is_script_missing};
 use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, Replies, Script};
 use crate::lock::{Resource, TakeOverVote, Token, Ttl};
 use crate::primary::link::control::Dialect;
+use crate::primary::scripts::TAKE_OVER;
 use crate::primary::{NoVoteReason, Ticket};
-
-/// Replaces a lock's token by compare-and-swap, for a retry by the same owner. KEYS: the record. ARGV: the expected
-/// value, the new token, the TTL. Returns 1 if replaced, otherwise 0.
-///
-/// Compares the whole value rather than the owner's name, so that a delayed take-over cannot overwrite the owner's next
-/// grant. Sets the expiry first because a server that is out of memory refuses `SET`, but Redis and Valkey allow it
-/// after a write that needs no memory.
-pub(super) static TAKE_OVER: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(
-        "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
-         local left = redis.call('pttl', KEYS[1]) \
-         if left < tonumber(ARGV[3]) then left = ARGV[3] end \
-         redis.call('pexpire', KEYS[1], left) \
-         redis.call('set', KEYS[1], ARGV[2], 'px', left) \
-         return 1",
-    )
-});
 
 /// The operation with which a retry by the same `OWNER` takes over its lock on one primary. If the key's value is still
 /// `found`, it is replaced with `token`, and the TTL becomes the maximum of the remaining TTL and `ttl`.

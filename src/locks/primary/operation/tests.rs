@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::release::DELETE;
 use super::*;
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{
     AcquireVote, ExtendVote, Holder, Moment, NodeId, PermitsVote, ReleaseVote, Resource, TakeOverVote, Token, Ttl,
 };
 use crate::primary::link::control::{AcquireForm, DeleteForm, Dialect, ReadForm, ScriptForm};
+use crate::primary::scripts::RELEASE;
 use crate::primary::status::VoteCounts;
 use crate::primary::{Ballot, NoVoteReason, Ticket, Vote};
 use crate::protocol::Answer;
@@ -175,12 +175,12 @@ fn release_uses_the_cheapest_form_that_the_server_supports() {
         "*4\r\n$5\r\nDELEX\r\n$5\r\np:job\r\n$4\r\nIFEQ\r\n$2\r\nT1\r\n"
     );
     assert_eq!(sent(&operation, VALKEY, ScriptCall::Digest), "*3\r\n$7\r\nDELIFEQ\r\n$5\r\np:job\r\n$2\r\nT1\r\n");
-    let digest = DELETE.digest();
+    let digest = RELEASE.digest();
     assert_eq!(
         sent(&operation, PLAIN, ScriptCall::Digest),
         format!("*5\r\n$7\r\nEVALSHA\r\n$40\r\n{digest}\r\n$1\r\n1\r\n$5\r\np:job\r\n$2\r\nT1\r\n")
     );
-    let (source, length) = (DELETE.source(), DELETE.source().len());
+    let (source, length) = (RELEASE.source(), RELEASE.source().len());
     assert_eq!(
         sent(&operation, PLAIN, ScriptCall::Source),
         format!("*5\r\n$4\r\nEVAL\r\n${length}\r\n{source}\r\n$1\r\n1\r\n$5\r\np:job\r\n$2\r\nT1\r\n")

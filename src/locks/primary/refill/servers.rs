@@ -14,20 +14,18 @@ use futures_util::future::join_all;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::scripts::{CLAIM, FINISH, READ, WRITE};
 use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
 use super::{
-    CLAIM_KEY, Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller,
-    Stored, is_same_group, locked,
+    Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, Refiller, ScriptCalls,
+    Stored, locked,
 };
 use crate::clock::Clock;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
     HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_POLL,
-    REFILL_READERS, REFILL_READERS_PER_READ, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH,
-    REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
+    REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH, REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
-use crate::lock::{NodeId, NodeSet, RESERVED_PREFIX, Resource};
+use crate::lock::{NodeId, NodeSet};
 use crate::net::naming_command;
 use crate::primary::checks::eviction::{Evictions, READ_COUNT};
 use crate::primary::discovery::slot;
@@ -40,9 +38,9 @@ use crate::primary::link::wire::Wire;
 use crate::primary::members::ServerId;
 use crate::primary::membership::own_keys::{MARKER_KEY, OwnKeys};
 use crate::primary::membership::shared::{SharedMembers, parse_observation};
-use crate::primary::operation::{Query, Script};
+use crate::primary::operation::Query;
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
-use crate::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
+use crate::primary::{Marker, NoVoteReason, RefillOrder};
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 use crate::settings::{PrimariesConfig, Refill, Upstream};
 
@@ -73,6 +71,7 @@ pub(crate) struct RefillWire {
     upstream: Option<Upstream>,
     upstream_check: Mutex<Option<UpstreamCheck>>,
     servers: Arc<[Settings]>,
+    calls: Vec<ScriptCalls>,
     /// One link to each primary.
     inboxes: Vec<Arc<Inbox>>,
     /// The primaries whose servers only the links reach.
@@ -113,7 +112,7 @@ pub(crate) struct RefillWire {
 struct InFlight {
     /// Limits the concurrent refill requests to this primary, with one permit per connection.
     requests: Semaphore,
-    /// Allows one call of the [`READ`] script at a time: it can take milliseconds, and lock operations must get a turn
+    /// Allows one call of the script that reads at a time: it can take milliseconds, and lock operations must get a turn
     /// between two calls.
     read_scripts: Semaphore,
 }
@@ -156,12 +155,14 @@ pub(crate) fn refiller(
 ) -> Refiller<RefillWire> {
     let members_changed = Arc::new(Notify::new());
     members.wakes(Arc::clone(&members_changed));
+    let scope = if config.refill == Refill::On { RefillScope::Everything } else { RefillScope::Proven };
     let set = RefillWire {
         node,
         mode: config.refill,
         upstream: config.upstream.clone(),
         upstream_check: Mutex::default(),
         servers: Arc::clone(servers),
+        calls: servers.iter().map(|server| ScriptCalls::on(Arc::clone(&server.keys), scope)).collect(),
         inboxes: inboxes.to_vec(),
         over_links: Mutex::new(NodeSet::EMPTY),
         listed: servers.iter().map(|_| Mutex::default()).collect(),
@@ -183,7 +184,6 @@ pub(crate) fn refiller(
         logged: Mutex::default(),
         changes: Mutex::default(),
     };
-    let scope = if config.refill == Refill::On { RefillScope::Everything } else { RefillScope::Proven };
     Refiller { set, clock, drift: config.drift, scope, wait: config.refill_wait }
 }
 
@@ -298,6 +298,10 @@ impl RefillWire {
         &self.servers[node.index()].keys
     }
 
+    fn calls(&self, node: NodeId) -> &ScriptCalls {
+        &self.calls[node.index()]
+    }
+
     /// Appends the keys that have these `names` on the primary `node`.
     fn encode_keys(&self, node: NodeId, names: impl IntoIterator<Item: AsRef<[u8]>>, out: &mut BytesMut) {
         names.into_iter().for_each(|name| write_bulk([&self.keys(node).prefix, name.as_ref()], out));
@@ -314,24 +318,6 @@ impl RefillWire {
         write_header(b'*', 1 + names.len() as u64, out);
         write_bulk([command], out);
         self.encode_keys(node, names, out);
-    }
-
-    /// Encodes an `EVAL`, for the target, of a script that does nothing unless the marker still equals `marker`. The
-    /// keys are the marker and `names`; the first argument is `marker`. The caller must append `more` further
-    /// arguments.
-    fn guarded(
-        &self,
-        script: &Script,
-        marker: &Marker,
-        names: impl ExactSizeIterator<Item: AsRef<[u8]>>,
-        more: usize,
-    ) -> BytesMut {
-        let (mut call, keys) = (BytesMut::new(), self.keys(self.node));
-        keys.encode_eval(script, 1 + names.len(), 1 + more, &mut call);
-        write_bulk([&keys.marker[..]], &mut call);
-        self.encode_keys(self.node, names, &mut call);
-        write_bulk([marker.to_string().as_bytes()], &mut call);
-        call
     }
 
     /// Returns the next cursor and page of key names of the primary `node`, if that primary is one hash slot of a Redis
@@ -392,7 +378,7 @@ impl RefillWire {
     }
 
     /// Reads the value and ttl of string keys with `MGET`, `PTTL` and `MGET` again, at a fraction of a script's cost.
-    /// Returns `None` for each key that must be read by the `READ` script instead: it is not a short string, or it
+    /// Returns `None` for each key that must be read by script instead: it is not a short string, or it
     /// changed between the commands.
     async fn read_by_mget(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
         let mut found = vec![None; names.len()];
@@ -420,13 +406,7 @@ impl RefillWire {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let mut call = BytesMut::new();
-        self.keys(node).encode_eval(&READ, names.len(), 4, &mut call);
-        self.encode_keys(node, names, &mut call);
-        self.encode_keys(node, [Resource::of_change().as_bytes()], &mut call);
-        for limit in [HOLDER_BYTES, REFILL_READERS, REFILL_READERS_PER_READ] {
-            write_bulk([limit.to_string().as_bytes()], &mut call);
-        }
+        let call = self.calls(node).read(names);
         let _permit = self.in_flight[node.index()].read_scripts.acquire().await;
         Ok(elements(self.request(node, "EVAL", &call).await?))
     }
@@ -528,17 +508,11 @@ impl RefillWire {
     /// Takes or renews, for `life_ms`, this proxy's claim, storing `progress` in it. Returns an empty value on success,
     /// or the claim of the other proxy that holds it.
     async fn set_claim(&self, marker: &Marker, progress: RefillProgress, life_ms: u64) -> Refilled<Bytes> {
-        let RefillProgress { copied, locks, disputed, left } = progress;
-        let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
-        let words = [format!("{:032x}", marker.epoch.0), self.claimant.to_string(), progress, life_ms.to_string()];
-        let mut call = self.guarded(&CLAIM, marker, [CLAIM_KEY].iter(), words.len());
-        for word in words {
-            write_bulk([word.as_bytes()], &mut call);
-        }
+        let call = self.calls(self.node).claim(marker, self.claimant, progress, life_ms);
         bulk(self.request_guarded(self.node, &call).await?).ok_or_else(|| self.failed(self.node, unexpected()))
     }
 
-    /// Adds to the counts of written and deleted keys, from the `outcomes` (one character per key) that the [`WRITE`]
+    /// Adds to the counts of written and deleted keys, from the `outcomes` (one character per key) that the
     /// script returned. Fails if the script stopped early, as it does at a key that is not a lock.
     fn count_changes(&self, names: &[&Bytes], outcomes: &[u8]) -> Refilled<()> {
         let mut changes = locked(&self.changes);
@@ -653,7 +627,9 @@ impl RefillSet for RefillWire {
         let others: Vec<&Bytes> =
             names.iter().zip(&found).filter_map(|(name, found)| found.is_none().then_some(name)).collect();
         let mut others = self.read_by_script(node, &others).await?.into_iter();
-        let found = found.into_iter().map_while(|found| found.or_else(|| stored(&others.next()?, others.next()?)));
+        let found = found
+            .into_iter()
+            .map_while(|found| found.or_else(|| ScriptCalls::parse_read(&others.next()?, others.next()?)));
         let found: Vec<Stored> = found.collect();
         if found.is_empty() && !names.is_empty() { Err(self.failed(node, unexpected())) } else { Ok(found) }
     }
@@ -673,33 +649,7 @@ impl RefillSet for RefillWire {
     }
 
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        let groups = || edits.chunk_by(is_same_group);
-        let names: Vec<&Bytes> = groups().map(|group| &group[0].0).collect();
-        let mut call = self.guarded(&WRITE, marker, names.iter(), 2 + 2 * names.len() + 2 * edits.len());
-        write_bulk(
-            [&self.keys(self.node).prefix, if self.mode == Refill::On { b"" } else { RESERVED_PREFIX }],
-            &mut call,
-        );
-        write_bulk([itoa::Buffer::new().format(HOLDER_BYTES).as_bytes()], &mut call);
-        for (index, group, edit) in
-            groups().flat_map(|group| group.iter().enumerate().map(move |(i, (_, edit))| (i, group, edit)))
-        {
-            let mut digits = itoa::Buffer::new();
-            let (kind, value, life_ms): (_, &[u8], _) = match edit {
-                Edit::Put(value, life_ms) => ("put", value, *life_ms),
-                Edit::PutReader(token, life_ms) => ("join", token, *life_ms),
-                Edit::Raise(number, life_ms) => ("raise", digits.format(*number).as_bytes(), *life_ms),
-                Edit::Promise(value) => ("keep", value, 0),
-                Edit::Delete(value, _) => ("delete", value, 0),
-                Edit::DeleteReader(token, _) => ("leave", token, 0),
-            };
-            if index == 0 {
-                write_bulk([kind.as_bytes()], &mut call);
-                write_bulk([itoa::Buffer::new().format(group.len()).as_bytes()], &mut call);
-            }
-            write_bulk([itoa::Buffer::new().format(life_ms).as_bytes()], &mut call);
-            write_bulk([value], &mut call);
-        }
+        let (call, names) = self.calls(node).write(marker, edits);
         self.count_changes(&names, &bulk(self.request_guarded(node, &call).await?).unwrap_or_default())
     }
 
@@ -731,8 +681,7 @@ impl RefillSet for RefillWire {
     }
 
     async fn mark(&self, node: NodeId, marker: &Marker) -> Refilled<()> {
-        let mut call = self.guarded(&FINISH, marker, [CLAIM_KEY].iter(), 1);
-        write_bulk([Marker { state: MarkerState::Sound, ..marker.clone() }.to_string().as_bytes()], &mut call);
+        let call = self.calls(node).finish(marker);
         self.request_guarded(node, &call).await?;
         self.has_claim.store(false, Ordering::Relaxed);
         self.servers[node.index()].counters.refills.increment();
@@ -794,7 +743,7 @@ impl Pacer {
 }
 
 /// Combines the replies to `MGET`, `PTTL` and a second `MGET` for one key. Returns `None` if the value changed or is
-/// not a short string with a ttl, so that the key must be read atomically by the [`READ`] script. Other clients may
+/// not a short string with a ttl, so that the key must be read atomically by the script that reads. Other clients may
 /// write between the three commands, and one record's ttl must not be paired with another's value.
 fn unchanged_string(before: &Answer, left: &Answer, after: &Answer) -> Option<Stored> {
     match (before, left) {
@@ -812,29 +761,6 @@ fn bulk(answer: Answer) -> Option<Bytes> {
 
 fn elements(answer: Answer) -> Vec<Answer> {
     if let Answer::Array(elements) = answer { elements } else { Vec::new() }
-}
-
-/// Parses one key's remaining ttl (`left`) and content (`found`) from the reply to the [`READ`] script. Returns `None`
-/// if they are malformed.
-fn stored(left: &Answer, found: Answer) -> Option<Stored> {
-    let millis =
-        |left: &Answer| if let Answer::Integer(left) = left { Some(u64::try_from(*left).unwrap_or(0)) } else { None };
-    let member = |pair: &[Answer]| match pair {
-        [Answer::Bulk(token), left] => Some((token.clone(), millis(left)?)),
-        _ => None,
-    };
-    match found {
-        Answer::Integer(0) => Some(Stored::Nothing),
-        Answer::Integer(1) => Some(Stored::Other(millis(left)?)),
-        // No lock lacks an expiry.
-        Answer::Integer(2) if *left == Answer::Integer(-1) => Some(Stored::Nothing),
-        Answer::Integer(2) => Some(Stored::Data),
-        Answer::Bulk(value) => Some(Stored::Text(value, millis(left)?)),
-        Answer::Array(members) => {
-            Some(Stored::Set(members.chunks(2).map(member).collect::<Option<_>>()?, millis(left)?))
-        }
-        _ => None,
-    }
 }
 
 #[cfg(test)]

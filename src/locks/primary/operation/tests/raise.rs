@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::lock::{FenceNumber, RaiseVote, RecordCheck};
-use crate::primary::operation::raise::RAISE;
+use crate::primary::scripts::RAISE;
 
 const RETENTION: Duration = Duration::from_secs(604_800);
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::lock::ReadersVote;
-use crate::primary::operation::shared;
+use crate::primary::scripts;
 
 fn shared_token() -> Token {
     Token::sign_shared(None, [0xab; 20])
@@ -28,9 +28,11 @@ fn shared_token_uses_the_shared_lock_scripts() {
     let extend = Operation::from(Extend { resource: resource(), token, ttl: ttl(), ticket: recorder().1 });
     let release = release.pending_release().expect("a release is kept for a retry").into_operation();
     for dialect in [MODERN, VALKEY, PLAIN] {
-        for (operation, script) in
-            [(&join(recorder().1), &shared::TAKE), (&extend, &shared::EXTEND), (&release, &shared::RELEASE)]
-        {
+        for (operation, script) in [
+            (&join(recorder().1), &scripts::SHARED_TAKE),
+            (&extend, &scripts::SHARED_EXTEND),
+            (&release, &scripts::SHARED_RELEASE),
+        ] {
             let sent = sent(operation, dialect, ScriptCall::Digest);
             assert!(
                 sent.contains(&format!("EVALSHA\r\n$40\r\n{}\r\n$1\r\n1\r\n$5\r\np:job\r\n", script.digest())),

@@ -1,0 +1,4 @@
+-- The value of a guard key that marks its token as released.
+local TOMBSTONE = 'ended'
+
+return TOMBSTONE

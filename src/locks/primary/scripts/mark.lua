@@ -1,0 +1,27 @@
+-- Compare-and-set of the marker, the membership record and the crash vector.
+--
+-- KEYS    those three, and the Paxos state for membership changes
+-- ARGV    the three expected values, which are empty for absent keys, and the three new ones. An empty one is not
+--         written
+-- Result  1 if all had the expected values, otherwise 0
+
+local markers = require('lib.markers')
+
+local marker, crash_vector, paxos_state = KEYS[1], KEYS[3], KEYS[4]
+local expected_marker, new_marker = ARGV[1], ARGV[4]
+
+for i = 1, 3 do
+  if (redis.call('get', KEYS[i]) or '') ~= ARGV[i] then return 0 end
+end
+for i = 1, 3 do
+  if ARGV[3 + i] ~= '' then redis.call('set', KEYS[i], ARGV[3 + i]) end
+end
+-- On a primary without a marker, these are left over from an earlier set.
+if expected_marker == '' then
+  redis.call('del', crash_vector)
+  redis.call('del', paxos_state)
+end
+-- The marker of a grace period expires well after its end, in case only proxies that cannot read it are left.
+local max_ttl = markers.max_ttl_in_grace(new_marker)
+if max_ttl then redis.call('pexpire', marker, 2 * max_ttl + 120000) end
+return 1

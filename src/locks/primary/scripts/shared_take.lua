@@ -1,0 +1,9 @@
+-- Adds a reader to a shared lock. One that it has already keeps its expiry, as with SET NX.
+--
+-- KEYS    the record
+-- ARGV    the token, the ttl
+-- Result  1, or the key's value if the lock is held exclusively
+
+local take_shared = require('lib.take_shared')
+
+return take_shared(KEYS[1], ARGV[1], ARGV[2])
