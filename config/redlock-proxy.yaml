@@ -117,7 +117,7 @@ retry_delay_ms: 25 # milliseconds, 1 to 10000
 # Allowance for clock drift. This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.
 clock_drift_factor: 0.01 # fraction of the ttl, 0 to 0.5
 
-# How long an attempt waits for a primary's reply. Capped at a tenth of the lock's ttl, and at 5 s.
+# How long an attempt waits for a primary's reply. Capped at the lock's ttl, and at 5 s.
 node_timeout_ms: 500 # milliseconds, 1 to 60000
 
 # A primary that has answered no request for this long counts as down. Its connection is replaced if a new one is

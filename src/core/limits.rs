@@ -41,7 +41,7 @@ pub const PERMITS_PER_READ: u16 = 256;
 /// The fixed part of the allowance for clock drift, in milliseconds. It is added to the part that is proportional to a
 /// lock's ttl.
 pub const DRIFT_MARGIN_MS: u64 = 2;
-/// The timeout for a primary's reply is at most the lock's ttl divided by this, regardless of `node_timeout_ms`.
+/// A primary should reply within the lock's ttl divided by this. Links limit their requests in flight accordingly.
 pub const NODE_TIMEOUT_TTL_FRACTION: u64 = 10;
 /// Maximum duration of a round: a vote that is read later does not count. Every proxy's refills rely on this bound, so
 /// it can never be raised.

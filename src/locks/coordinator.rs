@@ -157,7 +157,11 @@ impl Coordinator {
 
     /// Sends an operation to one primary. The lock's `ttl` bounds the timeout.
     fn submit(&self, node: NodeId, operation: impl Into<Operation>, ttl: Ttl) {
-        self.nodes[node.index()].submit(operation.into(), ttl.node_timeout(self.rules.node_timeout));
+        self.nodes[node.index()].submit(operation.into(), self.attempt_timeout(ttl));
+    }
+
+    fn attempt_timeout(&self, ttl: Ttl) -> Duration {
+        ttl.attempt_timeout(self.rules.node_timeout, self.rules.drift)
     }
 
     fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {

@@ -110,12 +110,12 @@ pub(super) fn restore_after_a_release(canary: Option<Canary>) -> Option<Claim> {
         let mut stage =
             Stage::of(Plan { total: 3, quorum, proxies: 2, keys: 1, pace, memory_loss: None, ..Plan::new(0, canary) })
                 .await;
-        let (answered, healed) = (stage.at(80), stage.at(5_000));
+        let (answered, healed) = (stage.at(130), stage.at(5_000));
         stage.with(|state| stop(state, link(0, 0), 1, answered));
         let bound = stage.client.take_through(0, 0, TTL_MS, 0).await.expect("two have granted it");
         // The repair begins 100 ms after the first primary has timed out.
-        let repaired = stage.at(210);
-        sleep(125).await;
+        let repaired = stage.at(260);
+        sleep(175).await;
         stage.with(|state| {
             // The release reaches the second primary after a repair that does not wait, and never reaches the third.
             stop(state, link(1, 1), 0, repaired);

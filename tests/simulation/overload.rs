@@ -80,12 +80,16 @@ struct Stage {
 
 impl Stage {
     async fn set(load: Load, canary: Option<Canary>) -> Self {
+        Self::with_timeout(load, canary, 500).await
+    }
+
+    async fn with_timeout(load: Load, canary: Option<Canary>, node_timeout_ms: u64) -> Self {
         let plan = Plan {
             canary,
             total: 3,
             quorum: Quorum::majority(3).expect("a small set"),
             proxies: load.proxies,
-            pace: Pace { node_timeout_ms: 500, ttls_ms: [60_000; 4], ..ORDINARY },
+            pace: Pace { node_timeout_ms, ttls_ms: [60_000; 4], ..ORDINARY },
             // No data is lost here, but the check for it reads the clock from which a link measures queueing delay.
             memory_loss: Some(MemoryLoss::Steps),
             probe_interval: 1_000_000,
@@ -340,18 +344,18 @@ fn client_that_retries_without_a_pause_is_rejected_once_per_timeout() {
 
 /// Returns the normal peak throughput, and the grants in each second of an overload in which the primaries' clocks show
 /// no queue.
-fn granted_with_a_hidden_queue(ttl_ms: u64) -> (u64, Vec<u64>) {
-    let load = Load { kind: Kind::Plain, ttl_ms, proxies: 1, seconds: 3 };
+fn granted_with_a_hidden_queue(node_timeout_ms: u64) -> (u64, Vec<u64>) {
+    let load = Load { kind: Kind::Plain, ttl_ms: 30_000, proxies: 1, seconds: 3 };
     let peak = on_a_paused_clock(async { Stage::set(load, None).await.peak(load).await });
     on_a_paused_clock(async {
-        let stage = Stage::set(load, Some(Canary::QueueHiddenFromTheWindow)).await;
+        let stage = Stage::with_timeout(load, Some(Canary::QueueHiddenFromTheWindow), node_timeout_ms).await;
         (peak, stage.load(load, 5 * peak).await)
     })
 }
 
 #[test]
 fn ceiling_on_the_round_trip_keeps_throughput_with_a_hidden_queue() {
-    let (peak, granted) = granted_with_a_hidden_queue(30_000);
+    let (peak, granted) = granted_with_a_hidden_queue(500);
     assert!(granted[2] * 2 >= peak, "{granted:?}, at best {peak}");
 }
 
@@ -359,6 +363,6 @@ fn ceiling_on_the_round_trip_keeps_throughput_with_a_hidden_queue() {
 /// ceiling on the round trip, the primaries spend their time on requests that have timed out (congestion collapse).
 #[test]
 fn throughput_collapses_without_the_window() {
-    let (peak, granted) = granted_with_a_hidden_queue(200);
+    let (peak, granted) = granted_with_a_hidden_queue(20);
     assert!(granted[2] * 10 < peak, "{granted:?}, at best {peak}");
 }

@@ -21,7 +21,7 @@ use crate::common::{
 const CLIENTS: usize = 9_000;
 /// Number of concurrent connection attempts. Smaller than the listen backlog.
 const AT_A_TIME: usize = 500;
-/// Lock ttl in milliseconds. The proxy waits at most a tenth of it for a primary, which must suffice on a busy machine.
+/// Lock ttl in milliseconds. It must outlast the wait for a primary on a busy machine.
 const TTL: u64 = 24_000;
 
 /// Connects and requests a session lock. Returns the open connection and the reply.

@@ -67,12 +67,28 @@ impl Ttl {
         Duration::from_millis(self.as_millis())
     }
 
-    /// Returns the timeout for one primary's reply on a lock with this ttl: `node_timeout`, capped at a tenth of the
-    /// ttl (but at least 1 ms) and at `ROUND_MAX_DURATION`, after which no vote counts.
-    pub fn node_timeout(self, node_timeout: Duration) -> Duration {
-        let tenth = Duration::from_millis((self.as_millis() / NODE_TIMEOUT_TTL_FRACTION).max(1));
-        node_timeout.min(tenth).min(ROUND_MAX_DURATION)
+    /// Returns how long an attempt waits for a primary's reply: `node_timeout`, but only while a vote is of use.
+    ///
+    /// Waiting is safe, because the validity counts from the start of the attempt. It is pointless once no validity is
+    /// left, and after `ROUND_MAX_DURATION`, when no vote counts.
+    pub fn attempt_timeout(self, node_timeout: Duration, drift: Drift) -> Duration {
+        capped(node_timeout, self.as_millis().saturating_sub(drift.of(self)))
     }
+
+    /// Returns how long an extension without a deadline waits for a primary's reply. A holder that renews after a third
+    /// of the ttl learns of a failure while its lock is still valid.
+    pub fn extension_timeout(self, node_timeout: Duration) -> Duration {
+        capped(node_timeout, self.as_millis() / 2)
+    }
+
+    /// Returns within what time a primary should reply, so that most of the ttl is left for the holder.
+    pub fn latency_target(self, timeout: Duration) -> Duration {
+        capped(timeout, self.as_millis() / NODE_TIMEOUT_TTL_FRACTION)
+    }
+}
+
+fn capped(timeout: Duration, millis: u64) -> Duration {
+    timeout.min(Duration::from_millis(millis.max(1))).min(ROUND_MAX_DURATION)
 }
 
 /// The clock drift allowance: a fraction of the ttl, plus 2 ms for rounding on the primaries.

@@ -115,7 +115,7 @@ impl Coordinator {
         clock::read_once(|| {
             let (ttl, number) = (request.ttl, request.kind.is_fenced().then(|| self.fence_clock()));
             let attempt = self.new_attempt(request, number, options);
-            let timeout = ttl.node_timeout(self.rules.node_timeout);
+            let timeout = self.attempt_timeout(ttl);
             let wants_ttl = options.wants_ttl;
             for KeyAttempt { resource, round, .. } in attempt.keys() {
                 for (id, node) in self.nodes(round.quorum) {

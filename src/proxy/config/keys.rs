@@ -312,7 +312,7 @@ keys! {
         Special(Kind::Share { range: limits::CLOCK_DRIFT_PPM, default: limits::CLOCK_DRIFT_PPM_DEFAULT }),
         "Allowance for clock drift. This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.";
     NODE_TIMEOUT_MS: Integer = "node_timeout_ms", "milliseconds", Integer::within(limits::NODE_TIMEOUT_MS, limits::NODE_TIMEOUT_MS_DEFAULT),
-        "How long an attempt waits for a primary's reply. Capped at a tenth of the lock's ttl, and at 5 s.";
+        "How long an attempt waits for a primary's reply. Capped at the lock's ttl, and at 5 s.";
     SILENCE_TIMEOUT_MS: Integer = "silence_timeout_ms", "milliseconds",
         Integer::within(limits::SILENCE_TIMEOUT_MS, limits::SILENCE_TIMEOUT_MS_DEFAULT),
         "A primary that has answered no request for this long counts as down. Its connection is replaced if a new one \

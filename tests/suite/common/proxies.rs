@@ -17,8 +17,7 @@ pub(crate) fn former() -> PathBuf {
     std::env::var_os(FORMER).map_or_else(|| PROXY.into(), PathBuf::from)
 }
 
-/// The `node_timeout_ms` for tests that must not time out. It is a tenth of [`LONGEST_TTL`](super::LONGEST_TTL),
-/// because the proxy never waits for a primary for more than a tenth of a lock's TTL.
+/// The `node_timeout_ms` for tests that must not time out.
 pub(crate) const PATIENT_MS: u64 = 6_000;
 
 /// Half of the node timeout that most tests configure. A reply that arrives within this time shows that the proxy did

@@ -61,6 +61,18 @@ async fn five_slow_primaries_are_as_slow_as_one() {
     }
 }
 
+#[tokio::test]
+async fn slow_primaries_cost_only_validity() {
+    let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000)];
+    let rig = Rig::shared_relayed(Kind::all()[0], 3, &settings).await;
+    rig.relays.iter().for_each(|relay| relay.set(Direction::ToServer, Fault::latency(Duration::from_millis(800))));
+    let (mut client, key) = (rig.proxy.connect().await, unique_key("slow"));
+    let reply = client.call(&["RLOCK", &key, "5000"]).await;
+    let token = granted(&reply).token;
+    assert!(reply.items()[1].integer() <= 4_200);
+    assert!((1..=4_200).contains(&client.call(&["REXTEND", &key, &token, "5000"]).await.integer()));
+}
+
 /// Regression test for a bug in another lock library: an error from one primary aborted the acquisition and left the
 /// records on the others behind.
 #[tokio::test]

@@ -105,7 +105,7 @@ async fn grants_that_arrive_after_the_ttl_are_no_lock() {
         let mut client = rig.proxy.connect().await;
         let key = &unique_key("trap8");
         let late = client.call(&["RLOCK", key, "500"]).await;
-        assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 50 ms"), "{late:?}");
+        assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 493 ms"), "{late:?}");
 
         // The late grants change nothing: the client gets no further reply, and can acquire the lock by asking again.
         rig.settled().await;
@@ -180,7 +180,7 @@ async fn extension_slower_than_its_ttl_is_noquorum_and_harmless() {
             relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(700)));
         }
         let late = client.call(&["REXTEND", key, &lock.token, "500"]).await;
-        assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 50 ms"), "{late:?}");
+        assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 250 ms"), "{late:?}");
         rig.settled().await;
         for relay in &rig.relays {
             relay.heal();

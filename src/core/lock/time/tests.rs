@@ -30,12 +30,26 @@ fn one_to_three_milliseconds_leave_nothing_after_drift() {
 }
 
 #[test]
-fn node_timeout_is_at_most_a_tenth_of_the_ttl() {
-    let configured = Duration::from_millis(50);
-    assert_eq!(ttl(30_000).node_timeout(configured), configured);
-    assert_eq!(ttl(500).node_timeout(configured), configured);
-    assert_eq!(ttl(499).node_timeout(configured), Duration::from_millis(49));
-    assert_eq!(ttl(4).node_timeout(configured), Duration::from_millis(1));
+fn attempt_waits_until_no_validity_is_left() {
+    let start = Moment::from_micros(7);
+    for millis in 4..5_000 {
+        let end = start.after(ttl(millis).attempt_timeout(Duration::from_secs(60), DRIFT));
+        let validity = |now| Validity::at(now, start, ttl(millis), DRIFT).map(Validity::as_millis);
+        assert_eq!([end.before(Duration::from_millis(1)), end].map(validity), [Some(1), None], "{millis} ms");
+    }
+}
+
+#[test]
+fn timeouts_are_capped_by_the_setting_the_ttl_and_the_longest_round() {
+    let timeouts = |millis, configured| {
+        let (ttl, configured) = (ttl(millis), Duration::from_millis(configured));
+        [ttl.attempt_timeout(configured, DRIFT), ttl.extension_timeout(configured), ttl.latency_target(configured)]
+            .map(|timeout| timeout.as_millis())
+    };
+    assert_eq!(timeouts(30_000, 500), [500; 3]);
+    assert_eq!(timeouts(400, 500), [394, 200, 40]);
+    assert_eq!(timeouts(1, 500), [1; 3]);
+    assert_eq!(timeouts(60_000, 60_000), [5_000; 3]);
 }
 
 proptest! {

@@ -110,7 +110,7 @@ impl Coordinator {
             }
             is_first = false;
         }
-        let timeout = request.ttl.node_timeout(self.rules.node_timeout);
+        let timeout = self.attempt_timeout(request.ttl);
         let (mut seen, mut is_split) = (PermitsSeen::default(), false);
         let mut parts = permits.parts(self.entropy.jitter()).peekable();
         while let Some(numbers) = parts.next() {
@@ -184,7 +184,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Result<Option<Attempt>, Decided> {
         let node_timeout_ms = u64::try_from(self.rules.node_timeout.as_millis()).unwrap_or(u64::MAX);
-        // The shortest ttl that still allows an attempt to wait the full `node_timeout_ms` for a primary.
+        // The turn must outlast several rounds, each of which may wait `node_timeout_ms` for a primary.
         let ttl = Ttl::from_millis(node_timeout_ms.saturating_mul(NODE_TIMEOUT_TTL_FRACTION));
         let ttl = ttl.map_or(request.ttl, |ttl| ttl.min(request.ttl));
         let turn = AcquireRequest::plain(request.resource().turn_of(owner), ttl);
@@ -220,7 +220,7 @@ impl Coordinator {
     ) -> Pin<Box<dyn Future<Output = Decided> + Send + 'a>> {
         Box::pin(async move {
             let Some(owner) = &request.owner else { return Decided::Held };
-            let (mut seen, timeout) = (PermitsSeen::default(), request.ttl.node_timeout(self.rules.node_timeout));
+            let (mut seen, timeout) = (PermitsSeen::default(), self.attempt_timeout(request.ttl));
             for numbers in permits.parts(0) {
                 match self.read_permits(request.resource(), numbers, timeout, ReadUntil::Quorum).await {
                     Ok(part) => seen.add(part),

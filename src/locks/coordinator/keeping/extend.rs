@@ -408,7 +408,7 @@ impl Coordinator {
     fn round_timeout(&self, ttl: Ttl, deadline: Option<Moment>) -> Duration {
         match deadline {
             Some(deadline) => deadline.since(self.clock.now()).min(SafetyBounds::ROUND),
-            None => ttl.node_timeout(self.rules.node_timeout),
+            None => ttl.extension_timeout(self.rules.node_timeout),
         }
     }
 

@@ -45,7 +45,7 @@ impl Coordinator {
     /// Completes an attempt that has won its locks, some of them by take-over.
     pub(crate) async fn revoke_repairs(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
         let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
-            let (granted, timeout) = (key.round.granted(), key.round.window.ttl.node_timeout(self.rules.node_timeout));
+            let (granted, timeout) = (key.round.granted(), self.attempt_timeout(key.round.window.ttl));
             let was_granted = move |node, vote| granted.contains(node) || matches!(vote, RepairVote::Present(_));
             self.submit_step((&key.resource, &attempt.token), RepairStep::Revoke, timeout, was_granted)
         });

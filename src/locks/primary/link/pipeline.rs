@@ -35,12 +35,12 @@ impl Queued {
         Self { operation, deadline: None, timeout: Duration::ZERO }
     }
 
-    /// Returns how soon the operation should be answered. An extension may wait for much longer than that.
+    /// Returns how soon the operation should be answered. It may wait for much longer than that.
     pub(crate) fn urgency(&self) -> Duration {
-        if let Operation::Extend(extend) = &self.operation {
-            extend.ttl.node_timeout(self.timeout)
-        } else {
-            self.timeout
+        match &self.operation {
+            Operation::Acquire(acquire) => acquire.ttl.latency_target(self.timeout),
+            Operation::Extend(extend) => extend.ttl.latency_target(self.timeout),
+            _ => self.timeout,
         }
     }
 
