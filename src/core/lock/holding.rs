@@ -9,8 +9,12 @@
 //! cannot disagree. The job starts only while no renewal is due; a grant that follows a long wait is renewed first.
 //!
 //! Renewals are hedged instead of timed out. Until one succeeds, each proxy gets another request per retry delay, and
-//! the earlier requests stay in flight, since a late success is as good as an early one.
+//! the earlier requests stay in flight, since a late success is as good as an early one. That covers failures of a
+//! proxy and of the path to it. Slow primaries are the proxy's concern, so a proxy that has confirmed the receipt of a
+//! request is given more time.
 
+use alloc::vec;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::renewal;
@@ -108,6 +112,8 @@ pub struct Holding {
     /// When to warn about the current renewal. `None` once that is done.
     warn_at: Option<Moment>,
     proxies: Rotation,
+    /// For each proxy, until when it gets no further request.
+    busy_until: Vec<Moment>,
 }
 
 impl Holding {
@@ -122,6 +128,7 @@ impl Holding {
             send_at: now,
             warn_at: None,
             proxies,
+            busy_until: vec![now; proxies.count() as usize],
         };
         holding.handle_renewed(proxies.current(), sent_at, validity);
         holding
@@ -135,8 +142,10 @@ impl Holding {
         if self.is_lost() {
             return HoldingStep::Sleep(self.job_timer());
         }
-        if self.send_at <= now {
-            return self.renew(now, random);
+        if self.send_at <= now
+            && let Some(step) = self.renew(now, random)
+        {
+            return step;
         }
         if self.warn_at.take_if(|at| *at <= now).is_some() && !matches!(self.stage, Stage::Granted { .. }) {
             return HoldingStep::Warn;
@@ -150,13 +159,22 @@ impl Holding {
         self.confirmed_at = sent_at;
         self.until = self.until.max(sent_at.after(validity));
         self.proxies.settle(proxy);
+        self.busy_until.fill(sent_at);
         // A validity that is too short for the grace period must not cause a busy loop.
         self.send_at = self.renewal_due().max(sent_at.after(renewal::shortest_retry(self.times.ttl)));
         self.warn_at = Some(halfway(self.send_at, self.deadline()));
     }
 
-    /// Records that a renewal got an error, or lost its connection.
-    pub fn handle_failure(&mut self, now: Moment) {
+    /// Records that `proxy` has received a renewal. It gets half of the remaining time, and not all of it, because the
+    /// connection can still fail silently.
+    pub fn handle_receipt(&mut self, proxy: usize, now: Moment) {
+        let end = Some(self.renewal_deadline()).filter(|deadline| now < *deadline).unwrap_or(self.until);
+        self.busy_until[proxy] = halfway(now, end).max(now.after(renewal::longest_hedge(self.times.ttl)));
+    }
+
+    /// Records that a renewal got an error from `proxy`, or lost its connection.
+    pub fn handle_failure(&mut self, proxy: usize, now: Moment) {
+        self.busy_until[proxy] = now;
         self.warn_at = self.warn_at.map(|_| now);
         if self.proxies.untried() > 0 {
             self.send_at = now;
@@ -240,21 +258,26 @@ impl Holding {
         }
     }
 
-    fn renew(&mut self, now: Moment, random: u64) -> HoldingStep {
-        let (ttl, deadline) = match self.stage {
-            Stage::Granted { give_up_at } => (self.times.ttl, give_up_at),
+    /// Returns the request for the next proxy, unless that is busy.
+    fn renew(&mut self, now: Moment, random: u64) -> Option<HoldingStep> {
+        let delay = renewal::retry_delay(self.times.ttl, now, self.renewal_deadline(), random);
+        self.send_at = now.after(delay / self.proxies.count());
+        let proxy = self.proxies.current();
+        self.proxies.advance();
+        let ttl = match self.stage {
             // An extension cannot be taken back, so it reaches only slightly beyond the hold. The fraction covers the
             // usual drift allowance, so that one extension is enough.
             Stage::Hold { end } => {
                 let left = end.since(now);
-                (self.times.ttl.min(left.saturating_add(RUN_MIN_TTL + left / 50)), self.deadline())
+                self.times.ttl.min(left.saturating_add(RUN_MIN_TTL + left / 50))
             }
-            _ => (self.times.ttl, self.deadline()),
+            _ => self.times.ttl,
         };
-        self.send_at = now.after(renewal::retry_delay(self.times.ttl, now, deadline, random) / self.proxies.count());
-        let proxy = self.proxies.current();
-        self.proxies.advance();
-        HoldingStep::Renew { proxy, ttl }
+        (self.busy_until[proxy] <= now).then_some(HoldingStep::Renew { proxy, ttl })
+    }
+
+    fn renewal_deadline(&self) -> Moment {
+        if let Stage::Granted { give_up_at } = self.stage { give_up_at } else { self.deadline() }
     }
 
     /// Returns when the next renewal is due. Whatever the grace period, half of the time is left for retries.

@@ -24,7 +24,12 @@ pub fn retry_delay(ttl: Duration, now: Moment, deadline: Moment, random: u64) ->
 
 /// Returns how long to wait for the remaining votes of a round, after a primary has failed, before a second round starts.
 pub fn hedge_delay(ttl: Duration, now: Moment, deadline: Moment) -> Duration {
-    (deadline.since(now) / 2).clamp(shortest_retry(ttl), 2 * ttl / RENEWAL_RETRY_FRACTION)
+    (deadline.since(now) / 2).clamp(shortest_retry(ttl), longest_hedge(ttl))
+}
+
+/// Returns the upper bound of [`hedge_delay`].
+pub(super) fn longest_hedge(ttl: Duration) -> Duration {
+    2 * ttl / RENEWAL_RETRY_FRACTION
 }
 
 /// Whether a renewal that ends with this much of the previous validity `left` is late: it was due with two thirds left.

@@ -44,6 +44,21 @@ async fn late_replies_to_renewals_count() {
 }
 
 #[tokio::test]
+async fn slow_primaries_cost_a_job_few_connections() {
+    let rig = Rig::shared_relayed(Kind::all()[0], 3, &[("silence_timeout_ms", 60_000)]).await;
+    let (tools, key, path) = (Tools::new(), unique_key("slow"), Relay::start(rig.proxy.address()));
+    let job = tools.run(&path.address(), &["--ttl", "12s", "--grace", "0s"], &key, JOB).spawn().expect("it starts");
+    tools.wait_for("begun", 1).await;
+    rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::latency(Duration::from_secs(4))));
+    eventually(async || rig.proxy.counter("rextend_extended").await > 0, "a slow renewal").await;
+    // One request per retry delay would make nine or more.
+    assert!(path.accepted() <= 5, "{} connections", path.accepted());
+    rig.relays.iter().for_each(Relay::heal);
+    tools.finish();
+    assert_eq!(output(job).await.status, Some(0));
+}
+
+#[tokio::test]
 async fn a_job_leaves_proxies_that_are_cut_off_or_frozen() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("leaves"));
     let isolated = Rig::shared_relayed(Kind::all()[0], 3, &[]).await;

@@ -89,13 +89,27 @@ fn a_grant_after_a_wait_is_renewed_before_the_job_starts() {
 fn a_failure_changes_the_proxy_at_once_and_warns_once() {
     let mut holding = running(TIMES);
     assert_eq!(steps(&mut holding, 9_900), [renew(0)]);
-    holding.handle_failure(at(9_901));
+    holding.handle_failure(0, at(9_901));
     assert_eq!(steps(&mut holding, 9_901), [renew(1), HoldingStep::Warn]);
     let mut both_fail = holding.clone();
-    both_fail.handle_failure(at(9_902));
+    both_fail.handle_failure(1, at(9_902));
     assert_eq!(steps(&mut both_fail, 9_902), []);
     holding.handle_renewed(1, at(9_901), TTL);
     assert_eq!((steps(&mut holding, 19_800), steps(&mut holding, 19_801)), (vec![], vec![renew(1)]));
+}
+
+#[test]
+fn a_proxy_that_has_a_request_gets_half_of_the_remaining_time() {
+    let mut holding = running(TIMES);
+    assert_eq!(steps(&mut holding, 9_900), [renew(0)]);
+    holding.handle_receipt(0, at(10_000));
+    let requests = |mut holding: Holding, proxy| {
+        (10_000..19_800).filter(|ms| steps(&mut holding, *ms).contains(&renew(proxy))).collect::<Vec<_>>()
+    };
+    assert!((14_900..16_150).contains(&requests(holding.clone(), 0)[0]));
+    assert!(requests(holding.clone(), 1).is_sorted_by(|earlier, later| later - earlier <= 1_250));
+    holding.handle_failure(0, at(10_000));
+    assert!(requests(holding, 0)[0] <= 11_250);
 }
 
 #[test]

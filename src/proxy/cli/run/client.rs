@@ -1,5 +1,6 @@
 //! The client with which `run` sends lock commands. It reconnects as needed, and fails over between several proxies.
 
+use std::cell::Cell;
 use std::time::Duration;
 use std::{env, io};
 
@@ -9,7 +10,7 @@ use super::embedded::Embedded;
 use super::options::{Source, SourceArgs};
 use crate::cli::args::shown;
 use crate::cli::failover::Proxies;
-use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, lacks_option, printable};
+use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, Status, lacks_option, printable};
 use crate::clock::Clock;
 use crate::config::{Endpoint, Secret, Tcp, URL_VARIABLE};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
@@ -176,13 +177,37 @@ impl Connection {
         command: &[impl AsRef<[u8]>],
         time_limit: Duration,
     ) -> Result<Answer, RequestError> {
+        self.exchange(proxy, command, time_limit, None).await
+    }
+
+    /// Sends `command` once. If there is a `receipt`, sets it when the proxy has received the command.
+    pub(super) async fn exchange(
+        &mut self,
+        proxy: &Endpoint,
+        command: &[impl AsRef<[u8]>],
+        time_limit: Duration,
+        receipt: Option<&Cell<bool>>,
+    ) -> Result<Answer, RequestError> {
         let exchange = async {
             let mut open = match self.0.take() {
                 Some(open) => open,
                 None => connect(proxy).await?,
             };
+            if receipt.is_some() {
+                // Unlike PING, this is answered without the upstream.
+                encode_request(&Status::REQUEST, &mut open.output);
+            }
             encode_request(&command.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &mut open.output);
-            match open.next_answer().await.map_err(|error| RequestError::io(proxy, &error))? {
+            let mut answer = open.next_answer().await.map_err(|error| RequestError::io(proxy, &error))?;
+            if let Some(receipt) = receipt {
+                receipt.set(true);
+                match open.next_answer().await {
+                    Ok(next) => answer = next,
+                    Err(_) if matches!(answer, Answer::Error(_)) => {}
+                    Err(error) => return Err(RequestError::io(proxy, &error)),
+                }
+            }
+            match answer {
                 // The proxy closes the connection after some errors.
                 Answer::Error(words) => Err(RequestError::Reply(printable(&words))),
                 answer => {

@@ -1,6 +1,9 @@
 //! Drives a [`Holding`] on connections to the proxies, and in the end releases the lock or leaves it for `--hold`.
 
+use std::cell::Cell;
+use std::collections::HashMap;
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -28,6 +31,8 @@ pub(super) struct HeldLock {
     client: LockClient,
     /// Each has its own connection, and is dropped after one ttl, when its reply would be useless.
     in_flight: FuturesUnordered<LocalBoxFuture<'static, Renewal>>,
+    /// The proxies that have not answered a request. Further requests to them report their receipt in the cell.
+    receipts: HashMap<usize, Rc<Cell<bool>>>,
     wake_at: Moment,
     /// The latest error since the last success.
     error: Option<String>,
@@ -58,6 +63,7 @@ impl HeldLock {
             key: key.to_owned(),
             client: LockClient { proxies: client.proxies.clone(), connection: std::mem::take(&mut client.connection) },
             in_flight: FuturesUnordered::new(),
+            receipts: HashMap::new(),
             wake_at: now(),
             error: None,
         };
@@ -72,6 +78,9 @@ impl HeldLock {
 
     /// Starts the renewals that are due, and returns what to do with the job, if anything.
     pub(super) fn poll(&mut self) -> Option<JobStep> {
+        for (proxy, _) in self.receipts.iter().filter(|(_, receipt)| receipt.take()) {
+            self.holding.handle_receipt(*proxy, now());
+        }
         loop {
             match self.holding.poll(now(), SystemEntropy.jitter()) {
                 HoldingStep::Renew { proxy, ttl } => self.renew(proxy, ttl),
@@ -155,10 +164,16 @@ impl HeldLock {
         let until = self.holding.until();
         // Only the first request of a renewal finds an open connection, and it goes to the proxy that answered last.
         let mut connection = std::mem::take(&mut self.client.connection);
+        let receipt = self.receipts.get(&proxy).cloned();
+        self.receipts.entry(proxy).or_default();
         let renewal = async move {
             let sent_at = now();
             let within = ["WITHIN".to_owned(), until.since(sent_at).as_millis().to_string()];
-            let mut reply = connection.ask(&endpoint, &[&command[..], &within].concat(), time_limit).await;
+            let request = [&command[..], &within].concat();
+            let mut reply = match receipt {
+                Some(receipt) => connection.exchange(&endpoint, &request, time_limit, Some(&receipt)).await,
+                None => connection.ask(&endpoint, &request, time_limit).await,
+            };
             // A proxy of 0.4 or older may be upgraded at any time, so the next renewal tries the option again.
             let is_old = reply.as_ref().is_err_and(RequestError::lacks_option);
             // A reclaim counts only within the previous validity.
@@ -175,6 +190,7 @@ impl HeldLock {
         match reply {
             Ok(Answer::Integer(millis)) => {
                 self.in_flight.clear();
+                self.receipts.clear();
                 self.error = None;
                 self.client.proxies.settle(proxy);
                 self.client.connection = connection;
@@ -189,7 +205,8 @@ impl HeldLock {
             }
             other => {
                 self.error = Some(other.err().map_or("unexpected reply to REXTEND".to_owned(), |it| it.to_string()));
-                self.holding.handle_failure(now());
+                self.receipts.remove(&proxy);
+                self.holding.handle_failure(proxy, now());
             }
         }
     }

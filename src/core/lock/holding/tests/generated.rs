@@ -15,6 +15,8 @@ enum Outage {
     Drops,
     /// Serves it when the outage ends.
     Stalls,
+    /// Confirms its receipt, and serves it when the outage ends, as if the primaries were slow.
+    Waits,
 }
 
 #[derive(Debug, Clone)]
@@ -39,7 +41,7 @@ struct Scenario {
 fn scenarios(max_latency: u64, max_outages: usize) -> impl Strategy<Value = Scenario> {
     prop_oneof![Just(30_000_u64), 1_000..5_000_u64, 5_000..3_600_000_u64].prop_flat_map(move |ttl_ms| {
         let ttl = ttl_ms * 1_000;
-        let kind = prop_oneof![Just(Outage::Refuses), Just(Outage::Drops), Just(Outage::Stalls)];
+        let kind = prop_oneof![Just(Outage::Refuses), Just(Outage::Drops), Just(Outage::Stalls), Just(Outage::Waits)];
         let outage = (0..4 * ttl, 0..ttl, kind).prop_map(|(start, length, kind)| (start..start + length, kind));
         let proxy = (prop_oneof![1..1_000_u64, 1..ttl_ms * max_latency], vec(outage, 0..=max_outages))
             .prop_map(|(latency, outages)| Proxy { latency, outages });
@@ -72,6 +74,7 @@ impl Scenario {
 #[derive(Debug, Clone, Copy)]
 enum Message {
     Request { ttl: u64 },
+    Receipt,
     Extended { validity: u64 },
     Gone,
     Error,
@@ -173,9 +176,14 @@ impl<'a> World<'a> {
 
     fn send(&mut self, proxy: usize, ttl: u64) {
         let Proxy { latency, outages } = &self.scenario.proxies[proxy];
-        let (arrives_at, message) = match outages.iter().find(|(outage, _)| outage.contains(&self.now)) {
+        let outage = outages.iter().find(|(outage, _)| outage.contains(&self.now));
+        if matches!(outage, None | Some((_, Outage::Waits))) {
+            let arrives_at = self.now + 2 * latency;
+            self.in_flight.push(InFlight { arrives_at, sent_at: self.now, proxy, message: Message::Receipt });
+        }
+        let (arrives_at, message) = match outage {
             None => (self.now + latency, Message::Request { ttl }),
-            Some((outage, Outage::Stalls)) => (outage.end + latency, Message::Request { ttl }),
+            Some((outage, Outage::Stalls | Outage::Waits)) => (outage.end + latency, Message::Request { ttl }),
             Some((_, Outage::Refuses)) => (self.now + 2 * latency, Message::Error),
             Some((_, Outage::Drops)) => return,
         };
@@ -226,7 +234,8 @@ impl<'a> World<'a> {
                 self.holding.handle_renewed(proxy, Moment::from_micros(sent_at), Duration::from_micros(validity));
             }
             Message::Gone => self.holding.handle_lost(Moment::from_micros(self.now)),
-            Message::Error => self.holding.handle_failure(Moment::from_micros(self.now)),
+            Message::Receipt => self.holding.handle_receipt(proxy, Moment::from_micros(self.now)),
+            Message::Error => self.holding.handle_failure(proxy, Moment::from_micros(self.now)),
         }
     }
 }
