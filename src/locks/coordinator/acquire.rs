@@ -78,10 +78,14 @@ impl Coordinator {
         }
         let (mut backoff, mut membership_backoff) =
             (Backoff::new(self.rules.retry_delay), MembershipBackoff::default());
-        let mut number = 1;
+        let (mut number, mut previous) = (1, None::<Box<Decided>>);
         loop {
             if let Err(reason) = self.enter(&client, &request.resources).await {
                 return self.counted(&request, Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
+            }
+            // The client may have left while the retry waited for admission.
+            if let Some(previous) = previous.take_if(|_| client.has_left()) {
+                return self.counted(&request, *previous);
             }
             let is_first = number == 1;
             let decided = match request.kind.permits() {
@@ -107,6 +111,7 @@ impl Coordinator {
             if !should_retry {
                 return self.counted(&request, decided);
             }
+            previous = Some(Box::new(decided));
         }
     }
 

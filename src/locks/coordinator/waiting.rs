@@ -119,20 +119,23 @@ impl Coordinator {
         if !self.queues.has_waiters(resources) {
             return None;
         }
+        let mut tried = None;
         if request.successor().is_some() {
             if let Err(reason) = self.enter(client, resources).await {
                 return Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
             }
             match self.try_take_over(request, client).await {
-                // A client that has disconnected gets only this one attempt.
-                Decided::Held | Decided::Split if !client.has_left() => {}
+                decided @ (Decided::Held | Decided::Split) if !client.has_left() => tried = Some(decided),
                 decided => return Some(decided),
             }
         }
-        let outcome = self.outcome_of_queues(resources).await?;
-        if request.kind.is_shared() && outcome == Outcome::Shared && !self.queues.has_exclusive(resources) {
-            return None;
-        }
+        let may_share = |outcome: &Outcome| {
+            request.kind.is_shared() && *outcome == Outcome::Shared && !self.queues.has_exclusive(resources)
+        };
+        let Some(outcome) = self.outcome_of_queues(resources).await.filter(|outcome| !may_share(outcome)) else {
+            // A client that has disconnected gets only one attempt.
+            return tried.filter(|_| client.has_left());
+        };
         self.log_queue_answer(resources, &outcome);
         Some(outcome.into())
     }
