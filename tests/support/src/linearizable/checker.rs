@@ -116,6 +116,9 @@ fn excused_refusals(spec: &Spec, history: &[&Operation]) -> Vec<bool> {
     excused
 }
 
+/// The longest delay of a repair's replies for which `PTTL` is excused. It is above the latency of slow links in the tests.
+const REPAIR_DELAY: Duration = Duration::from_millis(50);
+
 /// One candidate linearization of the history so far: the key's state, and which pending operations have taken effect.
 /// Sets of clients are bit masks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -183,8 +186,9 @@ impl Configuration {
         let last_chance = if operation.reply.is_some() { operation.end } else { spec.horizon(operation) };
         let clock_error = spec.clock_error(operation);
         let min = millis(self.earliest.saturating_sub(last_chance + clock_error)).saturating_sub(ROUNDING_MS);
-        // A repair's copy expires earlier by the drift allowance, so that it cannot outlive the lock.
-        let min = min.saturating_sub(min / 100 + 2);
+        // So that a repair's copy cannot outlive the lock, it expires earlier by the drift allowance, and by the delay
+        // of the replies from which its expiry is computed.
+        let min = min.saturating_sub(min / 100 + 2 + millis(spec.max_delay.min(REPAIR_DELAY)));
         let max = millis((self.latest + clock_error).saturating_sub(operation.start)).max(min);
         let mut ttls = vec![max];
         // Programs read the ttl only in the first command of a request.
