@@ -19,7 +19,7 @@ test_environment = PATH="$(REDLOCK_CACHE)/python/bin:$(cached_tools):$$PATH" NOD
 
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
 demo: ## try it: three local primaries and the proxy on 127.0.0.1:6379, until Ctrl-C
@@ -36,24 +36,37 @@ clippy: ## check the formatting, and run clippy
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
-# The packages whose unit tests need no server. Both commands select all of them, so that they share one build.
-serverless := --package redlock-core --package redlock-proxy --package fuzzed
+# `test` and `check` share one build, of these packages. `test-long` has what they leave out.
+quick := $(CARGO) test --locked --no-fail-fast --workspace $(addprefix --exclude ,bench interop model torture)
+optimized := $(CARGO) test --locked --no-fail-fast --workspace --profile optimized
+long := $(shell grep '^[a-z]' tests/long.txt)
+few_worlds := REDLOCK_SEEDS=10
+# Their unit tests are not worth an optimized build.
+light := $(addprefix redlock-,adopt locks metrics net proxy resp) fuzzed support
 
 .PHONY: check
-check: clippy ## the inner loop, without servers: `clippy`, unit tests, the fuzz corpus, the simulation
-	$(CARGO) test --locked $(serverless) --lib
-	$(CARGO) test --locked $(serverless) --test suite simulation::
+check: clippy ## the inner loop, without servers: `clippy`, unit tests, the fuzz corpus, a few simulated worlds
+	@$(few_worlds) $(quick) --exclude support --lib --test simulation -- --skip on_real_servers $(long:%=--skip %)
 
 .PHONY: test
 # Most tests wait for servers and use little CPU.
-test: export RUST_TEST_THREADS ?= 8
-test: setup ## all tests, on real servers (15 min); ONLY="name name" selects tests; SHARING=0 or 1 runs only the pass without or with upstream_sharing
-ifneq ($(SHARING),1)
-	$(test_environment) $(CARGO) test --locked --workspace --no-fail-fast $(if $(ONLY),-- --exact $(ONLY))
-endif
-ifeq ($(or $(SHARING),$(ONLY),1),1)
-	$(test_environment) REDLOCK_SHARING=1 $(CARGO) test --locked --workspace --test suite -- $(if $(ONLY),--exact $(ONLY),relay::)
-endif
+test: export RUST_TEST_THREADS ?= 12
+test: setup ## unit tests, the simulation, and every feature on real servers (7 min cold); ONLY="name name" selects tests
+	@$(test_environment) $(few_worlds) $(quick) --tests -- $(if $(ONLY),--exact $(ONLY),$(long:%=--skip %))
+
+.PHONY: test-long
+test-long: export RUST_TEST_THREADS ?= 8
+test-long: setup
+	@status=0; export $(test_environment); \
+	$(quick) --exclude redlock-core --lib -- $(long) || status=1; \
+	$(optimized) $(light:%=--exclude %) --tests || status=1; \
+	$(optimized) --doc || status=1; \
+	$(optimized) --test suite -- $(long) || status=1; \
+	REDLOCK_SHARING=1 $(optimized) --test suite -- relay:: || status=1; \
+	exit $$status
+
+.PHONY: test-all
+test-all: test test-long ## `test`, then the long tests, all simulated worlds and the models, optimized (30 min cold)
 
 .PHONY: interop
 interop: setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)
@@ -85,7 +98,7 @@ upgrade: ## the upgrade tests against each earlier release, built from its commi
 	@scripts/tools redis valkey
 	for release in $(or $(FORMER),0.1.0 0.2.0 0.3.0 0.4.0 0.5.0); do \
 	  former=$$(scripts/former $$release) && \
-	  $(test_environment) REDLOCK_FORMER=$$former $(CARGO) test --locked --workspace --test suite -- upgrade || exit 1; \
+	  $(test_environment) REDLOCK_FORMER=$$former $(optimized) --test suite -- upgrade || exit 1; \
 	done
 
 .PHONY: torture
@@ -138,8 +151,9 @@ deny: ## check licences, banned and duplicate crates, and sources; works offline
 	$(cached_tools)/cargo-deny --offline --locked check licenses bans sources
 
 .PHONY: lint
-lint: ## lint the Dockerfile, the workflows, the Helm chart, the benchmark's Go and the YAML files, and validate the Kubernetes manifests
-	@scripts/tools linters helm actionlint go
+lint: ## lint the Lua scripts, the Dockerfile, the workflows, the Helm chart, the benchmark's Go and the YAML files, and validate the Kubernetes manifests
+	@scripts/tools linters helm actionlint go luacheck
+	luacheck --quiet src/locks/primary/scripts
 	cd bench/etcd && export PATH="$(cached_tools):$$PATH" && ! gofmt -l . | grep . && go vet ./...
 	PATH="$(cached_tools):$$PATH" actionlint .github/workflows/*.yaml
 	PATH="$(cached_tools):$$PATH" helm lint --strict --quiet deploy/helm/redlock-proxy --set dragonfly.enabled=true

@@ -38,7 +38,7 @@ jobs:
       matrix:
         threads: [1, 4]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
@@ -51,4 +51,4 @@ jobs:
           docker run --rm --privileged --init --volume "$PWD:/source" --workdir /source
           --volume "$RUNNER_TEMP/dragonfly:/opt/dragonfly" --env REDLOCK_TEST_SERVER=/opt/dragonfly
           --env REDLOCK_TEST_SERVER_ARGUMENTS="--proactor_threads=${{ matrix.threads }} --maxmemory=1280mb"
-          rust:1.95.0-bookworm make test
+          rust:1.95.0-bookworm make test-all
