@@ -66,7 +66,7 @@ test-long: setup
 	exit $$status
 
 .PHONY: test-all
-test-all: test test-long ## `test`, then the long tests, all simulated worlds and the models, optimized (30 min cold)
+test-all: test test-long ## `test`, then the long tests, all simulated worlds and the models, optimized (27 min cold)
 
 .PHONY: interop
 interop: setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)

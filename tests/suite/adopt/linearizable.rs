@@ -17,10 +17,17 @@ const MAX_PAUSE: Duration = Duration::from_millis(3);
 
 /// Runs concurrent clients that send random commands of this `profile` on a new key, and checks that the history is
 /// linearizable.
-async fn run(spec: Spec, profile: Profile, addresses: &[String]) -> Summary {
+async fn run(spec: Spec, profile: Profile, addresses: &[String], uses_absolute_times: bool) -> Summary {
     let seed = from_environment("REDLOCK_SEED").unwrap_or(0);
     let (key, workload) = (lock(), Workload::new(spec, profile, seed, addresses.len()));
-    let client = |number| workload.client(number, MAX_PAUSE, TcpConnection::new(&key, addresses).sharing_the_clock());
+    let client = |number| {
+        let connection = TcpConnection::new(&key, addresses);
+        workload.client(
+            number,
+            MAX_PAUSE,
+            if uses_absolute_times { connection.sharing_the_clock() } else { connection },
+        )
+    };
     let steps = if profile == Profile::Mixed { 400 } else { 100 };
     let program = async |number| {
         let mut client = client(number);
@@ -42,13 +49,23 @@ async fn run(spec: Spec, profile: Profile, addresses: &[String]) -> Summary {
     summary
 }
 
+/// Whether a `SET` whose absolute expiry has already passed aborts a transaction that watches the key, as in the model.
+/// Valkey skips such a write, and a delay of a few milliseconds can make one of any request with an absolute time.
+async fn expired_set_is_a_write(server: &Server) -> bool {
+    let (mut client, key) = (server.connect().await, lock());
+    for command in [&["WATCH", &key][..], &["SET", &key, "1", "PXAT", "1"], &["MULTI"]] {
+        client.call(command).await;
+    }
+    client.call(&["EXEC"]).await.is_null()
+}
+
 #[tokio::test]
 async fn the_model_explains_the_histories_of_a_plain_server() {
     let spec = Spec { dialect: Dialect::Redis, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::ZERO };
     for kind in Kind::all_with(Feature::ReferenceReplies) {
         let server = Server::start(kind, ServerOptions::default()).await;
-        let addresses = [server.address()];
-        for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses))).await {
+        let (addresses, is_as_modelled) = ([server.address()], expired_set_is_a_write(&server).await);
+        for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses, is_as_modelled))).await {
             assert_eq!(summary.failed, 0, "{kind}");
         }
     }
@@ -64,7 +81,7 @@ async fn histories_through_two_proxies_are_linearizable() {
     let addresses = proxies.each_ref().map(Proxy::address);
     let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
     let mut total = Summary::default();
-    for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses))).await {
+    for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses, true))).await {
         total += summary;
     }
     // A busy machine makes a few replies too late. The simulation has the strict bound.
