@@ -127,8 +127,7 @@ fn ping_reaches_a_unix_socket() {
 
 #[test]
 fn ping_without_a_reply_exits_with_69() {
-    let free =
-        TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("the socket is bound").to_string();
+    let free = format!("127.0.0.1:{}", support::free_port());
     let (code, stdout, stderr) = run(&["ping", &free]);
     assert_eq!((code, stdout.as_str()), (Some(69), ""));
     assert!(stderr.starts_with(&format!("no answer from {free}: ")), "{stderr}");

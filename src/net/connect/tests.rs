@@ -44,8 +44,7 @@ async fn connect_times_out() {
 
 #[tokio::test]
 async fn connect_fails_with_the_error_of_the_last_address() {
-    let closed = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-    let closed = closed.expect("a free port");
+    let closed = SocketAddr::from((Ipv4Addr::LOCALHOST, support::free_port()));
     let error = connect_first(vec![closed, closed]).await.expect_err("the port is closed");
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     assert_eq!(connect_first(Vec::new()).await.expect_err("nowhere").kind(), ErrorKind::NotFound);

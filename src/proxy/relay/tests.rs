@@ -120,8 +120,7 @@ async fn refused_credentials_show_the_servers_error() {
 
 #[tokio::test]
 async fn refused_connections_fail_immediately_each_time() {
-    let (listener, port) = listener().await;
-    drop(listener);
+    let port = support::free_port();
     let upstreams = upstreams(port, None, 0);
     for _ in 0..2 {
         let error = Arc::clone(&upstreams).open(ConnectOptions::default()).await.expect_err("the port is closed");

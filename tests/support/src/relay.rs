@@ -14,22 +14,24 @@
 //! two endpoints.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::background::Background;
-use crate::ports::free_port;
+use crate::ports::{Listener, free_port};
 use crate::waiting::{TIMEOUT, eventually};
 
 mod links;
 mod pump;
 use links::{Link, Shared, Signals};
 use pump::{End, Pump};
+
+type PortListener = Listener<tokio::net::TcpListener>;
 
 /// A direction of data flow through the relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -269,26 +271,19 @@ struct Listening {
     done: mpsc::Sender<()>,
 }
 
-fn bind_free(background: &Background) -> (u16, TcpListener) {
+fn bind_free(background: &Background) -> (u16, PortListener) {
     let _context = background.handle().enter();
     for _ in 0..20 {
         let port = free_port();
-        if let Ok(listener) = bind(port) {
+        if let Ok(listener) = PortListener::bind_async(port) {
             return (port, listener);
         }
     }
     panic!("20 ports in a row were taken before the relay could bind them");
 }
 
-fn bind(port: u16) -> io::Result<TcpListener> {
-    // The standard library sets SO_REUSEADDR, so the port can be rebound while previous connections linger.
-    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
-}
-
 /// Accepts connections and handles requests to open or close the port, until the runtime shuts down.
-async fn run(shared: Arc<Shared>, port: u16, listener: TcpListener, mut requests: UnboundedReceiver<Listening>) {
+async fn run(shared: Arc<Shared>, port: u16, listener: PortListener, mut requests: UnboundedReceiver<Listening>) {
     let mut listener = Some(listener);
     loop {
         tokio::select! {
@@ -313,17 +308,17 @@ async fn run(shared: Arc<Shared>, port: u16, listener: TcpListener, mut requests
     }
 }
 
-async fn accept_on(listener: Option<&TcpListener>) -> io::Result<(TcpStream, std::net::SocketAddr)> {
+async fn accept_on(listener: Option<&PortListener>) -> io::Result<(TcpStream, std::net::SocketAddr)> {
     match listener {
         Some(listener) => listener.accept().await,
         None => std::future::pending().await,
     }
 }
 
-async fn bind_again(port: u16) -> TcpListener {
+async fn bind_again(port: u16) -> PortListener {
     let started = Instant::now();
     loop {
-        match bind(port) {
+        match PortListener::bind_async(port) {
             Ok(listener) => return listener,
             Err(error) => assert!(started.elapsed() < TIMEOUT, "the relay cannot have port {port} again: {error}"),
         }
