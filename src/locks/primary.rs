@@ -61,7 +61,7 @@ use self::refill::{RefillStatus, Refiller};
 use self::status::Status;
 pub use self::status::{LastError, PrimaryState, VOTES};
 pub use self::vote::{Ballot, Ticket, Vote};
-pub(crate) use self::vote::{Count, FollowUp, NO_REASONS, NoVoteReasons, SingleRound, Watched};
+pub(crate) use self::vote::{Count, FollowUp, NO_REASONS, NoVoteReasons, SingleRound, Voters, Watched};
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};

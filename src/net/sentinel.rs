@@ -5,6 +5,7 @@ use std::io;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use redlock_resp::{Answer, info_field};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -72,13 +73,24 @@ impl Client {
         self.with_timeout(sentinel, query).await
     }
 
-    /// Returns whether `replica` says that it replicates `master`.
-    pub async fn follows(&self, replica: &Endpoint, master: &Address) -> bool {
-        let query = async { self.connect(replica).await?.ask(&[b"INFO", b"replication"]).await };
-        let Ok(Answer::Bulk(info)) = self.with_timeout(replica, query).await else { return false };
+    /// Returns whether `replica` says that it replicates `master`: by its address or, since a server can have many, by its
+    /// replication ID.
+    pub async fn follows(&self, replica: &Endpoint, master: &Endpoint) -> bool {
+        let Some(info) = self.replication(replica).await else { return false };
         let followed =
             || address(info_field(&info, "master_host")?.as_bytes(), info_field(&info, "master_port")?.as_bytes());
-        followed().as_ref() == Some(master)
+        if followed().as_ref() == Some(&master.address) {
+            return true;
+        }
+        let Some(id) = followed().and(info_field(&info, "master_replid")) else { return false };
+        self.replication(master).await.is_some_and(|own| {
+            info_field(&own, "role") == Some("master") && info_field(&own, "master_replid") == Some(id)
+        })
+    }
+
+    async fn replication(&self, server: &Endpoint) -> Option<Bytes> {
+        let query = async { self.connect(server).await?.ask(&[b"INFO", b"replication"]).await };
+        if let Ok(Answer::Bulk(info)) = self.with_timeout(server, query).await { Some(info) } else { None }
     }
 
     /// Queries `sentinel` for the replicas of `service` that it does not consider down.

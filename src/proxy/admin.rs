@@ -136,7 +136,7 @@ impl Admin {
             "/live" => answer(StatusCode::OK, TEXT, "alive\n"),
             "/ready" => match self.why_not_ready(now) {
                 None => answer(StatusCode::OK, TEXT, format!("ready\n{}", self.non_members(now))),
-                Some(reason) if self.serves_holders(now) => {
+                Some(reason) if self.serves_holders(now, request.uri().query() == Some("for=holders")) => {
                     answer(StatusCode::OK, TEXT, format!("ready for holders only: {reason}\n{}", self.non_members(now)))
                 }
                 Some(reason) => {
@@ -174,10 +174,14 @@ impl Admin {
     }
 
     /// Whether a load balancer must keep this proxy although it grants nothing.
-    fn serves_holders(&self, now: Moment) -> bool {
+    ///
+    /// A set that lost all data before this proxy started looks new. That counts only on request, since programs wait for
+    /// `/ready` before they take a new set's first lock.
+    fn serves_holders(&self, now: Moment, even_if_new: bool) -> bool {
         let view = self.service.server_view(now);
         let snapshot = (view.primaries)();
-        snapshot.keeps_locks && view.waits_for_upstream(&snapshot).is_none()
+        let may_have_holders = even_if_new && snapshot.wait.is_some() && !self.service.drain.has_begun();
+        (snapshot.keeps_locks || may_have_holders) && view.waits_for_upstream(&snapshot).is_none()
     }
 }
 

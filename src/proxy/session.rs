@@ -750,6 +750,7 @@ impl Session {
             && !self.is_in_handshake
             && self.client.is_between_requests()
             && !self.locks.has_locks()
+            && !self.may_release()
             && self.relay.as_ref().is_none_or(|relay| relay.is_between_commands())
     }
 

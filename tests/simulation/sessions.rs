@@ -269,7 +269,8 @@ impl SessionClient {
         let (world, key, token, client) = (&self.around.world, bound.key, &bound.token, self.number);
         let asked = world.with(|state| state.checker.release_asked(state.now, key, client, proxy, token));
         let _guard = Guard::new(world);
-        let outcome = self.coordinator(proxy).release(resource_of(key), token.clone()).await;
+        let caller = (proxy == bound.proxy).then(|| Arc::clone(&bound.session));
+        let outcome = self.coordinator(proxy).release_on(caller, resource_of(key), token.clone()).await;
         let deleted = match outcome {
             Released::Released => Some(true),
             Released::NotHeld => Some(false),

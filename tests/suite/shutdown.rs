@@ -164,9 +164,7 @@ async fn drain_does_not_wait_for_clients_with_nothing_to_finish() {
     for options in [options.clone(), options.set("upstream", upstream.address())] {
         let proxy = start(options).await;
         let mut silent = vec![proxy.connect().await];
-        for command in
-            [&["PING"][..], &["HELLO", "3"], &["SUBSCRIBE", "news"], &["RLOCK", &unique_key("idle"), "60000"]]
-        {
+        for command in [&["PING"][..], &["HELLO", "3"], &["SUBSCRIBE", "news"]] {
             let mut client = proxy.connect().await;
             client.call(command).await;
             silent.push(client);
@@ -174,11 +172,13 @@ async fn drain_does_not_wait_for_clients_with_nothing_to_finish() {
         let (mut holder, key) = (proxy.connect().await, unique_key("renewed"));
         let token = granted(&holder.call(&["RLOCK", &key, "60000"]).await).token;
         assert!(call_across_sigterm(&proxy, &mut holder, &["REXTEND", &key, &token, "60000"]).await.integer() > 0);
-        assert!(holder.has_ended());
-        ended(&proxy).await;
-        for client in &mut silent {
+        // Only the holder keeps the proxy running, until it has released its lock.
+        for mut client in silent {
             client.expect_eof().await;
         }
+        assert_eq!(holder.call(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
+        assert!(holder.has_ended());
+        ended(&proxy).await;
     }
 }
 

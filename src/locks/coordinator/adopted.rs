@@ -42,7 +42,7 @@ use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME};
 use crate::lock::{
     DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl,
 };
-use crate::primary::SingleRound;
+use crate::primary::{SingleRound, Voters};
 use crate::protocol::CommandError;
 
 /// The result of successfully running an application's command, transaction or script on an adopted lock.
@@ -117,7 +117,7 @@ impl Coordinator {
     /// Reads the key on all primaries. Returns once the replies determine its state, or every primary has replied or
     /// timed out.
     async fn read_key(&self, resource: &Resource) -> Arc<SingleRound<Records>> {
-        let read = self.read_records(resource, KeyState::is_conclusive);
+        let read = self.read_records(resource, KeyState::is_conclusive, Voters::Sound);
         read.answer(|_| ()).await;
         read
     }

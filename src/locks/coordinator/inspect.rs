@@ -10,7 +10,7 @@ use crate::lock::{
     Holder, InspectTally, InspectVote, LockMode, LockState, Moment, NodeId, Quorum, Readers, ReadersVote, Resource,
     Token,
 };
-use crate::primary::{Count, SingleRound, operation};
+use crate::primary::{Count, SingleRound, Voters, operation};
 
 /// The state of one lock according to the primaries.
 #[derive(Debug)]
@@ -27,6 +27,8 @@ pub struct Inspection {
     pub inspect: InspectTally,
     /// The primaries' addresses, in the order of configuration.
     pub addresses: Vec<(NodeId, String)>,
+    /// Whether it rests on primaries in their grace period, which lack the locks that are not yet reclaimed.
+    pub is_incomplete: bool,
 }
 
 /// A holder of a lock.
@@ -47,6 +49,7 @@ pub(super) struct Records {
     pub(super) inspect: InspectTally,
     pub(super) asked: Moment,
     is_enough: IsEnough,
+    voters: Voters,
 }
 
 /// A predicate that returns true when a read needs no further replies.
@@ -59,14 +62,25 @@ impl Count for Records {
         self.inspect.handle_vote(node, vote);
         (self.is_enough)(&self.inspect, quorum)
     }
+
+    fn voters(&self) -> Voters {
+        self.voters
+    }
 }
 
-impl Count for Vec<ReadersVote> {
+/// Collects the primaries' lists of a shared lock's holders.
+struct ReaderLists(Vec<ReadersVote>, Voters);
+
+impl Count for ReaderLists {
     type Vote = ReadersVote;
 
     fn count(&mut self, _node: NodeId, vote: ReadersVote, quorum: Quorum) -> bool {
-        self.push(vote);
-        Readers::are_known(self, quorum)
+        self.0.push(vote);
+        Readers::are_known(&self.0, quorum)
+    }
+
+    fn voters(&self) -> Voters {
+        self.1
     }
 }
 
@@ -74,41 +88,58 @@ impl Coordinator {
     /// Reads the lock from every primary and waits for all replies, with the same timeout as an attempt. If the lock is
     /// free, also checks whether any of its permits are held.
     pub async fn inspect(self: Arc<Self>, resource: Resource, client: &ClientPresence) -> Inspection {
-        let found = self.inspect_record(&resource, |seen, _| seen.is_complete()).await;
+        let voters = self.shown_voters();
+        let found = self.inspect_record(&resource, |seen, _| seen.is_complete(), voters).await;
         if found.state != LockState::Free {
             return found;
         }
-        let Ok(permits) = self.held_permits(&resource, client).await else {
+        let Ok(permits) = self.held_permits(&resource, client, voters).await else {
             return Inspection { state: LockState::Unknown, ..found };
         };
         for (number, _) in &permits {
-            let permit = self.inspect_record(&resource.permit(*number), |seen, _| seen.is_complete()).await;
+            let permit = self.inspect_record(&resource.permit(*number), |seen, _| seen.is_complete(), voters).await;
             // A permit that is no longer held was released after the scan.
             if permit.state == LockState::Held {
                 return Inspection { count: permits.len(), ..permit };
             }
         }
-        found
+        if found.is_incomplete { Inspection { state: LockState::Unknown, ..found } } else { found }
+    }
+
+    /// Returns whose replies operators are shown: in a grace period, no quorum would answer otherwise.
+    fn shown_voters(&self) -> Voters {
+        if self.has_grace() && self.nodes[0].wait().is_some() { Voters::SoundOrInGrace } else { Voters::Sound }
+    }
+
+    /// Like [`holders_of`](Self::holders_of), but the result may be [incomplete](Inspection::is_incomplete).
+    pub async fn known_holders_of(&self, resource: &Resource) -> Inspection {
+        self.inspect_record(resource, |seen, _| seen.is_settled(), self.shown_voters()).await
     }
 
     /// Returns the holders of the lock `resource`, ignoring any semaphore permits under that name. Does not wait for
     /// replies that cannot change the result.
     pub async fn holders_of(&self, resource: &Resource) -> Inspection {
-        self.inspect_record(resource, |seen, _| seen.is_settled()).await
+        self.inspect_record(resource, |seen, _| seen.is_settled(), Voters::Sound).await
     }
 
     /// Sends a read of the lock's record to all primaries, and returns the object that collects the replies. It has its
     /// result as soon as `is_enough` returns true.
-    pub(super) fn read_records(&self, resource: &Resource, is_enough: IsEnough) -> Arc<SingleRound<Records>> {
-        let records = |quorum| Records { inspect: InspectTally::new(quorum), asked: self.clock.now(), is_enough };
+    pub(super) fn read_records(
+        &self,
+        resource: &Resource,
+        is_enough: IsEnough,
+        voters: Voters,
+    ) -> Arc<SingleRound<Records>> {
+        let records =
+            |quorum| Records { inspect: InspectTally::new(quorum), asked: self.clock.now(), is_enough, voters };
         self.submit_to_all(records, self.rules.node_timeout, |ticket| operation::Inspect {
             resource: resource.clone(),
             ticket,
         })
     }
 
-    async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough) -> Inspection {
-        let question = self.read_records(resource, is_enough);
+    async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough, voters: Voters) -> Inspection {
+        let question = self.read_records(resource, is_enough, voters);
         let (quorum, inspect) = (question.quorum, question.answer(|records| records.inspect.clone()).await);
         let addresses = self.nodes(quorum).map(|(id, node)| (id, node.address().to_owned())).collect();
         let is_shared = |vote: &InspectVote| matches!(vote, InspectVote::Held(Holder::Shared, _));
@@ -120,7 +151,7 @@ impl Coordinator {
             let mode = if resource.is_permit() { LockMode::Permit } else { LockMode::Exclusive };
             (mode, vec![holder(Bytes::copy_from_slice(token), inspect.remaining())], 1)
         } else if quorum.nodes().any(|node| is_shared(inspect.vote(node))) {
-            let readers = self.readers(resource).await;
+            let readers = self.readers(resource, voters).await;
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
@@ -130,13 +161,13 @@ impl Coordinator {
         };
         let state = if holders.is_empty() { inspect.state() } else { LockState::Held };
         let mode = Some(mode).filter(|_| state == LockState::Held);
-        Inspection { state, mode, holders, count, inspect, addresses }
+        Inspection { state, mode, holders, count, inspect, addresses, is_incomplete: voters == Voters::SoundOrInGrace }
     }
 
     /// Returns the holders of a shared lock.
-    async fn readers(&self, resource: &Resource) -> Readers {
+    async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
         let operation = |ticket| operation::InspectReaders { resource: resource.clone(), ticket };
-        let question = self.submit_to_all(|_| Vec::<ReadersVote>::new(), self.rules.node_timeout, operation);
-        question.answer(|votes| Readers::of(votes, question.quorum)).await
+        let question = self.submit_to_all(|_| ReaderLists(Vec::new(), voters), self.rules.node_timeout, operation);
+        question.answer(|votes| Readers::of(&votes.0, question.quorum)).await
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::acquire::KeyAttempt;
-use super::{ClientPresence, Coordinator, NoQuorum};
+use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
 use crate::clock;
 use crate::lock::{
     AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
@@ -13,7 +13,7 @@ use crate::lock::{
 };
 use crate::log::text;
 use crate::primary::operation::ReclaimStep;
-use crate::primary::{Count, NoVoteReasons, SingleRound, operation};
+use crate::primary::{Count, NoVoteReasons, SingleRound, Voters, operation};
 
 const LOG_TARGET: &str = "redlock_proxy::coordinator::release";
 
@@ -64,11 +64,21 @@ impl SingleRound<ReleaseTally> {
 impl Coordinator {
     /// Releases the lock, and returns whether `token` held it. On unreachable primaries the delete is retried in the
     /// background.
-    pub async fn release(self: Arc<Self>, resource: Resource, token: Token) -> Released {
-        if let Some(lease) = self.leases.find(&resource, &token)
+    pub fn release(self: Arc<Self>, resource: Resource, token: Token) -> impl Future<Output = Released> {
+        self.release_on(None, resource, token)
+    }
+
+    /// Like [`release`](Self::release), for the connection `caller`, on which a lost session lock stays lost.
+    pub async fn release_on(
+        self: Arc<Self>,
+        caller: Option<Arc<LockSession>>,
+        resource: Resource,
+        token: Token,
+    ) -> Released {
+        if let Some(lease) = self.lease_for(caller.as_deref(), &resource, &token)
             // End the lease before submitting anything, so that no renewal is queued after the release.
             && !self.end_lease(&lease)
-            && self.is_lost(&lease)
+            && self.is_lost_on(caller.as_deref(), &lease)
         {
             // Its records may have outlived its validity.
             self.withdraw(self.deletable(&lease), (&resource, &token), DeleteReason::Requested, WakeWaiters::Yes);
@@ -86,8 +96,15 @@ impl Coordinator {
     }
 
     /// Releases all of these locks, and returns how many of them `token` held.
-    pub async fn release_several(self: Arc<Self>, resources: Arc<[Resource]>, token: Token) -> ReleasedSeveral {
-        let releases = resources.iter().map(|resource| Arc::clone(&self).release(resource.clone(), token.clone()));
+    pub async fn release_several(
+        self: Arc<Self>,
+        caller: Option<Arc<LockSession>>,
+        resources: Arc<[Resource]>,
+        token: Token,
+    ) -> ReleasedSeveral {
+        let releases = resources
+            .iter()
+            .map(|resource| Arc::clone(&self).release_on(caller.clone(), resource.clone(), token.clone()));
         let mut count = 0;
         let mut unsettled = None;
         for outcome in join_all(releases).await {
@@ -246,7 +263,7 @@ impl Coordinator {
             .find(|holder| holder.remaining.is_some() && is_target(&holder.token))
             .map(|holder| (resource.clone(), holder.token));
         if target.is_none() && found.state != LockState::Unknown {
-            let permits = match self.held_permits(&resource, client).await {
+            let permits = match self.held_permits(&resource, client, Voters::Sound).await {
                 Ok(permits) => permits,
                 Err(reason) => return Released::NoQuorum(reason),
             };

@@ -143,6 +143,10 @@ pub trait Ballot<V>: Send + Sync {
     fn generation(&self) -> Option<u32> {
         None
     }
+    /// Returns whether the reply of a primary in its grace period counts.
+    fn accepts_grace(&self) -> bool {
+        false
+    }
     /// Returns whether this round grants something, such as a lock, and was started more than [`ROUND_MAX_DURATION`]
     /// ago. If so, further votes must not count: a primary that voted early may since have lost its data and been
     /// refilled without that vote.
@@ -182,6 +186,10 @@ impl<V: Vote> Ticket<V> {
     /// Returns the view in which this ticket's round started, or `None` if the round counts no votes.
     pub fn generation(&self) -> Option<u32> {
         self.ballot.generation()
+    }
+
+    pub(crate) fn accepts_grace(&self) -> bool {
+        self.ballot.accepts_grace()
     }
 
     /// Reports the remaining ttl of the lock that blocked this acquire; `None` if it never expires or is unknown. Must
@@ -272,6 +280,18 @@ pub(crate) trait Count: Send + 'static {
     fn is_wanted(&self) -> bool {
         true
     }
+
+    fn voters(&self) -> Voters {
+        Voters::Sound
+    }
+}
+
+/// The primaries whose replies count in a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Voters {
+    Sound,
+    /// For a read that is only shown: those in their grace period lack the locks that are not yet reclaimed.
+    SoundOrInGrace,
 }
 
 /// A single-stage round: one request goes to the primaries, and their votes are counted as they arrive. All rounds are
@@ -334,6 +354,10 @@ impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
 
     fn generation(&self) -> Option<u32> {
         Some(self.quorum.generation())
+    }
+
+    fn accepts_grace(&self) -> bool {
+        self.with(C::voters) == Voters::SoundOrInGrace
     }
 
     fn is_overdue(&self) -> bool {

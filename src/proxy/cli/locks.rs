@@ -48,7 +48,13 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     let mut text = table(["LOCK", "OWNER", "ENDS IN", "WAITING", "CLIENT", "HOLDER"], &lines);
     let count = lines.len();
     let noun = if count == 1 { "lock" } else { "locks" };
-    let more = if count < max { "" } else { " There may be more: --count, --match." };
+    let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
+        " The list is incomplete: after a data loss, it lacks the locks that have not been reclaimed."
+    } else if count < max {
+        ""
+    } else {
+        " There may be more: --count, --match."
+    };
     // Writing to a string cannot fail.
     let _ = writeln!(text, "\n{count} {noun}.{more}");
     text
@@ -70,7 +76,7 @@ fn line(lock: Fields<'_>) -> [String; 6] {
 fn as_json(locks: &[Fields<'_>]) -> String {
     let text = |lock: Fields<'_>, name: &str| lock.bytes(name).map(|text| String::from_utf8_lossy(text).into_owned());
     let lock = |lock: &Fields<'_>| {
-        json!({
+        let mut fields = json!({
             "key": text(*lock, "key"),
             "ttl_ms": lock.number("ttl"),
             "owner": text(*lock, "owner"),
@@ -78,7 +84,11 @@ fn as_json(locks: &[Fields<'_>]) -> String {
             "mode": text(*lock, "mode"),
             "client": text(*lock, "session"),
             "waiters": lock.number("waiters"),
-        })
+        });
+        if lock.number("incomplete").is_some() {
+            fields["incomplete"] = true.into();
+        }
+        fields
     };
     format!("{}\n", Value::Array(locks.iter().map(lock).collect()))
 }

@@ -33,6 +33,7 @@ pub struct FoundLock<'a> {
     pub waiters: usize,
     /// Each primary's answer about the lock: free, held, quarantined or unknown.
     pub inspect: &'a InspectTally,
+    pub is_incomplete: bool,
 }
 
 impl Rinspect {
@@ -46,7 +47,7 @@ impl Rinspect {
 
     /// Builds the reply to `RINSPECT`. `primaries` yields the ID and address of each primary.
     pub fn found<'a>(found: FoundLock<'_>, primaries: impl Iterator<Item = (NodeId, &'a str)>) -> Reply {
-        let FoundLock { state, mode, holders, holder, session, waiters, inspect } = found;
+        let FoundLock { state, mode, holders, holder, session, waiters, inspect, is_incomplete } = found;
         let (token, remaining) = holder.unzip();
         let primary = |(node, address): (NodeId, &str)| {
             let (state, remaining) = match inspect.vote(node) {
@@ -61,7 +62,7 @@ impl Rinspect {
                 (word("ttl"), remaining.map_or(Reply::Null, millis)),
             ])
         };
-        Reply::Map(vec![
+        let mut fields = vec![
             (
                 word("state"),
                 word(match state {
@@ -82,8 +83,15 @@ impl Rinspect {
             (word("primaries"), Reply::Array(primaries.map(primary).collect())),
             (word("mode"), mode.map_or(Reply::Null, mode_word)),
             (word("holders"), number(holders)),
-        ])
+        ];
+        fields.extend(incomplete(is_incomplete));
+        Reply::Map(fields)
     }
+}
+
+/// Returns the field that marks a reply from a grace period. Other replies lack it.
+pub(super) fn incomplete(is_incomplete: bool) -> Option<(Reply, Reply)> {
+    is_incomplete.then(|| (word("incomplete"), Reply::Integer(1)))
 }
 
 pub(super) fn word(word: &'static str) -> Reply {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::rinspect::{millis, mode_word, number, text, word};
+use super::rinspect::{incomplete, millis, mode_word, number, text, word};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits, integer};
 use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT};
@@ -36,6 +36,8 @@ pub struct HeldLock {
     pub session: Option<String>,
     /// The number of this proxy's clients that are waiting for the lock.
     pub waiters: usize,
+    /// Whether the list may lack locks, because of a grace period.
+    pub is_incomplete: bool,
 }
 
 impl Rlocks {
@@ -72,7 +74,7 @@ impl HeldLock {
 
     fn into_reply(self) -> Reply {
         let owner = Token::owner_in(&self.token).map_or(Reply::Null, |name| Reply::Bulk(Bytes::copy_from_slice(name)));
-        Reply::Map(vec![
+        let mut fields = vec![
             (word("key"), Reply::Bulk(Bytes::copy_from_slice(self.resource.as_bytes()))),
             (word("ttl"), self.remaining.map_or(Reply::Null, millis)),
             (word("owner"), owner),
@@ -80,7 +82,9 @@ impl HeldLock {
             (word("mode"), mode_word(self.mode)),
             (word("session"), self.session.map_or(Reply::Null, text)),
             (word("waiters"), number(self.waiters)),
-        ])
+        ];
+        fields.extend(incomplete(self.is_incomplete));
+        Reply::Map(fields)
     }
 }
 

@@ -181,10 +181,12 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 /// even if replies are pending. The connection's idle timer is not reset on every request: when it fires, the session
 /// checks the time of the last activity and sleeps for the remainder.
 ///
-/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. That includes
-/// the holder of a plain lock, whose token works on any connection: waiting for it would only keep the next process
-/// from starting. A client with a session lock or a transaction is closed when it is idle, or near the end of the drain.
-/// So no client is cut off in the middle of a reply.
+/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. A client with a
+/// session lock or a transaction is closed when it is idle, or near the end of the drain. So no client is cut off in the
+/// middle of a reply.
+///
+/// The holders of plain locks may release and renew them for a fixed time, and are then closed together. One that was
+/// closed earlier could not renew until the others had let the next process start.
 pub(super) struct Idle {
     limit: Option<Duration>,
     connected_at: Instant,
@@ -192,6 +194,8 @@ pub(super) struct Idle {
     active_at: Instant,
     /// During a drain, the time at which the connection is closed even if it is active. `None` until the drain begins.
     drain_deadline_at: Option<Instant>,
+    /// During a drain, until when the holder of a plain lock stays connected.
+    holds_until: Option<Instant>,
     /// When to check next whether the connection has been idle for too long or has reached its shutdown deadline.
     /// `None` if neither applies.
     pub(super) due: Option<Instant>,
@@ -200,7 +204,14 @@ pub(super) struct Idle {
 impl Idle {
     pub(super) fn new(limit: Option<Duration>) -> Self {
         let now = Instant::now();
-        Self { limit, connected_at: now, active_at: now, drain_deadline_at: None, due: limit.map(|limit| now + limit) }
+        Self {
+            limit,
+            connected_at: now,
+            active_at: now,
+            drain_deadline_at: None,
+            holds_until: None,
+            due: limit.map(|limit| now + limit),
+        }
     }
 
     fn reset(&mut self, due: Instant) {
@@ -227,7 +238,13 @@ impl Session {
         self.idle.limit = Some(limit);
         self.idle.active_at = now;
         self.idle.drain_deadline_at = Some(now + self.service.drain_deadline);
+        self.idle.holds_until = Some(now + quiet);
         self.idle.reset(now + limit);
+    }
+
+    /// Whether a drain still waits for the client to release a plain lock.
+    pub(super) fn may_release(&self) -> bool {
+        self.held.any() && self.idle.holds_until.is_none_or(|until| Instant::now() < until)
     }
 
     /// Called when the connection's idle timer fires. Closes the connection if it has been idle for its whole idle
@@ -279,6 +296,7 @@ impl Session {
             && self.replies.is_empty()
             && self.client.is_between_requests()
             && !self.locks.has_locks()
+            && !self.may_release()
             && relay.is_none_or(|relay| relay.has_nothing_to_finish() && !relay.has_deliverable())
     }
 }

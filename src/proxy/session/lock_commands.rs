@@ -218,7 +218,7 @@ impl QueuedCommand {
             LockCommand::Rlock(command) if command.options.session.is_none() => {
                 Either::Left(Either::Left(acquire_unbound(command, read_at, coordinator, Arc::clone(presence))))
             }
-            LockCommand::Runlock(command) => Either::Left(Either::Right(release(command, coordinator))),
+            LockCommand::Runlock(command) => Either::Left(Either::Right(release(command, coordinator, lock_session))),
             command => {
                 let presence = Arc::clone(presence);
                 // Box each future separately: a common one would be as large as the largest.
@@ -278,9 +278,10 @@ async fn acquire(
 fn release(
     Runlock { resource, token }: Runlock,
     coordinator: Arc<Coordinator>,
+    lock_session: Option<Arc<LockSession>>,
 ) -> impl Future<Output = Settled<LockReply>> + Send {
     let (resource, token) = record_of(resource, token);
-    coordinator.release(resource, token).map(|ended| {
+    coordinator.release_on(lock_session, resource, token).map(|ended| {
         Settled::Reply(match ended {
             Released::Released => Runlock::released(),
             Released::NotHeld => Runlock::not_held(),
@@ -297,8 +298,8 @@ async fn extend(
 ) -> Settled<LockReply> {
     let (resource, token) = record_of(resource, token);
     let retry = retry(within, wait, &coordinator, client);
-    let extended = match lock_session.zip(session) {
-        None => coordinator.extend(resource, token, ttl, retry).await,
+    let extended = match lock_session.clone().zip(session) {
+        None => coordinator.extend_on(lock_session, resource, token, ttl, retry).await,
         Some(target) => match Box::pin(coordinator.resume(resource, token, ttl, retry, target)).await {
             Ok(extended) => extended,
             Err(error) => return unreserved(error),
@@ -341,20 +342,20 @@ async fn run(
         LockCommand::Rlock(Rlock { resource, ttl, options }) => {
             acquire((Resources::One(resource), ttl, options), read_at, coordinator, presence, lock_session).await
         }
-        LockCommand::Runlock(command) => release(command, coordinator).await,
+        LockCommand::Runlock(command) => release(command, coordinator, lock_session).await,
         LockCommand::Rextend(command) => extend(command, coordinator, presence, lock_session).await,
         LockCommand::Rmlock(Rmlock { resources, ttl, options }) => {
             acquire((Resources::Several(resources), ttl, options), read_at, coordinator, presence, lock_session).await
         }
         LockCommand::Rmunlock(Rmunlock { resources, token }) => {
-            Settled::Reply(match coordinator.release_several(resources, token).await {
+            Settled::Reply(match coordinator.release_several(lock_session, resources, token).await {
                 ReleasedSeveral::Released(count) => Rmunlock::released(count),
                 ReleasedSeveral::NoQuorum(reason) => no_quorum_reply(reason),
             })
         }
         LockCommand::Rmextend(Rmextend { resources, token, ttl, within, wait }) => {
             let retry = retry(within, wait, &coordinator, presence);
-            match coordinator.extend_several(resources, token, ttl, retry).await {
+            match coordinator.extend_several(lock_session, resources, token, ttl, retry).await {
                 ExtendedSeveral::Extended(extensions) => Settled::Timed(LockReply::ExtendedSeveral(extensions)),
                 ExtendedSeveral::Lost => Settled::Reply(Rextend::lost()),
                 ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
@@ -376,6 +377,7 @@ async fn run(
                 session: holder.and_then(|holder| service.client_name(holder.client)),
                 waiters,
                 inspect: &found.inspect,
+                is_incomplete: found.is_incomplete,
             };
             Settled::Reply(Rinspect::found(lock, primaries))
         }

@@ -18,7 +18,7 @@ use crate::coordinator::{ClientPresence, Coordinator, LockHolder, NoQuorum, Rele
 use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES};
 use crate::lock::Resource;
 use crate::primary::health::Obstacle;
-use crate::primary::{Applied, NoVoteReason};
+use crate::primary::{Applied, NoVoteReason, PrimarySnapshot};
 use crate::protocol::Reply;
 use crate::telemetry::text;
 
@@ -119,8 +119,11 @@ pub(super) async fn list(
     // One listing at a time, because each opens connections to the primaries.
     let Ok(_turn) = service.listing.acquire().await else { return Reply::NullArray };
     let snapshot = (service.server_view(service.clock.now()).primaries)();
-    if snapshot.primaries.iter().filter(|primary| primary.is_readable).count() < snapshot.quorum.needed() {
-        return Reply::Error(format!("NOQUORUM {}", snapshot.without_quorum()).into());
+    let is_incomplete = snapshot.wait.is_some();
+    let is_readable = |primary: &PrimarySnapshot| primary.is_readable || (is_incomplete && primary.is_in_grace);
+    let no_quorum = || Reply::Error(format!("NOQUORUM {}", snapshot.without_quorum()).into());
+    if snapshot.primaries.iter().filter(|primary| is_readable(primary)).count() < snapshot.quorum.needed() {
+        return no_quorum();
     }
     let bytes = LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2);
     let mut listing = Listing {
@@ -134,7 +137,7 @@ pub(super) async fn list(
     };
     let mut missing = snapshot.quorum.total() - snapshot.quorum.needed() + 1;
     let mut failure = None;
-    let voting = snapshot.primaries.iter().enumerate().filter(|(_, primary)| primary.is_readable);
+    let voting = snapshot.primaries.iter().enumerate().filter(|(_, primary)| is_readable(primary));
     for (index, primary) in voting {
         if missing == 0 || listing.is_full() {
             break;
@@ -149,6 +152,8 @@ pub(super) async fn list(
         Some(failure) if missing > 0 && !listing.is_full() => {
             Reply::Error(format!("NOQUORUM the names of locks could not be read: {failure}").into())
         }
+        // An empty list could not be marked, and would say that no lock is held.
+        _ if is_incomplete && listing.locks.is_empty() => no_quorum(),
         _ => Rlocks::found(listing.locks),
     }
 }
@@ -204,13 +209,21 @@ async fn read_holders(
     name: Resource,
 ) -> Result<(Resource, Vec<HeldLock>), NoQuorum> {
     service.coordinator.admit_listing(client, &name).await?;
-    let found = service.coordinator.holders_of(&name).await;
+    let found = service.coordinator.known_holders_of(&name).await;
     let Some(mode) = found.mode else { return Ok((name, Vec::new())) };
     let lock = name.client_name().into_owned();
     let waiters = service.coordinator.waiters(&lock);
     let held = |LockHolder { token, remaining, client, .. }| {
         let session = service.client_name(client);
-        HeldLock { resource: lock.clone(), mode, remaining, token, session, waiters }
+        HeldLock {
+            resource: lock.clone(),
+            mode,
+            remaining,
+            token,
+            session,
+            waiters,
+            is_incomplete: found.is_incomplete,
+        }
     };
     let locks = found.holders.into_iter().map(held).collect();
     Ok((name, locks))

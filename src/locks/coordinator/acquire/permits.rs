@@ -32,7 +32,7 @@ use crate::lock::{
     AcquireVerdict, DeleteReason, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote,
     Quorum, Resource, Ttl,
 };
-use crate::primary::{Count, operation};
+use crate::primary::{Count, Voters, operation};
 
 /// Collects the replies to a read of a range of permits.
 struct PermitsRead {
@@ -49,7 +49,7 @@ enum ReadUntil {
     /// it is really free.
     Quorum,
     /// Stop once the outstanding replies can no longer change which of the semaphore's permits are held.
-    Settled,
+    Settled(Voters),
 }
 
 impl Count for PermitsRead {
@@ -61,6 +61,10 @@ impl Count for PermitsRead {
             self.seen.answer(holders);
         }
         self.answered.len() >= quorum.needed() && (self.until == ReadUntil::Quorum || self.seen.is_settled(quorum))
+    }
+
+    fn voters(&self) -> Voters {
+        if let ReadUntil::Settled(voters) = self.until { voters } else { Voters::Sound }
     }
 }
 
@@ -240,13 +244,15 @@ impl Coordinator {
         &self,
         resource: &Resource,
         client: &ClientPresence,
+        voters: Voters,
     ) -> Result<Vec<(u16, Bytes)>, NoQuorum> {
         let _turn = client.lock_permit_scan().await;
         let mut next_scan = self.permit_scans.lock().await;
         let mut held = Vec::new();
         for numbers in Permits::MAX.parts(0) {
             sleep_until(*next_scan).await;
-            let seen = self.read_permits(resource, numbers, self.rules.node_timeout, ReadUntil::Settled).await?;
+            let seen =
+                self.read_permits(resource, numbers, self.rules.node_timeout, ReadUntil::Settled(voters)).await?;
             held.extend(seen.held(self.quorum()));
             *next_scan = Instant::now() + PERMIT_SCAN_PAUSE;
         }

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
-use super::leases::BoundLock;
+use super::leases::{BoundLock, LockSession};
 use super::reclaim::Pass;
 use super::repair::Repairable;
 use crate::clock::Clock;
@@ -208,18 +208,32 @@ impl SingleRound<Extending> {
 
 impl Coordinator {
     /// Extends the lock to at least `ttl` from now, if `token` holds it.
-    pub async fn extend(
+    pub fn extend(
         self: Arc<Self>,
         resource: Resource,
         token: Token,
         ttl: Ttl,
         retry: impl Into<Retry>,
+    ) -> impl Future<Output = Extended> {
+        self.extend_on(None, resource, token, ttl, retry)
+    }
+
+    /// Like [`extend`](Self::extend), for the connection `caller`, on which a lost session lock stays lost.
+    pub async fn extend_on(
+        self: Arc<Self>,
+        caller: Option<Arc<LockSession>>,
+        resource: Resource,
+        token: Token,
+        ttl: Ttl,
+        retry: impl Into<Retry>,
     ) -> Extended {
-        let lease = self.leases.find(&resource, &token);
+        let caller = caller.as_deref();
+        let lease = self.lease_for(caller, &resource, &token);
         if let Some(lease) = &lease {
             lease.lock().lease.used();
         }
-        if lease.as_ref().is_some_and(|lease| self.is_lost(lease)) {
+        let is_lost = || lease.as_ref().is_some_and(|lease| self.is_lost_on(caller, lease));
+        if is_lost() {
             self.counters.rextend_lost.increment();
             return Extended::Lost;
         }
@@ -228,15 +242,17 @@ impl Coordinator {
         match verdict {
             ExtendVerdict::Extended => {
                 let extension = round.extension();
-                if lease.as_ref().is_some_and(|lease| self.extended_bound(lease, extension)) {
+                if lease.as_ref().is_some_and(|lease| self.extended_bound(lease, extension) && lease.belongs_to(caller))
+                {
                     self.counters.rextend_lost.increment();
                     return Extended::Lost;
                 }
                 self.counters.rextend_extended.increment();
                 self.note_extension(resource.as_bytes(), token.as_bytes(), extension);
+                let lease = lease.filter(|lease| lease.belongs_to(caller));
                 Extended::Extended(Extension { coordinator: self, round, window, lease })
             }
-            ExtendVerdict::NoQuorum if !lease.as_ref().is_some_and(|lease| self.is_lost(lease)) => {
+            ExtendVerdict::NoQuorum if !is_lost() => {
                 self.counters.rextend_noquorum.increment();
                 let too_late = window.validity(self.clock.now()).is_none();
                 Extended::NoQuorum(if too_late {
@@ -258,15 +274,16 @@ impl Coordinator {
     /// Extends each of these locks that `token` holds to at least `ttl` from now.
     pub async fn extend_several(
         self: Arc<Self>,
+        caller: Option<Arc<LockSession>>,
         resources: Arc<[Resource]>,
         token: Token,
         ttl: Ttl,
         retry: impl Into<Retry>,
     ) -> ExtendedSeveral {
         let retry = retry.into();
-        let extensions = resources
-            .iter()
-            .map(|resource| Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, retry.clone()));
+        let extensions = resources.iter().map(|resource| {
+            Arc::clone(&self).extend_on(caller.clone(), resource.clone(), token.clone(), ttl, retry.clone())
+        });
         let (mut extended, mut is_lost, mut unsettled) = (Vec::new(), false, None);
         for outcome in join_all(extensions).await {
             match outcome {

@@ -16,7 +16,7 @@
 //! deleted, unless it was acquired by take-over and another grant of the same owner may depend on its records.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,6 +25,7 @@ use dashmap::DashSet;
 use tokio::sync::Notify;
 
 use super::renewals::rate;
+use super::resume::Heir;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{BoundLockView, Coordinator, NoQuorum};
@@ -72,6 +73,10 @@ pub(crate) struct BoundLockState {
 }
 
 impl BoundLock {
+    pub(crate) fn belongs_to(&self, connection: Option<&LockSession>) -> bool {
+        connection.is_some_and(|connection| std::ptr::eq(connection, &*self.session))
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, BoundLockState> {
         // Nothing that runs under it panics.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -292,6 +297,10 @@ struct LockSessionState {
     /// The connection's lost session locks, oldest first. They are remembered so that later commands with their tokens
     /// report them as lost, until the connection closes.
     lost: VecDeque<Arc<BoundLock>>,
+    /// The same locks, by name.
+    lost_names: HashSet<ByName>,
+    /// The heirs of its locks, by the locks' numbers.
+    heirs: HashMap<u64, Heir>,
     unreported: Vec<Loss>,
     /// Whether the connection has closed.
     has_left: bool,
@@ -372,39 +381,61 @@ impl LockSession {
         self.lock().bound.insert(ByName(Arc::clone(held)));
     }
 
-    pub(crate) fn unbind(&self, name: &Packed) {
-        self.lock().bound.remove(name);
+    fn unbind(&self, held: &BoundLock) {
+        let mut state = self.lock();
+        state.bound.remove(&held.name);
+        state.heirs.remove(&held.number);
     }
 
     pub(crate) fn bound(&self) -> Vec<Arc<BoundLock>> {
         self.lock().bound.iter().map(|bound| Arc::clone(&bound.0)).collect()
     }
 
-    /// Moves a session lock to the connection's list of lost locks, which holds at most `max`, and notifies the client
-    /// if it asked for that (NOTIFY). Returns the lock that the caller must remove from the registry, if any: the
-    /// oldest if the list overflowed, or `held` itself if the connection has closed.
-    pub(crate) fn lose(&self, held: &Arc<BoundLock>, max: usize) -> Option<Arc<BoundLock>> {
+    /// Adds a session lock to the connection's lost locks, of which it keeps the last `max`. Notifies the client if
+    /// `notify`.
+    fn lose(&self, held: &Arc<BoundLock>, notify: bool, max: usize) {
         let mut state = self.lock();
         state.bound.remove(&held.name);
         if state.has_left {
-            return Some(Arc::clone(held));
+            return;
         }
         state.lost.push_back(Arc::clone(held));
-        let forgotten = if state.lost.len() > max { state.lost.pop_front() } else { None };
-        if held.notify && state.unreported.len() < max {
+        state.lost_names.insert(ByName(Arc::clone(held)));
+        if state.lost.len() > max
+            && let Some(oldest) = state.lost.pop_front()
+        {
+            state.lost_names.remove(&oldest.name);
+        }
+        if notify && state.unreported.len() < max {
             let (resource, token) = held.name.unpack();
             state.unreported.push(Loss { resource, token });
             drop(state);
             self.notify.notify_one();
         }
-        forgotten
     }
 
-    /// Marks the connection as closed, and returns its lost locks, which no longer need to be remembered.
-    pub(crate) fn leave(&self) -> VecDeque<Arc<BoundLock>> {
+    fn find_lost(&self, resource: &Resource, token: &Token) -> Option<Arc<BoundLock>> {
+        let state = self.lock();
+        let lost = Some(&state.lost_names).filter(|lost| !lost.is_empty())?;
+        lost.get(&Packed::new(resource, token)).map(|held| Arc::clone(&held.0))
+    }
+
+    pub(super) fn set_heir(&self, held: &BoundLock, heir: Heir) {
+        self.lock().heirs.insert(held.number, heir);
+    }
+
+    pub(super) fn take_heir(&self, held: &BoundLock) -> Option<Heir> {
+        self.lock().heirs.remove(&held.number)
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.lock().has_left
+    }
+
+    /// Marks the connection as closed, and forgets its lost locks.
+    fn leave(&self) {
         let mut state = self.lock();
-        state.has_left = true;
-        std::mem::take(&mut state.lost)
+        (state.has_left, state.lost, state.lost_names) = (true, VecDeque::new(), HashSet::new());
     }
 
     fn lock(&self) -> MutexGuard<'_, LockSessionState> {
@@ -458,7 +489,7 @@ impl Coordinator {
 
     /// Releases all locks of a connection, as QUIT and RESET do.
     pub fn release_all(&self, session: &LockSession) {
-        session.bound().iter().for_each(|held| self.release_bound(held));
+        session.bound().iter().filter(|held| !self.return_to_heir(held)).for_each(|held| self.release_bound(held));
     }
 
     /// Handles a clean EOF on a connection: releases its session locks if `release_on_close` is set, and otherwise
@@ -473,12 +504,28 @@ impl Coordinator {
     /// Stops renewing the locks of a connection and lets them expire, since the client may still be alive and rely on
     /// them.
     pub fn abandon_all(&self, session: &LockSession) {
-        for held in session.bound() {
-            self.end_lease(&held);
+        // First, so that no lock returns to this connection afterwards.
+        session.leave();
+        for held in session.bound().iter().filter(|held| !self.return_to_heir(held)) {
+            self.end_lease(held);
         }
-        for held in session.leave() {
-            self.leases.forget(&held);
-        }
+    }
+
+    /// Returns the session lock that a command of the connection `caller` refers to. A loss counts only on the connection
+    /// that suffered it, since the holder may have resumed the lock on another.
+    pub(crate) fn lease_for(
+        &self,
+        caller: Option<&LockSession>,
+        resource: &Resource,
+        token: &Token,
+    ) -> Option<Arc<BoundLock>> {
+        let bound = self.leases.find(resource, token);
+        caller.and_then(|caller| caller.find_lost(resource, token)).or(bound)
+    }
+
+    /// Returns whether the session lock is lost, and belongs to the connection `caller`.
+    pub(crate) fn is_lost_on(&self, caller: Option<&LockSession>, held: &Arc<BoundLock>) -> bool {
+        self.is_lost(held) && held.belongs_to(caller)
     }
 
     /// Returns the end of a session lock's confirmed validity, or `None` if the lock has ended or was never bound.
@@ -538,7 +585,7 @@ impl Coordinator {
         let was_alive = held.lock().lease.end();
         if was_alive {
             self.retire(held);
-            held.session.unbind(&held.name);
+            held.session.unbind(held);
             self.leases.forget(held);
         }
         was_alive
@@ -627,9 +674,12 @@ impl Coordinator {
     /// lock.
     pub(crate) fn report_loss(&self, held: &Arc<BoundLock>, reason: &str) {
         self.retire(held);
-        if let Some(forgotten) = held.session.lose(held, self.session_limits.max_per_connection()) {
-            self.leases.forget(&forgotten);
+        let max = self.session_limits.max_per_connection();
+        if let Some((heir, notify)) = held.session.take_heir(held).and_then(Heir::connected) {
+            heir.lose(held, notify, max);
         }
+        held.session.lose(held, held.notify, max);
+        self.leases.forget(held);
         self.counters.session_lost.increment();
         self.loss_log.record(held.name.resource(), held.session.client(), reason);
     }

@@ -1,9 +1,34 @@
 //! `REXTEND … SESSION`: binds a held lock to a connection, without changing its token.
+//!
+//! A resume on an older connection than the lock's present one may be a request that the client has abandoned, and that a
+//! load balancer delivers late. The lock moves all the same, since a connection pool does that too. But the newer
+//! connection becomes its *heir*: it gets the lock back if the older one ends first, and is told of a loss.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 
+use super::leases::BoundLock;
 use crate::coordinator::{Binding, Coordinator, Extended, LockSession, ReserveError, Retry};
 use crate::lock::{Lease, NodeSet, Packed, Resource, Token, Ttl};
+
+#[derive(Debug)]
+pub(super) struct Heir {
+    session: Weak<LockSession>,
+    notify: bool,
+}
+
+impl Heir {
+    /// Returns the connection, and whether it has asked for notices, unless it has closed.
+    pub(super) fn connected(self) -> Option<(Arc<LockSession>, bool)> {
+        Some((self.session.upgrade().filter(|session| !session.has_left())?, self.notify))
+    }
+
+    /// Returns the heir of a lock that moves from `previous` to `next`.
+    fn after(previous: &BoundLock, next: &LockSession) -> Option<Self> {
+        let earlier = previous.session.take_heir(previous).and_then(Self::connected);
+        let (session, notify) = earlier.unwrap_or_else(|| (Arc::clone(&previous.session), previous.notify));
+        (session.client() > next.client()).then(|| Self { session: Arc::downgrade(&session), notify })
+    }
+}
 
 impl Coordinator {
     /// Extends the lock, and renews it for `session` from now on.
@@ -15,12 +40,14 @@ impl Coordinator {
         retry: impl Into<Retry>,
         (session, Binding { notify }): (Arc<LockSession>, Binding),
     ) -> Result<Extended, ReserveError> {
-        let mut extended = Arc::clone(&self).extend(resource.clone(), token.clone(), ttl, retry).await;
+        let caller = Some(Arc::clone(&session));
+        let mut extended = Arc::clone(&self).extend_on(caller, resource.clone(), token.clone(), ttl, retry).await;
         let Extended::Extended(extension) = &mut extended else { return Ok(extended) };
 
         let _turn = self.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
-        let previous = self.leases.find(&resource, &token);
-        match previous.as_ref().filter(|held| Arc::ptr_eq(&held.session, &session)) {
+        let previous = self.lease_for(Some(&session), &resource, &token);
+        match previous.as_ref().filter(|held| held.belongs_to(Some(&session))) {
+            Some(held) if held.lock().lease.is_lost() => return Ok(Extended::Lost),
             Some(held) if held.notify == notify => return Ok(extended),
             // The close of the previous connection would release the lock under its holder.
             None if self.rules.sessions.release_on_close => return Err(ReserveError::ReleaseOnClose),
@@ -28,18 +55,39 @@ impl Coordinator {
             _ => {}
         }
         let slot = self.reserve(&session)?;
+        let heir = previous.as_ref().and_then(|previous| Heir::after(previous, &session));
         if let Some(previous) = previous {
             self.end_lease(&previous);
-            if previous.lock().lease.is_lost() {
-                return Ok(Extended::Lost);
-            }
             // Another thread may have ended it, and not yet unregistered it.
             self.leases.forget(&previous);
         }
         let lease = Lease::offered(extension.round.extension(), NodeSet::EMPTY, &self.lease_rules());
         let held = self.leases.bind(Packed::new(&resource, &token), lease, slot, notify);
+        if let Some(heir) = heir {
+            session.set_heir(&held, heir);
+        }
         self.hand_over_bound(&held);
         extension.lease = Some(held);
         Ok(extended)
+    }
+
+    /// Moves a lock whose connection gives it up to its heir. Returns false if it has none.
+    pub(super) fn return_to_heir(&self, held: &Arc<BoundLock>) -> bool {
+        let Some((session, notify)) = held.session.take_heir(held).and_then(Heir::connected) else { return false };
+        let _turn = self.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lease = held.lock().lease.clone();
+        if self.end_lease(held)
+            // The limits admitted this lock before.
+            && let Some(slot) = self.leases.reserve(&session, usize::MAX, usize::MAX)
+        {
+            // The verdict of a renewal in flight goes to the lease that has just ended.
+            lease.unsettled(self.clock.now(), 0);
+            let returned = self.leases.bind(held.name.clone(), lease, slot, notify);
+            self.hand_over_bound(&returned);
+            if session.has_left() {
+                self.end_lease(&returned);
+            }
+        }
+        true
     }
 }

@@ -128,7 +128,8 @@ impl Follower<'_> {
             let asked = self.clock.now();
             let Some((master, replicas)) = locked(&self.reports).in_doubt(asked) else { continue };
             let replicas: Vec<Endpoint> = replicas.into_iter().map(|replica| self.service.server(replica)).collect();
-            if !join_all(replicas.iter().map(|replica| client.follows(replica, &master))).await.contains(&false) {
+            let server = self.service.server(master.clone());
+            if !join_all(replicas.iter().map(|replica| client.follows(replica, &server))).await.contains(&false) {
                 let mut reports = locked(&self.reports);
                 reports.confirm(&master, asked);
                 self.locator.confirm_until(reports.confirmed_until());

@@ -20,7 +20,7 @@ use super::{LOST, RunEnd, end_by, print_message, stop_this_process};
 use crate::cli::args::duration;
 use crate::cli::{Exit, log, proxy};
 use crate::limits::RUN_STEP_TIMEOUT;
-use crate::lock::JobTimes;
+use crate::lock::{JobTimes, Moment};
 use crate::protocol::Answer;
 use crate::telemetry::forward_notices;
 
@@ -69,6 +69,10 @@ pub struct ExtendArgs {
     /// How long the lock lasts from now, at most the proxy's maximum ttl. A lock is never shortened
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     ttl: Duration,
+    /// The lock's remaining validity. `extend` tries for that long, and keeps the lock even if most primaries have lost
+    /// their data. Compute it for each call: a value that is too high can give the lock two holders
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    within: Option<Duration>,
     #[command(flatten)]
     holder: HolderArgs,
 }
@@ -127,15 +131,47 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
 }
 
 /// Runs `redlock-proxy extend`: makes a held lock last for `--ttl` from now.
-pub(in crate::cli) fn extend(ExtendArgs { ttl, holder }: &ExtendArgs) -> ExitCode {
+pub(in crate::cli) fn extend(ExtendArgs { ttl, within, holder }: &ExtendArgs) -> ExitCode {
+    let began = now();
     holder.step("extend").run(async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
-        match holder.send(client, &rextend(&holder.key, &holder.token()?, *ttl)).await? {
+        let command = rextend(&holder.key, &holder.token()?, *ttl);
+        let reclaimed = match within {
+            Some(within) => send_within(client, &command, began.after(*within)).await?,
+            None => None,
+        };
+        let answer = match reclaimed {
+            Some(answer) => answer,
+            None => holder.send(client, &command).await?,
+        };
+        match answer {
             Answer::Integer(validity) => Ok(format!("locked for {}", proxy::duration(validity.unsigned_abs()))),
             Answer::Null => Err(not_held()),
             _ => Err(Failure::Unavailable("unexpected reply to REXTEND".to_owned())),
         }
     })
+}
+
+/// Retries an extension with `WITHIN` until the validity ends at `until`. Returns `None` if only a plain extension can
+/// tell whether the lock is held.
+async fn send_within(client: &mut LockClient, command: &[String], until: Moment) -> Result<Option<Answer>, Failure> {
+    loop {
+        let left = until.since(now());
+        if left.as_millis() == 0 {
+            return Ok(None);
+        }
+        // The rest of the validity is left for other proxies, in case this one hangs.
+        let within = left.min(RUN_STEP_TIMEOUT / 2).as_millis().to_string();
+        match client.ask(&[command, &["WITHIN".to_owned(), within]].concat(), RUN_STEP_TIMEOUT).await {
+            // A reclaim counts only within the previous validity.
+            Ok(answer) => return Ok(Some(answer).filter(|_| now() < until)),
+            Err(error) if error.lacks_option() => return Ok(None),
+            Err(error) => match client.fail_over(&error, until.since(now()).min(RUN_STEP_TIMEOUT / 2)).await {
+                Err(Failure::Unavailable(_)) => return Ok(None),
+                other => other?,
+            },
+        }
+    }
 }
 
 /// Runs `redlock-proxy unlock`: releases a held lock.

@@ -30,6 +30,7 @@ fn a_listed_lock_shows_no_token() {
         token: format!("worker:{digits}").into(),
         session: None,
         waiters: 2,
+        is_incomplete: false,
     };
     let shown = format!("{:?}", Rlocks::found(vec![lock]));
     assert!(shown.contains("worker") && shown.contains("1500") && !shown.contains(digits), "{shown}");
