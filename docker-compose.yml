@@ -12,9 +12,9 @@ x-server: &server
   command:
     - dragonfly
     - --logtostderr
-    # No persistence: a lock loaded from an old snapshot may have been released long ago. A primary restarts empty while
-    # the other two hold the locks, so restart one at a time.
-    - --dbfilename=
+    # One snapshot, written at shutdown. With it, `trust_disk` resumes locking seconds after a restart of the whole stack.
+    - --dir=/data
+    - --dbfilename=dump
     # Dragonfly needs 256 MB per thread, and defaults to one thread per core.
     - --proactor_threads=1
     - --maxmemory=512mb
@@ -32,11 +32,19 @@ x-server: &server
   restart: unless-stopped
 
 services:
-  primary-1: *server
-  primary-2: *server
-  primary-3: *server
-  # All other commands go here. It has no persistence either: to keep data, mount a volume and remove `--dbfilename=`.
-  upstream: *server
+  primary-1:
+    <<: *server
+    volumes: ["primary-1:/data"]
+  primary-2:
+    <<: *server
+    volumes: ["primary-2:/data"]
+  primary-3:
+    <<: *server
+    volumes: ["primary-3:/data"]
+  # All other commands go here.
+  upstream:
+    <<: *server
+    volumes: ["upstream:/data"]
 
   proxy:
     build: .
@@ -59,3 +67,10 @@ services:
     # Longer than `shutdown_grace_ms`, so that pending releases are sent before the proxy is killed.
     stop_grace_period: 15s
     restart: unless-stopped
+
+# `docker compose down --volumes` deletes the locks and the data.
+volumes:
+  primary-1:
+  primary-2:
+  primary-3:
+  upstream:

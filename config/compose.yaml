@@ -12,6 +12,9 @@ primaries:
 # The stack starts without locks. Omit this in production, where unmarked primaries may have just lost their data.
 new_set: at_once
 
+# The primaries keep their locks in volumes.
+trust_disk: on
+
 upstream: upstream:6379
 
 auth:

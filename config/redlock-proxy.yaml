@@ -151,6 +151,14 @@ refill_wait_ms: 500 # milliseconds, 500 to 60000
 # Whether holders keep their locks when a majority of the primaries loses its data.
 reclaim: true # true or false
 
+# Whether a majority of primaries that restarts with all its data grants locks again within seconds, instead of after
+# max_ttl_ms. Needs a synced log, or a snapshot at shutdown and at no other time.
+trust_disk: false # true or false
+
+# What it means that a primary has evicted keys. `quarantine` treats it as a data loss. With `ignore` the primary goes
+# on voting, and an evicted lock can get a second holder.
+evictions: quarantine # quarantine or ignore
+
 # Sets when voting starts on primaries that no proxy has used before. `wait` delays voting by max_ttl_ms, in case the
 # primaries have just lost their locks; `at_once` does not delay voting.
 new_set: wait # wait or at_once

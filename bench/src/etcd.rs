@@ -1,6 +1,4 @@
 //! A cluster of etcd members on loopback ports, with default settings.
-//!
-//! The members keep their data on a file system in memory, because the primaries write nothing to disk either.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,6 +7,15 @@ use std::time::Duration;
 use support::free_port;
 use support::programs::Listening;
 use tempfile::TempDir;
+
+/// Where servers keep their data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Storage {
+    /// Primaries write nothing, and etcd writes to a file system in memory.
+    Memory,
+    /// Both sync every write to the disk of the temporary folder.
+    Disk,
+}
 
 /// A running etcd cluster.
 pub struct Etcd {
@@ -24,8 +31,9 @@ fn url(port: u16) -> String {
 
 impl Etcd {
     /// Starts `count` members of the `etcd` on PATH. They may not have elected a leader yet.
-    pub async fn start(count: usize) -> Self {
-        let data = TempDir::new_in("/dev/shm").expect("a temporary folder can be made in /dev/shm");
+    pub async fn start(count: usize, storage: Storage) -> Self {
+        let data = if storage == Storage::Memory { TempDir::new_in("/dev/shm") } else { TempDir::new() };
+        let data = data.expect("a temporary folder can be made");
         let addresses = (0..count).map(|_| (free_port(), url(free_port()))).collect();
         let mut etcd = Self { members: Vec::new(), addresses, data };
         for index in 0..count {

@@ -126,6 +126,7 @@ fn main() -> ExitCode {
         kind: Kind::any(),
         primaries: arguments.primaries.into(),
         bytes_per_second: None,
+        storage: bench::etcd::Storage::Memory,
     };
     let stand = Stand::start(&parts);
     let changes = stand.wait(uncommitted_changes());

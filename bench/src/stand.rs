@@ -4,11 +4,12 @@ use std::iter;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use support::{Fleet, Footprint, Kind, Proxy, ProxyOptions, Server};
+use support::{Fleet, Footprint, Kind, Proxy, ProxyOptions, Server, ServerOptions};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::connections::Connections;
+use crate::etcd::Storage;
 use crate::floor::{Delete, Floor};
 use crate::lines::Lines;
 use crate::load::{Load, Measured, Work, run};
@@ -32,6 +33,8 @@ pub struct Parts {
     pub primaries: usize,
     /// The bandwidth limit to each primary, if any.
     pub bytes_per_second: Option<u32>,
+    /// Where the primaries keep their data.
+    pub storage: Storage,
 }
 
 /// The running processes of a benchmark: the primaries and the proxy.
@@ -143,7 +146,8 @@ fn unix_address(folder: &TempDir) -> String {
 }
 
 async fn start(parts: &Parts, unix_address: String) -> (Fleet, Delete, Option<ThrottledLinks>, Proxy) {
-    let fleet = Fleet::start(parts.kind, parts.primaries).await;
+    let servers = if parts.storage == Storage::Disk { ServerOptions::syncing() } else { ServerOptions::default() };
+    let fleet = Fleet::start_with(parts.kind, parts.primaries, servers).await;
     let delete = Delete::found_on(&fleet).await;
     let throttled = parts.bytes_per_second.map(|width| ThrottledLinks::to(fleet.addresses(), width));
     let options = ProxyOptions::new(throttled.as_ref().map_or_else(|| fleet.addresses(), ThrottledLinks::addresses));

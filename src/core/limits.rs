@@ -55,6 +55,12 @@ pub const HOLDER_BYTES: usize = 4096;
 /// How far a primary's clock may run ahead of the expected time, beyond the drift allowance and the uncertainty of a
 /// round trip, before it is considered to have jumped forward.
 pub const CLOCK_STEP: Duration = Duration::from_millis(50);
+/// How much a majority's clocks may gain, by steps or in a restart, before their records count as lost.
+pub const CLOCK_GAIN: Duration = Duration::from_secs(2);
+/// For how long a seal may go without a new stamp while its member is sound, in milliseconds.
+pub const SEAL_LAPSE_MS: u64 = 10_000;
+/// How often the marker of a grace period is renewed. It expires after at least 10 s.
+pub const GRACE_RENEWAL: Duration = Duration::from_secs(2);
 /// How long to wait before marking a primary without a marker as having lost data, in a set created by a proxy version
 /// that stored no membership record. During that time another proxy may still be writing the marker.
 pub const RECHECK_DELAY: Duration = Duration::from_secs(1);

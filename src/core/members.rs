@@ -13,7 +13,7 @@
 //! epoch, and is *quarantined* until it has been [refilled](RefillOrder) or every lock that it may have lost has
 //! expired. If the loss was a failover, the old server may still be running; `failover` keeps it from voting. `wait`
 //! covers a set whose primaries are all quarantined, as those of a new set are, and `grace` lets holders keep their
-//! locks meanwhile.
+//! locks meanwhile. `intact` recognizes restarts that lost nothing, and `clock_steps` the steps that need no quarantine.
 //!
 //! # Members
 //!
@@ -34,7 +34,10 @@
 //! that reaches it through a tunnel can identify it, and restore the name after a data loss.
 
 mod change;
+mod clock_steps;
 mod clock_watch;
+mod intact;
+mod seal;
 mod failover;
 mod grace;
 mod incarnations;
@@ -56,6 +59,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 pub use self::change::{BallotNumber, CandidateState, ChangeStep, MemberChange, Obstacle, Outbid, Promise};
+use self::clock_steps::ToleratedStep;
 pub use self::clock_watch::ClockReading;
 pub use self::failover::sources_needed;
 use self::failover::{LastVote, Superseded, Views};
@@ -63,8 +67,11 @@ pub use self::grace::Grace;
 pub use self::incarnations::{Incarnation, Incarnations};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 use self::peer::KnownPrimary;
-pub use self::reason::{BEGIN, BEGIN_NOW, EvictionPolicy, NoVoteReason, OtherError, OtherKind, QuarantineReason};
+pub use self::reason::{
+    BEGIN, BEGIN_NOW, Distrust, EvictionPolicy, NoVoteReason, OtherError, OtherKind, QuarantineReason,
+};
 pub use self::record::{Members, Name, is_member_name};
+pub use self::seal::{DiskReading, Persistence, Seal, SealState, SealStep};
 pub use self::server::{ServerId, process_of};
 pub use self::wait::{SetWait, WaitCause, Waiver};
 use crate::limits::{MARKING_RETRY_DELAY, RECHECK_DELAY};
@@ -92,6 +99,8 @@ pub struct MemberRules {
     pub at_once: bool,
     /// How long a server may still vote after Sentinel has replaced it, or its host name has moved. Zero without either.
     pub confirmation: Duration,
+    /// Whether a member that restarts with a valid [`Seal`] is intact.
+    pub trusts_disk: bool,
 }
 
 /// The result of one probe of a primary: its clock, and the bookkeeping keys that the proxy stores on it.
@@ -146,11 +155,18 @@ pub struct RefillOrder {
     /// The length of a quarantine. No lock is granted for longer.
     pub quarantine: Duration,
     /// The sources, each with its marker: the members that are connected, may vote, and have stored the target's new
-    /// incarnation.
+    /// incarnation. If too few vote, intact members are sources too. Their markers are in the state `forgot`.
     pub sources: Vec<(NodeId, Marker)>,
     /// Number of sources that must be read to be sure of finding every lock. With fewer there is no refill, and the
     /// quarantine runs its full length.
     pub needed: usize,
+}
+
+impl RefillOrder {
+    /// Whether a source is intact rather than sound, so that its records may expire early.
+    pub fn has_intact_source(&self) -> bool {
+        self.sources.iter().any(|(_, marker)| marker.state == MarkerState::Forgot)
+    }
 }
 
 /// A plan for restarting, at an operator's request (`RPRIMARIES BEGIN`), a stuck set.
@@ -193,6 +209,8 @@ pub struct Membership {
     /// before this time is probed again, because the record may be written on that member only with fresh evidence that
     /// it is not obsolete.
     wants_probes_since: Option<Moment>,
+    /// The recent clock steps by which grants are held back, oldest first.
+    tolerated: Vec<ToleratedStep>,
     quarantines: u64,
     has_changed: bool,
 }
@@ -238,6 +256,7 @@ impl Membership {
             views: Views::FIRST,
             has_seen_sound: false,
             wants_probes_since: None,
+            tolerated: Vec::new(),
             quarantines: 0,
             has_changed: false,
         })
@@ -377,12 +396,15 @@ impl Membership {
                 self.stored_max_ttl = self.stored_max_ttl.max(Some(marker.max_ttl));
             }
             // A grace period also shows that the set was in use.
-            self.has_seen_sound |= peer.memory(now) == Memory::Sound || peer.marker().is_some_and(|it| it.is_in_grace);
+            self.has_seen_sound |= peer.marker().is_some_and(|it| it.state == MarkerState::Sound || it.is_in_grace);
             self.read_record(node);
             self.recompute(now);
         }
         self.classify_clock_steps(now);
         self.note_vote(node);
+        if self.rules.trusts_disk {
+            self.note_sound(node, probe.clock);
+        }
         self.watch_previous_generation(now);
     }
 
@@ -448,6 +470,7 @@ impl Membership {
         self.resolve_conflicting_records();
         // Resolving a conflict may have switched to another record, whose holders' vectors have not been read yet.
         self.compare_incarnations(now);
+        self.weigh_seals();
         let is_proposed = |peer: &KnownPrimary| peer.is_marked(MarkerState::Forgot) && self.holds_newest(peer);
         if self.is_founder() && self.peers.iter().all(is_proposed) && self.has_begun() {
             // All primaries were empty and now hold the proposed record, so none can have lost a lock.
@@ -492,41 +515,6 @@ impl Membership {
                 self.set_current(right.clone());
             }
         }
-    }
-
-    /// Decides whether forward jumps of primaries' clocks count as data losses, since they expire locks early. It
-    /// decides once every other primary has been probed since the jump, or the wait for that has timed out.
-    ///
-    /// If too few clocks are ahead to block a quorum, each jump counts as a data loss. Otherwise the cause is a clock
-    /// that the primaries share, or the proxy's own. Then nothing is written, and only this proxy ignores their votes,
-    /// for the length of a quarantine.
-    fn classify_clock_steps(&mut self, now: Moment) {
-        let is_decidable = |since: Moment| {
-            // Wait for unreachable primaries too: if all links were lost together, it was the proxy that was suspended.
-            let mut others = self.peers.iter().filter(|peer| peer.run.is_some() && peer.step.is_none());
-            now >= self.classification_deadline(since) || others.all(|peer| peer.clock_read >= Some(since))
-        };
-        let steps = || self.peers.iter().filter_map(|peer| peer.step);
-        if !steps().any(is_decidable) {
-            return;
-        }
-        let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
-        let (is_loss, until) = (ahead < self.rules.quorum.blocking(), now.after(self.quarantine()));
-        for peer in self.peers.iter_mut().filter(|peer| peer.step.is_some()) {
-            peer.step = None;
-            if is_loss {
-                peer.record_loss(QuarantineReason::ClockStepped);
-            } else {
-                peer.ignored_until = Some(until);
-                self.quarantines += 1;
-            }
-        }
-        self.has_changed = true;
-    }
-
-    /// The deadline for deciding whether a jump of a primary's clock, seen at `since`, counts as a data loss.
-    fn classification_deadline(&self, since: Moment) -> Moment {
-        since.after(self.rules.probe_interval + self.rules.silence_timeout)
     }
 
     /// After a probe, records when the primary was last seen voting under the newest membership record or, for a newly
@@ -608,6 +596,7 @@ impl Membership {
             return Some(NoVoteReason::NoMember(members.to_string().into()));
         }
         let is_stuck = match peer.held() {
+            None if self.may_be_intact(peer) => false,
             None => !peer.is_unrecorded_voter() && !self.is_witnessed(peer, now) && !self.expects_witnesses(),
             Some(_) => !self.has_begun() && self.quarantine_left(peer, now).is_zero(),
         };
@@ -634,7 +623,9 @@ impl Membership {
             Some(_) if peer.voted_at.is_none() => {
                 NoVoteReason::Quarantined(QuarantineReason::NewMember, self.quarantine_left(peer, now))
             }
-            _ if self.has_seen_sound => NoVoteReason::Quarantined(peer.reason, self.quarantine_left(peer, now)),
+            _ if self.has_seen_sound => {
+                NoVoteReason::Quarantined(self.reason_of(peer), self.quarantine_left(peer, now))
+            }
             _ => NoVoteReason::Quarantined(QuarantineReason::NewSet, self.quarantine_left(peer, now)),
         }
     }
@@ -661,7 +652,7 @@ impl Membership {
     /// and stores an up-to-date crash vector. Also returns `None` while a jump of any primary's clock relative to the proxy's is
     /// unexplained, since the faulty clock may be the proxy's own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
-        self.order(node, now).filter(|order| !order.marker.is_in_grace)
+        self.order(node, now).filter(|order| !order.marker.is_in_grace && !self.peers[node.index()].is_exposed())
     }
 
     /// Returns the plan for copying only the fencing counters to this primary, if a grace period or too few sources rule
@@ -678,14 +669,20 @@ impl Membership {
         if !waits || !self.has_current_incarnations(peer) || self.peers.iter().any(|peer| peer.distrusts_clock(now)) {
             return None;
         }
+        let uses_disks = self.rules.trusts_disk && self.lacks_sound_sources(now);
         let source = |name: &Name| {
             let source = self.node_of(name)?;
-            (self.votes(source, now).is_ok() && self.has_stored(source, peer)).then_some(())?;
+            let other = &self.peers[source.index()];
+            let is_intact = uses_disks && self.is_intact(other) && !other.is_in_grace();
+            ((is_intact || self.votes(source, now).is_ok()) && self.has_stored(source, peer)).then_some(())?;
             let peer = &self.peers[source.index()];
             Some((source, peer.marker().filter(|_| peer.is_reachable_and_read())?.clone()))
         };
         let sources: Vec<_> = newest.members.names().iter().filter_map(source).collect();
         let mut needed = sources_needed(&newest.members);
+        if sources.iter().any(|(_, marker)| marker.state == MarkerState::Forgot) {
+            needed = needed.max(newest.members.names().len() / 2 + 1);
+        }
         if !newest.is_settled {
             // The previous generation's locks are only certain to be on the members that stayed.
             let is_newcomer = |(source, _): &(NodeId, _)| newest.members.is_newcomer(&self.peers[source.index()].name);
@@ -890,7 +887,8 @@ impl Membership {
             is_in_grace: false,
             needs_record: false,
         };
-        let next = self.record_write(peer, &found, &forgot, now).map(|written| (written, now));
+        let next = self.restart_write(peer, &found, &forgot).or_else(|| self.record_write(peer, &found, &forgot, now));
+        let next = next.map(|written| (written, now));
         let next = next.or_else(|| self.incarnations_write(peer, &found)).or_else(|| {
             let marking = self.marker_write(peer, forgot, now).map(|(marker, due)| {
                 let members = self.newest().map(|members| members.encode_for(&peer.name)).or(found.members.clone());
@@ -907,16 +905,25 @@ impl Membership {
             .map(|since| self.classification_deadline(since))
             .or(peer.ignored_until.filter(|until| now < *until));
         let peer = &mut self.peers[node.index()];
+        let renewal = peer.grace_renewal(now);
         match next.map(|(written, due)| (written, due.max(peer.next_write_at.unwrap_or(due)))) {
             Some((written, due)) if due <= now => {
                 (peer.is_busy, peer.next_write_at) = (true, Some(now.after(MARKING_RETRY_DELAY)));
+                peer.grace_renewed_at = Some(now);
                 MarkerTask::Write { found, written }
+            }
+            _ if renewal.is_some_and(|due| due <= now) => {
+                (peer.is_busy, peer.grace_renewed_at) = (true, Some(now));
+                MarkerTask::Write { written: found.clone(), found }
             }
             _ if is_stale => {
                 peer.is_busy = true;
                 MarkerTask::Probe
             }
-            next => next.map(|(_, due)| due).or(judged).map_or(MarkerTask::Nothing, MarkerTask::At),
+            next => {
+                let due = next.map(|(_, due)| due).or(judged).into_iter().chain(renewal).min();
+                due.map_or(MarkerTask::Nothing, MarkerTask::At)
+            }
         }
     }
 
@@ -971,7 +978,7 @@ impl Membership {
             // The proxy that marked the loss may have missed a raise, and would end the quarantine too early.
             return Some((forgot, now));
         }
-        let sound = Marker { state: MarkerState::Sound, ..marker.clone() };
+        let sound = Some(Marker { state: MarkerState::Sound, ..marker.clone() }).filter(|_| !peer.is_exposed())?;
         if peer.begins_with == Some(marker.epoch) {
             return Some((sound, now));
         }

@@ -63,6 +63,12 @@ pub const READERS_LISTED: usize = 500;
 /// votes that the primary cast before the loss.
 pub const REFILL_WAIT_MS: RangeInclusive<u64> = REFILL_WAIT_MS_DEFAULT..=60_000;
 pub const REFILL_WAIT_MS_DEFAULT: u64 = 500;
+/// The longest time between two checks of a seal, whatever `probe_interval_ms` is.
+pub const SEAL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// How long a proxy waits for another that has voided a seal, before it saves by itself.
+pub const SEAL_PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout of a `SAVE`.
+pub const SEAL_SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum wait before a refill while a proxy of version 0.3 or older may be connected. Such a proxy still counts
 /// votes cast before the loss, so the wait covers its longest lock attempt, even with clock drift.
 pub const REFILL_LEGACY_WAIT: Duration = Duration::from_secs(6);

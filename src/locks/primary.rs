@@ -14,6 +14,7 @@ pub mod operation;
 mod reason;
 pub mod refill;
 pub mod scripts;
+mod sealing;
 mod status;
 mod vote;
 
@@ -58,6 +59,7 @@ pub use self::operation::{Notice, NoticeKind, Operation};
 use self::refill::servers::{RefillWire, refiller};
 use self::refill::veto::publish_off;
 use self::refill::{RefillStatus, Refiller};
+pub use self::sealing::{DiskTrust, SealConnection, Sealer};
 use self::status::Status;
 pub use self::status::{LastError, PrimaryState, VOTES};
 pub use self::vote::{Ballot, Ticket, Vote};
@@ -103,6 +105,7 @@ pub struct Primary {
     links: Arc<Links>,
     members: Option<Arc<SharedMembers>>,
     refiller: Option<Refiller<RefillWire>>,
+    sealer: Option<Arc<Sealer>>,
     write_refusal: Arc<WriteRefusal>,
 }
 
@@ -130,6 +133,8 @@ pub struct PrimarySnapshot {
     /// The status of the primary's refill; `None` if there is nothing to refill.
     pub refill: Option<RefillStatus>,
     pub is_in_grace: bool,
+    /// Whether a restart would be trusted; `None` without `trust_disk`.
+    pub disk: Option<DiskTrust>,
     /// Whether its replies count, even if it refuses writes.
     pub is_readable: bool,
     /// The most recent error on the connection to this primary, if any.
@@ -171,6 +176,7 @@ impl PrimarySnapshot {
             quarantine: Duration::ZERO,
             refill: None,
             is_in_grace: false,
+            disk: None,
             is_readable: false,
             last_error: Some(LastError::Note("a member of the set that this proxy is not configured with".to_owned())),
             max_ttl: None,
@@ -198,6 +204,7 @@ impl Primaries {
             primaries.tasks.spawn(async move { while drivers.next().await.is_some() {} });
         }
         primaries.tasks.extend(primaries.all.iter().cloned().map(Primary::keep_refilled));
+        primaries.tasks.extend(primaries.sealers().into_iter().map(Sealer::run_on_server));
         let search =
             (config.quarantine == Quarantine::Auto).then(|| Search::new(config, Arc::clone(&primaries.refusal)));
         let follower = cluster::Follower::new(primaries.servers.iter().map(|settings| &settings.locator), search);
@@ -255,6 +262,7 @@ impl Primaries {
                 write_refusal: Arc::clone(&settings.write_refusal),
                 members: members.clone(),
                 refiller: refiller_of(node),
+                sealer: Sealer::new(settings, clock, config.trust_disk, SystemEntropy.jitter()).map(Arc::new),
             }));
         }
         (
@@ -276,6 +284,11 @@ impl Primaries {
     /// Returns a handle for submitting lock operations to each primary, in configuration order.
     pub fn nodes(&self) -> Vec<Arc<dyn LockNode>> {
         self.all.iter().map(|primary| Arc::clone(primary) as Arc<dyn LockNode>).collect()
+    }
+
+    /// Returns what maintains each primary's seal, for a caller of [`without_io`](Self::without_io) to run.
+    pub fn sealers(&self) -> Vec<Arc<Sealer>> {
+        self.all.iter().filter_map(|primary| primary.sealer.clone()).collect()
     }
 
     pub fn snapshot(&self) -> Vec<PrimarySnapshot> {
@@ -358,6 +371,7 @@ fn settings(
             probe_interval: config.probe_interval,
             tcp: config.tcp,
             reply_nesting: config.reply_nesting,
+            evictions: config.evictions,
             counters: Arc::clone(counters),
             server_runs: Arc::clone(&server_runs),
             links: Arc::new(Links::new(config.links_per_primary)),
@@ -376,12 +390,13 @@ impl Primary {
         }
     }
 
-    /// Keeps attempts off a primary in its grace period, where they cannot succeed but would be in a reclaim's way.
+    /// Keeps attempts off a primary that [refuses](members::Membership::refuses_attempts) them.
     #[cold]
-    fn submit_beside_grace(&self, operation: Operation, timeout: Duration) {
+    fn submit_unless_refused(&self, members: &SharedMembers, operation: Operation, timeout: Duration) {
         let inbox = self.inbox(operation.resource());
-        match matches!(operation, Operation::Acquire(_) | Operation::TakeOver(_)).then(|| self.grace()).flatten() {
-            Some(grace) => inbox.unsent(Queued::unawaited(operation), NoVoteReason::InGrace(grace.reason, grace.left)),
+        let refusal = || members.read(|known| known.refuses_attempts(self.node, inbox.clock.now()));
+        match matches!(operation, Operation::Acquire(_) | Operation::TakeOver(_)).then(refusal).flatten() {
+            Some(reason) => inbox.unsent(Queued::unawaited(operation), reason),
             None => inbox.submit(operation, timeout),
         }
     }
@@ -465,6 +480,7 @@ impl Primary {
                 .filter(|_| state == PrimaryState::Quarantined)
                 .and_then(|refiller| refiller.set.status()),
             is_in_grace: self.grace().is_some(),
+            disk: self.sealer.as_ref().and_then(|sealer| sealer.trust()),
             is_readable: self.state() == PrimaryState::Up,
             last_error: refusal
                 .map(|(reason, _)| LastError::Note(reason))
@@ -495,8 +511,8 @@ impl LockNode for Primary {
     }
 
     fn submit(&self, operation: Operation, timeout: Duration) {
-        if self.has_grace() {
-            return self.submit_beside_grace(operation, timeout);
+        if let Some(members) = self.members.as_ref().filter(|members| members.may_refuse_attempts()) {
+            return self.submit_unless_refused(members, operation, timeout);
         }
         self.inbox(operation.resource()).submit(operation, timeout);
     }
@@ -510,6 +526,10 @@ impl LockNode for Primary {
 
     fn has_grace(&self) -> bool {
         self.members.as_ref().is_some_and(|members| members.has_grace())
+    }
+
+    fn grant_delay(&self) -> Option<Duration> {
+        self.members.as_ref()?.grant_delay()
     }
 
     fn reclaims(&self) -> bool {
@@ -618,6 +638,11 @@ pub trait LockNode: Send + Sync + 'static {
     /// Whether any primary of the set may be in its grace period.
     fn has_grace(&self) -> bool {
         false
+    }
+
+    /// How long grants are held back, because the set's clocks have stepped forward.
+    fn grant_delay(&self) -> Option<Duration> {
+        None
     }
 
     /// Whether this proxy reclaims locks.

@@ -41,6 +41,8 @@ pub struct PrimariesConfig {
     pub new_set: NewSet,
     pub members_memory: Duration,
     pub reclaim: bool,
+    pub trust_disk: bool,
+    pub evictions: EvictionCheck,
     pub tcp: Tcp,
     pub key_bytes: usize,
     pub reply_nesting: usize,
@@ -71,6 +73,8 @@ impl PrimariesConfig {
             new_set: NewSet::Wait,
             members_memory: Duration::from_millis(MEMBERS_MEMORY_MS_DEFAULT),
             reclaim: true,
+            trust_disk: false,
+            evictions: EvictionCheck::Quarantine,
             tcp: Tcp {
                 keepalive_idle: Duration::from_millis(KEEPALIVE_IDLE_MS_DEFAULT),
                 keepalive_interval: Duration::from_millis(KEEPALIVE_INTERVAL_MS_DEFAULT),
@@ -111,6 +115,15 @@ pub enum Refill {
     /// No primary is refilled, so a quarantine lasts until the lost locks have expired. This choice is stored on the
     /// primaries, and applies to the other proxies too.
     Off,
+}
+
+/// `evictions`: what it means that a primary has evicted keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EvictionCheck {
+    /// It is a data loss.
+    Quarantine,
+    /// Nothing: the operator accepts that an evicted lock can get a second holder.
+    Ignore,
 }
 
 /// `new_set`: when primaries that no proxy has used before start voting.

@@ -63,7 +63,21 @@ impl Clients {
     /// Registers a client that connected at `now` from `address` to the proxy's `local_address`. It stays listed until
     /// the returned guard is dropped.
     pub fn register(self: &Arc<Self>, address: String, local_address: String, now: Moment) -> Registration {
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        self.register_as(self.next_id(), address, local_address, now)
+    }
+
+    /// Returns the ID for a connection that has just been accepted, so that a newer connection has a higher one.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    pub(crate) fn register_as(
+        self: &Arc<Self>,
+        id: u64,
+        address: String,
+        local_address: String,
+        now: Moment,
+    ) -> Registration {
         let client = Arc::new(Client {
             id,
             address,

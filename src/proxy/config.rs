@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_locks::settings::PrimariesConfig;
-pub use redlock_locks::settings::{NewSet, PrimaryAddress, Quarantine, Refill, SessionConfig, Upstream};
+pub use redlock_locks::settings::{EvictionCheck, NewSet, PrimaryAddress, Quarantine, Refill, SessionConfig, Upstream};
 
 pub use self::error::{Finding, Location, Problems, Warning};
 use self::keys::{Integer, Typed};
@@ -124,6 +124,10 @@ pub struct Config {
     pub rbreak: bool,
     /// `reclaim`: whether holders keep their locks when a majority loses its data.
     pub reclaim: bool,
+    /// `trust_disk`: whether primaries that restart with all their records grant again without a quarantine's wait.
+    pub trust_disk: bool,
+    /// `evictions`: whether an eviction counts as a data loss.
+    pub evictions: EvictionCheck,
     /// `tcp.*`: the keep-alive and timeout settings that detect dead peers.
     pub tcp: Tcp,
     /// `limits.*`: the limits on clients, requests, buffers and locks.
@@ -385,6 +389,8 @@ fn config(values: &mut Values) -> Option<Config> {
         refill: values.choice(&keys::REFILL),
         refill_wait: duration(values, &keys::REFILL_WAIT_MS),
         reclaim: values.boolean(&keys::RECLAIM),
+        trust_disk: values.boolean(&keys::TRUST_DISK),
+        evictions: values.choice(&keys::EVICTIONS),
         new_set: values.choice(&keys::NEW_SET),
         shutdown_grace: duration(values, &keys::SHUTDOWN_GRACE_MS),
         worker_threads: size(values, &keys::WORKER_THREADS),

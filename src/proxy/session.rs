@@ -72,9 +72,9 @@ pub fn follow_mode(script: &[u8]) {
 }
 
 /// Serves a new client until its connection is closed and all its commands have completed.
-async fn serve(service: Arc<Service>, socket: Socket, peer: Peer) {
+async fn serve(service: Arc<Service>, socket: Socket, peer: Peer, id: u64) {
     // Boxed: a future reserves space for a value at every move.
-    let session = Box::new(Session::new(service, socket, &peer));
+    let session = Box::new(Session::new(service, socket, &peer, id));
     let client = session.connection.client();
     // The task's waker never changes (see `InOrder`), so it is registered only once.
     poll_fn(|context| {
@@ -128,13 +128,13 @@ struct Session {
 }
 
 impl Session {
-    fn new(service: Arc<Service>, socket: Socket, peer: &Peer) -> Self {
+    fn new(service: Arc<Service>, socket: Socket, peer: &Peer, id: u64) -> Self {
         // These two calls fail only if the connection is already dead, which the first read reports too.
         if let Err(error) = socket.configure(&service.tcp) {
             tracing::debug!(%peer, %error, "cannot set socket options");
         }
         let local_address = socket.local_address().map(|address| address.to_string()).unwrap_or_default();
-        let registration = service.clients.register(peer.to_string(), local_address, service.clock.now());
+        let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
         let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
             connection: Connection::new(registration, users),

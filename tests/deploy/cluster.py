@@ -5,6 +5,7 @@ are therefore used exactly as the manifest has them. There is no scheduler, no c
 and stops the pods, and this machine's programs replace those of the images.
 """
 
+import collections
 import itertools
 import os
 import shutil
@@ -35,8 +36,9 @@ def prepare(proxy):
         (programs / "dragonfly").symlink_to(Path(server).resolve())
     else:
         # No package registry has Dragonfly. Redis takes its password, but not its flags.
-        redis = 'redis-server --save "" --requirepass "$DFLY_requirepass"'
-        (programs / "dragonfly").write_text(f"#!/bin/sh\nexec {redis}\n")
+        snapshot = '[[ $* =~ --dir=([^ ]+)" --dbfilename=dump" ]] && saves=(--shutdown-on-sigterm save)'
+        redis = 'redis-server --save "" --requirepass "$DFLY_requirepass" --dir "${BASH_REMATCH[1]:-.}" "${saves[@]}"'
+        (programs / "dragonfly").write_text(f"#!/bin/bash\n{snapshot}\nexec {redis}\n")
         (programs / "dragonfly").chmod(0o755)
     os.environ["PATH"] = f"{programs}:{os.environ['PATH']}:/usr/sbin"
     ip("link add pods up type bridge")
@@ -59,6 +61,8 @@ class Cluster:
         self.pods = []
         # Names outside the cluster, and their addresses.
         self.external = {}
+        # The folders of persistent volumes, by the pod's name and the claim's.
+        self.claims = collections.defaultdict(tempfile.mkdtemp)
 
     def start(self, name, template, container=None):
         """Starts one container of a pod template: by default, the first."""
@@ -128,7 +132,13 @@ class Pod:
         (self.root / "etc/host.conf").write_text("multi on\n")
         (self.root / "etc/nsswitch.conf").write_text("hosts: files\n")
         volumes = {volume["name"]: volume for volume in self.template["spec"].get("volumes", [])}
+        self.arguments = self.container["args"]
         for mount in self.container.get("volumeMounts", []):
+            if mount["name"] not in volumes:
+                # A StatefulSet's claim. Its mount point does not exist here, so the arguments get its folder instead.
+                folder = self.cluster.claims[self.name, mount["name"]]
+                self.arguments = [each.replace(f"={mount['mountPath']}", f"={folder}") for each in self.arguments]
+                continue
             folder = self.root / mount["mountPath"].lstrip("/")
             folder.mkdir(parents=True)
             files, mode = self.cluster.files_of(volumes[mount["name"]])
@@ -154,7 +164,7 @@ class Pod:
         entrypoint = ["redlock-proxy"] if "redlock-proxy:" in self.container["image"] else []
         self.log = self.root / "log"
         with self.log.open("w") as log:
-            self.process = subprocess.Popen(self.within(entrypoint + self.container["args"]), stdout=log, stderr=log)
+            self.process = subprocess.Popen(self.within(entrypoint + self.arguments), stdout=log, stderr=log)
 
     def exec(self, *command, input=""):
         """Runs a command in the container, as `kubectl exec` does."""

@@ -29,6 +29,7 @@ POD = {
     "extraVolumes": [{"name": "extra", "emptyDir": {}}],
     "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
 }
+PERSISTENCE = {"enabled": True, "size": "2Gi", "storageClassName": "fast"}
 DIGEST = "sha256:" + "0" * 64
 EVERYTHING = {
     "image": {"repository": "registry.example/redlock-proxy", "tag": "1", "pullPolicy": "Always", "digest": DIGEST},
@@ -39,7 +40,7 @@ EVERYTHING = {
     "service": {"type": "LoadBalancer", "annotations": {"internal": "true"}},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
     "podAnnotations": {"team": "platform"},
-    "dragonfly": {"enabled": True, "antiAffinity": "preferred", **POD},
+    "dragonfly": {"enabled": True, "antiAffinity": "preferred", "persistence": PERSISTENCE, **POD},
     "commonLabels": {"team": "platform"},
     "serviceAccount": {"create": True, "annotations": {"role": "locks"}},
     **POD,
@@ -132,6 +133,27 @@ class Chart(unittest.TestCase):
         for changed in [Release(DRAGONFLY, chart=chart), reconfigured]:
             self.assertEqual(changed.template("StatefulSet"), self.plain.template("StatefulSet"))
             self.assertNotEqual(changed.template("Deployment"), self.plain.template("Deployment"))
+
+    def test_a_release_of_the_previous_chart_upgrades_with_its_values(self):
+        folder = Path(tempfile.mkdtemp())
+        archive = subprocess.check_output(["git", "archive", f"53166952:{CHART.relative_to(ROOT)}"], cwd=ROOT)
+        subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+        # This is what `--reuse-values` renders.
+        chart = shutil.copytree(CHART, Path(tempfile.mkdtemp()) / "chart")
+        shutil.copy(folder / "values.yaml", chart)
+        before = Release(DRAGONFLY, chart=folder).one("StatefulSet")["spec"]
+        for upgraded in [self.plain, Release(DRAGONFLY, chart=chart)]:
+            self.assertEqual(upgraded.one("StatefulSet")["spec"], before)
+            self.assertNotIn("trust_disk", upgraded.one("ConfigMap")["data"]["redlock-proxy.yaml"])
+
+    def test_persistence_gives_each_primary_a_volume_that_it_may_write(self):
+        release = Release({"dragonfly": {"enabled": True, "persistence": PERSISTENCE}})
+        (claim,) = release.one("StatefulSet")["spec"]["volumeClaimTemplates"]
+        pod = release.template("StatefulSet")["spec"]
+        self.assertEqual([mount["name"] for mount in pod["containers"][0]["volumeMounts"]], [claim["metadata"]["name"]])
+        self.assertEqual(claim["spec"]["resources"]["requests"]["storage"], "2Gi")
+        self.assertEqual(claim["spec"]["storageClassName"], "fast")
+        self.assertEqual(pod["securityContext"]["fsGroup"], pod["securityContext"]["runAsGroup"])
 
     def test_versions_are_those_of_the_binary(self):
         version = subprocess.check_output(["redlock-proxy", "--version"], text=True).split()[1]

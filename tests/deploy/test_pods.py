@@ -52,8 +52,11 @@ class Pods(unittest.TestCase):
         eventually(lambda: proxy.exec(*noted(release, "primaries")).stdout.count(" quarantined ") == 3, "a new set")
         for pod in cluster.pods:
             self.assertTrue(pod.passes("livenessProbe"))
-            self.assertFalse(pod.passes("readinessProbe"))
             self.assertNotIn("startupProbe", pod.container)
+        # The set may as well have lost all its data, and its holders must reach the proxy.
+        proxy.wait_for("readinessProbe")
+        self.assertFalse(any(pod.passes("readinessProbe") for pod in primaries))
+        self.assertRegex(ask(proxy, "RLOCK", "job", "300000")[0], "^NOQUORUM new set")
 
         begun = proxy.exec(*noted(release, "primaries begin --now"), input="yes\n")
         self.assertEqual(begun.returncode, 0, begun.stderr)
@@ -85,6 +88,25 @@ class Pods(unittest.TestCase):
         # Every primary has lost its data, and the lock is still held.
         self.assertEqual(ask(lagging, "RLOCK", "job", "60000"), [""])
         self.assertEqual(ask(lagging, "RUNLOCK", "job", token), ["1"])
+
+    def test_locks_survive_a_restart_of_all_pods_with_persistence(self):
+        dragonfly = {"enabled": True, "persistence": {"enabled": True}}
+        config = {"new_set": "at_once", "max_ttl_ms": DAY_MS, **PATIENT}
+        release, cluster, [proxy], primaries = self.install({"dragonfly": dragonfly, "config": config})
+        show = noted(release, "primaries")
+        eventually(lambda: proxy.exec(*show).stdout.count("restart would be trusted") == 3, "three seals")
+        token, _ = ask(proxy, "RLOCK", "job", "600000")
+        for old in [proxy, *primaries]:
+            old.process.terminate()
+            old.process.wait()
+            cluster.delete(old)
+
+        proxy, *primaries = [cluster.start(old.name, old.template) for old in [proxy, *primaries]]
+        for pod in [proxy, *primaries]:
+            pod.wait_for("readinessProbe")
+        self.assertEqual(ask(proxy, "RLOCK", "job", "60000"), [""])
+        self.assertEqual(ask(proxy, "RUNLOCK", "job", token), ["1"])
+        self.assertEqual(len(ask(proxy, "RLOCK", "job", "60000")), 2)
 
     def test_primaries_password_is_rotated_by_a_rolling_restart(self):
         config = {"new_set": "at_once", "max_ttl_ms": DAY_MS, **PATIENT}

@@ -16,6 +16,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use redlock_locks::lock::Quorum;
+use redlock_locks::primary::members::Persistence;
 use support::{Random, from_environment};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -51,6 +52,7 @@ fn run(seed: u64, canary: Option<Canary>, focus: Option<Focus>) -> Result<Histor
     let ttls: &[u64] =
         if troubles.contains(&Trouble::MajorityLoss) { &[3_000, 30_000, 30_000] } else { &[1_500, 3_000, 6_000] };
     let ttl_ms = random.pick(ttls);
+    let disk = Random::stream(seed, 23).pick(&[None, None, None, Some(Persistence::Log), Some(Persistence::Snapshot)]);
     let plan = Plan {
         canary,
         total,
@@ -60,6 +62,7 @@ fn run(seed: u64, canary: Option<Canary>, focus: Option<Focus>) -> Result<Histor
         memory_loss: Some(MemoryLoss::Steps),
         lost_acquires: random.pick(&[0, 30, 30]),
         repairs_adopted: true,
+        disk: disk.filter(|_| canary.is_none()),
         ..Plan::new(seed, None)
     };
     on_a_paused_clock(async {
@@ -115,6 +118,7 @@ fn no_rival_can_get_a_held_lock() {
         ("reclaim: stored", 400),
         ("reclaim: released", 50),
         ("is refilled", 30),
+        ("starts from its disk", 20),
         ("changes the members to", 25),
         ("raises max_ttl_ms to", 100),
     ];

@@ -129,6 +129,22 @@ pub(super) enum Canary {
     TombstoneIgnored,
     /// Deliberate bug: fencing counters are copied only by a whole refill.
     CountersNotCopied,
+    /// Deliberate bug: a member votes again while its snapshot has a seal.
+    NoSaveBeforeVoting,
+    /// Deliberate bug: likewise, but only while a member is away, as one is in a grace period.
+    NoSaveBeforeGrace,
+    /// Deliberate bug: a server that also takes periodic snapshots gets a seal.
+    PeriodicSnapshotsSealed,
+    /// Deliberate bug: a clean restart makes any member intact.
+    EveryCleanRestartIsIntact,
+    /// Deliberate bug: a copy from an intact source expires when the original does.
+    CopyGetsNoExtraTime,
+    /// Deliberate bug: a member votes as soon as the copies from intact sources are written.
+    TargetVotesAtOnce,
+    /// Deliberate bug: one source suffices for a refill.
+    FewerSourcesThanAMajority,
+    /// Deliberate bug: a tolerated clock step delays no grant.
+    GrantNotHeldBack,
 }
 
 impl Canary {

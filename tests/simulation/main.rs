@@ -21,7 +21,7 @@
 //! In [`failover`], a primary is replaced while the old server lives on.
 //!
 //! A separate world has no faults, but more load than the primaries can serve ([`overload`]). In [`keeping`], every
-//! lost lock needs an excuse.
+//! lost lock needs an excuse, and in [`pauses`] every pause of grants does. There, servers restart from their [`disk`].
 //!
 //! One seed gives one history. `REDLOCK_SEED=7` runs that one alone; `REDLOCK_SEEDS=20000` runs more than usual.
 //! `--nocapture` shows a digest of all histories: a pure refactoring must not change it.
@@ -32,6 +32,7 @@ mod checker;
 mod client;
 mod directed;
 mod discovery;
+mod disk;
 mod driver;
 mod entropy;
 mod failover;
@@ -51,6 +52,7 @@ mod node;
 mod notices;
 mod order;
 mod overload;
+mod pauses;
 mod permits;
 mod plan;
 mod primary;

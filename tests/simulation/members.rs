@@ -235,7 +235,7 @@ impl Sources {
         });
         let (done, seen) = ran.ok_or(RefillError::Changed)?;
         world.pause(10).await;
-        let counts = world.network.with(|state| state.check_batch(link, asked, &seen).is_none());
+        let counts = world.network.with(|state| state.check_batch(link, asked, &seen));
         (counts || node == self.1).then_some(done).ok_or(RefillError::Changed)
     }
 }

@@ -5,7 +5,7 @@ use redlock_locks::lock::{FENCE_PREFIX, Token};
 use redlock_locks::primary::members::Marks;
 
 use super::node::index_of;
-use super::resp::{INCARNATIONS_KEY, MARKER_KEY, MEMBERS_KEY, number};
+use super::resp::{INCARNATIONS_KEY, MARKER_KEY, MEMBERS_KEY, SEAL_KEY, number};
 use super::store::{Entry, Store, Value};
 
 /// The records of one lock.
@@ -42,17 +42,22 @@ pub(super) struct Memory {
     /// The fencing counters, or 0.
     pub(super) counters: Vec<u64>,
     pub(super) marks: Marks,
+    pub(super) seal: Option<Bytes>,
 }
 
 impl Memory {
     pub(super) fn empty(keys: usize) -> Self {
         let records = vec![Records::default(); keys];
-        Self { store: Store::default(), records, counters: vec![0; keys], marks: Marks::default() }
+        Self { store: Store::default(), records, counters: vec![0; keys], marks: Marks::default(), seal: None }
     }
 
     /// Gives `work` the keys at the time `micros` of the primary's clock.
     pub(super) fn with<R>(&mut self, micros: u64, work: impl FnOnce(&mut Store) -> R) -> R {
         self.store.micros = micros;
+        // The marker of a grace period expires.
+        if self.marks.marker.as_ref().is_some_and(|marker| marker.ends_with(b" grace")) {
+            self.store.get(MARKER_KEY);
+        }
         let result = work(&mut self.store);
         while let Some(key) = self.store.changed.pop() {
             self.parse(&key);
@@ -65,6 +70,7 @@ impl Memory {
         let text = || if let Value::Text(text) = &entry?.value { Some(text.clone()) } else { None };
         match key {
             MARKER_KEY => self.marks.marker = text(),
+            SEAL_KEY => self.seal = text(),
             MEMBERS_KEY => self.marks.members = text(),
             INCARNATIONS_KEY => self.marks.incarnations = text(),
             _ => {

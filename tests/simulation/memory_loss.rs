@@ -56,8 +56,13 @@ impl State {
     }
 
     pub(super) fn restart(&mut self, primary: usize, from: RestartFrom) {
-        let what = if from == RestartFrom::Snapshot { "starts from its snapshot" } else { "starts empty" };
-        self.record_data_loss(primary, what);
+        match from {
+            RestartFrom::Empty => self.record_data_loss(primary, "starts empty"),
+            RestartFrom::Snapshot => self.record_data_loss(primary, "starts from its snapshot"),
+            RestartFrom::Disk => {
+                self.checker.history.add_event(self.now, Actor::Primary(primary), "starts from its disk", 0);
+            }
+        }
         self.primaries[primary].restart(self.now, from);
         self.health[primary].stalled_until = self.now;
         self.health[primary].backlog.clear();

@@ -195,6 +195,8 @@ pub(super) struct State {
     pub(super) connections: Vec<Connection>,
     pub(super) checker: Checker,
     pub(super) checks_invariants: bool,
+    /// Whether the servers are configured to take snapshots while they run.
+    pub(super) has_periodic_snapshots: bool,
     /// The last fencing token of each lock, where the invariants follow it.
     pub(super) issued: Vec<Option<Issued>>,
     pub(super) scheduler: Option<Scheduler>,
@@ -251,6 +253,7 @@ impl State {
             connections: Vec::new(),
             checker: Checker::new(plan.all_keys()),
             checks_invariants: false,
+            has_periodic_snapshots: false,
             issued: vec![None; plan.all_keys()],
             scheduler: None,
             fences: Arc::new(Mutex::new(Fences::new(plan))),

@@ -114,6 +114,12 @@ impl LockNode for Node {
         self.production.has_grace()
     }
 
+    fn grant_delay(&self) -> Option<Duration> {
+        self.production
+            .grant_delay()
+            .filter(|_| self.world.with(|state| state.plan.canary != Some(Canary::GrantNotHeldBack)))
+    }
+
     fn reclaims(&self) -> bool {
         self.production.reclaims()
     }

@@ -6,6 +6,7 @@ use redlock_locks::coordinator::{QueueLimits, Rules, SessionRules};
 use redlock_locks::limits::MAX_TTL_MS_DEFAULT;
 use redlock_locks::lock::{Drift, Quorum, Ttl};
 use redlock_locks::primary::ServerKind;
+use redlock_locks::primary::members::Persistence;
 use support::Random;
 
 use super::canaries::Canary;
@@ -135,6 +136,8 @@ pub(super) struct Plan {
     pub(super) lost_acquires: u64,
     /// Whether adopted locks are repaired. That changes their records, which the clients of `values` use as tokens.
     pub(super) repairs_adopted: bool,
+    /// How the servers keep their data, if the proxies have `trust_disk`.
+    pub(super) disk: Option<Persistence>,
 }
 
 impl Plan {
@@ -172,6 +175,7 @@ impl Plan {
             service_time: 0,
             lost_acquires: 0,
             repairs_adopted: false,
+            disk: None,
         };
         match (canary.and_then(Canary::best_caught_in), random.between(0, 99)) {
             (Some(Scenario::Haste), _) | (None, 0..=9) => plan = Self { pace: HASTY, keys: 1, clients: 2, ..plan },

@@ -24,6 +24,8 @@ pub(super) type Micros = u64;
 pub(super) enum RestartFrom {
     Empty,
     Snapshot,
+    /// Everything that it had: it syncs every write, or has saved at its shutdown.
+    Disk,
 }
 
 /// A server's identity, role, clock and bookkeeping keys, as a proxy reads them in a handshake or a refill.
@@ -34,6 +36,7 @@ pub(super) struct Seen {
     pub(super) marker: Option<Bytes>,
     pub(super) members: Option<Bytes>,
     pub(super) incarnations: Option<Bytes>,
+    pub(super) seal: Option<Bytes>,
     /// The server's wall-clock time.
     pub(super) micros: Micros,
     pub(super) is_replica: bool,
@@ -45,6 +48,8 @@ pub(super) struct Primary {
     memory: Memory,
     /// The data that the server last saved, which a restart can load; `None` if it has never saved.
     snapshot: Option<Memory>,
+    /// Number of saves that it reports.
+    pub(super) saves: u64,
     /// Number of times that the server has restarted.
     restarts: u32,
     pub(super) is_replica: bool,
@@ -83,6 +88,7 @@ impl Primary {
             number,
             memory: Memory::empty(keys),
             snapshot: None,
+            saves: 0,
             restarts: 0,
             is_replica: false,
             lost_data_at: None,
@@ -148,7 +154,7 @@ impl Primary {
         (!self.is_replica && self.execute_encoded(now, &CALLS.finish(marker)) != Answer::Null).then_some(())
     }
 
-    fn execute_encoded(&mut self, now: Micros, call: &[u8]) -> Answer {
+    pub(super) fn execute_encoded(&mut self, now: Micros, call: &[u8]) -> Answer {
         self.execute(now, &resp::decode(call).expect("a whole command").0)
     }
 
@@ -180,24 +186,41 @@ impl Primary {
         format!("{:x}{restarts:04x}", self.number).into()
     }
 
+    pub(super) fn expire_marker(&mut self, now: Micros) {
+        self.memory.with(self.clock(now), |_| ());
+    }
+
     pub(super) fn marks(&self) -> &Marks {
         &self.memory.marks
     }
 
     pub(super) fn seen(&self, now: Micros) -> Seen {
         let Marks { marker, members, incarnations } = self.memory.marks.clone();
-        Seen { run: self.run(), marker, members, incarnations, micros: self.time(now), is_replica: self.is_replica }
+        let seal = self.memory.seal.clone();
+        Seen {
+            run: self.run(),
+            marker,
+            members,
+            incarnations,
+            seal,
+            micros: self.time(now),
+            is_replica: self.is_replica,
+        }
     }
 
     /// Takes a snapshot for a later restart.
     pub(super) fn save(&mut self) {
         self.snapshot = Some(self.memory.clone());
+        self.saves += 1;
     }
 
     /// Restarts the server, empty or from the latest snapshot.
     pub(super) fn restart(&mut self, now: Micros, from: RestartFrom) {
         self.restarts += 1;
         self.is_replica = false;
+        if from == RestartFrom::Disk {
+            return self.save();
+        }
         self.flush(now);
         if let Some(saved) = self.snapshot.clone().filter(|_| from == RestartFrom::Snapshot) {
             self.memory = saved;
@@ -256,6 +279,11 @@ impl Primary {
         } else {
             self.lost_data_at = Some(now);
         }
+    }
+
+    /// Lets the clock gain during a restart, which loses no record that `trust_disk` does not allow for.
+    pub(super) fn gain(&mut self, by: Micros) {
+        self.offset += by;
     }
 
     fn clock(&self, now: Micros) -> Micros {

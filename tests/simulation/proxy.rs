@@ -13,6 +13,7 @@ use support::Random;
 use tokio::task::JoinSet;
 
 use super::canaries::Canary;
+use super::disk::DiskAccess;
 use super::driver::Link;
 use super::network::{Event, State};
 use super::plan::Plan;
@@ -28,7 +29,7 @@ pub(super) struct Proxy {
     /// Its other links follow in the order of its configuration, and then the second link to each primary, if any.
     pub(super) first_link: usize,
     /// One task per connection to a primary, which schedules a simulated write whenever the production code queues work
-    /// on it.
+    /// on it. Also the tasks that maintain the seals.
     _wakers: JoinSet<()>,
 }
 
@@ -59,6 +60,7 @@ pub(super) fn config(plan: &Plan, primaries: &[usize]) -> PrimariesConfig {
         // Without checks for data loss, probes only cost time.
         probe_interval: Duration::from_micros(if is_checked { plan.probe_interval } else { 1_000_000 }),
         links_per_primary: 1,
+        trust_disk: plan.disk.is_some(),
         quarantine: if is_checked { Quarantine::Auto } else { Quarantine::Off },
         ..defaults
     }
@@ -115,6 +117,10 @@ impl State {
             Link::new(number, primaries[node.index()], node, production, config)
         });
         let links = links.collect();
+        for (sealer, link) in handles.sealers().into_iter().zip(first_link..).filter(|_| self.plan.disk.is_some()) {
+            let access = DiskAccess::new(self.world.clone(), link);
+            wakers.spawn(async move { sealer.run(access).await });
+        }
         (Proxy { primaries: handles, first_link, _wakers: wakers }, links)
     }
 

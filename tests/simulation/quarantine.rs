@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlock_locks::lock::{Moment, NodeId, Ttl};
-use redlock_locks::primary::members::{MemberRules, Members, Membership, Name};
+use redlock_locks::primary::members::{MemberRules, Members, Membership, Name, Seal};
 use redlock_locks::primary::{ClockReading, Epoch, Marker, MarkerState, NoVoteReason, Observation, RefillOrder};
 
 use super::network::State;
@@ -35,6 +35,7 @@ fn rules(plan: &Plan) -> MemberRules {
         members_memory: Duration::from_secs(600),
         at_once: false,
         confirmation: Duration::ZERO,
+        trusts_disk: plan.disk.is_some(),
     }
 }
 
@@ -79,17 +80,22 @@ impl State {
     /// another set of primaries.
     pub(super) fn admit(&mut self, link: usize, asked: Micros, seen: &Seen) -> Result<(), NoVoteReason> {
         let observation = self.observation(asked, seen);
-        match self.with_members(link, |known, node, _| known.admitted(node, &seen.run, &observation)) {
+        let admitted = self.with_members(link, |known, node, _| {
+            let admitted = known.admitted(node, &seen.run, &observation);
+            known.observe_seal(node, &seen.run, seen.seal.as_deref().map(Seal::parse), observation.clock);
+            admitted
+        });
+        match admitted {
             Some(Err(foreign @ NoVoteReason::OfAnotherSet(_))) => Err(foreign),
             _ => Ok(()),
         }
     }
 
     /// Reports the server state `seen`, which was read after a batch of refill requests, to the proxy's data loss
-    /// detection. Returns why the batch's replies must not be trusted, or `None` if they can be.
-    pub(super) fn check_batch(&mut self, link: usize, asked: Micros, seen: &Seen) -> Option<NoVoteReason> {
+    /// detection. Returns whether the batch's replies are those of a source.
+    pub(super) fn check_batch(&mut self, link: usize, asked: Micros, seen: &Seen) -> bool {
         let observation = self.observation(asked, seen);
-        self.with_members(link, |known, node, _| known.end_batch(node, &seen.run, &observation))?.err()
+        self.with_members(link, |known, node, _| known.end_refill_batch(node, &seen.run, &observation)).unwrap_or(true)
     }
 
     /// Implements a deliberate bug: when the proxy-to-primary connection with the index `lost` breaks, the proxy
@@ -126,7 +132,9 @@ impl State {
 
     /// Returns whether every proxy is connected to every primary and lets it vote.
     pub(super) fn all_vote(&self) -> bool {
-        (0..self.links.len()).all(|link| self.may_vote(link))
+        // A lock that is shorter than a tolerated clock step cannot be granted.
+        let is_held_back = |link| self.with_members(link, |known, _, _| !known.grant_delay().is_zero()) == Some(true);
+        (0..self.links.len()).all(|link| self.may_vote(link) && !is_held_back(link))
             && self.proxies.iter().all(|proxy| proxy.primaries.voting() == self.plan.total)
     }
 

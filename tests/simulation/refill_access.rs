@@ -10,7 +10,7 @@ use redlock_locks::lock::{FENCE_PREFIX, NodeId, Token};
 use redlock_locks::primary::refill::{
     Edit, Peers, RefillError, RefillProgress, RefillScope, RefillSet, RefillStatus, Refilled, ScriptCalls, Stored,
 };
-use redlock_locks::primary::{Marker, NoVoteReason, RefillOrder};
+use redlock_locks::primary::{Marker, MarkerState, NoVoteReason, RefillOrder};
 use redlock_locks::protocol::Answer;
 
 use super::adversary::scheduler::Target;
@@ -48,6 +48,7 @@ pub(super) struct RefillAccess {
     refilled: NodeId,
     calls: ScriptCalls,
     controls: Arc<Controls>,
+    canary: Option<Canary>,
 }
 
 impl RefillAccess {
@@ -58,11 +59,12 @@ impl RefillAccess {
         scope: RefillScope,
         controls: Arc<Controls>,
     ) -> Self {
-        let (first_link, keys) = world.with(|state| (state.proxies[proxy].first_link, state.plan.all_keys()));
+        let (first_link, plan) = world.with(|state| (state.proxies[proxy].first_link, state.plan));
+        let (keys, canary) = (plan.all_keys(), plan.canary);
         let with_prefix =
             |prefix: &'static [u8]| (0..keys).map(move |key| [prefix, resource_of(key).as_bytes()].concat().into());
         let names = with_prefix(b"").chain(with_prefix(FENCE_PREFIX)).collect();
-        Self { world: Arc::clone(world), first_link, names, refilled, calls: ScriptCalls::new(scope), controls }
+        Self { world: Arc::clone(world), first_link, names, refilled, calls: ScriptCalls::new(scope), controls, canary }
     }
 
     /// Simulates one round trip of a refill: applies `run` to `node`, then checks `node` for data loss. Waits first
@@ -92,9 +94,8 @@ impl RefillAccess {
         });
         let (answer, seen) = ran.ok_or_else(failed)?;
         sleep(self.world.with(|state| one_way_delay(state, link, 1))).await;
-        let counts = self
-            .world
-            .with(|state| state.links[link].run == seen.run && state.check_batch(link, asked, &seen).is_none());
+        let counts =
+            self.world.with(|state| state.links[link].run == seen.run && state.check_batch(link, asked, &seen));
         answer.filter(|_| counts || node == self.refilled).ok_or(RefillError::Changed)
     }
 
@@ -127,7 +128,15 @@ impl RefillAccess {
 
 impl RefillSet for RefillAccess {
     fn order(&self, node: NodeId) -> Option<RefillOrder> {
-        self.world.with(|state| state.refill_order(self.first_link + node.index()))
+        let mut order = self.world.with(|state| state.refill_order(self.first_link + node.index()))?;
+        match self.canary {
+            Some(Canary::FewerSourcesThanAMajority) => order.needed = 1,
+            Some(Canary::TargetVotesAtOnce) => {
+                order.sources.iter_mut().for_each(|(_, marker)| marker.state = MarkerState::Sound);
+            }
+            _ => {}
+        }
+        Some(order)
     }
 
     fn counters_order(&self, node: NodeId) -> Option<RefillOrder> {
@@ -165,7 +174,16 @@ impl RefillSet for RefillAccess {
     }
 
     async fn write(&self, node: NodeId, marker: &Marker, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        self.ask(node, (Step::Write, edits), |primary, now| primary.refill_write(now, &self.calls, marker, edits))
+        let mut edits = edits.to_vec();
+        for (_, edit) in &mut edits {
+            match (self.canary, edit) {
+                (Some(Canary::CopyGetsNoExtraTime), Edit::Put(_, life_ms)) => *life_ms -= 2_000,
+                // It has only the other fault.
+                (Some(Canary::TargetVotesAtOnce), Edit::Put(_, life_ms)) => *life_ms += 2_000,
+                _ => {}
+            }
+        }
+        self.ask(node, (Step::Write, &edits), |primary, now| primary.refill_write(now, &self.calls, marker, &edits))
             .await?
     }
 
@@ -183,7 +201,7 @@ impl RefillSet for RefillAccess {
 }
 
 /// Returns the milliseconds that a request (`direction` 0) or a reply (1) takes. The adversary's delays apply too.
-fn one_way_delay(state: &mut State, link: usize, direction: usize) -> u64 {
+pub(super) fn one_way_delay(state: &mut State, link: usize, direction: usize) -> u64 {
     let longest = if state.has_faults && state.random.percent(10) { 300 } else { 3 };
     let connection = state.links[link].up().filter(|_| state.scheduler.is_some());
     let stopped_until = connection.map_or(0, |connection| state.connections[connection].stopped_until[direction]);

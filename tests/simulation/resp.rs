@@ -8,6 +8,7 @@ use redlock_locks::protocol::{Answer, write_bulk, write_header};
 
 pub(super) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 pub(super) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
+pub(super) const SEAL_KEY: &[u8] = b"redlock-proxy:seal";
 pub(super) const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 
 /// A request from a proxy.

@@ -17,10 +17,14 @@ use super::store::Store;
 
 /// Ten minutes, in milliseconds.
 const STEP: i64 = 600_000;
-const KEYS: [&str; 11] =
-    ["a", "b", "fence:a", "fence:b", "guard", "owner", "note", "count", "marker", "members", "claim"];
+const KEYS: [&str; 13] = [
+    "a", "b", "fence:a", "fence:b", "guard", "owner", "note", "key_note", "count", "marker", "members", "claim", "seal",
+];
 const MARKERS: [&str; 3] =
-    ["1 main 3 600000 run 01 sound", "1 main 3 240000 run 02 grace", "2 other 3 600000 run 03 forgot"];
+    ["1 main 3 600000 run 01 sound", "1 main 3 7200000 run 02 grace", "2 other 3 600000 next 03 forgot"];
+/// Seals without their stamps.
+const SEALS: [&str; 5] =
+    ["1 run 01 log", "1 run 01 saved:1.2", "1 run 01 void:7", "1 next 03 loaded:saved", "1 run - log"];
 const NUMBERS: [&str; 3] = ["7", "1763765000000001", "1763765000000002"];
 const CLAIMS: [&str; 4] = ["01 7 0", "01 8 0", "02 8 0", "01 77 0"];
 
@@ -109,11 +113,16 @@ impl Generator {
                     self.pick(&["ended".to_owned(), format!("7 {}", MARKERS[0]), format!("77 {}", MARKERS[0])])
                 }
                 ("note", _) => self.pick(&["held", "held", "ended"]),
+                ("key_note", 0..3) => "shared".to_owned(),
+                ("key_note", _) => self.token("exclusive"),
+                // A stamp that the clock has not reached stays as it is, so both servers have the same.
+                ("seal", _) => format!("{} {}", self.pick(&SEALS), now_ms + 1_000 * STEP),
                 ("claim", _) => self.pick(&CLAIMS),
                 _ => self.pick(&MARKERS),
             };
             let (ttl, lasts) = (self.ttl(), key == "marker" || key != "guard" && self.random.percent(10));
             commands.push(words(&["SET", key, &value, "PX", &ttl][..if lasts { 3 } else { 5 }]));
+            self.stored.extend(value.rsplit_once(' ').filter(|_| key == "seal").map(|(body, _)| body.to_owned()));
             self.stored.push(value);
         }
         commands
@@ -169,19 +178,11 @@ impl Generator {
                 let (step, kind) =
                     (self.random.pick(&["renew", "create", "end"]), self.random.pick(&["exclusive", "shared"]));
                 (
-                    &["a", "note", "count", "guard", "marker"],
-                    &[&marker, step, &self.token(kind), kind, &ttl, &self.ttl()],
+                    &["a", "note", "count", "guard", "marker", "key_note"],
+                    &[&marker, step, &self.token(kind), kind, &ttl, &self.ttl(), self.random.pick(&["0", "0", "1"])],
                 )
             }
-            "negotiate" => (&["members"], &[&self.marker_or_none(), &marker]),
-            "mark" => {
-                let values: [String; 4] = std::array::from_fn(|_| self.marker_or_none());
-                let [a, b, c, d] = &values;
-                return (words(&["marker", "members", "absent", "claim"]), words(&[a, b, "", c, d, ""]));
-            }
-            "record_evictions" => {
-                (&["count", "marker"], &[&self.pick(&["", "7"]), "8", "main", self.random.pick(&["0", "1"])])
-            }
+            "negotiate" | "mark" | "seal" | "record_evictions" => return self.bookkeeping_call(name, &marker),
             "refill_read" => (
                 &["a", "b", "members"],
                 &["members", "4096", self.random.pick(&["2", "10000"]), self.random.pick(&["1", "1000"])],
@@ -196,6 +197,23 @@ impl Generator {
             "refill_claim" => (&["marker", "claim"], &[&marker, "01", "7", "1 2 3 4", &ttl]),
             "refill_finish" => (&["marker", "claim"], &[&marker, MARKERS[0]]),
             _ => panic!("no arguments are generated for {name}"),
+        };
+        (words(keys), words(arguments))
+    }
+
+    fn bookkeeping_call(&mut self, name: &str, marker: &str) -> (Words, Words) {
+        let ([a, b, c, d], flag) = (std::array::from_fn(|_| self.marker_or_none()), self.random.pick(&["0", "1"]));
+        let (keys, arguments): (&[&str], &[&str]) = match name {
+            "negotiate" => (&["members"], &[&a, marker]),
+            "mark" => (
+                &["marker", "members", "absent", "claim", "seal"][..self.random.pick(&[4, 5])],
+                &[&a, &b, "", &c, &d, ""],
+            ),
+            "seal" => (&["marker", "seal"], &[&a, &self.pick(&SEALS), self.random.pick(&["", SEALS[0], SEALS[1]])]),
+            _ => {
+                let (tag, evicted) = (self.random.pick(&["1", "f"]), self.random.pick(&["none", "new", "some"]));
+                (&["count", "marker"], &[&self.pick(&["", "7"]), "8", "main", tag, evicted, flag])
+            }
         };
         (words(keys), words(arguments))
     }

@@ -210,6 +210,7 @@ impl State {
     /// Returns the value of one of the proxies' bookkeeping keys. A deliberate bug may make it stale or hide it.
     fn read_mark(&mut self, connection: usize, key: &[u8]) -> Option<Bytes> {
         let Connection { link, server, cached_marks, .. } = &mut self.connections[connection];
+        self.primaries[*server].expire_marker(self.now);
         let stored = self.primaries[*server].marks();
         let marks = match self.plan.canary {
             Some(Canary::ExistsInsteadOfGet) if stored.marker.is_none() => stored,
@@ -232,7 +233,7 @@ impl State {
         }
         self.connections[connection].cached_marks = None;
         let mut command = command;
-        let [_, _, _, _, found, _, _, written, _, _] = command.words_mut() else { panic!("four keys and six values") };
+        let [.., found, _, _, written, _, _] = command.words_mut() else { panic!("six values") };
         let skips_quarantine = match self.plan.canary {
             Some(Canary::MaxTtlNotWaitedOut) => true,
             Some(Canary::NewSetToldByUptime) => found.is_empty(),

@@ -109,6 +109,16 @@ fn compose_disables_the_dragonfly_version_check() {
 }
 
 #[test]
+fn compose_trusts_disks_and_gives_each_primary_its_own() {
+    let shown = run(&["check", "--config", &repository("config/compose.yaml")], &[]);
+    assert!(text(&shown.stdout).contains("trust_disk: true"), "{}", text(&shown.stdout));
+    let file = fs::read_to_string(repository("docker-compose.yml")).expect("it exists");
+    for needed in ["--dir=/data", "--dbfilename=dump", "primary-1:/data", "primary-2:/data", "primary-3:/data"] {
+        assert_eq!(file.matches(needed).count(), 1, "{needed}");
+    }
+}
+
+#[test]
 fn check_shows_the_winning_source_of_each_value() {
     let (_folder, file) = folder_with("attempts: 4\nretry_delay_ms: 30\nmax_ttl_ms: 5000\nprimaries: [a:1]\n");
     let environment = [("REDLOCK_PROXY_ATTEMPTS", "5"), ("REDLOCK_PROXY_RETRY_DELAY_MS", "31"), ("HOME", "/")];

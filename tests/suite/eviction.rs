@@ -1,9 +1,9 @@
 //! A standalone primary that evicts keys has lost data.
 
 use support::Omission::{self, Absent, Blank};
-use support::{Censor, Feature, Fleet, Kind, Proxy, Server, ServerOptions, eventually};
+use support::{Censor, Feature, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually};
 
-use crate::common::{LONGEST_TTL, PROXY, counted, former, granted, patient, start, take, voters};
+use crate::common::{LONGEST_TTL, PROXY, counted, former, granted, patient, start, take, take_with_retries, voters};
 use crate::omissions::censors;
 
 const MARKER: &str = "locks:redlock-proxy:marker";
@@ -195,4 +195,55 @@ async fn an_older_proxy_sees_a_recorded_eviction() {
     proxy.kill();
     let reply = Proxy::start(former(), options).await.command(&["RLOCK", "job", LONGEST_TTL]).await;
     assert!(reply.is_error_with("NOQUORUM"), "{reply:?}");
+}
+
+#[tokio::test]
+async fn evictions_before_the_upgrade_and_a_reset_of_their_count_are_no_loss() {
+    let fleet = caches().await;
+    tokio::join!(overflow(&fleet[0]), overflow(&fleet[1]), overflow(&fleet[2]));
+    let options = patient(fleet.addresses()).set("key_prefix", "locks:").set("max_ttl_ms", 3_600_000);
+    // It leaves the keys that 0.4 does.
+    drop(start(options.clone().set("evictions", "ignore")).await);
+    let proxy = start(options.clone().set("probe_interval_ms", 100)).await;
+    let lock = granted(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);
+    for server in fleet.iter() {
+        assert_eq!(server.command(&["CONFIG", "RESETSTAT"]).await, Value::ok());
+    }
+    assert!(proxy.command(&["REXTEND", "job", &lock.token, LONGEST_TTL]).await.integer() > 0);
+    let later = start(options).await;
+    assert_eq!((proxy.counter("quarantines").await, later.counter("quarantines").await), (0, 0));
+
+    // New evictions still count.
+    overflow(&fleet[0]).await;
+    counted(&proxy, "quarantines", 1).await;
+}
+
+#[tokio::test]
+async fn a_flush_after_old_evictions_is_one_loss_and_not_two() {
+    let mut fleet = caches().await;
+    overflow(&fleet[0]).await;
+    let options = patient(fleet.addresses()).set("key_prefix", "locks:");
+    drop(start(options.clone().set("evictions", "ignore")).await);
+    let proxy = start(options.clone()).await;
+    fleet[0].flushall().await;
+    counted(&proxy, "refills", 1).await;
+    assert_eq!(start(options).await.counter("quarantines").await, 0);
+}
+
+#[tokio::test]
+async fn a_full_cache_grants_locks_if_evictions_are_ignored() {
+    let fleet = caches().await;
+    let options =
+        |server: &Server| patient([server.address()]).set("key_prefix", "locks:").set("probe_interval_ms", 60_000);
+    let (careful, ignoring) =
+        (start(options(&fleet[0])).await, start(options(&fleet[1]).set("evictions", "ignore")).await);
+    tokio::join!(overflow(&fleet[0]), overflow(&fleet[1]));
+    let refusal = careful.command(&["RLOCK", "job", LONGEST_TTL]).await;
+    assert!(refusal.is_error() && refusal.text().contains("evictions: ignore"), "{refusal:?}");
+    take_with_retries(&ignoring, "job", LONGEST_TTL).await;
+    assert!(ignoring.log().contains("drops live locks"), "{}", ignoring.log());
+
+    // Every other loss still counts.
+    fleet[1].command(&["FLUSHALL"]).await;
+    assert!(ignoring.command(&["RLOCK", "job", LONGEST_TTL]).await.is_error_with("NOQUORUM"));
 }

@@ -221,3 +221,62 @@ async fn reclaim_off_lets_the_lock_end() {
     assert!(proxy.command(&["REXTEND", "job", &token, "60000", "WITHIN", "7000"]).await.is_error_with("NOQUORUM"));
     assert_eq!((grace_periods(&proxy).await, get(&admin_address(&proxy).await, "/ready").await.status), (0, 503));
 }
+
+#[tokio::test]
+async fn locks_are_reclaimed_while_a_member_is_away() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet)).await;
+    let token = take(&proxy, "job", &[]).await;
+    fleet[2].kill();
+    lose(&mut fleet, 1).await;
+    assert!(reclaim(&proxy, "job", &token).await.integer() > 0);
+    assert_eq!(proxy.command(&["RUNLOCK", "job", &token]).await, Value::Integer(1));
+}
+
+#[tokio::test]
+async fn a_reclaim_replaces_what_a_snapshot_has_brought_back_but_no_other_reclaim() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet)).await;
+    let cases: [(&str, &[&str], &[&str]); 3] = [("a", &[], &[]), ("b", &["SHARED"], &[]), ("c", &[], &["SHARED"])];
+    let mut tokens = Vec::new();
+    for (key, before, _) in cases {
+        tokens.push(take(&proxy, key, before).await);
+    }
+    futures_util::future::join_all(fleet.iter_mut().map(support::Server::save)).await;
+    let mut locks = Vec::new();
+    for ((key, _, after), released) in cases.into_iter().zip(tokens) {
+        assert_eq!(proxy.command(&["RUNLOCK", key, &released]).await, Value::Integer(1));
+        locks.push((key, released, take(&proxy, key, after).await));
+    }
+    lose(&mut fleet, 3).await;
+    for (key, released, held) in locks {
+        assert!(reclaim(&proxy, key, &held).await.integer() > 0, "{key}");
+        let lie = proxy.command(&["REXTEND", key, &released, "60000", "WITHIN", "300"]).await;
+        assert!(lie.is_error() || lie.is_null(), "{key}: {lie:?}");
+        assert!(reclaim(&proxy, key, &held).await.integer() > 0, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn operators_and_scripts_are_served_in_a_grace_period() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let token = take(&start(options(&fleet)).await, "job", &[]).await;
+    lose(&mut fleet, 3).await;
+    // This proxy cannot tell the set from a new one.
+    let proxy = Proxy::start(PROXY, options(&fleet).set("new_set", "wait")).await;
+    get_until(&admin_address(&proxy).await, "/ready?for=holders", |page| page.status == 200).await;
+    let extend = ["extend", "job", &token, "--ttl", "1m", "--within", "50s", "--via", &proxy.address()];
+    let output = run_program(PROXY, &extend, &[]).await;
+    assert!(output.status.success(), "{output:?}");
+
+    eventually(async || grace_periods(&proxy).await == 3, "every grace period").await;
+    let (inspected, listed) = (proxy.command(&["RINSPECT", "job"]).await, proxy.command(&["RLOCKS"]).await);
+    for lock in [&inspected, &listed.items()[0]] {
+        assert!(lock.field("holder").is_some_and(|it| !it.is_null()) && lock.field("incomplete").is_some(), "{lock:?}");
+    }
+    let unknown = proxy.command(&["RINSPECT", "other"]).await;
+    assert!(
+        unknown.field("incomplete").is_some() && unknown.field("state") != Some(&Value::bulk("free")),
+        "{unknown:?}"
+    );
+}

@@ -61,6 +61,7 @@ mod shutdown;
 mod slow_primaries;
 mod tls;
 mod traps;
+mod trust_disk;
 mod upstream_failover;
 mod users;
 mod waiting;

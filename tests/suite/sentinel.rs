@@ -229,3 +229,17 @@ async fn the_proxys_own_address_is_never_its_upstream() {
     let reply = Proxy::start_at(PROXY, port, options).await.command(&["GET", "data"]).await;
     assert!(matches!(&reply, Value::Error(text) if text.contains("the proxy's own address")), "{reply:?}");
 }
+
+#[tokio::test]
+async fn a_replica_that_names_its_master_by_host_name_confirms_it() {
+    let (master, replica, sentinel) = service(None, None).await;
+    assert_eq!(replica.command(&["REPLICAOF", "localhost", &master.port().to_string()]).await, Value::ok());
+    eventually(async || replica.info("master_link_status").await.as_deref() == Some("up"), "the replica to follow")
+        .await;
+    // The sentinels cannot confirm the master, since only one of three answers.
+    let _peer = Sentinel::start("locks", &master, None).await;
+    let sentinels = [sentinel.address(), "127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+    let proxy = start(options(vec![format!("{{sentinels: {sentinels:?}, service: locks}}")])).await;
+    granted(&proxy.command(&["RLOCK", "job", HOUR]).await);
+    assert_eq!(replica.info("master_host").await.as_deref(), Some("localhost"));
+}

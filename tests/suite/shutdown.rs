@@ -182,6 +182,20 @@ async fn drain_does_not_wait_for_clients_with_nothing_to_finish() {
     }
 }
 
+#[tokio::test]
+async fn holder_of_a_plain_lock_can_release_it_well_into_the_drain() {
+    let fleet = shared(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses()).set("shutdown_grace_ms", 600_000)).await;
+    let (mut holder, mut idle, key) = (proxy.connect().await, proxy.connect().await, unique_key("held"));
+    let token = granted(&holder.call(&["RLOCK", &key, "60000"]).await).token;
+    idle.call(&["PING"]).await;
+    proxy.terminate();
+    idle.expect_eof().await;
+    assert!(holder.is_quiet_for(Duration::from_millis(500)).await);
+    assert_eq!(holder.call(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
+    ended(&proxy).await;
+}
+
 /// During shutdown, a client that polls for a lock gets one error and is then disconnected, so that it reconnects to
 /// another proxy, which can grant the lock.
 #[tokio::test]

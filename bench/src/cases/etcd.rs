@@ -8,9 +8,11 @@ use std::str::FromStr;
 use std::thread;
 use std::time::Duration;
 
+use support::Feature;
+
 use super::Plan;
 use super::peers::{CONTENDING, PROXY, spans, table};
-use crate::etcd::Etcd;
+use crate::etcd::{Etcd, Storage};
 use crate::numbers::grouped;
 use crate::peers::{Keys, Peer};
 use crate::results::{Section, markdown};
@@ -25,7 +27,14 @@ const KILL_AFTER: Duration = Duration::from_millis(500);
 
 /// Compares the proxy with an etcd cluster that has as many members as the proxy has primaries.
 pub fn measure(parts: &Parts, plan: &Plan) -> Vec<Section> {
-    let mut sections = rates(parts, plan);
+    let distinct = |what| (Keys::Distinct, what, &[1, 64][..]);
+    let workloads = [distinct("Lock and release, distinct keys"), (Keys::Contended, "Handovers", &[CONTENDING])];
+    let mut sections = rates(parts, plan, &workloads);
+    if parts.kind.has(Feature::AppendOnlyFile) {
+        let settings = [&parts.settings[..], &[("trust_disk".to_owned(), "on".to_owned())]].concat();
+        let synced = Parts { storage: Storage::Disk, settings, ..parts.clone() };
+        sections.extend(rates(&synced, plan, &[distinct("Lock and release, every write synced")]));
+    }
     sections.push(failure(parts, plan));
     sections
 }
@@ -38,14 +47,15 @@ fn driver(stand: &Stand, service: &str, ports: &[u16]) -> Peer {
     Peer::start_with(stand, service, &run, &environment).unwrap_or_else(|reason| panic!("{service}: {reason}"))
 }
 
-fn rates(parts: &Parts, plan: &Plan) -> Vec<Section> {
+fn rates(parts: &Parts, plan: &Plan, workloads: &[(Keys, &str, &[usize])]) -> Vec<Section> {
     let stand = Stand::start(parts);
     let mut proxy_driver = driver(&stand, PROXY, &[stand.proxy.port()]);
-    let etcd = stand.wait(Etcd::start(parts.primaries));
+    let etcd = stand.wait(Etcd::start(parts.primaries, parts.storage));
     let mut etcd_driver = driver(&stand, CASE, &etcd.ports());
     let mut turn = 0;
-    [(Keys::Distinct, "Lock and release, distinct keys", &[1, 64][..]), (Keys::Contended, "Handovers", &[CONTENDING])]
-        .map(|(keys, what, clients)| {
+    workloads
+        .iter()
+        .map(|&(keys, what, clients)| {
             let mut entrants = Vec::new();
             for &clients in clients {
                 entrants.push((Series::new(CASE, PROXY, clients), (PROXY, clients)));
@@ -65,7 +75,7 @@ fn rates(parts: &Parts, plan: &Plan) -> Vec<Section> {
             let text = table(&series, keys);
             Section { text, ..Section::titled(format!("etcd: {what}, {} servers", parts.primaries), series) }
         })
-        .into()
+        .collect()
 }
 
 /// Measures the longest time without a grant when etcd's leader, or a primary, is killed. Each round has new servers.
@@ -79,7 +89,7 @@ fn failure(parts: &Parts, plan: &Plan) -> Section {
         let primary = stand.fleet.pop();
         of_proxy.push(longest_gap_ms(&stand, &mut proxy_driver, || drop(primary)));
 
-        let mut etcd = stand.wait(Etcd::start(parts.primaries));
+        let mut etcd = stand.wait(Etcd::start(parts.primaries, parts.storage));
         let mut etcd_driver = driver(&stand, CASE, &etcd.ports());
         let leader = number(etcd_driver.ask(&stand, "leader", Duration::ZERO));
         of_etcd.push(longest_gap_ms(&stand, &mut etcd_driver, || etcd.kill(leader)));

@@ -92,6 +92,13 @@ dragonfly:
   topologyKey: kubernetes.io/hostname
   # Keep it below the memory limit. Dragonfly needs at least 256mb.
   maxmemory: 512mb
+  # A volume for each primary, and `trust_disk` for the proxies: locking resumes seconds after a clean restart of all.
+  # To change it in an existing release, follow docs/kubernetes.md.
+  persistence:
+    enabled: false
+    size: 1Gi
+    # The default is the cluster's.
+    storageClassName: ""
   resources:
     requests: {cpu: 100m, memory: 768Mi}
     limits: {memory: 768Mi}

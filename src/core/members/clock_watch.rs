@@ -15,12 +15,28 @@ use crate::limits::CLOCK_STEP;
 use crate::lock::{Drift, Moment};
 
 /// A reading of a server's clock, with the times at which the request was sent and answered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClockReading {
     /// The server's Unix time, in microseconds.
     pub micros: u64,
     pub asked: Moment,
     pub answered: Moment,
+}
+
+impl ClockReading {
+    /// Returns the least that the clock has gained since `earlier`, beyond the allowance for drift.
+    pub(super) fn gain_since(self, earlier: Self, drift: Drift) -> Duration {
+        let elapsed = self.answered.since(earlier.asked);
+        Duration::from_micros(self.micros.saturating_sub(earlier.micros))
+            .saturating_sub(elapsed + drift.during(elapsed))
+    }
+}
+
+/// The bounds on how much a clock has gained beyond the allowance for drift.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Gain {
+    pub(crate) least: Duration,
+    pub(crate) most: Duration,
 }
 
 /// Detects when one primary's clock gains on the proxy's by more than the drift allowance, which would expire locks
@@ -33,6 +49,8 @@ pub(crate) struct ClockWatch {
     /// lead over the proxy's clock: a later reading below it shows that the gain has stopped, and resets this to
     /// `None`.
     gaining: Option<Ceiling>,
+    /// When the latest reading was requested and received.
+    latest: Option<(Moment, Moment)>,
 }
 
 /// An upper bound on how far the server's clock is ahead of the proxy's, from a single reading.
@@ -55,7 +73,7 @@ impl Ceiling {
 
 impl ClockWatch {
     pub(crate) fn new(drift: Drift) -> Self {
-        Self { drift, ceiling: None, gaining: None }
+        Self { drift, ceiling: None, gaining: None, latest: None }
     }
 
     /// Forgets all readings.
@@ -64,10 +82,11 @@ impl ClockWatch {
     }
 
     /// Processes a reading of the primary's clock. If that clock has gained more than `CLOCK_STEP` on the proxy's,
-    /// beyond the allowance for drift, returns a lower bound on the excess and starts measuring from zero again.
+    /// beyond the allowance for drift, returns the bounds on the excess and starts measuring from zero again.
     /// Otherwise returns `None`.
-    pub(crate) fn observe(&mut self, reading: ClockReading) -> Option<Duration> {
+    pub(crate) fn observe(&mut self, reading: ClockReading) -> Option<Gain> {
         let offset = |moment: Moment| i128::from(reading.micros) - i128::from(moment.as_micros());
+        let previous = self.latest.replace((reading.asked, reading.answered));
         let fresh = Ceiling { offset_micros: offset(reading.asked), since: reading.asked };
         let ceiling = *self.ceiling.get_or_insert(fresh);
         let excess = offset(reading.answered) - ceiling.at(reading.answered, self.drift);
@@ -81,7 +100,13 @@ impl ClockWatch {
         if has_stepped || fresh.offset_micros < ceiling.at(reading.asked, self.drift) {
             self.ceiling = Some(fresh);
         }
-        has_stepped.then(|| Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX)))
+        has_stepped.then(|| {
+            let least = Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX));
+            let (asked, answered) = previous.unwrap_or((reading.asked, reading.answered));
+            let round_trips = answered.since(asked) + reading.answered.since(reading.asked);
+            // The clock may have been slow since the previous reading, and have stepped just now.
+            Gain { least, most: least + round_trips + 2 * self.drift.during(reading.answered.since(asked)) }
+        })
     }
 
     /// Returns whether the primary's clock is gradually gaining on the proxy's by more than the drift allowance. This

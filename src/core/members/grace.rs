@@ -4,7 +4,8 @@
 //! validity has not ended may safely go on, as in NFS (RFC 7530, section 9.6.2) and Chubby.
 //!
 //! Entering it changes the marker, which ends any refill in progress, but not the epoch, so the quarantine runs on.
-//! Another loss brings a new marker, and so ends it.
+//! Another loss brings a new marker, and so ends it. Proxies up to 0.4 cannot read the marker, so it expires unless a newer
+//! one renews it.
 
 use core::time::Duration;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 
 use super::peer::KnownPrimary;
 use super::{Epoch, Marker, MarkerState, Marks, Membership, QuarantineReason, sources_needed};
+use crate::limits::GRACE_RENEWAL;
 use crate::lock::{Moment, NodeId, SafetyBounds};
 
 /// One member's grace period.
@@ -24,6 +26,8 @@ pub struct Grace {
     pub left: Duration,
     /// The whole length of a quarantine, which no validity exceeds.
     pub quarantine: Duration,
+    /// Whether the member's records are its own latest, so that a reclaim must not replace them.
+    pub is_intact: bool,
 }
 
 impl Membership {
@@ -36,7 +40,8 @@ impl Membership {
         Some(Grace {
             marker: peer.observation.as_ref()?.value.clone()?,
             epoch: marker.epoch,
-            reason: peer.reason,
+            reason: self.reason_of(peer),
+            is_intact: self.is_intact(peer),
             left: self.quarantine_left(peer, now),
             quarantine: self.quarantine(),
         })
@@ -44,9 +49,7 @@ impl Membership {
 
     /// The primaries whose markers show a grace period, whether or not they can vote in it.
     pub fn marked_for_grace(&self) -> impl Iterator<Item = NodeId> {
-        self.quorum()
-            .nodes()
-            .filter(|node| self.peers[node.index()].own_marker().is_some_and(|marker| marker.is_in_grace))
+        self.quorum().nodes().filter(|node| self.peers[node.index()].is_in_grace())
     }
 
     /// Records that a renewal which could reclaim its lock has found no quorum.
@@ -57,11 +60,13 @@ impl Membership {
         }
     }
 
-    /// Whether so many members have lost their data that the others can neither grant a lock nor refill them.
+    /// Whether members have lost their data, and the others that answer can neither grant a lock nor refill them.
     pub(super) fn has_lost_majority(&self) -> bool {
-        let lost = self.members().filter(|peer| peer.is_marked(MarkerState::Forgot)).count();
+        let is_lost = |peer: &&KnownPrimary| peer.is_marked(MarkerState::Forgot);
+        let lost = self.members().filter(is_lost).count();
+        let away = self.members().filter(|peer| !is_lost(peer) && peer.is_reached == Some(false)).count();
         let needed = |members| self.quorum().needed().min(sources_needed(members));
-        self.newest().is_some_and(|members| members.names().len() - lost < needed(members))
+        lost > 0 && self.newest().is_some_and(|members| members.names().len() - lost - away < needed(members))
     }
 
     /// Returns the write that begins the primary's grace period, and when it is due.
@@ -75,14 +80,29 @@ impl Membership {
                 && self.holds_newest(it)
                 && self.has_current_incarnations(it)
         };
-        let is_known = self.members().filter(knows).count() == newest.members.names().len();
+        let (knowing, total) = (self.members().filter(knows).count(), newest.members.names().len());
+        let is_unfenced = |it: &KnownPrimary| it.has_unfenced_predecessor && it.is_marked(MarkerState::Forgot);
+        // One that is away can, so a replaced server must have stopped voting.
+        let fencing = match knowing {
+            _ if knowing == total => Duration::ZERO,
+            _ if knowing > total / 2 && knows(&peer) && !self.members().any(is_unfenced) => self.rules.confirmation,
+            _ => return None,
+        };
         // The previous members of the set must be unable to grant, too.
         let is_only_set =
             self.rival.is_none() && (newest.is_settled || self.previous_blocked_for(Duration::ZERO).is_some());
+        let is_needed = self.has_lost_majority() && !self.is_restoring(now);
         let bounds = SafetyBounds { node_timeout: self.rules.node_timeout, drift: self.rules.drift };
-        let due = now.after(bounds.grace_delay().saturating_sub(peer.waited(now)));
+        let due = now.after((bounds.grace_delay() + fencing).saturating_sub(peer.waited(now)));
         let written =
             || Marks { marker: Some(Marker { is_in_grace: true, ..marker.clone() }.encode()), ..found.clone() };
-        (is_known && is_only_set && self.holds_newest(peer) && self.has_lost_majority()).then(|| (written(), due))
+        (is_needed && is_only_set && !peer.is_exposed()).then(|| (written(), due))
+    }
+}
+
+impl KnownPrimary {
+    /// Returns when the marker of its grace period must be renewed.
+    pub(super) fn grace_renewal(&self, now: Moment) -> Option<Moment> {
+        self.is_in_grace().then(|| self.grace_renewed_at.map_or(now, |at| at.after(GRACE_RENEWAL)))
     }
 }

@@ -41,6 +41,11 @@ impl Incarnation {
         Self { counter: self.counter.saturating_add(1), epoch }
     }
 
+    /// Whether `other` may have followed from this incarnation.
+    pub(super) const fn precedes(self, other: Self) -> bool {
+        self.counter < other.counter
+    }
+
     /// Whether this incarnation began with the data loss marked with `epoch`.
     pub fn began_with(self, epoch: Epoch) -> bool {
         self.counter > 0 && self.epoch == epoch

@@ -4,9 +4,10 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::clock_watch::{ClockReading, ClockWatch};
+use super::clock_watch::{ClockReading, ClockWatch, Gain};
 use super::failover::{Announcement, LastVote, Superseded};
 use super::incarnations::Checkpoint;
+use super::intact::KnownDisk;
 use super::marker::{Epoch, Marker, MarkerState};
 use super::reason::QuarantineReason;
 use super::{Incarnation, Incarnations, Members, Memory, Name, Observation, ServerId};
@@ -49,6 +50,8 @@ pub(super) struct KnownPrimary {
     /// When the primary's clock was seen to jump forward, which may have expired locks early. It is `Some` only until
     /// the proxy has decided whether to treat the jump as a data loss.
     pub(super) step: Option<Moment>,
+    /// The size of that jump.
+    pub(super) gain: Gain,
     /// This proxy ignores the primary's votes until this time. It is set instead of a quarantine when so many
     /// primaries' clocks seem to jump together that the proxy's own clock may be at fault.
     pub(super) ignored_until: Option<Moment>,
@@ -62,6 +65,11 @@ pub(super) struct KnownPrimary {
     pub(super) waived_at: Option<Moment>,
     /// The latest loss after which a renewal has failed.
     pub(super) grace_wanted: Option<Epoch>,
+    /// When this proxy last wrote the marker of a grace period.
+    pub(super) grace_renewed_at: Option<Moment>,
+    /// Whether the server has evidently replaced another that nothing keeps from voting.
+    pub(super) has_unfenced_predecessor: bool,
+    pub(super) disk: KnownDisk,
     /// The latest checkpoint read from the primary, and when it was read.
     pub(super) checkpoint: Option<(Checkpoint, Moment)>,
     /// Whether the proxy has started a write or a read of this primary's marker and is still waiting for the reply.
@@ -144,6 +152,10 @@ impl KnownPrimary {
             clock: ClockWatch::new(drift),
             clock_read: None,
             step: None,
+            gain: Gain::default(),
+            grace_renewed_at: None,
+            has_unfenced_predecessor: false,
+            disk: KnownDisk::default(),
             ignored_until: None,
             was_blank: None,
             begins_with: None,
@@ -168,7 +180,7 @@ impl KnownPrimary {
     /// data, even if the process is the same and the marker is its own. After a clock jump or an eviction only locks
     /// are missing, so any later marker accounts for the loss.
     pub(super) fn record_loss(&mut self, reason: QuarantineReason) {
-        self.waived_at = None;
+        (self.waived_at, self.disk.is_doubted) = (None, true);
         if reason.taints_marker() {
             (self.observation, self.loss) = (None, Some((reason, StaleMarker::NotReadYet)));
             return;
@@ -225,7 +237,9 @@ impl KnownPrimary {
         self.clock_read = self.clock_read.max(Some(asked));
         // Only a new `forgot` marker accounts for the step. Any other new marker may predate it.
         let is_marked_since = self.epoch != epoch && self.marker().is_some_and(|new| new.state == MarkerState::Forgot);
-        if self.clock.observe(probe.clock).is_some() && !is_marked_since {
+        if let Some(gain) = self.clock.observe(probe.clock).filter(|_| !is_marked_since) {
+            let earlier = self.step.map_or_else(Gain::default, |_| self.gain);
+            self.gain = Gain { least: earlier.least + gain.least, most: earlier.most + gain.most };
             self.step.get_or_insert(answered);
             has_changed = true;
         }
@@ -345,6 +359,10 @@ impl KnownPrimary {
     /// another server, and the server is not superseded.
     pub(super) fn is_marked(&self, state: MarkerState) -> bool {
         self.own_marker().is_some_and(|marker| marker.state == state)
+    }
+
+    pub(super) fn is_in_grace(&self) -> bool {
+        self.own_marker().is_some_and(|marker| marker.is_in_grace)
     }
 
     /// Whether the primary is marked `forgot`, and has not been given a membership record since.

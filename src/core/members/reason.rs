@@ -14,6 +14,10 @@ pub const BEGIN_NOW: &str = "redlock-proxy primaries begin --now";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum QuarantineReason {
     Restarted,
+    /// It has restarted with all its records, under `trust_disk`.
+    Intact,
+    /// Its disk is not trusted, although `trust_disk` is on.
+    Untrusted(Distrust),
     /// Another server has taken its place.
     FailedOver,
     Flushed,
@@ -36,6 +40,35 @@ impl QuarantineReason {
     /// only by a marker that was written after this proxy saw it.
     pub(super) const fn taints_marker(self) -> bool {
         matches!(self, Self::RoleChanged | Self::SlotMigrated)
+    }
+}
+
+/// Why a server is not known to have restarted with all its records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Distrust {
+    #[default]
+    Unsealed,
+    Empty,
+    Misloaded,
+    Outdated,
+    ClockGained,
+    Replaced,
+    Unsaved,
+}
+
+impl fmt::Display for Distrust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unsealed => {
+                "restarted without a valid seal: it crashed, or its settings or an earlier loss rule one out"
+            }
+            Self::Empty => "restarted empty",
+            Self::Misloaded => "restarted with other persistence settings",
+            Self::Outdated => "restarted with outdated data",
+            Self::ClockGained => "restarted with a clock that has gained more than 2 s",
+            Self::Replaced => "replaced by a copy",
+            Self::Unsaved => "its snapshot has a seal, and SAVE fails",
+        })
     }
 }
 
@@ -85,6 +118,8 @@ impl fmt::Display for QuarantineReason {
             Self::Evicted(policy) => return write!(f, "evicted keys under maxmemory-policy {policy}"),
             Self::SlotMigrated => "slot migrated",
             Self::Restarted => "restarted",
+            Self::Intact => "restarted with its data",
+            Self::Untrusted(why) => return why.fmt(f),
             Self::FailedOver => "failed over",
             Self::Flushed => "flushed",
             Self::ClockStepped => "clock stepped",
@@ -243,8 +278,13 @@ impl fmt::Display for NoVoteReason {
             Self::Unconfirmed => f.write_str(
                 "may have been replaced: neither a majority of its sentinels nor all of its replicas confirm it",
             ),
-            Self::Evicting(EvictionPolicy::CACHE_MODE) => f.write_str("evicts keys: start it without --cache_mode"),
-            Self::Evicting(policy) => write!(f, "evicts keys under maxmemory-policy {policy}: set noeviction"),
+            Self::Evicting(EvictionPolicy::CACHE_MODE) => {
+                f.write_str("evicts keys: start it without --cache_mode, or accept lost locks with evictions: ignore")
+            }
+            Self::Evicting(policy) => write!(
+                f,
+                "evicts keys under maxmemory-policy {policy}: set noeviction, or accept lost locks with evictions: ignore"
+            ),
             Self::DuplicateOf(address) => write!(f, "duplicate of {address}"),
             Self::OfAnotherSet(set) => write!(f, "of another set: {set}"),
             Self::NoMember(members) => write!(

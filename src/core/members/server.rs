@@ -35,12 +35,13 @@ pub fn process_of(run: &str) -> &str {
 }
 
 impl Membership {
-    /// Notes why `node` has a new server, for messages only. `cause` is what Sentinel or the cluster has shown. Otherwise a
+    /// Notes why `node` has a new server. `cause` is what Sentinel or the cluster has shown. Otherwise a
     /// server that was already running when its predecessor last answered has taken over from it.
     pub fn explain_new_server(&mut self, node: NodeId, cause: Option<QuarantineReason>, uptime: Duration, now: Moment) {
         let peer = &mut self.peers[node.index()];
         // The uptime is a difference of whole seconds.
         let has_overlapped = peer.clock_read.is_some_and(|seen| uptime > now.since(seen) + Duration::from_secs(1));
+        peer.has_unfenced_predecessor = has_overlapped && cause.is_none();
         peer.next_reason =
             cause.unwrap_or(if has_overlapped { QuarantineReason::FailedOver } else { QuarantineReason::Restarted });
     }

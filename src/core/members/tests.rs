@@ -28,6 +28,7 @@ fn rules(total: usize) -> MemberRules {
         members_memory: Duration::from_secs(600),
         at_once: false,
         confirmation: Duration::ZERO,
+        trusts_disk: false,
     }
 }
 
@@ -541,11 +542,16 @@ fn slew_is_a_loss_unless_most_clocks_share_it() {
     // Microseconds gained in 100 ms. The rates differ a little, so the clocks reach the limit at different readings.
     for (gains, marked) in [([8_300, 7_000, 6_000], [false; 3]), ([8_300, 0, 900], [true, false, false])] {
         let mut world = World::sound(3);
-        for _ in 0..100 {
+        for reading in 1..=400 {
             world.pass(Duration::from_millis(100));
             for (index, gain) in gains.into_iter().enumerate() {
                 world.ahead[index] += gain;
                 let _ = world.batch(index);
+            }
+            if reading == 100 && marked == [false; 3] {
+                // The first has gained 730 ms beyond the drift, of which the last 50 may be unnoticed.
+                assert!(world.known.grant_delay() >= Duration::from_millis(680), "{:?}", world.known.grant_delay());
+                assert!((0..3).all(|index| world.votes(index).is_ok()));
             }
         }
         assert_eq!([0, 1, 2].map(|index| world.marker(index).state == MarkerState::Forgot), marked, "{gains:?}");

@@ -84,7 +84,10 @@ pub struct Waiver {
 impl Membership {
     /// Returns the wait of the whole set, or `None` if a primary votes or if waiting alone will not yield a quorum.
     pub fn wait(&self, now: Moment) -> Option<SetWait> {
-        if self.peers.iter().any(|peer| peer.is_reached.is_none()) || self.lacks_a_founding_member() {
+        if self.peers.iter().any(|peer| peer.is_reached.is_none())
+            || self.lacks_a_founding_member()
+            || self.is_restoring(now)
+        {
             return None;
         }
         let quorum = self.quorum();

@@ -12,6 +12,7 @@ use std::future::poll_fn;
 use std::iter::once;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
@@ -24,8 +25,8 @@ use super::retry::MembershipBackoff;
 use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
 use crate::backoff::Backoff;
 use crate::clock;
-use crate::coordinator::Binding;
 use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::{Binding, ValidityWindow};
 use crate::lock::{
     AcquireVerdict, DeleteReason, Fence, FenceNumber, Moment, NodeId, NodeSet, RaiseVote, Resource, Token, Ttl,
     Validity,
@@ -225,6 +226,10 @@ impl Coordinator {
         loop {
             let (key, work) = poll_fn(|context| attempt.poll_work(context.waker())).await;
             match work {
+                Work::Done(AcquireVerdict::Granted) => {
+                    let Some(delay) = self.nodes[0].grant_delay() else { return (key, AcquireVerdict::Granted) };
+                    return (key, Box::pin(self.hold_back(key.round.window, delay)).await);
+                }
                 Work::Done(verdict) => return (key, verdict),
                 Work::TakeOver => {
                     let found: Vec<_> = attempt.keys().map(|key| key.round.own_records()).collect();
@@ -249,6 +254,16 @@ impl Coordinator {
                 }
             }
         }
+    }
+
+    /// Waits until a previous holder's validity has ended, although a clock step has expired its records early.
+    async fn hold_back(&self, window: ValidityWindow, delay: Duration) -> AcquireVerdict {
+        let end = self.clock.now().after(delay);
+        if window.is_overdue(end) || window.validity(end).is_none() {
+            return AcquireVerdict::TooLate;
+        }
+        tokio::time::sleep(delay).await;
+        AcquireVerdict::Granted
     }
 
     fn take_over_records(&self, key: &KeyAttempt, token: &Token, found: Vec<(NodeId, Bytes)>) {

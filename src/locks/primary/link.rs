@@ -54,6 +54,7 @@ use crate::limits::{RECONNECT_FIRST, RECONNECT_MAX};
 use crate::lock::NodeId;
 use crate::net::Tcp;
 use crate::net::tls::PLAIN_HINT;
+use crate::settings::EvictionCheck;
 
 const LOG_TARGET: &str = "redlock_proxy::primary::link";
 
@@ -205,6 +206,7 @@ pub(crate) struct Settings {
     pub(crate) probe_interval: Duration,
     pub(crate) tcp: Tcp,
     pub(crate) reply_nesting: usize,
+    pub(crate) evictions: EvictionCheck,
     pub(crate) counters: Arc<Counters>,
     pub(crate) server_runs: Arc<ServerRuns>,
     /// The number of links to this primary.

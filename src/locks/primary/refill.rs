@@ -13,6 +13,10 @@
 //!    keys on which they disagree. Sweep each copy shortly afterwards, since a release may have overtaken it.
 //! 4. *Mark* the primary as sound.
 //!
+//! If too few members are sound, intact ones are sources too, the target included. Their records may expire
+//! [`CLOCK_GAIN`] early. So a copy gets that much more time, and the target votes only that long after the last read,
+//! when a lock that had expired early is over.
+//!
 //! Every write first compares the primary's marker. So any number of proxies may refill concurrently, pause at any
 //! point and resume an hour later; the claim stored on the primary only avoids duplicate work. If a refill cannot
 //! complete, the quarantine still ends after its full length, and only the fencing `counters` are copied.
@@ -39,7 +43,7 @@ use tokio::time::sleep;
 
 pub use self::calls::ScriptCalls;
 use self::counters::CountersCopied;
-use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
+use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed, without_outvoted};
 pub use self::scope::RefillScope;
 pub(crate) use self::scope::is_proxy_token;
 use self::scope::{are_readers, may_be_lock};
@@ -50,10 +54,10 @@ use super::{Marker, NoVoteReason, RefillOrder};
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::limits::{
-    DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND,
-    REFILL_LEGACY_WAIT, REFILL_NAMES_MAX, REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL, REFILL_READ_BATCH,
-    REFILL_READERS_PER_EDIT, REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY,
-    REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH,
+    CLOCK_GAIN, DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES,
+    REFILL_DRIFT_PER_SECOND, REFILL_LEGACY_WAIT, REFILL_NAMES_MAX, REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL,
+    REFILL_READ_BATCH, REFILL_READERS_PER_EDIT, REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH,
+    REFILL_SWEEP_DELAY, REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH,
 };
 use crate::lock::{
     AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
@@ -263,8 +267,8 @@ struct Attempt<'a, S> {
     node: NodeId,
     order: RefillOrder,
     progress: RefillProgress,
-    /// When copying may start. Until then, the proxy waits for the lock attempts that were in flight at the data loss
-    /// to end.
+    /// When copying may start, and afterwards when the target may vote. The lock attempts that were in flight at the data
+    /// loss must end first, because older proxies and Redlock libraries would still count the lost vote.
     begins: Moment,
     next_claim: Mutex<Moment>,
     /// Batches of copied locks, each with the time at which to sweep it.
@@ -395,8 +399,11 @@ impl<S: RefillSet> Refiller<S> {
             return Err(RefillError::FewSources(voting, needed));
         }
         let others: Vec<NodeId> = order.sources.iter().map(|(source, _)| *source).collect();
-        order.sources.rotate_left(failures % voting);
-        order.sources.truncate(needed);
+        // Every member that is refilled from a disk copies every leftover on it, unless further sources rule that out.
+        if !order.has_intact_source() {
+            order.sources.rotate_left(failures % voting);
+            order.sources.truncate(needed);
+        }
         let now = self.clock.now();
         let (begins, progress) = (order.since.after(self.wait).max(now), RefillProgress::default());
         let (unswept, outdated) = (VecDeque::new(), Vec::new());
@@ -424,7 +431,9 @@ impl<S: RefillSet> Refiller<S> {
         attempt.check_inner_sets().await?;
         attempt.sweep_own().await?;
         attempt.copy_all().await?;
+        attempt.begins = self.clock.now().after(attempt.margin() + self.drift.during(attempt.margin()));
         attempt.sweep_remaining().await?;
+        attempt.wait().await?;
         self.set.check_users(node, &others).await?;
         attempt.check_order()?;
         self.set.mark(node, &attempt.order.marker).await
@@ -456,6 +465,24 @@ impl<S: RefillSet> Refiller<S> {
 impl<S: RefillSet> Attempt<'_, S> {
     fn sources(&self) -> Vec<NodeId> {
         self.order.sources.iter().map(|(source, _)| *source).collect()
+    }
+
+    /// How early the sources' records may expire.
+    fn margin(&self) -> Duration {
+        if self.order.has_intact_source() { CLOCK_GAIN } else { Duration::ZERO }
+    }
+
+    /// Returns what an intact source's record stands for. No lock lasts longer than a quarantine.
+    fn with_margin(&self, mut stored: Stored) -> Stored {
+        let [margin_ms, most_ms] =
+            [self.margin(), self.order.quarantine].map(|time| time.as_millis().try_into().unwrap_or(0));
+        let prolong = |left_ms: &mut u64| *left_ms = left_ms.saturating_add(margin_ms).min(most_ms).max(*left_ms);
+        match &mut stored {
+            Stored::Text(_, left_ms) => prolong(left_ms),
+            Stored::Set(members, _) => members.iter_mut().for_each(|(_, left_ms)| prolong(left_ms)),
+            Stored::Nothing | Stored::Data | Stored::Other(_) => {}
+        }
+        stored
     }
 
     /// Fails if a proxy's configuration or version forbids the refill. Delays copying if a proxy of version 0.3 or
@@ -527,8 +554,7 @@ impl<S: RefillSet> Attempt<'_, S> {
         [self.sources(), vec![self.node]].concat()
     }
 
-    /// Waits until copying may begin: lock attempts that started before the primary lost its data must have ended,
-    /// because older proxies and Redlock libraries would still count its lost vote.
+    /// Waits until the next step may begin.
     async fn wait(&self) -> Refilled<()> {
         loop {
             self.report().await?;
@@ -676,6 +702,8 @@ impl<S: RefillSet> Attempt<'_, S> {
                 unproven.push(Bytes::copy_from_slice(name));
                 continue;
             }
+            let found = found.into_iter().map(|stored| self.with_margin(stored)).collect();
+            let found = if is_record(name) { without_outvoted(found, self.order.needed) } else { found };
             let agreed = |found: &[Stored]| agreed(name, found, self.order.quarantine, self.refiller.drift);
             let narrowed = earlier.get(name).map(|dispute| dispute.narrow(found.clone()));
             let remaining = narrowed.as_deref().unwrap_or(&found);
@@ -871,7 +899,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         let now = self.refiller.set.order(self.node).ok_or(RefillError::Changed)?;
         let RefillOrder { marker, sources, .. } = &self.order;
         let stays = |(source, marker): &(NodeId, Marker)| {
-            now.sources.iter().any(|(other, found)| other == source && found.describes_same_data(marker))
+            // An intact source may have become sound.
+            let is_same = |found: &Marker| Marker { state: marker.state, ..found.clone() }.describes_same_data(marker);
+            now.sources.iter().any(|(other, found)| other == source && is_same(found))
         };
         let is_same = now.marker == *marker && now.needed <= sources.len() && sources.iter().all(stays);
         if is_same { Ok(()) } else { Err(RefillError::Changed) }
@@ -895,7 +925,7 @@ impl<S: RefillSet> Attempt<'_, S> {
         let pace = now.since(self.begins).checked_div(times(progress.copied)).unwrap_or(REFILL_TIME_PER_LOCK);
         let work = pace.saturating_mul(times(progress.locks.saturating_sub(progress.copied)));
         let by_time = self.order.since.after(self.order.quarantine).since(now);
-        let by_refill = work.saturating_add(self.begins.since(now) + REFILL_SWEEP_DELAY);
+        let by_refill = work.saturating_add(self.begins.since(now).max(self.margin()) + REFILL_SWEEP_DELAY);
         progress.left = if progress.disputed > 0 { by_time } else { by_refill.min(by_time) };
         if let Some(others) = set.claim(self.node, &self.order.marker, progress).await? {
             return Err(RefillError::Claimed(others));

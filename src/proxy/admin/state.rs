@@ -16,7 +16,7 @@ use crate::local::ServerView;
 use crate::local::figures::upstream_state;
 use crate::lock::{Moment, Token};
 use crate::primary::refill::RefillStatus;
-use crate::primary::{LastError, PrimarySnapshot, PrimaryState};
+use crate::primary::{DiskTrust, LastError, PrimarySnapshot, PrimaryState};
 use crate::session::Service;
 use crate::telemetry::text;
 
@@ -84,6 +84,7 @@ fn primary(primary: &PrimarySnapshot, history: &History, now: Moment) -> Value {
         "votes_in_ms": millis(votes_in),
         "refill": progress.map(|done| json!({ "copied": done.copied, "locks": done.locks, "disputed": done.disputed })),
         "not_refilled": not_refilled,
+        "disk": primary.disk.as_ref().map(|disk| json!({ "is_trusted": matches!(disk, DiskTrust::Trusted(_)), "text": disk.to_string() })),
         "problem": primary.last_error.as_ref().map(LastError::cause).filter(|_| primary.state != PrimaryState::Up),
         "rtt_us": u64::try_from(primary.round_trip.as_micros()).unwrap_or(u64::MAX),
         "queue": primary.queue,

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::ops::{Deref, RangeInclusive};
 
-use super::{LogFormat, NewSet, Quarantine, Refill, UpstreamDown};
+use super::{EvictionCheck, LogFormat, NewSet, Quarantine, Refill, UpstreamDown};
 use crate::limits;
 
 /// The type of a key's value, with its range and default.
@@ -343,6 +343,13 @@ keys! {
          attempts may take longer.";
     RECLAIM: Boolean = "reclaim", "", Boolean(true),
         "Whether holders keep their locks when a majority of the primaries loses its data.";
+    TRUST_DISK: Boolean = "trust_disk", "", Boolean(false),
+        "Whether a majority of primaries that restarts with all its data grants locks again within seconds, instead of \
+         after max_ttl_ms. Needs a synced log, or a snapshot at shutdown and at no other time.";
+    EVICTIONS: Choice<EvictionCheck> = "evictions", "",
+        Choice { words: &["quarantine", "ignore"], meanings: [EvictionCheck::Quarantine, EvictionCheck::Ignore] },
+        "What it means that a primary has evicted keys. `quarantine` treats it as a data loss. With `ignore` the \
+         primary goes on voting, and an evicted lock can get a second holder.";
     NEW_SET: Choice<NewSet> = "new_set", "",
         Choice { words: &["wait", "at_once"], meanings: [NewSet::Wait, NewSet::AtOnce] },
         "Sets when voting starts on primaries that no proxy has used before. `wait` delays voting by max_ttl_ms, in \

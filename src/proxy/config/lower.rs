@@ -27,6 +27,8 @@ impl From<&Config> for PrimariesConfig {
             new_set: config.new_set,
             members_memory: config.members_memory,
             reclaim: config.reclaim,
+            trust_disk: config.trust_disk,
+            evictions: config.evictions,
             tcp: config.tcp,
             key_bytes: config.limits.key_bytes,
             reply_nesting: config.limits.reply_nesting,

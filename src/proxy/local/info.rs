@@ -153,7 +153,7 @@ fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView
     let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
     let integer = |number: u128| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let known = |known: &Option<String>| known.as_deref().map_or(Reply::Null, text);
-    Reply::Map(vec![
+    let mut fields = vec![
         (bulk("address"), text(&primary.address)),
         (bulk("state"), text(&primary.state.to_string())),
         (bulk("since_ms"), integer(view.now.since(primary.since).as_millis())),
@@ -176,7 +176,9 @@ fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView
         (bulk("slot"), primary.slot.map_or(Reply::Null, |slot| integer(slot.into()))),
         (bulk("shard"), primary.slot_owner.as_ref().map_or(Reply::Null, |owner| integer(owner.shard as u128))),
         (bulk("node"), primary.slot_owner.as_ref().map_or(Reply::Null, |owner| text(&owner.node))),
-    ])
+    ];
+    fields.extend(primary.disk.as_ref().map(|disk| (bulk("disk"), text(&disk.to_string()))));
+    Reply::Map(fields)
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ impl Accepted {
         let service = Arc::clone(&self.services.borrow());
         service.counters.total_connections_received.increment();
         if let Some(permit) = service.connection_permits.take() {
-            let tls = self.tls.clone();
+            let (tls, id) = (self.tls.clone(), service.clients.next_id());
             self.sessions.spawn(InOrder::new(Arc::clone(&self.lobby), async move {
                 let socket = match tls {
                     None => Some(socket),
@@ -110,7 +110,7 @@ impl Accepted {
                     Some(tls) => Box::pin(begin_tls(&service, socket, &peer, &tls)).await,
                 };
                 if let Some(socket) = socket {
-                    super::serve(service, socket, peer).await;
+                    super::serve(service, socket, peer, id).await;
                 }
                 drop(permit);
             }));

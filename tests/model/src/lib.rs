@@ -79,6 +79,7 @@ pub mod membership;
 mod properties;
 mod rounds;
 pub mod refill;
+pub mod restarts;
 pub mod sharing;
 mod show;
 mod state;

@@ -91,6 +91,7 @@ fn varied(mut config: PrimariesConfig, mut rules: Rules, random: &mut Random) ->
     config.links_per_primary = random.pick(&[1, 1, 1, 2, 4]);
     rules.fence_retention = Duration::from_secs(random.pick(&[86_400, 604_800]));
     config.reclaim = random.percent(90);
+    config.trust_disk = config.trust_disk && random.percent(90);
     config.members_memory = Duration::from_secs(10);
     let PrimariesConfig { quorum, drift, max_ttl, node_timeout, .. } = config;
     (config, Rules { quorum, drift, max_ttl, node_timeout, ..rules })

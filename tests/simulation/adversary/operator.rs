@@ -68,7 +68,10 @@ async fn lose_data(deployment: &Deployment, count: usize, random: &mut Random) {
     let (first, apart_ms) = (random.below(deployment.plan.total), random.pick(&[0, 0, 1_000]));
     for primary in (first..first + count).map(|number| number % deployment.plan.total) {
         deployment.world.with(|state| {
+            let has_disk = state.plan.disk.is_some();
             match random.below(4) {
+                _ if has_disk && random.percent(60) => state.restart_cleanly(primary, random.pick(&[0, 0, 900_000])),
+                1 | 2 if has_disk => state.restart_after_a_crash(primary),
                 0 => state.restart(primary, RestartFrom::Empty),
                 1 => state.restart(primary, RestartFrom::Snapshot),
                 _ => state.flush_all(primary),
@@ -79,7 +82,10 @@ async fn lose_data(deployment: &Deployment, count: usize, random: &mut Random) {
             let silence = links.filter(severed).map(|link| state.links[link].silence_timeout).max();
             state.disturbed_until(state.now + 2 * silence.unwrap_or(0));
             let saved = random.below(state.primaries.len());
-            state.primaries[saved].save();
+            // A proxy needs time to notice an operator's save, which the adversary may not leave it.
+            if !has_disk {
+                state.primaries[saved].save();
+            }
         });
         sleep(Duration::from_millis(random.between(0, apart_ms))).await;
     }

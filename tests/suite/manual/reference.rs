@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlock_proxy::config::KEYS;
+use redlock_proxy::primary::members::Distrust;
 use redlock_proxy::primary::{EvictionPolicy, NoVoteReason, QuarantineReason};
 use support::{Kind, Value};
 
@@ -122,36 +123,10 @@ fn next_reason(reason: &NoVoteReason) -> Option<NoVoteReason> {
         NoVoteReason::Unmarked => NoVoteReason::Unwitnessed,
         NoVoteReason::Unwitnessed => NoVoteReason::Disputed(Arc::from("MEMBERS / MEMBERS")),
         NoVoteReason::Disputed(_) => NoVoteReason::Quarantined(QuarantineReason::Restarted, long),
-        NoVoteReason::Quarantined(QuarantineReason::Restarted, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::FailedOver, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::FailedOver, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::Flushed, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::Flushed, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::ClockStepped, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::ClockStepped, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::RoleChanged, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::RoleChanged, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::SlotMigrated, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::SlotMigrated, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::Evicted(policy), long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::Evicted(_), _) => {
-            NoVoteReason::Quarantined(QuarantineReason::FailedBack, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::FailedBack, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::NewSet, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::NewSet, _) => {
-            NoVoteReason::Quarantined(QuarantineReason::NewMember, long)
-        }
-        NoVoteReason::Quarantined(QuarantineReason::NewMember, _) => {
-            NoVoteReason::InGrace(QuarantineReason::Restarted, long)
-        }
+        NoVoteReason::Quarantined(reason, _) => match next_quarantine_reason(*reason, policy) {
+            Some(next) => NoVoteReason::Quarantined(next, long),
+            None => NoVoteReason::InGrace(QuarantineReason::Restarted, long),
+        },
         NoVoteReason::InGrace(..) => NoVoteReason::OutOfMemory,
         NoVoteReason::OutOfMemory => NoVoteReason::ReadOnly,
         NoVoteReason::ReadOnly => NoVoteReason::Loading,
@@ -162,6 +137,30 @@ fn next_reason(reason: &NoVoteReason) -> Option<NoVoteReason> {
         NoVoteReason::AnsweredTooLate => NoVoteReason::Overloaded,
         // `Other` carries the server's own message, which cannot be listed.
         NoVoteReason::Overloaded | NoVoteReason::Other(_) => return None,
+    })
+}
+
+fn next_quarantine_reason(reason: QuarantineReason, policy: EvictionPolicy) -> Option<QuarantineReason> {
+    use QuarantineReason as Why;
+    Some(match reason {
+        Why::Restarted => Why::Intact,
+        Why::Intact => Why::Untrusted(Distrust::Unsealed),
+        Why::Untrusted(Distrust::Unsealed) => Why::Untrusted(Distrust::Empty),
+        Why::Untrusted(Distrust::Empty) => Why::Untrusted(Distrust::Misloaded),
+        Why::Untrusted(Distrust::Misloaded) => Why::Untrusted(Distrust::Outdated),
+        Why::Untrusted(Distrust::Outdated) => Why::Untrusted(Distrust::ClockGained),
+        Why::Untrusted(Distrust::ClockGained) => Why::Untrusted(Distrust::Replaced),
+        Why::Untrusted(Distrust::Replaced) => Why::Untrusted(Distrust::Unsaved),
+        Why::Untrusted(Distrust::Unsaved) => Why::FailedOver,
+        Why::FailedOver => Why::Flushed,
+        Why::Flushed => Why::ClockStepped,
+        Why::ClockStepped => Why::RoleChanged,
+        Why::RoleChanged => Why::SlotMigrated,
+        Why::SlotMigrated => Why::Evicted(policy),
+        Why::Evicted(_) => Why::FailedBack,
+        Why::FailedBack => Why::NewSet,
+        Why::NewSet => Why::NewMember,
+        Why::NewMember => return None,
     })
 }
 

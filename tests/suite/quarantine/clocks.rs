@@ -2,7 +2,9 @@
 //!
 //! These tests use Valkey, because Redis hangs under libfaketime.
 
-use support::{Fault, Fleet, Kind, Relay, Server, ServerOptions, WallClock, eventually, unique_key};
+use std::time::{Duration, Instant};
+
+use support::{Fault, Fleet, Kind, Relay, Server, ServerOptions, Value, WallClock, eventually, unique_key};
 
 use super::{MARKER, Quarantine, state};
 use crate::common::{LONGEST_TTL, Lock, granted, start, voters};
@@ -76,4 +78,26 @@ async fn clock_step_on_all_primaries_stops_votes_without_marking() {
     // A backward step is harmless.
     clock.shift("-1h");
     granted(&proxy.command(&["RLOCK", &unique_key("clock"), "5000"]).await);
+}
+
+#[tokio::test]
+async fn small_step_of_a_majority_ends_no_lock_and_delays_the_next_holder() {
+    let clock = WallClock::new();
+    let servers =
+        [shown(&clock).await, shown(&clock).await, Server::start(Kind::Valkey, ServerOptions::default()).await];
+    let proxy = start(Quarantine::Auto.options(servers.iter().map(Server::address)).set("max_ttl_ms", 3_600_000)).await;
+    let mut holder = proxy.connect().await;
+    let kept = granted(&holder.call(&["RLOCK", "kept", "15000", "SESSION"]).await);
+    let asked = Instant::now();
+    let validity =
+        Duration::from_millis(granted(&proxy.command(&["RLOCK", "job", "4000"]).await).validity.unsigned_abs());
+    // A step between the two servers' readings would be one after another.
+    proxy.pause();
+    clock.shift("+1.5");
+    proxy.resume();
+    proxy.wait_for_log("grants are held back").await;
+    let is_granted = async || matches!(proxy.command(&["RLOCK", "job", LONGEST_TTL]).await, Value::Array(_));
+    eventually(is_granted, "the next holder").await;
+    assert!(asked.elapsed() >= validity, "two holders");
+    assert_eq!(holder.call(&["RUNLOCK", "kept", &kept.token]).await, Value::Integer(1));
 }

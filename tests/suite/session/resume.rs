@@ -92,3 +92,38 @@ async fn refused_resumption_says_why_and_keeps_the_lock() {
     assert!(holder.call(&["REXTEND", "job", &token, "99", "SESSION"]).await.is_error());
     assert!(resume(&mut holder, "job", &token).await.integer() > 0);
 }
+
+#[tokio::test]
+async fn a_late_resume_on_an_abandoned_connection_ends_no_renewals() {
+    let (_fleet, proxy, _) = two_proxies().await;
+    for (key, quits) in [("closed", false), ("quit", true)] {
+        let (mut old, mut new) = (resp3(&proxy).await, resp3(&proxy).await);
+        let token = granted(&old.call(&["RLOCK", key, TTL, "SESSION", "NOTIFY"]).await).token;
+        for client in [&mut new, &mut old] {
+            assert!(resume(client, key, &token).await.integer() > 0);
+        }
+        if quits {
+            assert_eq!(old.call(&["QUIT"]).await, Value::ok());
+        }
+        drop(old);
+        outlast_ttl(&proxy).await;
+        assert_eq!(new.call(&["RUNLOCK", key, &token]).await, Value::Integer(1), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn a_lapsed_session_is_lost_only_on_its_own_connection() {
+    let (_fleet, first, second) = two_proxies().await;
+    let (mut old, mut elsewhere) = (resp3(&first).await, resp3(&second).await);
+    let token = granted(&old.call(&["RLOCK", "job", TTL, "SESSION", "NOTIFY"]).await).token;
+    first.pause();
+    assert!(resume(&mut elsewhere, "job", &token).await.integer() > 0);
+    outlast_ttl(&second).await;
+    first.resume();
+    assert_eq!(old.read_reply().await, push(["rlock-lost", "job", &token]));
+    assert!(old.call(&["REXTEND", "job", &token, TTL]).await.is_null());
+
+    let mut new = resp3(&first).await;
+    assert!(resume(&mut new, "job", &token).await.integer() > 0);
+    assert_eq!(new.call(&["RUNLOCK", "job", &token]).await, Value::Integer(1));
+}

@@ -14,6 +14,7 @@
 //! * [`certificates`] issues certificates from a test CA.
 //! * [`history`] checks a history of grants for concurrent holders, fencing numbers that did not increase, records that
 //!   outlived their locks, and locks that no client could acquire.
+//! * [`excuses`] and [`pauses`] decide from a schedule of faults whether a lost lock or a pause of grants was avoidable.
 //! * [`linearizable`] runs random programs on one key, and checks that their history is that of one Redis key.
 //! * [`waiting`] waits for conditions, [`programs`] runs client programs such as redis-cli, [`driver`] those of Redlock
 //!   libraries.
@@ -37,6 +38,7 @@ pub mod censor;
 pub mod wall_clock;
 pub mod scripted;
 pub mod excuses;
+pub mod pauses;
 pub mod history;
 pub mod linearizable;
 pub mod programs;

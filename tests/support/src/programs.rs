@@ -96,6 +96,12 @@ impl Listening {
         self.process.footprint()
     }
 
+    /// Sends SIGTERM, and waits for the process to exit.
+    pub async fn shut_down(&self) {
+        self.process.signal(rustix::process::Signal::TERM);
+        crate::eventually(async || self.process.exit_status().is_some(), "the program to exit").await;
+    }
+
     /// Stops the process with SIGSTOP.
     pub fn pause(&self) {
         self.process.pause();

@@ -336,6 +336,22 @@ impl Server {
         self.process.pause();
     }
 
+    /// Returns the directory in which the server keeps its files.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Stops the server with SIGTERM, and waits for it to exit. [`restart`](Self::restart) starts it again.
+    pub async fn shut_down(&mut self) {
+        self.process.signal(rustix::process::Signal::TERM);
+        let began = Instant::now();
+        while self.process.exit_status().is_none() {
+            assert!(began.elapsed() < TIMEOUT, "{} does not exit", self.process.name());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.kill();
+    }
+
     /// Sends SIGCONT. The server then processes the commands that arrived while it was stopped.
     pub fn resume(&mut self) {
         self.process.resume();

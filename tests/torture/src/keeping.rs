@@ -11,6 +11,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use support::excuses::{Impairment, Schedule};
+use support::pauses::{Event, Timeline, Trouble};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -18,6 +19,7 @@ use tokio::time::sleep;
 pub(crate) use self::deployment::Topology;
 use self::deployment::{Deployment, MEMBERS};
 use self::holder::{Fate, Holder, Way};
+use crate::probes::Probes;
 use crate::run::RunOptions;
 use crate::stalls::Stalls;
 
@@ -32,6 +34,8 @@ pub(crate) async fn run(options: &RunOptions, topology: Topology) -> (String, bo
     let mut deployment = Deployment::start(options, topology).await;
     let mut random = StdRng::seed_from_u64(options.seed);
     let stalls = Stalls::watch();
+    let probes = Probes::start(&deployment.proxies, stalls.began);
+    let mut timeline = Timeline { members: MEMBERS, quarantine: Duration::from_secs(67), events: Vec::new() };
     let mut impairments = Vec::new();
     let mut faults = BTreeMap::<_, usize>::new();
     let mut fates = Vec::new();
@@ -54,6 +58,11 @@ pub(crate) async fn run(options: &RunOptions, topology: Topology) -> (String, bo
             let (fault, injected) = deployment.inject(&mut random, stalls.began).await;
             println!("{fault:?}: {injected:.1?}");
             *faults.entry(fault).or_default() += 1;
+            let event = |it: &Impairment| {
+                let during = it.during.start..it.during.end + it.delay.unwrap_or_default();
+                Event { members: vec![it.member], during, trouble: Trouble::Away }
+            };
+            timeline.events.extend(injected.iter().map(event));
             impairments.extend(injected);
             sleep(Duration::from_millis(random.random_range(4_000..6_000))).await;
         }
@@ -64,8 +73,11 @@ pub(crate) async fn run(options: &RunOptions, topology: Topology) -> (String, bo
     for during in &stalls {
         impairments.extend((0..MEMBERS).map(|member| Impairment { member, during: during.clone(), delay: None }));
     }
-    let (table, has_passed) = judge(&fates, impairments);
-    (format!("- faults: {faults:?}\n- stalls of the machine: {}\n\n{table}", stalls.len()), has_passed)
+    let ((table, has_passed), (pauses, are_excused)) = (judge(&fates, impairments), probes.judge(timeline, &stalls));
+    (
+        format!("- faults: {faults:?}\n- stalls of the machine: {}\n{pauses}\n{table}", stalls.len()),
+        has_passed && are_excused,
+    )
 }
 
 fn judge(fates: &[(Way, Fate)], impairments: Vec<Impairment>) -> (String, bool) {

@@ -29,7 +29,10 @@ mod crowd;
 mod holders;
 mod keeping;
 mod reclaim;
+mod probes;
+mod scenes;
 mod stalls;
+mod stepping;
 mod line;
 mod replacement;
 mod sentinels;
@@ -116,6 +119,10 @@ enum Only {
     Reclaim,
     /// The same, but previous holders lie in WITHIN, and that must be found
     ReclaimLying,
+    /// Clean restarts, crashes, flushes, saves and clock steps, with `trust_disk`
+    TrustDisk,
+    /// Six short scenes in which nothing excuses a long pause
+    Pauses,
     /// A million session locks on one proxy, and then more than it can keep
     Crowd,
 }
@@ -150,9 +157,11 @@ fn main() -> ExitCode {
         (_, Some(Only::Cluster)) => FaultMix::OnlyCluster,
         (true, None) => FaultMix::Alternately,
         (true, Some(Only::Clock)) => FaultMix::OnlyClocks,
-        (false, None) | (_, Some(Only::Keeping | Only::Reclaim | Only::ReclaimLying | Only::Crowd)) => {
-            FaultMix::Clockless
-        }
+        (false, None)
+        | (
+            _,
+            Some(Only::Keeping | Only::Reclaim | Only::ReclaimLying | Only::TrustDisk | Only::Pauses | Only::Crowd),
+        ) => FaultMix::Clockless,
         (false, Some(Only::Clock)) => Arguments::command()
             .error(ErrorKind::ArgumentConflict, format!("a {kind} server cannot be shown another time of day"))
             .exit(),
@@ -203,6 +212,8 @@ async fn run_and_report(
         Some(Only::Keeping) => keeping::run(options, topology).await,
         Some(Only::Reclaim) => reclaim::run(options, false).await,
         Some(Only::ReclaimLying) => reclaim::run(options, true).await,
+        Some(Only::TrustDisk) => reclaim::disks::run(options).await,
+        Some(Only::Pauses) => Box::pin(scenes::run(options)).await,
         Some(Only::Crowd) => crowd::run(options).await,
         _ => {
             Box::pin(run::run(options, report)).await;

@@ -2,22 +2,25 @@
 //! holders keep renewing with tokens that have ended.
 
 mod clients;
+pub(crate) mod disks;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use support::pauses::{Event, Timeline, Trouble};
 use support::{Fleet, Proxy, ProxyOptions, eventually};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::clients::{Contest, Mode, Observed, Phase, Stage, Way};
+use crate::probes::Probes;
 use crate::run::RunOptions;
 use crate::stalls::Stalls;
 
@@ -43,13 +46,8 @@ pub(crate) async fn run(options: &RunOptions, lies: bool) -> (String, bool) {
     let settings = options.settings.iter().fold(settings, |settings, (key, value)| settings.set(key, value));
     let proxies = [Proxy::start(&options.proxy, settings.clone()).await, Proxy::start(&options.proxy, settings).await];
     let stalls = Stalls::watch();
-    let stage = Arc::new(Stage {
-        program: options.proxy.clone(),
-        proxies: proxies.each_ref().map(Proxy::address),
-        began: stalls.began,
-        lies,
-        observed: Mutex::default(),
-    });
+    let stage = stage(options, &proxies, stalls.began, lies);
+    let (probes, mut timeline) = (Probes::start(&proxies, stalls.began), timeline());
     let mut random = StdRng::seed_from_u64(options.seed);
     let mut faults = BTreeMap::<_, usize>::new();
     let mut outages = Vec::new();
@@ -63,28 +61,41 @@ pub(crate) async fn run(options: &RunOptions, lies: bool) -> (String, bool) {
                 sleep(Duration::from_millis(random.random_range(1_000..12_000))).await;
             }
             let start = stage.now();
-            let fault = lose_data(&mut fleet, &mut random).await;
+            let (fault, members) = lose_data(&mut fleet, &mut random).await;
+            let fault = (fault, members.len());
+            timeline.events.push(Event { members, during: start..stage.now(), trouble: Trouble::Loss });
             println!("{fault:?}: {:.1?}", start..stage.now());
             *faults.entry(fault).or_default() += 1;
             outages.push(start..stage.now());
         }
         phase.send_replace(Phase::Recovery);
         sleep(MAX_TTL / 2).await;
-        for proxy in &proxies {
-            eventually(async || proxy.counter("primaries_voting").await == MEMBERS as u64, "every member to vote")
-                .await;
-        }
-        // The rivals' chance.
-        sleep(Duration::from_secs(2)).await;
-        phase.send_replace(Phase::End);
-        contests.join_all().await;
+        end_contests(&proxies, &phase, contests).await;
     }
     let stalls = stalls.periods();
+    let (pauses, are_excused) = probes.judge(timeline, &stalls);
     let (findings, has_passed) = judge(&stage.observed(), &outages, &stalls);
-    (
-        format!("- losses, and of how many members: {faults:?}\n- stalls of the machine: {}\n{findings}", stalls.len()),
-        has_passed,
-    )
+    let head = format!("- losses, and of how many members: {faults:?}\n- stalls of the machine: {}\n", stalls.len());
+    (head + &pauses + &findings, has_passed && are_excused)
+}
+
+fn stage(options: &RunOptions, proxies: &[Proxy; 2], began: Instant, lies: bool) -> Arc<Stage> {
+    let (program, proxies) = (options.proxy.clone(), proxies.each_ref().map(Proxy::address));
+    Arc::new(Stage { program, proxies, began, lies, observed: Mutex::default() })
+}
+
+fn timeline() -> Timeline {
+    Timeline { members: MEMBERS, quarantine: MAX_TTL + MARGIN, events: Vec::new() }
+}
+
+async fn end_contests(proxies: &[Proxy], phase: &watch::Sender<Phase>, contests: JoinSet<()>) {
+    for proxy in proxies {
+        eventually(async || proxy.counter("primaries_voting").await == MEMBERS as u64, "every member to vote").await;
+    }
+    // The rivals' chance.
+    sleep(Duration::from_secs(2)).await;
+    phase.send_replace(Phase::End);
+    contests.join_all().await;
 }
 
 /// Returns when every holder has its lock. The keys are the same each time, so fencing tokens are compared across losses.
@@ -104,8 +115,8 @@ async fn start_contests(stage: &Arc<Stage>, phase: &watch::Receiver<Phase>, rand
     contests
 }
 
-/// Returns how the data was lost, and by how many members.
-async fn lose_data(fleet: &mut Fleet, random: &mut StdRng) -> (Fault, usize) {
+/// Returns how the data was lost, and by which members.
+async fn lose_data(fleet: &mut Fleet, random: &mut StdRng) -> (Fault, Vec<usize>) {
     let fault = *[Fault::Restarted, Fault::Restarted, Fault::Flushed].choose(random).expect("there are some");
     let first = random.random_range(0..MEMBERS);
     let members: Vec<usize> = (0..random.random_range(2..=MEMBERS)).map(|offset| (first + offset) % MEMBERS).collect();
@@ -119,7 +130,7 @@ async fn lose_data(fleet: &mut Fleet, random: &mut StdRng) -> (Fault, usize) {
         sleep(Duration::from_millis(random.random_range(0..1_000))).await;
         fleet[*member].restart().await;
     }
-    (fault, members.len())
+    (fault, members)
 }
 
 fn judge(observed: &Observed, outages: &[Range<Duration>], stalls: &[Range<Duration>]) -> (String, bool) {

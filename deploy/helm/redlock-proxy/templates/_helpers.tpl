@@ -55,6 +55,9 @@
     {{- $primaries = append $primaries (dict "address" $address "password_file" $file) -}}
   {{- end -}}
   {{- $_ := set $config "primaries" $primaries -}}
+  {{- if and (.Values.dragonfly.persistence).enabled (not (hasKey $config "trust_disk")) -}}
+    {{- $_ := set $config "trust_disk" true -}}
+  {{- end -}}
 {{- else if not (or $config.primaries $config.cluster $config.upstream) -}}
   {{- fail "the proxy needs primaries: set dragonfly.enabled=true, or name your servers in config.primaries or config.cluster" -}}
 {{- end -}}

@@ -6,6 +6,16 @@
 {{- if eq .Values.dragonfly.antiAffinity "preferred" }}
   {{- $antiAffinity = dict "preferredDuringSchedulingIgnoredDuringExecution" (dict "weight" 100 "podAffinityTerm" $apart) }}
 {{- end }}
+{{- /* `helm upgrade --reuse-values` omits the values that an earlier chart lacked. */}}
+{{- $persistence := .Values.dragonfly.persistence | default dict }}
+{{- $pod := deepCopy .Values.dragonfly }}
+{{- $mounts := .Values.dragonfly.extraVolumeMounts }}
+{{- if $persistence.enabled }}
+  {{- $mounts = prepend ($mounts | default list) (dict "name" "data" "mountPath" "/data") }}
+  {{- with ($pod.podSecurityContext).runAsGroup }}
+    {{- $_ := merge $pod.podSecurityContext (dict "fsGroup" .) }}
+  {{- end }}
+{{- end }}
 {{- with ((.Values.dragonfly.resources).limits).memory }}
   {{- $maxmemory := $.Values.dragonfly.maxmemory }}
   {{- if gt (include "redlock-proxy.bytes" (lower $maxmemory) | int64) (include "redlock-proxy.bytes" . | int64) }}
@@ -34,7 +44,7 @@ spec:
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      {{- include "redlock-proxy.pod" (list . .Values.dragonfly $antiAffinity) | nindent 6 }}
+      {{- include "redlock-proxy.pod" (list . $pod $antiAffinity) | nindent 6 }}
       {{- with .Values.dragonfly.extraVolumes }}
       volumes: {{ toJson . }}
       {{- end }}
@@ -44,8 +54,14 @@ spec:
           args:
             - dragonfly
             - --logtostderr
+            {{- if $persistence.enabled }}
+            # One snapshot, written at shutdown, as `trust_disk` needs it.
+            - --dir=/data
+            - --dbfilename=dump
+            {{- else }}
             # No persistence: the proxies copy the locks to a restarted primary from the other two.
             - --dbfilename=
+            {{- end }}
             - --proactor_threads=1
             - --maxmemory={{ .Values.dragonfly.maxmemory }}
             # Default seccomp profiles may block io_uring, which also needs locked memory.
@@ -83,9 +99,21 @@ spec:
             successThreshold: 3
           resources: {{ toJson .Values.dragonfly.resources }}
           securityContext: {{ toJson .Values.dragonfly.securityContext }}
-          {{- with .Values.dragonfly.extraVolumeMounts }}
+          {{- with $mounts }}
           volumeMounts: {{ toJson . }}
           {{- end }}
+  {{- if $persistence.enabled }}
+  # This field is immutable, so it has no labels that an upgrade would change.
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: {{ $persistence.size | default "1Gi" | quote }}}
+        {{- with $persistence.storageClassName }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+  {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -64,7 +64,7 @@ spec:
           # A proxy that cannot grant locks gets no clients, unless it also relays ordinary commands, or holders need it
           # after a data loss. It must return quickly after an outage, while their validity lasts.
           readinessProbe:
-            httpGet: {path: {{ if .Values.config.upstream }}/live{{ else }}/ready{{ end }}, port: admin}
+            httpGet: {path: {{ if .Values.config.upstream }}/live{{ else }}"/ready?for=holders"{{ end }}, port: admin}
             periodSeconds: 1
             failureThreshold: 15
           lifecycle:

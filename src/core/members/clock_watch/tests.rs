@@ -25,7 +25,8 @@ fn watch() -> ClockWatch {
 #[test]
 fn clock_step_exceeds_drift_and_round_trip() {
     assert_eq!(watch().observe(reading(2_000, 0, 60)), None, "50 ms, and 10 of drift");
-    assert_eq!(watch().observe(reading(2_000, 0, 62)), Some(Duration::from_millis(52)));
+    let [least, most] = [52, 72].map(Duration::from_millis);
+    assert_eq!(watch().observe(reading(2_000, 0, 62)), Some(Gain { least, most }));
     assert_eq!(watch().observe(reading(2_000, 100, 160)), None, "the round trip explains the offset");
     assert!(watch().observe(reading(2_000, 100, 400)).is_some());
     assert_eq!(watch().observe(reading(2_000, 0, -60_000)), None, "backward");
@@ -66,7 +67,7 @@ proptest! {
         let mut watch = ClockWatch::new(DRIFT);
         let mut read = |at: u64, micros| {
             let (asked, answered) = (Moment::from_micros(at - half_trip), Moment::from_micros(at + half_trip));
-            watch.observe(ClockReading { micros, asked, answered })
+            watch.observe(ClockReading { micros, asked, answered }).map(|gain| gain.least)
         };
         // The earlier period, in which the clock was slow, earns it no credit.
         let start = 1_000_000 + slow_hours * 3_600_000_000;

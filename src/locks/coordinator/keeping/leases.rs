@@ -74,7 +74,7 @@ pub(crate) struct BoundLockState {
 
 impl BoundLock {
     pub(crate) fn belongs_to(&self, connection: Option<&LockSession>) -> bool {
-        connection.is_some_and(|connection| std::ptr::eq(connection, &*self.session))
+        connection.is_some_and(|connection| std::ptr::eq(connection, Arc::as_ptr(&self.session)))
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, BoundLockState> {
@@ -416,8 +416,10 @@ impl LockSession {
 
     fn find_lost(&self, resource: &Resource, token: &Token) -> Option<Arc<BoundLock>> {
         let state = self.lock();
-        let lost = Some(&state.lost_names).filter(|lost| !lost.is_empty())?;
-        lost.get(&Packed::new(resource, token)).map(|held| Arc::clone(&held.0))
+        if state.lost_names.is_empty() {
+            return None;
+        }
+        state.lost_names.get(&Packed::new(resource, token)).map(|held| Arc::clone(&held.0))
     }
 
     pub(super) fn set_heir(&self, held: &BoundLock, heir: Heir) {

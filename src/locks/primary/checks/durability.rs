@@ -20,7 +20,7 @@ use crate::protocol::{Answer, info_field};
 pub(crate) struct Durability(Mutex<Option<Flaw>>);
 
 #[derive(Debug, Clone, Copy)]
-enum Flaw {
+pub(crate) enum Flaw {
     /// It does not, for this reason.
     Unsynced(&'static str),
     Unknown,
@@ -44,21 +44,30 @@ async fn find_flaw(wire: &mut Wire, info: &[u8]) -> Result<Option<Flaw>, NoVoteR
         Some("1") if wire.ask(MAY_READ_CONFIG).await? == Answer::Integer(1) => {}
         _ => return Ok(Some(Flaw::Unknown)),
     }
-    let Answer::Array(settings) = wire.ask(&[b"CONFIG", b"GET", b"*appendfsync*"]).await? else {
-        return Ok(Some(Flaw::Unknown));
-    };
-    let setting = |wanted: &str| {
-        settings.chunks_exact(2).find_map(|pair| match pair {
-            [Answer::Bulk(name), Answer::Bulk(value)] if name == wanted => Some(&value[..]),
+    Ok(log_flaw(&Config(&[wire.ask(&[b"CONFIG", b"GET", b"*appendfsync*"]).await?])))
+}
+
+/// Replies to `CONFIG GET`.
+pub(crate) struct Config<'a>(pub(crate) &'a [Answer]);
+
+impl Config<'_> {
+    pub(crate) fn get(&self, wanted: &str) -> Option<&str> {
+        let lists = self.0.iter().filter_map(|reply| if let Answer::Array(list) = reply { Some(list) } else { None });
+        lists.flat_map(|list| list.chunks_exact(2)).find_map(|pair| match pair {
+            [Answer::Bulk(name), Answer::Bulk(value)] if name == wanted => str::from_utf8(value).ok(),
             _ => None,
         })
-    };
-    Ok(match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
-        (Some(b"always"), Some(b"no")) => None,
-        (Some(b"everysec" | b"no"), _) => Some(Flaw::Unsynced("it needs appendfsync always")),
-        (_, Some(b"yes")) => Some(Flaw::Unsynced("it needs no-appendfsync-on-rewrite no")),
+    }
+}
+
+/// Judges a server that has an append-only file.
+pub(crate) fn log_flaw(config: &Config<'_>) -> Option<Flaw> {
+    match (config.get("appendfsync"), config.get("no-appendfsync-on-rewrite")) {
+        (Some("always"), Some("no")) => None,
+        (Some("everysec" | "no"), _) => Some(Flaw::Unsynced("it needs appendfsync always")),
+        (_, Some("yes")) => Some(Flaw::Unsynced("it needs no-appendfsync-on-rewrite no")),
         _ => Some(Flaw::Unknown),
-    })
+    }
 }
 
 impl Primaries {

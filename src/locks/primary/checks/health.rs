@@ -18,7 +18,8 @@ impl Primaries {
         let voting = primaries.iter().filter(|primary| primary.state == PrimaryState::Up).count();
         let ready = (primaries.is_empty() || voting >= quorum.needed()) && !is_draining;
         let reclaims = self.shared().is_ok_and(|shared| shared.reclaims);
-        let keeps_locks = reclaims && !is_draining && wait.is_some_and(SetWait::follows_loss);
+        let is_restoring = self.shared().is_ok_and(|shared| shared.read(|known| known.is_restoring(self.now())));
+        let keeps_locks = !is_draining && (is_restoring || (reclaims && wait.is_some_and(SetWait::follows_loss)));
         let mut obstacles = obstacles(&primaries.iter().map(Voter::of).collect::<Vec<_>>(), quorum.needed());
         if obstacles.iter().all(|obstacle| obstacle.cause != Cause::FewVotes) {
             obstacles.extend(self.rehearsals.finding());

@@ -348,7 +348,8 @@ impl Connection {
         let Link { settings, inbox, entropy, .. } = &*self.link;
         let Some(members) = &settings.members else { return };
         let moment = inbox.clock.now();
-        self.marker_task_at = match members.task(settings.node, moment, &**entropy) {
+        let (task, carries_seal) = members.task(settings.node, moment, &**entropy);
+        self.marker_task_at = match task {
             MarkerTask::Nothing => None,
             MarkerTask::At(at) => Some(now + at.since(moment)),
             MarkerTask::Probe => {
@@ -361,7 +362,7 @@ impl Connection {
                         [&written.marker, &written.members].map(|value| text(value.as_deref().unwrap_or_default()));
                     tracing::debug!(target: LOG_TARGET, primary = %settings.locator, marker, members = record, "marking");
                 }
-                settings.keys.encode_marking(&found, &written, output);
+                settings.keys.encode_marking(&found, &written, carries_seal, output);
                 self.pipeline.push_marking();
                 self.has_marked = true;
                 None
@@ -378,7 +379,7 @@ impl Connection {
         let asked = self.link.inbox.clock.now();
         let Settings { node, keys, members, .. } = &self.link.settings;
         if let Some(members) = members {
-            if (probes || self.peer.evictions.policy.is_some()) && self.peer.evictions.count.is_some() {
+            if (probes || self.peer.evictions.policy.is_some()) && self.peer.evictions.is_watched() {
                 let reads: &[_] = if probes { &[READ_POLICY, READ_COUNT] } else { &[READ_COUNT] };
                 for read in reads {
                     encode_request(read, output);
@@ -481,6 +482,9 @@ impl Connection {
             Err(NoVoteReason::ClusterDown) => return Ok(Some(self.stand_by(NoVoteReason::ClusterDown))),
             Err(reason) => return Err(reason),
         };
+        if self.peer.evictions.needs_handshake(&observation, &self.peer.run) {
+            return Err(NoVoteReason::ConnectionLost);
+        }
         let discard_reason = members.change(|known| known.end_batch(settings.node, &self.peer.run, &observation)).err();
         match discard_reason {
             None if self.votes.is_ok() => return Ok(None),

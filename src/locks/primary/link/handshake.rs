@@ -24,7 +24,7 @@ use crate::lock::NodeId;
 use crate::net::cluster::Topology;
 use crate::primary::NoVoteReason;
 use crate::primary::checks::eviction::Evictions;
-use crate::primary::members::{OtherKind, ServerId, process_of};
+use crate::primary::members::{Marker, OtherKind, Seal, ServerId, process_of};
 use crate::primary::membership::shared;
 use crate::primary::operation::CHANNEL;
 use crate::primary::reason::{classify, unexpected};
@@ -85,8 +85,10 @@ pub(crate) async fn admit(
         Claim::Same => {}
         // The same process has a new run id only after an eviction. Wait for an attempt that sees no further one.
         Claim::Changed if previous.is_some_and(|previous| process_of(&previous) == survey.run) => {
-            record_loss(&evictions.reason());
-            return Err(evictions.reason());
+            if evictions.is_watched() && evictions.count > Some(0) {
+                record_loss(&evictions.reason());
+                return Err(evictions.reason());
+            }
         }
         Claim::Changed => {
             settings.counters.incarnation_changes.increment();
@@ -125,26 +127,32 @@ pub(crate) async fn admit(
     ))
 }
 
-/// Reports the server's marker and membership to the set. Returns its clock, in microseconds of Unix time.
+/// Reports the server's marker, membership and seal to the set. Returns its clock, in microseconds of Unix time.
 async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) -> Result<u64, NoVoteReason> {
     let Settings { members: Some(members), keys, .. } = settings else {
         return unix_micros(&wire.demand(TIME).await?).ok_or_else(unexpected);
     };
     let asked = clock.now();
-    let [incarnations, marker, record] =
-        [&keys.incarnations, &keys.marker, &keys.members].map(|key| [b"GET", &key[..]]);
+    let [incarnations, marker, record, seal] =
+        [&keys.incarnations, &keys.marker, &keys.members, &keys.seal].map(|key| [b"GET", &key[..]]);
     // The record is read after the marker: one that changes between the two reads does not belong to this marker. The
     // second `TIME` keeps Dragonfly from reordering them.
-    wire.pipeline(&[TIME, &incarnations, &marker, TIME, &record]);
+    wire.pipeline(&[TIME, &incarnations, &marker, TIME, &record, &seal]);
     let time = accepted(wire.answer_to(TIME).await?)?;
     let incarnations = wire.answer_to(&incarnations).await?;
     let marker = wire.answer_to(&marker).await?;
     wire.answer_to(TIME).await?;
     let record = wire.answer_to(&record).await?;
+    let seal = if let Answer::Bulk(seal) = wire.answer_to(&seal).await? { Some(Seal::parse(&seal)) } else { None };
     let answers =
         TailAnswers { clock: &time, asked, incarnations: &incarnations, marker: &marker, members: Some(&record) };
     let observation = shared::parse_observation(&answers, clock.now())?;
-    match members.change(|known| known.admitted(settings.node, run, &observation)) {
+    let admitted = members.change(|known| {
+        let admitted = known.admitted(settings.node, run, &observation);
+        known.observe_seal(settings.node, run, seal, observation.clock);
+        admitted
+    });
+    match admitted {
         Err(foreign @ NoVoteReason::OfAnotherSet(_)) => Err(foreign),
         _ => unix_micros(&time).ok_or_else(unexpected),
     }
@@ -201,7 +209,7 @@ pub(crate) async fn read_run(wire: &mut Wire, settings: &Settings) -> Result<(St
 
 async fn check_run(wire: &mut Wire, settings: &Settings, info: &[u8]) -> Result<(String, Evictions), NoVoteReason> {
     let process = run_of(&InfoDict::new(&String::from_utf8_lossy(info)))?;
-    let evictions = Evictions::parse(info);
+    let mut evictions = Evictions::parse(info, settings.evictions);
     let (Some(slot), keys) = (settings.locator.address.slot(), &settings.keys) else { return Ok((process, evictions)) };
     require_own_cluster(wire, settings, slot).await?;
     if let Err(reason) = wire.demand(&[b"GET", &keys.trial]).await {
@@ -213,8 +221,9 @@ async fn check_run(wire: &mut Wire, settings: &Settings, info: &[u8]) -> Result<
         }
         return Err(reason);
     }
-    let count = evictions.count.map(|count| count.to_string()).unwrap_or_default();
-    Ok((format!("{process}/{slot}/{count}"), evictions))
+    let marker =
+        if let Answer::Bulk(marker) = wire.ask(&[b"GET", &keys.marker]).await? { Marker::parse(&marker) } else { None };
+    Ok((evictions.run_in_cluster(&process, slot, marker), evictions))
 }
 
 /// Fails unless the server names the expected node as the slot's master. Another cluster may have got its address.

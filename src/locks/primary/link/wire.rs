@@ -157,7 +157,7 @@ impl Wire {
 }
 
 /// Turns an error reply into `Err`.
-pub(super) fn accepted(answer: Answer) -> Result<Answer, NoVoteReason> {
+pub(crate) fn accepted(answer: Answer) -> Result<Answer, NoVoteReason> {
     match answer {
         Answer::Error(error) => Err(classify(&error)),
         answer => Ok(answer),

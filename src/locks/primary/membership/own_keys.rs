@@ -19,6 +19,8 @@ pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
 pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 /// The name, without the key prefix, of the crash vector.
 const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
+/// The name, without the key prefix, of the seal.
+const SEAL_KEY: &[u8] = b"redlock-proxy:seal";
 /// The name, without the key prefix, of a key that never exists. The proxy runs trial commands on it, to find out what
 /// a server supports and permits.
 const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
@@ -32,6 +34,7 @@ pub(crate) struct OwnKeys {
     pub(crate) marker: Bytes,
     pub(crate) members: Bytes,
     pub(crate) incarnations: Bytes,
+    pub(crate) seal: Bytes,
     pub(crate) trial: Bytes,
     change: Bytes,
     /// The encoded commands that end every batch: `TIME`, and reads of the crash vector and the marker.
@@ -68,6 +71,7 @@ impl OwnKeys {
             tail: tail(&[vector, &[b"GET", &marker]]),
             members_tail: tail(&[&[b"GET", &members]]),
             change: full(Resource::of_change().as_bytes()),
+            seal: full(SEAL_KEY),
             is_cross_slot: AtomicBool::new(false),
             prefix,
             marker,
@@ -102,9 +106,11 @@ impl OwnKeys {
 
     /// Encodes a call of the [`MARK`] script, which replaces the primary's marker and membership keys with `written` if
     /// they still equal `found`.
-    pub(crate) fn encode_marking(&self, found: &Marks, written: &Marks, out: &mut BytesMut) {
-        self.encode_eval(&MARK, 4, 6, out);
-        for key in [&self.marker, &self.members, &self.incarnations, &self.change] {
+    pub(crate) fn encode_marking(&self, found: &Marks, written: &Marks, carries_seal: bool, out: &mut BytesMut) {
+        let keys = [&self.marker, &self.members, &self.incarnations, &self.change, &self.seal];
+        let keys = &keys[..4 + usize::from(carries_seal)];
+        self.encode_eval(&MARK, keys.len(), 6, out);
+        for key in keys {
             write_bulk([&key[..]], out);
         }
         for Marks { marker, members, incarnations } in [found, written] {

@@ -15,6 +15,7 @@ use crate::limits::{NAME_MOVE_TIME, SENTINEL_CONFIRMATION};
 use crate::lock::{Moment, NodeId, Quorum, Ttl};
 use crate::log::NOTICE;
 use crate::net::names;
+use crate::primary::checks::eviction::watched;
 use crate::primary::link::handshake::unix_micros;
 use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::members::{
@@ -23,7 +24,7 @@ use crate::primary::members::{
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::{NoVoteReason, Primaries};
 use crate::protocol::Answer;
-use crate::settings::{NewSet, PrimariesConfig, PrimaryAddress};
+use crate::settings::{EvictionCheck, NewSet, PrimariesConfig, PrimaryAddress};
 
 /// How often a task that waits for a write on the primaries checks whether the write has taken effect.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -95,6 +96,12 @@ pub(crate) struct SharedMembers {
     revision: AtomicU64,
     /// Whether any marker shows a grace period.
     has_grace: AtomicBool,
+    /// Whether some primary may [refuse attempts](Membership::refuses_attempts).
+    may_refuse_attempts: AtomicBool,
+    /// A copy of [`Membership::grant_delay`], in microseconds.
+    grant_delay_us: AtomicU64,
+    /// Whether new markers get the tag that shows that evictions are watched.
+    watches_evictions: bool,
     pub(crate) reclaimed: Reclaimed,
     /// The setting `reclaim`.
     pub(crate) reclaims: bool,
@@ -120,6 +127,7 @@ impl SharedMembers {
             members_memory: config.members_memory,
             at_once: config.new_set == NewSet::AtOnce,
             confirmation: config.primaries.iter().map(votes_when_replaced).max().unwrap_or_default(),
+            trusts_disk: config.trust_disk,
         };
         let name = |primary: &PrimaryAddress| {
             let given = primary.name().and_then(Name::new);
@@ -133,6 +141,9 @@ impl SharedMembers {
             oldest_valid_view: AtomicU32::new(known.oldest_valid_view()),
             revision: AtomicU64::new(1),
             has_grace: false.into(),
+            may_refuse_attempts: false.into(),
+            grant_delay_us: 0.into(),
+            watches_evictions: config.evictions == EvictionCheck::Quarantine,
             reclaimed: Reclaimed::default(),
             reclaims: config.reclaim,
             known: Mutex::new(known),
@@ -172,6 +183,14 @@ impl SharedMembers {
         self.has_grace.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn may_refuse_attempts(&self) -> bool {
+        self.may_refuse_attempts.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn grant_delay(&self) -> Option<Duration> {
+        Some(self.grant_delay_us.load(Ordering::Acquire)).filter(|micros| *micros > 0).map(Duration::from_micros)
+    }
+
     pub(crate) fn wait(&self, now: Moment) -> Option<SetWait> {
         let mut wait = self.read(|known| known.wait(now))?;
         if let WaitCause::Grace(reclaimed) = &mut wait.cause {
@@ -181,10 +200,12 @@ impl SharedMembers {
     }
 
     /// Returns what the link to `node` must do next about that primary's marker and membership record: write them, read
-    /// them, ask again later, or nothing.
-    pub(crate) fn task(&self, node: NodeId, now: Moment, entropy: &dyn Entropy) -> MarkerTask {
+    /// them, ask again later, or nothing. Also returns whether a write carries the seal over.
+    pub(crate) fn task(&self, node: NodeId, now: Moment, entropy: &dyn Entropy) -> (MarkerTask, bool) {
         let [bytes @ .., _, _, _, _] = entropy.token_bytes();
-        self.change(|known| known.task(node, now, Epoch(u128::from_be_bytes(bytes))))
+        let epoch = Epoch(u128::from_be_bytes(bytes));
+        let epoch = if self.watches_evictions { watched(epoch) } else { epoch };
+        self.change(|known| (known.task(node, now, epoch), known.carries_seal(node)))
     }
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Membership) -> R) -> R {
@@ -207,7 +228,14 @@ impl SharedMembers {
             }
             self.quorum.store(known.quorum().to_bits(), Ordering::Release);
             self.oldest_valid_view.store(known.oldest_valid_view(), Ordering::Release);
-            self.has_grace.store(known.marked_for_grace().next().is_some(), Ordering::Relaxed);
+            let has_grace = known.marked_for_grace().next().is_some();
+            self.has_grace.store(has_grace, Ordering::Relaxed);
+            self.may_refuse_attempts.store(has_grace || known.may_have_intact(), Ordering::Relaxed);
+            let micros = u64::try_from(known.grant_delay().as_micros()).unwrap_or(u64::MAX);
+            if self.grant_delay_us.swap(micros, Ordering::AcqRel) < micros {
+                let [delay_ms, for_ms] = [known.grant_delay(), known.quarantine()].map(|time| time.as_millis());
+                tracing::warn!(target: NOTICE, delay_ms, for_ms, "the primaries' clocks have stepped forward: grants are held back");
+            }
             self.revision.fetch_add(1, Ordering::Release);
             drop(known);
             let wakes = self.wakes.lock().unwrap_or_else(PoisonError::into_inner);

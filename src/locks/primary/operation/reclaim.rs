@@ -3,6 +3,8 @@
 //! There an absent record may have been lost or released. So each lock gets a *note*, `held` or `ended`, which expires
 //! with the grace period. A release also leaves a tombstone. That outlasts every validity, because a raise of
 //! `max_ttl_ms` or a change of the members begins a new grace period, with new notes, although no data is lost.
+//!
+//! Each key gets a note too, which names the lock that was reclaimed there. A reclaim replaces any other lock's record.
 
 use xxhash_rust::xxh64::xxh64;
 
@@ -67,19 +69,22 @@ impl Exchange for Reclaim {
             ReclaimStep::End(_) => ("end", (grace.quarantine + SafetyBounds::ROUND).as_secs() * 1_000),
         };
         let count = count_key(grace);
-        let note = format!(":{:016x}", xxh64(self.token.as_bytes(), xxh64(self.resource.as_bytes(), 0)));
-        out.multi_key_script(&RECLAIM, 5, 6);
+        let key_hash = xxh64(self.resource.as_bytes(), 0);
+        let note = format!(":{:016x}", xxh64(self.token.as_bytes(), key_hash));
+        out.multi_key_script(&RECLAIM, 6, 7);
         out.key(&self.resource);
         write_bulk([out.prefix, &count, note.as_bytes()], out.output);
         write_bulk([out.prefix, &count], out.output);
         write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
         write_bulk([out.prefix, MARKER_KEY], out.output);
+        write_bulk([out.prefix, &count, format!(":key:{key_hash:016x}").as_bytes()], out.output);
         let kind = if self.token.is_shared() { "shared" } else { "exclusive" };
         for word in [&grace.marker, step.as_bytes(), self.token.as_bytes(), kind.as_bytes()] {
             out.bulk(word);
         }
         out.integer(ttl_ms);
         out.integer((grace.left + SafetyBounds::ROUND).as_secs() * 1_000);
+        out.integer(grace.is_intact.into());
     }
 
     fn reply_count(&self, _dialect: Dialect) -> usize {

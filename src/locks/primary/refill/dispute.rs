@@ -43,6 +43,21 @@ impl Dispute {
     }
 }
 
+/// Drops what `needed` of the sources do not have. A refill from those alone would not have found it, so it needs no copy.
+pub(super) fn without_outvoted(found: Vec<Stored>, needed: usize) -> Vec<Stored> {
+    if found.len() <= needed {
+        return found;
+    }
+    let may_stand_for = |one: &Stored, other: &Stored| match (one, other) {
+        (Stored::Nothing, _) | (_, Stored::Nothing) => false,
+        (Stored::Text(one, _), Stored::Text(other, _)) => may_succeed(one, other) || may_succeed(other, one),
+        (Stored::Text(value, _), Stored::Set(..)) | (Stored::Set(..), Stored::Text(value, _)) => value == KEY_BLOCKER,
+        _ => true,
+    };
+    let is_outvoted = |stored: &Stored| found.iter().filter(|other| !may_stand_for(stored, other)).count() >= needed;
+    found.iter().map(|stored| if is_outvoted(stored) { Stored::Nothing } else { stored.clone() }).collect()
+}
+
 /// Settles a disagreement about an adopted lock among the sources. Returns what was `found` on them, with each record
 /// of that acquisition replaced by its [blocker](AdoptedRecord::blocker), and without the sources that have no key. The
 /// results agree unless one shows another holder. Returns `None` if no such lock was found.

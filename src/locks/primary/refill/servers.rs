@@ -228,7 +228,7 @@ impl RefillWire {
         Dedicated { wire, run, evictions }: &mut Dedicated,
         count: usize,
     ) -> Result<(Vec<Answer>, bool), NoVoteReason> {
-        let may_evict = evictions.policy.and(evictions.count).is_some();
+        let may_evict = evictions.policy.is_some() && evictions.is_watched();
         if may_evict {
             encode_request(READ_COUNT, &mut wire.output);
         }
@@ -244,7 +244,7 @@ impl RefillWire {
         }
         let tail = TailAnswers { clock, asked, incarnations, marker, members: None };
         let observation = parse_observation(&tail, self.clock.now())?;
-        Ok((answers, self.members.change(|known| known.end_batch(node, run, &observation)).is_ok()))
+        Ok((answers, self.members.change(|known| known.end_refill_batch(node, run, &observation))))
     }
 
     /// Sends one command and returns its reply. An error reply becomes an `Err`.
@@ -691,7 +691,10 @@ impl RefillSet for RefillWire {
     }
 
     fn show(&self, node: NodeId, status: Option<RefillStatus>) {
-        locked(&self.status).clone_from(&status);
+        let before = std::mem::replace(&mut *locked(&self.status), status.clone());
+        if is_barred(before.as_ref()) != is_barred(status.as_ref()) {
+            self.members.change(|known| known.set_unrefillable(node, is_barred(status.as_ref())));
+        }
         match &status {
             None => {
                 locked(&self.connections).clear();
@@ -709,6 +712,11 @@ impl RefillSet for RefillWire {
             Some(RefillStatus::Running(_)) => {}
         }
     }
+}
+
+/// Whether further sources would not help.
+fn is_barred(status: Option<&RefillStatus>) -> bool {
+    matches!(status, Some(RefillStatus::Blocked(error)) if !matches!(error, RefillError::FewSources(..)))
 }
 
 /// Paces the requests of a refill: they run one at a time as long as they keep to a schedule.

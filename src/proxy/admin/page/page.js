@@ -156,6 +156,7 @@ function primaryCard(primary) {
     refill?.locks > 0 && make("progress", [], { value: refill.copied, max: refill.locks, "aria-label": "Locks copied back" }),
     problem(refill?.locks > 0 && `${count(refill.copied)} of ${one(refill.locks, "lock")} copied back${disputed}`),
     problem(primary.not_refilled && `Its locks are not copied back: ${primary.not_refilled}`),
+    primary.disk && (primary.disk.is_trusted ? detail : problem)(primary.disk.text),
     detail(primary.shard && `shard ${primary.shard}, node ${primary.node.slice(0, 8)}`),
     detail(primary.current_address && primary.current_address !== primary.address && `at ${primary.current_address}`),
     detail([primary.server, since].filter(Boolean).join(", ")),

@@ -85,6 +85,7 @@ fn rules(total: usize) -> MemberRules {
         members_memory: Duration::from_secs(600),
         at_once: false,
         confirmation: Duration::ZERO,
+        trusts_disk: false,
     }
 }
 

@@ -5,3 +5,4 @@ mod canaries;
 mod exhaustive;
 mod grace;
 mod refill;
+mod restarts;

@@ -121,6 +121,22 @@ impl Kind {
     }
 }
 
+impl ServerOptions {
+    /// Returns the options of a server that writes a snapshot at shutdown, and at no other time.
+    pub fn saving_at_shutdown(kind: Kind) -> Self {
+        Self::with_arguments(if kind == Kind::Dragonfly { "--dbfilename=dump" } else { "--shutdown-on-sigterm save" })
+    }
+
+    /// Returns the options of a Redis or Valkey server that syncs every write.
+    pub fn syncing() -> Self {
+        Self::with_arguments("--appendonly yes --appendfsync always")
+    }
+
+    fn with_arguments(arguments: &str) -> Self {
+        Self { arguments: arguments.split(' ').map(str::to_owned).collect(), ..Self::default() }
+    }
+}
+
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -6,6 +6,14 @@ function markers.set_name(marker)
   return marker:match('^%S+ (%S+)')
 end
 
+function markers.run(marker)
+  return marker:match('(%S+) %S+ %S+$') or ''
+end
+
+function markers.epoch(marker)
+  return marker:match('(%S+) %S+$') or ''
+end
+
 -- Returns the `max_ttl_ms` of a marker in its grace period, and nil for any other.
 function markers.max_ttl_in_grace(marker)
   return tonumber(marker:match('^%S+ %S+ %S+ (%d+) .* grace$') or '')

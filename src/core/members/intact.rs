@@ -1,0 +1,249 @@
+//! Decides which quarantined members are *intact*: they have every record that they have voted for, each expiring at most
+//! [`CLOCK_GAIN`] early. When too few members are sound, intact ones are sources of refills, their own included.
+//!
+//! The evidence is a [`Seal`] that vouches for the member's marker. Whatever this proxy knows against it is recorded as a
+//! further data loss, whose new epoch the seal does not vouch for.
+
+use super::peer::KnownPrimary;
+use super::{
+    ClockReading, Distrust, Marker, MarkerState, Marks, Membership, Memory, NoVoteReason, Observation,
+    QuarantineReason, Seal, SealState, sources_needed,
+};
+use crate::limits::{CLOCK_GAIN, SEAL_LAPSE_MS};
+use crate::lock::{Moment, NodeId};
+
+/// What this proxy knows about one primary's disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct KnownDisk {
+    seal: Option<Seal>,
+    /// When the read that showed `seal` was sent.
+    asked: Option<Moment>,
+    /// Whether this proxy knows of a loss that the seal may not show yet.
+    pub(super) is_doubted: bool,
+    /// Why the latest restart is not trusted, if it is not.
+    distrust: Distrust,
+    /// The latest reading of the clock while the member was sound.
+    last_sound: Option<ClockReading>,
+    /// The latest stamp that was seen while the member was sound.
+    stamp_ms: u64,
+    /// Whether something other than a lack of sources keeps the member from being refilled.
+    is_unrefillable: bool,
+}
+
+/// Inputs.
+impl Membership {
+    /// Records a read of the seal on the server `run`. A handshake must report it together with its first probe.
+    pub fn observe_seal(&mut self, node: NodeId, run: &str, seal: Option<Seal>, clock: ClockReading) {
+        let (peer, drift) = (&mut self.peers[node.index()], self.rules.drift);
+        if peer.run.as_deref() != Some(run) || peer.disk.asked > Some(clock.asked) {
+            return;
+        }
+        let is_sound = peer.memory(clock.answered) == Memory::Sound;
+        let is_current = peer.own_marker().is_some() && peer.epoch.is_some_and(|(_, since)| since <= clock.asked);
+        let vouches = seal.as_ref().zip(peer.marker()).is_some_and(|(seal, marker)| seal.vouches_for(marker));
+        let disk = &mut peer.disk;
+        let is_news = disk.seal.as_ref().map(Seal::body) != seal.as_ref().map(Seal::body);
+        disk.is_doubted &= peer.loss.is_some() || !(is_sound || is_current && !vouches);
+        let doubt = match (&seal, disk.last_sound) {
+            (Some(seal), _) if is_sound => {
+                disk.stamp_ms = seal.stamp_ms;
+                None
+            }
+            (Some(_), _) if peer.reason == QuarantineReason::FailedOver => Some(Distrust::Replaced),
+            (Some(_), Some(before)) if clock.gain_since(before, drift) > CLOCK_GAIN => Some(Distrust::ClockGained),
+            (Some(seal), Some(before)) => {
+                let expected_ms = disk.stamp_ms.max((before.micros / 1_000).saturating_sub(SEAL_LAPSE_MS));
+                (seal.stamp_ms < expected_ms).then_some(Distrust::Outdated)
+            }
+            _ => None,
+        };
+        (disk.seal, disk.asked) = (seal, Some(clock.asked));
+        if peer.shows(None) {
+            peer.disk.distrust = Distrust::Empty;
+        }
+        if let Some(doubt) = doubt.filter(|_| self.may_be_intact(&self.peers[node.index()])) {
+            self.distrust_disk(node, run, doubt);
+        }
+        if is_news {
+            self.recompute(clock.answered);
+        }
+    }
+
+    /// Records that the snapshot of the server `run` may have a seal, and cannot be replaced. The member must not vote.
+    pub fn record_failed_save(&mut self, node: NodeId, run: &str) {
+        let peer = &mut self.peers[node.index()];
+        if peer.run.as_deref() == Some(run) && peer.disk.distrust != Distrust::Unsaved {
+            (peer.disk.distrust, self.has_changed) = (Distrust::Unsaved, true);
+            if peer.is_marked(MarkerState::Sound) {
+                peer.record_loss(QuarantineReason::Untrusted(Distrust::Unsaved));
+            }
+        }
+    }
+
+    /// Records why the seal with which the server `run` has restarted is no evidence.
+    pub fn distrust_disk(&mut self, node: NodeId, run: &str, why: Distrust) {
+        let peer = &mut self.peers[node.index()];
+        if peer.run.as_deref() == Some(run) && !peer.disk.is_doubted {
+            (peer.disk.distrust, peer.disk.is_doubted, self.has_changed) = (why, true, true);
+            if peer.has_valid_seal() {
+                peer.record_loss(QuarantineReason::Untrusted(why));
+            }
+        }
+    }
+
+    /// Records whether something other than a lack of sources keeps this primary from being refilled.
+    pub fn set_unrefillable(&mut self, node: NodeId, is_unrefillable: bool) {
+        let known = &mut self.peers[node.index()].disk.is_unrefillable;
+        self.has_changed |= core::mem::replace(known, is_unrefillable) != is_unrefillable;
+    }
+
+    /// Like [`end_batch`](Self::end_batch), for a refill. Returns whether the replies are those of a source.
+    pub fn end_refill_batch(&mut self, node: NodeId, run: &str, probe: &Observation) -> bool {
+        let counts = self.end_batch(node, run, probe).is_ok();
+        let peer = &self.peers[node.index()];
+        counts || (self.is_intact(peer) && peer.run.as_deref() == Some(run) && peer.shows(probe.marker.as_ref()))
+    }
+
+    pub(super) fn note_sound(&mut self, node: NodeId, clock: ClockReading) {
+        let peer = &mut self.peers[node.index()];
+        if peer.memory(clock.answered) == Memory::Sound {
+            (peer.disk.last_sound, peer.disk.distrust) = (Some(clock), Distrust::Unsealed);
+        }
+    }
+
+    /// Refutes the seals that this proxy knows better than, and lets the others show that the set is established.
+    pub(super) fn weigh_seals(&mut self) {
+        for index in (0..self.peers.len()).filter(|_| self.rules.trusts_disk) {
+            let is_outdated =
+                self.may_be_intact(&self.peers[index]) && self.has_missed_an_incarnation(&self.peers[index]);
+            let peer = &mut self.peers[index];
+            if is_outdated {
+                (peer.disk.distrust, peer.disk.is_doubted) = (Distrust::Outdated, true);
+            }
+            // Another proxy, which lacks this one's knowledge, may have carried the seal over.
+            if peer.disk.is_doubted && peer.loss.is_none() && peer.has_valid_seal() {
+                peer.record_loss(QuarantineReason::Untrusted(peer.disk.distrust));
+            }
+        }
+        let has_intact = self.members().any(|peer| self.is_intact(peer));
+        self.has_seen_sound |= has_intact;
+        if let Some(newest) = &mut self.newest {
+            newest.is_established |= has_intact;
+        }
+    }
+
+    /// Whether a member knows an incarnation of `peer` that came after the data that `peer` has loaded.
+    fn has_missed_an_incarnation(&self, peer: &KnownPrimary) -> bool {
+        let own = peer.incarnations.of(&peer.name);
+        let vectors =
+            self.peers.iter().filter(|other| other.carried() == self.newest()).map(|other| &other.incarnations);
+        let mut known = vectors.chain([&self.incarnations]).map(|vector| vector.of(&peer.name));
+        match peer.own_marker() {
+            Some(marker) if own.began_with(marker.epoch) => known.any(|other| other != own && !other.precedes(own)),
+            marker => known.any(|other| other > own && !marker.is_some_and(|marker| other.began_with(marker.epoch))),
+        }
+    }
+}
+
+/// Outputs.
+impl Membership {
+    /// Whether the primary had a seal when it was last read.
+    pub fn has_seal(&self, node: NodeId) -> bool {
+        self.peers[node.index()].disk.seal.is_some()
+    }
+
+    /// Whether a write of the primary's marker must carry its seal over to the new run and epoch.
+    pub fn carries_seal(&self, node: NodeId) -> bool {
+        self.may_be_intact(&self.peers[node.index()])
+    }
+
+    /// Whether too few members are sound to grant a lock, but a refill from intact ones will change that.
+    pub fn is_restoring(&self, now: Moment) -> bool {
+        let Some(members) = self.newest().filter(|_| self.rules.trusts_disk && self.lacks_sound_sources(now)) else {
+            return false;
+        };
+        let reachable = || self.members().filter(|peer| peer.is_reachable_and_read());
+        let sources = reachable().filter(|peer| self.is_sound_source(peer, now) || self.may_be_intact(peer));
+        let is_coming = |peer: &&KnownPrimary| !peer.disk.is_unrefillable && !peer.is_in_grace();
+        sources.count() > members.names().len() / 2 && reachable().filter(is_coming).count() >= self.quorum().needed()
+    }
+
+    /// Returns why no attempt should be sent to this primary. It could not succeed, but its record would be in the way of a
+    /// reclaim, or be copied as if it were a lock.
+    pub fn refuses_attempts(&self, node: NodeId, now: Moment) -> Option<NoVoteReason> {
+        match self.grace(node, now) {
+            Some(grace) => Some(NoVoteReason::InGrace(grace.reason, grace.left)),
+            None => self.votes(node, now).err().filter(|_| self.carries_seal(node) && self.is_restoring(now)),
+        }
+    }
+
+    /// Whether any member may be intact.
+    pub fn may_have_intact(&self) -> bool {
+        self.members().any(|peer| self.may_be_intact(peer))
+    }
+
+    /// Returns the write that quarantines a member that has restarted with a valid seal. Its membership record counts as it
+    /// did before, so this needs no witness.
+    pub(super) fn restart_write(&self, peer: &KnownPrimary, found: &Marks, forgot: &Marker) -> Option<Marks> {
+        (peer.own_marker().is_none() && self.may_be_intact(peer))
+            .then(|| Marks { marker: Some(self.encode_marker(forgot.clone())), ..found.clone() })
+    }
+
+    /// Returns why the primary is quarantined, with what is known about its disk.
+    pub(super) fn reason_of(&self, peer: &KnownPrimary) -> QuarantineReason {
+        match peer.reason {
+            _ if peer.is_unsaved() => QuarantineReason::Untrusted(Distrust::Unsaved),
+            _ if self.may_be_intact(peer) => QuarantineReason::Intact,
+            QuarantineReason::Restarted if self.rules.trusts_disk => QuarantineReason::Untrusted(peer.disk.distrust),
+            reason => reason,
+        }
+    }
+
+    pub(super) fn is_intact(&self, peer: &KnownPrimary) -> bool {
+        self.may_be_intact(peer) && peer.has_valid_seal() && !peer.is_exposed()
+    }
+
+    /// Whether the member is intact, or will be once it has been marked and its disk has been checked.
+    pub(super) fn may_be_intact(&self, peer: &KnownPrimary) -> bool {
+        let (true, Some(seal), Some(marker)) = (self.rules.trusts_disk, &peer.disk.seal, peer.marker()) else {
+            return false;
+        };
+        let is_loaded = peer.run.as_ref() != Some(&seal.run) && !matches!(seal.state, SealState::Void(_));
+        let has_evidence = match peer.own_marker() {
+            None => is_loaded && seal.vouches_for(marker) && !marker.is_in_grace,
+            // The seal may have been carried over since it was read.
+            Some(_) if is_loaded => marker.state == MarkerState::Forgot && peer.disk.asked < peer.epoch.map(|it| it.1),
+            Some(_) => peer.has_valid_seal(),
+        };
+        let is_member = self.newest().is_some_and(|it| peer.carried() == Some(it) && it.contains(&peer.name));
+        has_evidence && is_member && self.rival.is_none() && peer.loss.is_none() && !peer.disk.is_doubted
+    }
+
+    /// Whether a refill needs intact sources. While it does not, no member's failure depends on a disk.
+    pub(super) fn lacks_sound_sources(&self, now: Moment) -> bool {
+        let sound = self.members().filter(|peer| self.is_sound_source(peer, now)).count();
+        self.peers.iter().all(|peer| peer.is_reached.is_some())
+            && self.newest().is_some_and(|it| sound < sources_needed(it))
+    }
+
+    fn is_sound_source(&self, peer: &KnownPrimary, now: Moment) -> bool {
+        peer.is_reachable_and_read() && peer.memory(now) == Memory::Sound && self.holds_newest(peer)
+    }
+}
+
+impl KnownPrimary {
+    /// Whether its disk may have a seal that its next vote would make false. It must not begin to vote meanwhile.
+    pub(super) fn is_exposed(&self) -> bool {
+        self.disk.seal.as_ref().zip(self.run.as_ref()).is_some_and(|(seal, run)| !seal.is_checked(run))
+    }
+
+    fn is_unsaved(&self) -> bool {
+        self.disk.distrust == Distrust::Unsaved && self.is_exposed()
+    }
+
+    /// Whether it is quarantined under a marker that its seal vouches for.
+    fn has_valid_seal(&self) -> bool {
+        let marker = self.own_marker().filter(|marker| marker.state == MarkerState::Forgot);
+        marker.zip(self.disk.seal.as_ref()).is_some_and(|(marker, seal)| seal.vouches_for(marker))
+    }
+}

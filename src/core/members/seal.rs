@@ -1,0 +1,168 @@
+//! The seal: a key that shows that a server has restarted with all its records. No I/O.
+//!
+//! The format is `1 <run> <epoch> <state> <stamp>`. The seal vouches for the data under the marker with that run and
+//! epoch, or for none if the epoch is `-`. The stamp is the server's time, in milliseconds, when it was last seen sound.
+//!
+//! A server that syncs every write may always have a seal. One that writes a snapshot at shutdown may have one only while
+//! the snapshot on its disk has none, or it would come back from a crash with an outdated seal.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use core::fmt;
+
+use super::marker::{Epoch, Marker, MarkerState, epoch, number};
+use crate::limits::SEAL_LAPSE_MS;
+
+/// How a server keeps its data across a restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Persistence {
+    /// It syncs every write before it replies.
+    Log,
+    /// It writes a snapshot at shutdown, and at no other time.
+    Snapshot,
+}
+
+/// What is known about the disk of a sealed server.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum SealState {
+    /// The server syncs every write.
+    Log,
+    /// Its latest snapshot, which has this id, has no valid seal.
+    Saved(Arc<str>),
+    /// It has restarted with a valid seal, and nobody has checked its settings since.
+    Loaded(Persistence),
+    /// The proxy with this id is replacing the snapshot. This state is no evidence after a restart.
+    Void(u64),
+}
+
+/// The parsed value of a seal.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Seal {
+    pub run: Arc<str>,
+    pub epoch: Option<Epoch>,
+    pub state: SealState,
+    pub stamp_ms: u64,
+}
+
+impl Seal {
+    /// Parses a stored value. One of an unknown format counts as void, so that it is removed from the disk.
+    pub fn parse(value: &[u8]) -> Self {
+        let unknown = || Self { run: "-".into(), epoch: None, state: SealState::Void(0), stamp_ms: 0 };
+        core::str::from_utf8(value).ok().and_then(Self::parse_known).unwrap_or_else(unknown)
+    }
+
+    fn parse_known(value: &str) -> Option<Self> {
+        let mut words = value.strip_prefix("1 ")?.split(' ');
+        let (run, epoch, state) = (words.next()?.into(), epoch(words.next()?), words.next()?);
+        let state = match state.split_once(':').unwrap_or((state, "")) {
+            ("log", "") => SealState::Log,
+            ("saved", id) => SealState::Saved(id.into()),
+            ("loaded", "log") => SealState::Loaded(Persistence::Log),
+            ("loaded", "saved") => SealState::Loaded(Persistence::Snapshot),
+            ("void", id) => SealState::Void(number(id)?),
+            _ => return None,
+        };
+        Some(Self { run, epoch, state, stamp_ms: number(words.next()?)? })
+    }
+
+    /// Encodes all but the stamp, which the server appends.
+    pub fn body(&self) -> String {
+        let epoch = self.epoch.map_or("-".into(), |Epoch(epoch)| format!("{epoch:032x}"));
+        format!("1 {} {epoch} {}", self.run, self.state)
+    }
+
+    /// Whether it was written for `marker`.
+    pub fn vouches_for(&self, marker: &Marker) -> bool {
+        self.run == marker.run && self.epoch == Some(marker.epoch)
+    }
+
+    /// Whether the disk of the server `run` has been dealt with since that server started.
+    pub(super) fn is_checked(&self, run: &str) -> bool {
+        *self.run == *run && matches!(self.state, SealState::Log | SealState::Saved(_))
+    }
+
+    /// How the server kept its data when it got this seal.
+    fn persistence(&self) -> Persistence {
+        match self.state {
+            SealState::Log => Persistence::Log,
+            SealState::Saved(_) | SealState::Void(_) => Persistence::Snapshot,
+            SealState::Loaded(persistence) => persistence,
+        }
+    }
+}
+
+impl fmt::Display for SealState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Log => f.write_str("log"),
+            Self::Saved(id) => write!(f, "saved:{id}"),
+            Self::Loaded(Persistence::Log) => f.write_str("loaded:log"),
+            Self::Loaded(Persistence::Snapshot) => f.write_str("loaded:saved"),
+            Self::Void(id) => write!(f, "void:{id}"),
+        }
+    }
+}
+
+/// One reading of a server, from which [`next`](Self::next) decides what its seal needs.
+#[derive(Debug, Clone)]
+pub struct DiskReading {
+    /// The server's marker, which was written to the running process.
+    pub marker: Marker,
+    pub seal: Option<Seal>,
+    /// `None` if the server's settings rule a seal out.
+    pub persistence: Option<Persistence>,
+    /// Changes with every save.
+    pub save_id: Arc<str>,
+    /// The server's time.
+    pub now_ms: u64,
+}
+
+/// What to do about a seal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SealStep {
+    Nothing,
+    /// Write the seal in this state, with a new stamp.
+    Write(SealState),
+    Delete,
+    /// Void the seal, and `SAVE`. Then write a new one if `reseals`, and otherwise delete it.
+    Save {
+        reseals: bool,
+    },
+}
+
+impl DiskReading {
+    /// Returns the next step of a proxy with this setting of `trust_disk`.
+    pub fn next(&self, trusts_disk: bool) -> SealStep {
+        let saved = SealState::Saved(Arc::clone(&self.save_id));
+        let is_saved = self.seal.as_ref().is_some_and(|seal| seal.run == self.marker.run && seal.state == saved);
+        let may_be_on_disk =
+            !is_saved && self.seal.as_ref().is_some_and(|it| it.persistence() == Persistence::Snapshot);
+        // Another proxy may have `trust_disk` on, and shows that by stamping the seal.
+        let is_kept = |seal: &Seal| seal.is_checked(&self.marker.run) && self.now_ms < seal.stamp_ms + SEAL_LAPSE_MS;
+        match (self.persistence.filter(|_| trusts_disk), &self.seal) {
+            (Some(Persistence::Snapshot), _) if is_saved => SealStep::Write(saved),
+            (Some(Persistence::Snapshot), _) => SealStep::Save { reseals: true },
+            _ if may_be_on_disk => SealStep::Save { reseals: false },
+            (Some(Persistence::Log), _) => SealStep::Write(SealState::Log),
+            (None, None) => SealStep::Nothing,
+            (None, Some(seal)) if !trusts_disk && is_kept(seal) => SealStep::Nothing,
+            (None, Some(_)) => SealStep::Delete,
+        }
+    }
+
+    /// Returns the seal in `state` for this reading. It vouches for a sound member, and goes on vouching for an intact one.
+    pub fn seal_in(&self, state: SealState) -> Seal {
+        let is_intact = self.seal.as_ref().is_some_and(|seal| seal.vouches_for(&self.marker)) && !self.is_misloaded();
+        let epoch = Some(self.marker.epoch).filter(|_| self.marker.state == MarkerState::Sound || is_intact);
+        Seal { run: Arc::clone(&self.marker.run), epoch, state, stamp_ms: 0 }
+    }
+
+    /// Whether the server has restarted with other settings than it was sealed with, and so may have loaded another file.
+    pub fn is_misloaded(&self) -> bool {
+        matches!(self.seal, Some(Seal { state: SealState::Loaded(before), .. }) if self.persistence != Some(before))
+    }
+}
+
+#[cfg(test)]
+mod tests;

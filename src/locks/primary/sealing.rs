@@ -1,0 +1,312 @@
+//! Keeps each primary's [`Seal`] true: checks the server's settings and saves, stamps the seal, and replaces a snapshot
+//! that has one. [`DiskReading`] decides; this module asks and acts.
+//!
+//! Without `trust_disk`, it runs only while the primary has a seal, which another proxy or an earlier setting has left.
+
+mod settings;
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use redis::InfoDict;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::checks::durability::Config;
+use super::discovery::locator::locked;
+use super::link::Settings;
+use super::link::handshake::{run_of, unix_micros};
+use super::link::wire::{Wire, accepted};
+use super::members::{DiskReading, Distrust, Persistence, Seal, SealState, SealStep};
+use super::membership::shared::SharedMembers;
+use super::reason::unexpected;
+use super::scripts::SEAL;
+use super::{ClockReading, Marker, NoVoteReason};
+use crate::clock::Clock;
+use crate::limits::{RECONNECT_FIRST, REFILL_REPLY_BYTES, SEAL_INTERVAL_MAX, SEAL_PATIENCE, SEAL_SAVE_TIMEOUT};
+use crate::lock::Moment;
+use crate::protocol::{Answer, encode_request, write_bulk};
+use crate::settings::PrimaryAddress;
+
+const LOG_TARGET: &str = "redlock_proxy::primary::sealing";
+
+/// A connection to the server of one primary.
+pub trait SealConnection {
+    /// Sends `count` encoded commands, and returns their replies. Only a failure may lead the next call to another server.
+    fn exchange(
+        &mut self,
+        commands: BytesMut,
+        count: usize,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Vec<Answer>, NoVoteReason>> + Send;
+
+    /// Closes the connection until the next exchange.
+    fn close(&mut self) {}
+}
+
+/// Whether a restart of a primary would be trusted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DiskTrust {
+    Trusted(Persistence),
+    /// It would not, for this reason.
+    Untrusted(String),
+}
+
+impl fmt::Display for DiskTrust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Trusted(Persistence::Log) => f.write_str("a restart would be trusted, even after a crash"),
+            Self::Trusted(Persistence::Snapshot) => f.write_str("a clean restart would be trusted, but not a crash"),
+            Self::Untrusted(why) => write!(f, "a restart would not be trusted: {why}"),
+        }
+    }
+}
+
+/// Maintains the seal of one primary.
+#[derive(Debug)]
+pub struct Sealer {
+    settings: Settings,
+    members: Arc<SharedMembers>,
+    clock: Clock,
+    trusts_disk: bool,
+    /// A random id by which this proxy recognizes a seal that it has voided.
+    id: u64,
+    trust: Mutex<DiskTrust>,
+}
+
+/// What a [`Sealer`] remembers between two checks.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The other proxy that has voided the seal, and since when this one has waited for it.
+    awaited: Option<(u64, Moment)>,
+    failed_saves: u32,
+}
+
+/// Whether a check has left the seal as it should be.
+#[derive(Debug, PartialEq, Eq)]
+enum Checked {
+    Done,
+    Again,
+}
+
+impl Sealer {
+    pub(super) fn new(settings: &Settings, clock: Clock, trusts_disk: bool, id: u64) -> Option<Self> {
+        let trust = Mutex::new(DiskTrust::Untrusted("it has not been checked yet".to_owned()));
+        Some(Self { members: settings.members.clone()?, settings: settings.clone(), clock, trusts_disk, id, trust })
+    }
+
+    /// Returns the finding of the latest check, or `None` without `trust_disk`.
+    pub(super) fn trust(&self) -> Option<DiskTrust> {
+        self.trusts_disk.then(|| locked(&self.trust).clone())
+    }
+
+    /// Runs on a connection of its own, since `SAVE` may take long. Never returns.
+    pub(super) async fn run_on_server(self: Arc<Self>) {
+        self.run(Dedicated { settings: self.settings.clone(), wire: None }).await;
+    }
+
+    /// Checks the seal periodically, and whenever the marker changes. Never returns.
+    pub async fn run(&self, mut connection: impl SealConnection) {
+        let (node, changed) = (self.settings.node, Arc::new(Notify::new()));
+        self.members.wakes(Arc::clone(&changed));
+        if !matches!(self.settings.locator.address, PrimaryAddress::Server(_)) {
+            self.show(DiskTrust::Untrusted("it is behind Sentinel or in a cluster".to_owned()));
+        }
+        let mut progress = Progress::default();
+        loop {
+            let is_due =
+                self.members.read(|known| known.epoch_of(node).is_some() && (self.may_seal() || known.has_seal(node)));
+            if !is_due {
+                connection.close();
+                changed.notified().await;
+                continue;
+            }
+            let checked = self.check(&mut connection, &mut progress).await.unwrap_or_else(|reason| {
+                self.show(DiskTrust::Untrusted(format!("its seal cannot be maintained: {reason}")));
+                if reason == NoVoteReason::ConnectionLost { Checked::Again } else { Checked::Done }
+            });
+            sleep(RECONNECT_FIRST).await;
+            if checked == Checked::Done {
+                let interval = self.settings.probe_interval.min(SEAL_INTERVAL_MAX);
+                let _ = timeout(interval.saturating_sub(RECONNECT_FIRST), changed.notified()).await;
+            }
+        }
+    }
+
+    fn may_seal(&self) -> bool {
+        self.trusts_disk && matches!(self.settings.locator.address, PrimaryAddress::Server(_))
+    }
+
+    async fn check(
+        &self,
+        connection: &mut impl SealConnection,
+        progress: &mut Progress,
+    ) -> Result<Checked, NoVoteReason> {
+        let Some((reading, is_saving)) = self.read(connection).await? else { return Ok(Checked::Done) };
+        let found = reading.seal.as_ref().map(Seal::body).unwrap_or_default();
+        let (expected, new) = match reading.next(self.may_seal()) {
+            SealStep::Nothing => return Ok(Checked::Done),
+            SealStep::Write(state) => (found, Some(state)),
+            SealStep::Delete => (found, None),
+            SealStep::Save { .. } if is_saving || self.awaits_another(&reading, progress) => return Ok(Checked::Again),
+            SealStep::Save { reseals } => {
+                let (expected, save_id) = self.save(connection, &reading, progress).await?;
+                (expected, reseals.then_some(SealState::Saved(save_id)))
+            }
+        };
+        let new = new.map(|state| reading.seal_in(state));
+        let mut call = BytesMut::new();
+        self.encode(
+            [&reading.marker.to_string(), &expected, &new.as_ref().map(Seal::body).unwrap_or_default()],
+            &mut call,
+        );
+        let is_written = connection.exchange(call, 1, self.timeout()).await?.pop().map(accepted).transpose()?;
+        if let Some((seal, persistence)) = new.as_ref().zip(reading.persistence) {
+            let until_sound = || DiskTrust::Untrusted("it has lost data, and must vote again first".to_owned());
+            self.show(seal.epoch.map_or_else(until_sound, |_| DiskTrust::Trusted(persistence)));
+        }
+        // The membership state learns of a change from the next read.
+        let is_same = new.map(|seal| seal.body()) == reading.seal.map(|seal| seal.body());
+        Ok(if is_same && is_written == Some(Answer::Integer(1)) { Checked::Done } else { Checked::Again })
+    }
+
+    /// Reads the server, and reports its seal. Also returns whether it is saving. Returns `None` if it has yet to be marked.
+    async fn read(&self, connection: &mut impl SealConnection) -> Result<Option<(DiskReading, bool)>, NoVoteReason> {
+        let Settings { node, keys, .. } = &self.settings;
+        let mut commands = BytesMut::new();
+        for command in [&[b"GET", &keys.marker[..]][..], &[b"TIME"], &[b"GET", &keys.seal], &[b"INFO", b"all"]] {
+            encode_request(command, &mut commands);
+        }
+        for pattern in settings::PATTERNS {
+            encode_request(&[b"CONFIG", b"GET", pattern], &mut commands);
+        }
+        let asked = self.clock.now();
+        let mut answers = connection.exchange(commands, 4 + settings::PATTERNS.len(), self.timeout()).await?;
+        let config = answers.split_off(4);
+        let answers = answers.into_iter().map(accepted).collect::<Result<Vec<_>, _>>()?;
+        let [marker, time, seal, Answer::Bulk(info)] = &answers[..] else { return Err(unexpected()) };
+        let run = run_of(&InfoDict::new(&String::from_utf8_lossy(info)))?;
+        let marker = if let Answer::Bulk(marker) = marker { Marker::parse(marker) } else { None };
+        let Some(marker) = marker.filter(|marker| super::members::process_of(&marker.run) == run) else {
+            return Ok(None);
+        };
+        let clock =
+            ClockReading { micros: unix_micros(time).ok_or_else(unexpected)?, asked, answered: self.clock.now() };
+        let persistence = settings::persistence(info, &Config(&config));
+        if let Err(why) = persistence {
+            self.show(DiskTrust::Untrusted(why.to_owned()));
+        }
+        let reading = DiskReading {
+            marker,
+            seal: if let Answer::Bulk(seal) = seal { Some(Seal::parse(seal)) } else { None },
+            persistence: persistence.ok(),
+            save_id: settings::save_id(info),
+            now_ms: clock.micros / 1_000,
+        };
+        self.members.change(|known| {
+            known.observe_seal(*node, &reading.marker.run, reading.seal.clone(), clock);
+            if reading.is_misloaded() {
+                known.distrust_disk(*node, &reading.marker.run, Distrust::Misloaded);
+            }
+        });
+        Ok(Some((reading, settings::is_saving(info))))
+    }
+
+    /// Whether another proxy has only just voided the seal. Interrupting each other, two might never finish.
+    fn awaits_another(&self, reading: &DiskReading, progress: &mut Progress) -> bool {
+        let other = match reading.seal {
+            Some(Seal { ref run, state: SealState::Void(id), .. }) if id != self.id && *run == reading.marker.run => id,
+            _ => {
+                progress.awaited = None;
+                return false;
+            }
+        };
+        let now = self.clock.now();
+        progress.awaited.take_if(|(id, _)| *id != other);
+        now < progress.awaited.get_or_insert((other, now)).1.after(SEAL_PATIENCE)
+    }
+
+    /// Replaces the snapshot by one without a valid seal. Returns the seal that this leaves, and the id of the save.
+    async fn save(
+        &self,
+        connection: &mut impl SealConnection,
+        reading: &DiskReading,
+        progress: &mut Progress,
+    ) -> Result<(String, Arc<str>), NoVoteReason> {
+        let (void, mut commands) = (reading.seal_in(SealState::Void(self.id)).body(), BytesMut::new());
+        // Unconditional, since the `SAVE` behind it runs in any case.
+        self.encode(["", "", &void], &mut commands);
+        encode_request(&[b"SAVE"], &mut commands);
+        encode_request(&[b"INFO", b"all"], &mut commands);
+        let answers = connection.exchange(commands, 3, SEAL_SAVE_TIMEOUT).await?;
+        match answers.into_iter().map(accepted).collect::<Result<Vec<_>, _>>().as_deref() {
+            Ok([voided, _, Answer::Bulk(info)]) => {
+                progress.failed_saves = 0;
+                Ok((if *voided == Answer::Integer(1) { void } else { String::new() }, settings::save_id(info)))
+            }
+            Ok(_) => Err(unexpected()),
+            Err(reason) => {
+                // The first may only have met another save.
+                progress.failed_saves += u32::from(reading.seal.is_some());
+                if progress.failed_saves > 1 {
+                    self.members.change(|known| known.record_failed_save(self.settings.node, &reading.marker.run));
+                }
+                Err(NoVoteReason::Other(format!("SAVE fails: {reason}").into()))
+            }
+        }
+    }
+
+    fn encode(&self, arguments: [&str; 3], out: &mut BytesMut) {
+        let keys = &self.settings.keys;
+        keys.encode_eval(&SEAL, 2, 3, out);
+        for word in [&keys.marker[..], &keys.seal].into_iter().chain(arguments.map(str::as_bytes)) {
+            write_bulk([word], out);
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        self.settings.connect_timeout + self.settings.silence_timeout
+    }
+
+    fn show(&self, trust: DiskTrust) {
+        let mut shown = locked(&self.trust);
+        if *shown != trust && self.trusts_disk {
+            tracing::info!(target: LOG_TARGET, primary = %self.settings.locator, "{trust}");
+        }
+        *shown = trust;
+    }
+}
+
+/// A connection to a real server, which is opened when it is needed.
+struct Dedicated {
+    settings: Settings,
+    wire: Option<Wire>,
+}
+
+impl SealConnection for Dedicated {
+    async fn exchange(
+        &mut self,
+        commands: BytesMut,
+        count: usize,
+        limit: Duration,
+    ) -> Result<Vec<Answer>, NoVoteReason> {
+        let exchange = async {
+            let mut wire = match self.wire.take() {
+                Some(wire) => wire,
+                None => Wire::connect(&self.settings).await?,
+            };
+            wire.limit_answers(REFILL_REPLY_BYTES);
+            wire.output.extend_from_slice(&commands);
+            let answers = wire.answers(count).await?;
+            self.wire = Some(wire);
+            Ok(answers)
+        };
+        timeout(limit, exchange).await.unwrap_or(Err(NoVoteReason::TimedOut(limit)))
+    }
+
+    fn close(&mut self) {
+        self.wire = None;
+    }
+}
