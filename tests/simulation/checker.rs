@@ -127,6 +127,8 @@ pub(super) struct Checker {
     pub(super) left: u64,
     /// Number of grants whose validity had run out before the reply could be written.
     pub(super) too_late: u64,
+    /// The clock steps that proxies may tolerate: until when each has an effect, and its size.
+    pub(super) small_steps: Vec<(Micros, Micros)>,
 }
 
 impl Checker {
@@ -141,7 +143,13 @@ impl Checker {
             violation: None,
             left: 0,
             too_late: 0,
+            small_steps: Vec::new(),
         }
+    }
+
+    /// Returns how early records may expire. The holder then hears of a loss, and rivals are held back.
+    fn earliness(&self, now: Micros) -> Micros {
+        self.small_steps.iter().filter(|(until, _)| now < *until).map(|(_, size)| size).sum()
     }
 
     /// Records that a proxy asked a primary to set a record with this token.
@@ -277,7 +285,7 @@ impl Checker {
             return;
         };
         self.history.add(now, key, Actor::Client(grant.client), "REXTEND lost", Some(token), None);
-        if grant.certainly_holds(now) && !grant.accompanied {
+        if grant.certainly_holds(now + self.earliness(now)) && !grant.accompanied {
             let left_us = grant.until - now;
             let what = format!("REXTEND of {} answered null {left_us} us before its validity ended", label(token));
             self.violate(Claim::ValidityStands, key, what);
@@ -352,7 +360,7 @@ impl Checker {
                     );
                 }
             }
-            Some(false) if undisputed && asked.held_until.is_some_and(|until| now < until) => {
+            Some(false) if undisputed && asked.held_until.is_some_and(|until| now + self.earliness(now) < until) => {
                 self.violate(Claim::ValidityStands, key, format!("RUNLOCK of {}, held, answered 0", label(token)));
             }
             _ => {}

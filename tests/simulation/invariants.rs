@@ -118,7 +118,7 @@ impl State {
     }
 
     fn revived(&self, key: usize) -> Option<(Claim, String)> {
-        let lost_at = self.primaries.iter().filter_map(|primary| primary.lost_data_at).max();
+        let lost_at = self.primaries.iter().filter_map(|it| it.lost_data_at.max(it.distrusted_at)).max();
         let records = self.primaries.iter().flat_map(|primary| primary.holders(key, self.now));
         records.filter(|token| self.checker.endings.is_gone(token, lost_at)).find_map(|token| {
             let has_it = |primary: &Primary| primary.holders(key, self.now).any(|found| is_live_copy(found, token));

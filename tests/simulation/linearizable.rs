@@ -93,6 +93,8 @@ impl Conditions {
             impatience: if self == Self::FaultFree { 0 } else { random.pick(&[0, 3, 10]) },
             fault_every: random.pick(&[60_000, 150_000, 300_000]),
             memory_loss: (self == Self::MemoryLoss).then_some(memory_loss),
+            // After a step that is tolerated, keys expire early, as on one server. The specification has no steps.
+            least_step: 2_000_000,
             pace: Pace { late_messages, node_timeout_ms, ttls_ms: [MAX_TTL_MS; 4], ..ORDINARY },
             ..Plan::new(seed, canary)
         }

@@ -92,6 +92,10 @@ impl State {
         if links.any(|link| link.run.is_empty()) {
             return;
         }
+        let by = if by > 0 { by + self.plan.least_step } else { by };
+        if (1..=2_000_000).contains(&by) {
+            self.checker.small_steps.push((self.now + self.plan.pace.longest_ttl_ms() * 1_000, by.unsigned_abs()));
+        }
         let what = if by < 0 { "has its clock set back, us:" } else { "has its clock set forward, us:" };
         self.checker.history.add_event(self.now, Actor::Primary(primary), what, by.unsigned_abs());
         self.primaries[primary].step(self.now, by);

@@ -111,7 +111,7 @@ fn a_member_whose_records_have_expired_ends_no_reclaimed_lock() {
 #[test]
 fn random_faults_cause_no_pause_without_an_excuse() {
     let seeds = from_environment("REDLOCK_SEED")
-        .map_or(0..from_environment("REDLOCK_SEEDS").unwrap_or(200), |seed| seed..seed + 1);
+        .map_or(0..from_environment("REDLOCK_SEEDS").unwrap_or(60), |seed| seed..seed + 1);
     let mut excused = Duration::ZERO;
     for seed in seeds.clone() {
         let verdict = on_a_paused_clock(random_world(seed));

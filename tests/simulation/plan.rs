@@ -138,6 +138,8 @@ pub(super) struct Plan {
     pub(super) repairs_adopted: bool,
     /// How the servers keep their data, if the proxies have `trust_disk`.
     pub(super) disk: Option<Persistence>,
+    /// What is added to each forward step of a clock.
+    pub(super) least_step: i64,
 }
 
 impl Plan {
@@ -176,6 +178,7 @@ impl Plan {
             lost_acquires: 0,
             repairs_adopted: false,
             disk: None,
+            least_step: 0,
         };
         match (canary.and_then(Canary::best_caught_in), random.between(0, 99)) {
             (Some(Scenario::Haste), _) | (None, 0..=9) => plan = Self { pace: HASTY, keys: 1, clients: 2, ..plan },

@@ -58,6 +58,8 @@ pub(super) struct Primary {
     pub(super) lost_data_at: Option<Micros>,
     /// When a proxy last marked it as having lost data.
     pub(super) marked_at: Option<Micros>,
+    /// When it last entered a grace period although it may have its data. Its releases then count as forgotten.
+    pub(super) distrusted_at: Option<Micros>,
     /// When it was last seen in quarantine after a long time without faults.
     pub(super) calm_at: Option<Micros>,
     /// The primary's wall-clock time at the start of the simulation, plus all jumps of that clock since.
@@ -92,6 +94,7 @@ impl Primary {
             restarts: 0,
             is_replica: false,
             lost_data_at: None,
+            distrusted_at: None,
             marked_at: None,
             calm_at: None,
             offset: EPOCH + offset,

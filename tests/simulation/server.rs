@@ -256,6 +256,8 @@ impl State {
             };
             if !is_sound && !is_in_grace {
                 self.primaries[server].marked_at = Some(self.now);
+            } else if is_in_grace && self.plan.disk.is_some() {
+                self.primaries[server].distrusted_at = Some(self.now);
             }
             self.checker.history.add_event(self.now, Actor::Primary(server), what, self.links[link].proxy as u64);
             self.check_all_invariants(what);

@@ -7,7 +7,7 @@
 use stateright::{Checker, Model, Property};
 
 /// The ticks for which the holder relies on the lock.
-const VALIDITY: u8 = 3;
+const VALIDITY: u8 = 2;
 /// The ticks that a clock may gain in restarts, while its member does not vote.
 const GAIN: u8 = 1;
 const QUARANTINE: u8 = VALIDITY + 1;
@@ -50,7 +50,7 @@ struct Refill {
     sources: u8,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Member {
     /// The remaining life of the holder's record.
     record: u8,
@@ -84,13 +84,29 @@ pub struct State {
     members: [Member; 3],
     validity: u8,
     troubles: u8,
-    /// Whether a member was refilled from intact sources alone, while the lock was held.
+    /// Whether a member was refilled without a sound majority, while the lock was held.
     has_restored: bool,
 }
 
 impl State {
     fn among(&mut self, mask: u8) -> impl Iterator<Item = &mut Member> {
         self.members.iter_mut().zip(0..).filter(move |(_, index)| mask >> index & 1 == 1).map(|(member, _)| member)
+    }
+
+    /// Returns the same state for all that differ only in the members' order, or in the records of a lock that has ended.
+    fn canonical(mut self) -> Self {
+        for member in self.members.iter_mut().filter(|_| self.validity == 0) {
+            member.record = 0;
+            member.sealed_snapshot = member.sealed_snapshot.and(Some(0));
+            member.refill = member.refill.map(|refill| Refill { record: 0, ..refill });
+        }
+        let reordered = |order: [usize; 3]| {
+            let moved = |mask: u8| (0..3).map(|new| (mask >> order[new] & 1) << new).sum();
+            let refill = |old: usize| self.members[old].refill.map(|it| Refill { sources: moved(it.sources), ..it });
+            order.map(|old| Member { refill: refill(old), ..self.members[old] })
+        };
+        let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+        Self { members: orders.into_iter().map(reordered).min().unwrap_or(self.members), ..self }
     }
 
     /// Ends the refills that depend on this member's marker.
@@ -173,7 +189,8 @@ impl Restarts {
         let read: Vec<Member> = state.among(sources).map(|member| *member).collect();
         let needed = if self.has(Shortcut::FewerSources) { 1 } else { QUORUM };
         let target = &mut state.members[index];
-        if sources.count_ones() < needed
+        if sources.count_ones() != needed
+            || target.refill.is_some()
             || target.quarantine == 0
             || target.is_in_grace
             || !read.iter().all(|it| it.has_all_records())
@@ -188,7 +205,7 @@ impl Restarts {
     }
 
     fn finish_refill(self, state: &mut State, index: usize) {
-        let is_restoring = state.validity > 0 && state.members.iter().all(|member| member.quarantine > 0);
+        let is_restoring = state.validity > 0 && state.members.iter().filter(|it| it.quarantine > 0).count() > 1;
         let target = &mut state.members[index];
         if let Some(refill) = target.refill.filter(|refill| refill.wait == 0 && self.may_vote(target)) {
             target.make_sound(refill.record.max(target.record));
@@ -211,16 +228,13 @@ impl Model for Restarts {
             let mut changed = State { has_restored: false, ..*state };
             if is_possible {
                 change(&mut changed);
-                next.push(changed);
+                next.extend(Some(changed).filter(|changed| changed != state).map(State::canonical));
             }
         };
         add(true, &|state| self.tick(state));
+        add(true, &|state| state.validity = 0);
         for mask in 1..8 {
             add(true, &|state| state.lock(mask));
-            add(state.validity > 0, &|state| {
-                state.validity = 0;
-                state.among(mask).for_each(|member| member.record = 0);
-            });
             (0..3).for_each(|index| add(true, &|state| self.read_sources(state, index, mask)));
         }
         for (index, member) in state.members.into_iter().enumerate() {

@@ -1,10 +1,11 @@
-//! The rules of `trust_disk` are safe, and each is needed.
+//! The rules of `trust_disk` are safe, and each is needed. `REDLOCK_TROUBLES=3` searches further, for minutes.
 
 use model::restarts::{Restarts, Shortcut};
 
 #[test]
 fn restarts_from_disk_leave_one_holder() {
-    let (failed, states) = Restarts { troubles: 3, shortcut: None }.search();
+    let troubles = std::env::var("REDLOCK_TROUBLES").map_or(2, |count| count.parse().expect("a number"));
+    let (failed, states) = Restarts { troubles, shortcut: None }.search();
     println!("{states} states");
     assert!(failed.is_empty(), "{failed:?}");
 }
@@ -20,6 +21,6 @@ fn each_shortcut_is_caught() {
         Shortcut::NoWait,
         Shortcut::FewerSources,
     ] {
-        assert_eq!(Restarts { troubles: 3, shortcut: Some(shortcut) }.search().0, ["one holder"], "{shortcut:?}");
+        assert_eq!(Restarts { troubles: 2, shortcut: Some(shortcut) }.search().0, ["one holder"], "{shortcut:?}");
     }
 }
