@@ -1,5 +1,5 @@
-# A tag such as v1.2.3 builds and tests the packages and the image for amd64 and arm64, and attaches them and the Helm
-# chart to a draft release. A manual run builds and tests them without a release.
+# A tag such as v1.2.3 builds and tests the packages and the image for amd64 and arm64, and attaches them, the client
+# packages and the Helm chart to a draft release. A manual run builds and tests them without a release.
 name: release
 
 on:
@@ -73,6 +73,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with: {path: assets, merge-multiple: true}
       - run: helm package deploy/helm/redlock-proxy --destination assets
+      - run: scripts/pack-clients assets
       - run: sha256sum -- * >../SHA256SUMS
         working-directory: assets
       - name: Create the draft, with the version's section of the changelog as its notes

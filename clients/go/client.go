@@ -1,10 +1,14 @@
 // Package redlock has self-renewing locks and leader election on redlock-proxy.
+//
+// Failed requests are retried, and logged to the default logger of [log/slog].
 package redlock
 
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -13,18 +17,22 @@ import (
 
 const (
 	// After this time, a proxy counts as silent.
-	timeout     = 2 * time.Second
-	retryDelay  = 100 * time.Millisecond
-	longestWait = 10 * time.Second
-	// A proxy's default limit. Connections are opened as needed.
-	poolSize = 10_000
+	timeout    = 2 * time.Second
+	retryDelay = 100 * time.Millisecond
 )
 
 // A Client uses the proxies of one set. It is safe for concurrent use.
 type Client struct {
-	// Waiters have their own pools, so that no renewal waits for a connection.
-	waiting, holding []*redis.Client
-	current          atomic.Int64
+	proxies []*proxy
+	// The index of the proxy that has answered last.
+	current atomic.Int64
+	// closing ends the waits, and closed the connections.
+	closing, closed          context.Context
+	endWaits, endConnections context.CancelCauseFunc
+
+	mutex sync.Mutex
+	// Close waits for these: each channel is closed when its goroutine has ended.
+	cleanups map[chan struct{}]bool
 }
 
 // New returns a client for the proxies with these go-redis URLs.
@@ -46,51 +54,88 @@ func NewWithOptions(proxies ...*redis.Options) *Client {
 	if len(proxies) == 0 {
 		proxies = []*redis.Options{{Addr: "127.0.0.1:6379"}}
 	}
-	client := &Client{}
-	for _, given := range proxies {
-		for _, pools := range []*[]*redis.Client{&client.waiting, &client.holding} {
-			options := *given
-			options.Protocol = 2
-			options.MaxRetries = -1
-			options.DialerRetries = 1
-			options.ReadTimeout = -1
-			options.ContextTimeoutEnabled = true
-			options.PoolSize = poolSize
-			*pools = append(*pools, redis.NewClient(&options))
+	c := &Client{cleanups: map[chan struct{}]bool{}}
+	c.closing, c.endWaits = context.WithCancelCause(context.Background())
+	c.closed, c.endConnections = context.WithCancelCause(context.Background())
+	for _, options := range proxies {
+		c.proxies = append(c.proxies, newProxy(c.closed, *options))
+	}
+	return c
+}
+
+// Close ends all waits, gives the releases in flight two seconds, and closes the connections. Locks that are still held
+// expire.
+func (c *Client) Close() error {
+	c.endWaits(redis.ErrClosed)
+	defer c.endConnections(redis.ErrClosed)
+	limit, cancel := context.WithTimeout(c.closed, timeout)
+	defer cancel()
+	for limit.Err() == nil {
+		var pending chan struct{}
+		c.mutex.Lock()
+		for pending = range c.cleanups {
+			break
+		}
+		c.mutex.Unlock()
+		if pending == nil {
+			break
+		}
+		select {
+		case <-pending:
+		case <-limit.Done():
 		}
 	}
-	return client
+	return nil
 }
 
-// Close closes the connections, and ends all waits. Locks that are still held expire.
-func (c *Client) Close() (err error) {
-	for index := range c.holding {
-		err = errors.Join(err, c.waiting[index].Close(), c.holding[index].Close())
-	}
-	return err
+// background runs work, for which Close waits. The channel is closed when it has ended.
+func (c *Client) background(work func()) <-chan struct{} {
+	done := make(chan struct{})
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.cleanups[done] = true
+	go func() {
+		work()
+		c.mutex.Lock()
+		defer c.mutex.Unlock()
+		delete(c.cleanups, done)
+		close(done)
+	}()
+	return done
 }
 
-// send sends a command to one proxy. A null reply is nil, without an error.
-func (c *Client) send(pools []*redis.Client, index int, limit time.Duration, words ...any) (any, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	defer cancel()
-	reply, err := pools[index%len(pools)].Do(ctx, words...).Result()
-	if err != nil && !errors.Is(err, redis.Nil) {
-		return nil, err
+func (c *Client) at(index int) *proxy { return c.proxies[index%len(c.proxies)] }
+
+// note records the outcome of a request to one proxy.
+func (c *Client) note(index int, err error) {
+	if err == nil {
+		c.current.Store(int64(index % len(c.proxies)))
+	} else if isTransient(err) {
+		c.at(index).report(err)
 	}
-	c.current.Store(int64(index % len(pools)))
-	return reply, nil
 }
 
 // ask tries each proxy, and the first again, in case its connection was stale.
-func (c *Client) ask(words ...any) (any, error) {
+func (c *Client) ask(ctx context.Context, words ...any) (any, error) {
 	first := int(c.current.Load())
-	for failures := 0; ; failures++ {
-		reply, err := c.send(c.holding, first+failures, timeout, words...)
-		if err == nil || !isTransient(err) || failures == len(c.holding) {
+	for index := first; ; index++ {
+		reply, err := c.at(index).keeping.send(ctx, timeout, func() []any { return words })
+		if ctx.Err() != nil && err != nil {
+			return nil, err
+		}
+		c.note(index, err)
+		if err == nil || !isTransient(err) || index == first+len(c.proxies) {
 			return reply, err
 		}
 	}
+}
+
+// backoff returns a factor for delays and timeouts. Without it, reconnects would keep a slow proxy too busy.
+func (c *Client) backoff(failures int) time.Duration { return 1 << min(failures/len(c.proxies), 3) }
+
+// pause reports whether the delay before a retry has passed before ctx ended.
+func (c *Client) pause(ctx context.Context, failures int) bool {
+	return sleep(ctx, (retryDelay+rand.N(retryDelay))*c.backoff(failures))
 }
 
 // isTransient reports whether a retry may succeed.
@@ -100,15 +145,19 @@ func isTransient(err error) bool {
 			return true
 		}
 	}
+	return !isReply(err) && !errors.Is(err, redis.ErrClosed)
+}
+
+func isReply(err error) bool {
 	var reply redis.Error
-	return !errors.As(err, &reply) && !errors.Is(err, redis.ErrClosed)
+	return errors.As(err, &reply)
 }
 
 // sleep reports whether the time has passed before ctx ended.
 func sleep(ctx context.Context, length time.Duration) bool {
 	select {
 	case <-time.After(length):
-		return true
+		return ctx.Err() == nil
 	case <-ctx.Done():
 		return false
 	}

@@ -1,19 +1,23 @@
 // Self-renewing locks and leader election on redlock-proxy. types.d.ts documents the interface.
-import { AsyncLocalStorage } from 'node:async_hooks';
-import { hostname } from 'node:os';
-import { setTimeout as sleep } from 'node:timers/promises';
-import { Proxies, isTransient } from './proxies.js';
-import { Term } from './term.js';
-
-export { LockLostError, NotAcquiredError } from './term.js';
+'use strict';
+const { AsyncLocalStorage } = require('node:async_hooks');
+const { hostname } = require('node:os');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Body } = require('./body.js');
+const { Proxies, RETRY_DELAY, TIMEOUT, isTransient, now } = require('./proxies.js');
+const { Acquisition, NotAcquiredError, Request } = require('./request.js');
+const { LockLostError, Term } = require('./term.js');
 
 /** @typedef {import('./types.js').Client} Interface */
+/** @typedef {import('./types.js').LockOptions} LockOptions */
 
 const POLL_INTERVAL = 500;
 
+const thisProcess = () => `${hostname()}:${process.pid}`;
+
 /** @implements {Interface} */
-export class Client {
-  /** @type {AsyncLocalStorage<Map<string, Term>>} */
+class Client {
+  /** @type {AsyncLocalStorage<Map<string, Body>>} */
   #entered = new AsyncLocalStorage();
   #proxies;
 
@@ -21,57 +25,90 @@ export class Client {
     this.#proxies = new Proxies(urls, options);
   }
 
-  /** @type {Interface['lock']} */
+  /**
+   * @template T
+   * @param {string | string[]} keys
+   * @param {(lock: any) => T | Promise<T>} work
+   * @param {LockOptions} [options]
+   */
   lock(keys, work, options = {}) {
-    return this.#hold([keys].flat(), `${hostname()}:${process.pid}`, work, options);
+    return this.#hold(new Request([keys].flat(), thisProcess(), options), work);
+  }
+
+  /**
+   * @param {string | string[]} keys
+   * @param {LockOptions} [options]
+   * @returns {Promise<any>}
+   */
+  acquire(keys, options = {}) {
+    return this.#acquire(new Request([keys].flat(), thisProcess(), options));
   }
 
   /** @type {Interface['campaign']} */
   campaign(election, value, work, options = {}) {
-    return this.#hold([election], value, work, { ...options, fence: true });
+    return this.#hold(new Request([election], value, { ...options, fence: true }), work);
+  }
+
+  /** @type {Interface['leader']} */
+  async leader(election) {
+    for (const giveUp = now() + TIMEOUT; ; await sleep(RETRY_DELAY)) {
+      const reply = await this.#proxies.ask(['RINSPECT', election]);
+      const fields = new Map();
+      while (reply.length > 0) fields.set(reply.shift(), reply.shift());
+      const state = fields.get('state');
+      if (state === 'held') return (fields.get('owner') ?? '').replace(/#[^#]*$/, '');
+      if (state === 'free' && !fields.has('incomplete')) return null;
+      if (now() >= giveUp) throw new Error(`the primaries cannot tell who holds ${election}: it is ${state}`);
+    }
   }
 
   /** @type {Interface['observe']} */
   async *observe(election, { signal } = {}) {
-    for (let last; !this.#proxies.isClosed; await sleep(POLL_INTERVAL, undefined, { signal })) {
-      /** @type {(string | null)[]} */
-      const reply = await this.#proxies.ask(['RINSPECT', election]).catch((error) => {
+    for (let last; !this.#proxies.closing.aborted; await sleep(POLL_INTERVAL, undefined, { signal })) {
+      const leader = await this.leader(election).catch((error) => {
         if (!isTransient(error)) throw error;
-        return [];
       });
-      const [state, owner] = ['state', 'owner'].map((name) => reply[reply.indexOf(name) + 1]);
-      const leader = state === 'held' ? (owner ?? '').replace(/#[^#]*$/, '') : null;
-      if ((state === 'held' || state === 'free') && leader !== last) yield (last = leader);
+      if (leader !== undefined && leader !== last) yield (last = leader);
     }
   }
 
   close() {
-    this.#proxies.close();
+    void this.#proxies.close();
+  }
+
+  /** @param {Request} request */
+  async #acquire(request) {
+    return new Term(this.#proxies, request, await new Acquisition(this.#proxies, request).run());
   }
 
   /**
    * @template T
-   * @param {string[]} keys
-   * @param {string} label
-   * @param {import('./types.js').Work<T>} work
-   * @param {import('./types.js').LockOptions} options
+   * @param {Request} request
+   * @param {(lock: any) => T | Promise<T>} work
+   * @returns {Promise<T>}
    */
-  async #hold(keys, label, work, options) {
-    const name = JSON.stringify([...keys].sort());
-    const entered = new Map(this.#entered.getStore());
-    const own = new Term(this.#proxies, keys, label, options);
-    // A callback can outlive the lock under which it was scheduled.
-    const outer = entered.get(name);
-    const term = outer && !outer.isReleased ? outer : own;
-    if (term.mode.join() !== own.mode.join()) throw new Error('the caller already holds the lock with other options');
-    try {
-      if (term === own) await own.acquire(options);
-      term.signal.throwIfAborted();
-      const result = await this.#entered.run(entered.set(name, term), work, term);
-      term.signal.throwIfAborted();
+  async #hold(request, work) {
+    const name = JSON.stringify([...request.keys].sort());
+    const entered = this.#entered.getStore();
+    const run = async (/** @type {Body} */ body) => {
+      const result = await this.#entered.run(new Map(entered).set(name, body), () => body.run(work));
+      body.term.signal.throwIfAborted();
       return result;
+    };
+    const joined = await entered?.get(name)?.admit(request, (outer) => {
+      if (outer.request.mode.join() !== request.mode.join()) {
+        throw new Error('the caller already holds the lock with other options');
+      }
+      return outer.join(() => run(new Body(outer.term, request, outer)));
+    });
+    if (joined) return await joined.admitted;
+    const term = await this.#acquire(request);
+    try {
+      return await run(new Body(term, request));
     } finally {
-      await own.release();
+      await term.end();
     }
   }
 }
+
+module.exports = { Client, LockLostError, NotAcquiredError };

@@ -1,27 +1,98 @@
-// Connections to the proxies. Each request has one to itself, so that no renewal queues behind a waiter.
-import { Redis } from 'ioredis';
+// The connections to all proxies. Only a request that waits for a lock has one to itself.
+'use strict';
+const { setMaxListeners } = require('node:events');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Line, Unsent } = require('./line.js');
+
+/** @typedef {import('./line.js').Words} Words */
 
 /** Milliseconds after which a proxy counts as silent. */
-export const TIMEOUT = 2_000;
-export const RETRY_DELAY = 100;
-const IDLE_CONNECTIONS = 16;
+const TIMEOUT = 2_000;
+const RETRY_DELAY = 100;
+const LOG_INTERVAL = 10_000;
+const IDLE_CONNECTIONS = 4;
+
+const now = () => performance.now();
+
+/** @param {string} message */
+const warn = (message) => process.emitWarning(message, 'RedlockProxyWarning');
 
 /**
  * Whether a retry may succeed.
  * @param {any} error
  */
-export function isTransient(error) {
+function isTransient(error) {
   return error?.name !== 'ReplyError' || /NOQUORUM|UPSTREAMDOWN|shutting down|max number/.test(error.message);
 }
 
-export class Proxies {
+/** @param {unknown} error */
+const causeOf = (error) => (error instanceof Unsent ? error.error : error);
+
+/**
+ * Waits for `work`, but for at most `limit` milliseconds.
+ * @param {Promise<unknown>} work
+ * @param {number} limit
+ */
+function within(work, limit) {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, limit);
+    work.then(resolve, resolve).then(() => clearTimeout(timer));
+  });
+}
+
+class Proxy {
+  /** @type {Line[]} */
+  #idle = [];
+  #loggedAt = -Infinity;
+  #line;
+
+  /**
+   * @param {string} url
+   * @param {import('ioredis').RedisOptions} options
+   */
+  constructor(url, options) {
+    // The credentials and the query must not reach the log.
+    this.name = url.replace(/^.*(@|:\/\/)|\?.*$/g, '');
+    this.#line = () => new Line(url, options);
+    // Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
+    this.taking = this.#line();
+    this.keeping = this.#line();
+    this.retrying = this.#line();
+  }
+
+  /** Lends a connection to one request. */
+  borrow() {
+    return this.#idle.pop() ?? this.#line();
+  }
+
+  /** @param {Line} line */
+  giveBack(line) {
+    if (this.#idle.push(line) > IDLE_CONNECTIONS) this.#idle.shift()?.close();
+  }
+
+  /** @param {any} error */
+  report(error) {
+    if (!isTransient(error) || now() < this.#loggedAt + LOG_INTERVAL) return;
+    this.#loggedAt = now();
+    warn(`a request to the proxy at ${this.name} has failed, and is retried: ${error.message || error.code}`);
+  }
+
+  /** @param {Error} error */
+  close(error) {
+    for (const line of [this.taking, this.keeping, this.retrying, ...this.#idle]) line.close(error);
+  }
+}
+
+class Proxies {
+  /** The index of the proxy that has answered last. */
   current = 0;
-  isClosed = false;
-  /** @type {Set<Redis>} */
-  #all = new Set();
-  #idle;
-  #urls;
-  #options;
+  /** @type {Set<Promise<unknown>>} */
+  #cleanups = new Set();
+  /** Ends the waits and the renewals. */
+  #closing = new AbortController();
+  /** Ends the cleanups too. */
+  #closed = new AbortController();
+  #all;
 
   /**
    * @param {string[]} urls
@@ -30,80 +101,85 @@ export class Proxies {
   constructor(urls, options) {
     if (urls.length === 0) throw new RangeError('name at least one proxy');
     this.count = urls.length;
-    this.#urls = urls;
-    this.#options = options;
-    this.#idle = urls.map(() => /** @type {Redis[]} */ ([]));
+    this.closing = this.#closing.signal;
+    this.closed = this.#closed.signal;
+    this.#all = urls.map((url) => new Proxy(url, options));
+    setMaxListeners(0, this.closing, this.closed);
+  }
+
+  /** @param {number} index */
+  at(index) {
+    return this.#all[index % this.count];
   }
 
   /**
-   * Sends a command to one proxy. A timeout or abort closes the connection, which cancels a wait.
+   * Sends a command on a line to the proxy `index`. Rejects with an Unsent or an error.
    * @param {number} index
-   * @param {number} timeout
-   * @param {(string | number)[]} words
-   * @param {AbortSignal} [signal]
-   * @returns {Promise<any>}
+   * @param {Line} line
+   * @param {number} limit
+   * @param {() => Words} words
+   * @param {AbortSignal} [cancelled] Tells a failure from a line that the caller has closed.
    */
-  async send(index, timeout, [name, ...words], signal) {
-    signal?.throwIfAborted();
-    const redis = this.#connection(index % this.count);
-    /** @type {(error?: unknown) => void} */
-    let fail = () => {};
-    const failed = new Promise((_, reject) => (fail = reject));
-    const abort = () => fail(signal?.reason);
-    const timer = setTimeout(() => fail(new Error(`no reply from the proxy within ${timeout} ms`)), timeout);
-    signal?.addEventListener('abort', abort);
-    redis.on('error', fail);
+  async send(index, line, limit, words, cancelled) {
+    if (this.closed.aborted) throw new Unsent(this.closed.reason);
     try {
-      const reply = await Promise.race([redis.call(String(name), words), failed]);
+      const reply = await line.send(limit, words);
       this.current = index % this.count;
-      if (this.#idle[this.current].push(redis) > IDLE_CONNECTIONS) this.#idle[this.current].shift()?.disconnect();
       return reply;
     } catch (error) {
-      redis.disconnect();
+      if (!cancelled?.aborted && !this.closing.aborted) this.at(index).report(causeOf(error));
       throw error;
-    } finally {
-      clearTimeout(timer);
-      signal?.removeEventListener('abort', abort);
-      redis.off('error', fail);
     }
   }
 
   /**
    * Tries each proxy, and the first again, in case its connection was stale.
-   * @param {(string | number)[]} words
+   * @param {Words} words
    */
   async ask(words) {
-    const first = this.current;
-    for (let failures = 0; ; failures++) {
+    for (let first = this.current, index = first; ; index++) {
       try {
-        return await this.send(first + failures, TIMEOUT, words);
+        return await this.send(index, this.at(index).keeping, TIMEOUT, () => words);
       } catch (error) {
-        if (!isTransient(error) || failures === this.count) throw error;
+        if (!isTransient(causeOf(error)) || index === first + this.count) throw causeOf(error);
       }
     }
   }
 
-  close() {
-    this.isClosed = true;
-    for (const redis of this.#all) redis.disconnect();
+  /**
+   * Returns a factor for delays and timeouts. Without it, reconnects would keep a slow proxy too busy.
+   * @param {number} failures
+   */
+  backoff(failures) {
+    return 2 ** Math.min(Math.floor(failures / this.count), 3);
   }
 
-  /** @param {number} index */
-  #connection(index) {
-    if (this.isClosed) throw new Error('the client is closed');
-    for (let idle; (idle = this.#idle[index].pop()); ) {
-      if (idle.status === 'ready') return idle;
-    }
-    const redis = new Redis(this.#urls[index], {
-      ...this.#options,
-      protocol: 2,
-      replyMapping: 'legacy',
-      enableReadyCheck: false,
-      disableClientInfo: true,
-      disconnectTimeout: 0,
-      retryStrategy: () => null,
-    });
-    this.#all.add(redis);
-    return redis.on('error', () => {}).on('end', () => this.#all.delete(redis));
+  /**
+   * @param {number} failures
+   * @param {AbortSignal} signal Ends the pause early.
+   */
+  pause(failures, signal) {
+    return sleep(RETRY_DELAY * this.backoff(failures) * (1 + Math.random()), undefined, { signal }).catch(() => {});
+  }
+
+  /**
+   * Lets `work` go on in the background. Closing the client waits for it.
+   * @param {Promise<unknown>} work
+   */
+  cleanUp(work) {
+    const cleanup = work.catch(() => {}).then(() => void this.#cleanups.delete(cleanup));
+    this.#cleanups.add(cleanup);
+    return cleanup;
+  }
+
+  async close() {
+    this.#closing.abort(new Error('the client is closed'));
+    // The waits that have just ended start their cleanups.
+    await new Promise(setImmediate);
+    await within(Promise.all(this.#cleanups), TIMEOUT);
+    this.#closed.abort(this.closing.reason);
+    for (const proxy of this.#all) proxy.close(this.closing.reason);
   }
 }
+
+module.exports = { Proxies, RETRY_DELAY, TIMEOUT, causeOf, isTransient, now, warn, within };

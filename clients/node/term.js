@@ -1,44 +1,41 @@
-// One term of a lock, from its request to its release.
-import { randomBytes } from 'node:crypto';
-import { setTimeout as sleep } from 'node:timers/promises';
-import { RETRY_DELAY, TIMEOUT, isTransient } from './proxies.js';
+// One term of a lock, from its grant to its release.
+'use strict';
+const { setTimeout: sleep } = require('node:timers/promises');
+const { RETRY_DELAY, TIMEOUT, causeOf, isTransient, now, within } = require('./proxies.js');
+const { release } = require('./request.js');
 
-export class NotAcquiredError extends Error {
-  name = 'NotAcquiredError';
-}
+/** Milliseconds for which a renewal may delay the others. */
+const QUICK_RENEWAL = 500;
 
-export class LockLostError extends Error {
+class LockLostError extends Error {
   name = 'LockLostError';
 }
 
-const LONGEST_WAIT = 10_000;
-
-const now = () => performance.now();
-
-export class Term {
-  /** @type {number | undefined} */
-  fence;
-  isReleased = false;
+class Term {
   #controller = new AbortController();
-  #token = '';
-  #until = 0;
+  /** @type {any} */
+  #lastError;
+  /** @type {Promise<unknown> | undefined} */
+  #released;
+  /** @type {NodeJS.Timeout | undefined} */
+  #timer;
+  #until;
+  #token;
   #proxies;
-  #keys;
-  #ttl;
+  #request;
 
   /**
    * @param {import('./proxies.js').Proxies} proxies
-   * @param {string[]} keys
-   * @param {string} label
-   * @param {import('./types.js').LockOptions} options
+   * @param {import('./request.js').Request} request
+   * @param {import('./request.js').Grant} grant
    */
-  constructor(proxies, keys, label, { ttl = 30_000, fence, shared, permits }) {
+  constructor(proxies, request, { owner, token, until, fence }) {
     this.#proxies = proxies;
-    this.#keys = keys;
-    this.#ttl = ttl;
-    this.mode = [fence ? 'FENCE' : [], shared ? 'SHARED' : [], permits === undefined ? [] : ['PERMITS', permits]].flat();
-    // Being unique, the owner lets a retry take over a grant whose reply was lost.
-    this.owner = `${label}#${randomBytes(8).toString('hex')}`;
+    this.#request = request;
+    this.#token = token;
+    this.#until = until;
+    this.owner = owner;
+    this.fence = fence;
     // A blocked event loop runs no timer, so every check reads the clock.
     this.signal = Object.defineProperties(this.#controller.signal, {
       aborted: { get: () => !this.#isHeld() },
@@ -48,87 +45,89 @@ export class Term {
         },
       },
     });
+    proxies.closing.addEventListener('abort', this.#schedule);
+    this.#schedule();
   }
 
-  /** @param {import('./types.js').LockOptions} options */
-  async acquire({ wait = Infinity, signal }) {
-    const giveUp = now() + wait;
-    const first = this.#proxies.current;
-    for (let failures = 0; ; ) {
-      const sent = now();
-      // Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
-      const slice = Math.ceil(Math.max(0, Math.min(giveUp - sent, this.#ttl / 4, LONGEST_WAIT)));
-      const words = [...this.#command('LOCK'), this.#ttl, 'OWNER', this.owner, 'WAIT', slice, ...this.mode];
-      // Waiters back off, or their reconnects would keep a slow proxy too busy for renewals.
-      const backoff = 2 ** Math.min(Math.floor(failures / this.#proxies.count), 3);
-      try {
-        const grant = await this.#proxies.send(first + failures, slice + TIMEOUT * backoff, words, signal);
-        if (grant) [this.#token, this.#until, this.fence] = [grant[0], sent + grant[1], grant[2]];
-      } catch (error) {
-        const isOver = ++failures > this.#proxies.count && now() >= giveUp;
-        if (isOver || !isTransient(error) || signal?.aborted || this.#proxies.isClosed) throw error;
-        await sleep(RETRY_DELAY * backoff * (1 + Math.random()));
-        continue;
-      }
-      if (now() < this.#until) return void this.#keep();
-      if (now() >= giveUp) throw new NotAcquiredError(`another client holds ${this.#keys.join(', ')}`);
-    }
-  }
-
+  /** Rejects if the lock had ended early. */
   async release() {
-    this.isReleased = true;
-    this.#end();
-    // A lock that cannot be released expires.
-    if (this.#token) await this.#proxies.ask([...this.#command('UNLOCK'), this.#token]).catch(() => {});
+    const wasLost = !this.#released && !this.#isHeld();
+    await this.end();
+    if (wasLost) throw this.signal.reason;
+  }
+
+  /** While no proxy answers, the release goes on in the background. */
+  end() {
+    if (this.#isHeld()) this.#lastError = undefined;
+    this.#lose('it was released');
+    const proxies = this.#proxies;
+    return (this.#released ??= within(proxies.cleanUp(release(proxies, this.#request, this.#token)), TIMEOUT));
   }
 
   #isHeld() {
-    if (this.#until > 0 && now() >= this.#until) this.#end();
+    if (this.#until > 0 && now() >= this.#until) this.#lose('its validity has run out');
     return this.#until > 0;
   }
 
-  #end() {
+  /** @param {string} why */
+  #lose(why) {
+    const cause = this.#lastError ?? this.#proxies.closing.reason;
+    const message = `the lock on ${this.#request.keys.join(', ')} has ended: ${why}${cause ? ` (${cause.message})` : ''}`;
     this.#until = 0;
-    this.#controller.abort(new LockLostError(`the lock on ${this.#keys.join(', ')} has ended`));
+    clearTimeout(this.#timer);
+    this.#proxies.closing.removeEventListener('abort', this.#schedule);
+    this.#controller.abort(new LockLostError(message, cause && { cause }));
   }
 
-  /** @param {number} time */
-  #pause(time) {
-    return sleep(Math.max(0, time), undefined, { signal: this.signal, ref: false }).catch(() => {});
-  }
+  /** The timer keeps the process alive while it holds the lock, unless the client is closed. */
+  #schedule = () => {
+    clearTimeout(this.#timer);
+    if (!this.#isHeld()) return;
+    const left = this.#until - now();
+    this.#timer = this.#proxies.closing.aborted
+      ? setTimeout(this.#schedule, left).unref()
+      : setTimeout(() => this.#renew().then(this.#schedule), Math.max(0, left - (this.#request.ttl * 2) / 3));
+  };
 
   /** Asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost. */
-  async #keep() {
-    while (this.#isHeld()) {
-      await this.#pause(this.#until - (this.#ttl * 2) / 3 - now());
-      const before = this.#until;
-      for (let index = this.#proxies.current; this.#isHeld() && this.#until === before; index++) {
-        const patience = Math.max(0, Math.min(this.#ttl / 10, before - now()));
-        await Promise.race([this.#extend(index), sleep(patience, undefined, { ref: false })]);
-      }
+  async #renew() {
+    const [proxies, before, first] = [this.#proxies, this.#until, this.#proxies.current];
+    const retried = new Set();
+    for (let index = first; this.#isHeld() && this.#until === before && !proxies.closing.aborted; index++) {
+      const proxy = proxies.at(index);
+      const isQuick = index === first || retried.has(proxy);
+      if (!isQuick) retried.add(proxy);
+      const attempt = this.#extend(index, isQuick).finally(() => isQuick || retried.delete(proxy));
+      await within(attempt, Math.max(0, Math.min(this.#request.ttl / 10, before - now())));
+      if (this.#until === before) this.#lastError ??= new Error(`no reply from the proxy at ${proxy.name}`);
     }
   }
 
-  /** @param {number} index */
-  async #extend(index) {
-    const sent = now();
-    const left = Math.max(0, Math.floor(this.#until - sent));
-    const words = [...this.#command('EXTEND'), this.#token, this.#ttl];
+  /**
+   * @param {number} index
+   * @param {boolean} isQuick
+   */
+  async #extend(index, isQuick) {
+    const [proxies, sent] = [this.#proxies, now()];
+    const left = () => Math.max(0, Math.floor(this.#until - now()));
+    const line = isQuick ? proxies.at(index).keeping : proxies.at(index).retrying;
+    const limit = TIMEOUT + (isQuick ? 0 : left());
+    const words = this.#request.command('EXTEND', this.#token, this.#request.ttl);
+    const reclaiming = () => [...words, 'WITHIN', isQuick ? Math.min(left(), QUICK_RENEWAL) : left()];
     try {
-      const validity = await this.#proxies.send(index, left, [...words, 'WITHIN', left]).catch((error) => {
+      const validity = await proxies.send(index, line, limit, reclaiming).catch((error) => {
         if (isTransient(error)) throw error;
         // A proxy of version 0.4 lacks WITHIN.
-        return this.#proxies.send(index, left, words);
+        return proxies.send(index, line, limit, () => words);
       });
-      if (validity === null) this.#end();
-      else if (this.#isHeld()) this.#until = Math.max(this.#until, sent + validity);
-    } catch {
-      await this.#pause(RETRY_DELAY);
+      if (!this.#isHeld()) return;
+      if (validity === null) return this.#lose('it has expired on the primaries, or was broken');
+      [this.#until, this.#lastError] = [Math.max(this.#until, sent + Number(validity)), undefined];
+    } catch (error) {
+      this.#lastError = causeOf(error);
+      await sleep(RETRY_DELAY);
     }
   }
-
-  /** @param {string} verb */
-  #command(verb) {
-    return this.#keys.length === 1 ? [`R${verb}`, ...this.#keys] : [`RM${verb}`, this.#keys.length, ...this.#keys];
-  }
 }
+
+module.exports = { LockLostError, Term };

@@ -2,7 +2,7 @@ import type { RedisOptions } from 'ioredis';
 
 /** Another client held the lock for the whole wait. */
 export class NotAcquiredError extends Error {}
-/** The lock has ended, and another client may hold it. */
+/** The lock has ended, and another client may hold it. Its `cause` is the last error of a renewal, if any. */
 export class LockLostError extends Error {}
 
 export interface LockOptions {
@@ -13,7 +13,7 @@ export interface LockOptions {
   fence?: boolean;
   shared?: boolean;
   permits?: number;
-  /** Cancels the wait. */
+  /** Cancels the wait. If the proxies have failed, its reason gets the last error as its `cause`. */
   signal?: AbortSignal;
 }
 
@@ -24,17 +24,37 @@ export interface Lock {
   readonly owner: string;
 }
 
-export type Work<T> = (lock: Lock) => T | Promise<T>;
+export interface FencedLock extends Lock {
+  readonly fence: number;
+}
+
+export interface Releasable {
+  /** Rejects with a LockLostError if the lock had ended early. A second call does nothing. */
+  release(): Promise<void>;
+}
+
+export type Work<T, L = Lock> = (lock: L) => T | Promise<T>;
 
 /** The proxies of one set. */
 export class Client {
   constructor(urls?: string[], options?: RedisOptions);
   /** Runs `work` under a lock on all `keys`. Rejects with a LockLostError if the lock ends first. */
+  lock<T>(keys: string | string[], work: Work<T, FencedLock>, options: LockOptions & { fence: true }): Promise<T>;
   lock<T>(keys: string | string[], work: Work<T>, options?: LockOptions): Promise<T>;
+  /** Takes a lock on all `keys` until its `release`. Unlike `lock`, it is not re-entrant. */
+  acquire(keys: string | string[], options: LockOptions & { fence: true }): Promise<FencedLock & Releasable>;
+  acquire(keys: string | string[], options?: LockOptions): Promise<Lock & Releasable>;
   /** Runs `work` as the leader, and then resigns. Followers see `value`. */
-  campaign<T>(election: string, value: string, work: Work<T>, options?: Pick<LockOptions, 'ttl' | 'signal'>): Promise<T>;
+  campaign<T>(
+    election: string,
+    value: string,
+    work: Work<T, FencedLock>,
+    options?: Pick<LockOptions, 'ttl' | 'signal'>,
+  ): Promise<T>;
+  /** Returns the leader's value, or null if there is no leader. Rejects if no proxy can tell. */
+  leader(election: string): Promise<string | null>;
   /** Yields the leader's value, or null if there is no leader: first the current one, and then each change. */
   observe(election: string, options?: { signal?: AbortSignal }): AsyncGenerator<string | null>;
-  /** Closes the connections, and cancels all waits. Locks that are still held expire. */
+  /** Cancels all waits, and closes the connections after the releases in flight. Locks that are still held expire. */
   close(): void;
 }

@@ -1,11 +1,21 @@
 """Runs against the proxies in PROXIES. tests/conformance covers the faults."""
 
 import asyncio
+import contextlib
+import contextvars
+import gc
 import os
+import subprocess
+import sys
+import textwrap
+import tracemalloc
 import unittest
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
+import redis
 from redis import ResponseError
-from redlock_proxy import Client, Lost, NotAcquired
+from redlock_proxy import Client, Lock, Lost, NotAcquired, Term
 
 
 class Locks(unittest.IsolatedAsyncioTestCase):
@@ -55,3 +65,121 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         with self.assertRaises(Lost), self.one.lock("py:lost") as term:
             self.one.close()
             self.assertTrue(term.wait_lost())
+
+    def assert_free(self, key: str) -> None:
+        self.other.lock(key, wait=20).acquire().release()
+
+    def test_a_lock_is_taken_and_released_without_a_block(self) -> None:
+        self.assertIsNone(self.other.leader("py:apart"))
+        term = self.one.campaign("py:apart", "me").acquire()
+        self.assertEqual(self.other.leader("py:apart"), "me")
+        self.assertRaises(NotAcquired, self.one.lock("py:apart", wait=0).acquire)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(term.release).result()
+        term.release()
+        self.assertIsNone(self.other.leader("py:apart"))
+        term = self.one.lock("py:apart", fence=True).acquire()
+        self.one.close()
+        self.assertRaisesRegex(Lost, "the client was closed", term.release)
+
+    def test_a_block_belongs_to_its_context_and_may_end_on_any_thread(self) -> None:
+        exclusive, pair = self.one.lock("py:halves", wait=0), self.one.lock("py:pair", permits=2)
+
+        @contextlib.contextmanager
+        def dependency(lock: Lock) -> Iterator[Term]:
+            with lock as term:
+                yield term
+
+        with ThreadPoolExecutor(1) as pool:
+
+            def enter(block: contextlib.AbstractContextManager[Term]) -> Term:
+                return pool.submit(contextvars.copy_context().run, block.__enter__).result()
+
+            enter(first := dependency(exclusive))
+            self.assertRaises(NotAcquired, enter, dependency(exclusive))
+            first.__exit__(None, None, None)
+            self.assert_free("py:halves")
+            blocks = [dependency(pair), dependency(pair)]
+            terms = [enter(block) for block in blocks]
+            blocks[1].__exit__(None, None, None)
+            self.assertEqual([term.held for term in terms], [True, False])
+
+    def test_a_lock_outlives_the_blocks_that_have_joined_it(self) -> None:
+        with contextlib.ExitStack() as inner:
+            with self.one.lock("py:joined"):
+                term = inner.enter_context(self.one.lock("py:joined"))
+            self.assertTrue(term.held)
+        self.assert_free("py:joined")
+
+    async def test_a_generator_that_is_dropped_releases_its_lock(self) -> None:
+        async def rows() -> AsyncIterator[None]:
+            async with self.one.lock("py:rows", ttl=60):
+                yield
+
+        async for _ in rows():
+            break
+        await asyncio.to_thread(self.assert_free, "py:rows")
+
+    async def test_polling_for_a_loss_takes_no_memory(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        term = await self.one.lock("py:poll").acquire_async()
+        tracemalloc.start()
+        for _ in range(1000):
+            await asyncio.gather(asyncio.wait_for(term.lost(), 0.0001), return_exceptions=True)
+        gc.collect()
+        grown, _ = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        await term.release_async()
+        self.assertLess(grown / 1000, 100)
+
+    async def test_waiters_outlast_a_full_queue_and_end_with_the_client(self) -> None:
+        async def wait(client: Client) -> None:
+            async with client.lock("py:queue"):
+                pass
+
+        async with self.one.lock("py:queue"):
+            # The proxy has room for 20.
+            with self.assertLogs("redlock_proxy") as logs:
+                closed, waiters = asyncio.create_task(wait(self.other)), [wait(self.one) for _ in range(25)]
+                served = asyncio.gather(*waiters)
+                while not any("max number of waiters" in line for line in logs.output) and not served.done():
+                    await asyncio.sleep(0.05)
+            self.other.close()
+            with self.assertRaises(redis.ConnectionError):
+                await closed
+        await served
+
+
+class Processes(unittest.TestCase):
+    def run_program(self, source: str) -> None:
+        start = "import os, sys\nfrom redlock_proxy import *\nlocks = Client(sys.argv[1])\n"
+        url = os.environ["PROXIES"].replace("127.0.0.1", "localhost")
+        words = [sys.executable, "-Wignore::DeprecationWarning", "-c", start + textwrap.dedent(source), url]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=120)
+        self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "done\n", ""))
+
+    def test_forked_children_leave_their_parent_alone(self) -> None:
+        self.run_program("""
+            import gc
+            with locks.lock("py:parent", ttl=6) as term:
+                for takes_a_lock in True, False:
+                    if os.fork() == 0:
+                        assert not term.held
+                        if takes_a_lock:
+                            with locks.lock("py:child"):
+                                gc.collect()
+                        sys.exit(0)
+                    assert os.wait()[1] == 0
+                assert not term.wait_lost(6)
+            print("done")
+        """)
+
+    def test_a_thread_connects_after_the_main_thread_has_returned(self) -> None:
+        self.run_program("""
+            import threading
+            def work():
+                threading.main_thread().join()
+                with locks.lock("py:late", wait=0):
+                    print("done")
+            threading.Thread(target=work).start()
+        """)

@@ -44,8 +44,7 @@ public final class Lock implements AutoCloseable {
 
   /** Returns null if another client holds the lock. */
   public static Lock take(RedisClient redis, String key, long ttlMs) {
-    // If the connection breaks before the reply, OWNER lets a retry take over the first attempt's
-    // lock.
+    // RINSPECT shows the owner.
     String owner = ProcessHandle.current().pid() + ":" + UUID.randomUUID();
     long asked = System.nanoTime();
     var command = new CommandArguments(Command.RLOCK).key(key).add(ttlMs).add("OWNER").add(owner);

@@ -20,7 +20,8 @@ final class Lock
 
     /**
      * Returns null if another client holds the lock. A worker that retries after a broken connection passes the same
-     * owner, and takes its lock over. Workers that must exclude each other need different owners.
+     * owner, and takes its lock over. If the first request arrives after that, the lock is lost. Workers that must
+     * exclude each other need different owners.
      */
     public static function take(Redis $redis, string $key, int $ttl, ?string $owner = null): ?self
     {

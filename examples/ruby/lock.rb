@@ -32,16 +32,23 @@ class Lock
     @redis = redis
     @key = key
     @ttl = ttl
-    # redis-rb retries a command if the connection breaks. OWNER lets the retry take over the first attempt's lock.
-    @owner = "#{Socket.gethostname}:#{Process.pid}:#{SecureRandom.hex(4)}"
   end
 
   # Count the validity from before the request, since the reply's time in transit is unknown.
-  def take
+  def take(retries: 1)
     asked = Lock.now
-    @token, validity = @redis.call('RLOCK', @key, @ttl, 'OWNER', @owner)
+    @owner = "#{Socket.gethostname}:#{Process.pid}:#{SecureRandom.hex(4)}"
+    @token, validity = @redis.without_reconnect { @redis.call('RLOCK', @key, @ttl, 'OWNER', @owner) }
     @end = asked + validity if @token
     !@token.nil?
+  rescue Redis::BaseConnectionError
+    raise if retries.zero?
+
+    # The request may have been granted, so take that lock back. It may also still arrive, and would take the lock over
+    # from a retry with the same owner.
+    @token, = @redis.call('RLOCK', @key, @ttl, 'OWNER', @owner)
+    release if @token
+    take(retries: retries - 1)
   end
 
   def keep

@@ -1,23 +1,31 @@
 """Self-renewing locks and leader election on redlock-proxy, for threads and asyncio."""
 
 import asyncio
+import atexit
 import math
 import os
 import socket
 import threading
 import time
-from collections.abc import AsyncIterator, Hashable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, Literal, overload
 
-from redis import RedisError
+import redis
 
-from ._proxies import Proxies, is_transient
-from ._term import Lost, NotAcquired, Request, Term
+from ._lock import FencedLock, Lock
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
+from ._request import NotAcquired, Request
+from ._term import FencedTerm, Lost, Term
 
-__all__ = ["Client", "Lock", "Lost", "NotAcquired", "Term"]
+__all__ = ["Client", "FencedLock", "FencedTerm", "Lock", "Lost", "NotAcquired", "Term"]
 
 _POLL_INTERVAL = 0.5
+
+_mutex = threading.RLock()
+_running: set[Proxies] = set()
+# A parent's connections, which a forked child keeps so that no finalizer runs.
+_inherited: list[Proxies] = []
 
 
 class Client:
@@ -26,10 +34,21 @@ class Client:
     def __init__(self, *urls: str, **options: Any) -> None:
         self._urls = urls or ("redis://127.0.0.1:6379",)
         self._options = options
-        self._mutex = threading.Lock()
         self._started: Proxies | None = None
-        # For each thread or task and lock, its term, once for every level of nesting.
-        self._entered: dict[Hashable, list[Term]] = {}
+
+    @overload
+    def lock(self, *keys: str, ttl: float = ..., wait: float = ..., fence: Literal[True]) -> FencedLock: ...
+
+    @overload
+    def lock(
+        self,
+        *keys: str,
+        ttl: float = ...,
+        wait: float = ...,
+        fence: bool = ...,
+        shared: bool = ...,
+        permits: int | None = ...,
+    ) -> Lock: ...
 
     def lock(
         self,
@@ -39,123 +58,117 @@ class Client:
         fence: bool = False,
         shared: bool = False,
         permits: int | None = None,
-    ) -> "Lock":
-        """Returns a lock on all of `keys`, for `with` or `async with`. Times are in seconds."""
+    ) -> Lock:
+        """Returns a lock on all of `keys`, for `with`, `async with` or `acquire`. Times are in seconds."""
         mode = ("FENCE",) * fence + ("SHARED",) * shared + (() if permits is None else ("PERMITS", str(permits)))
-        return Lock(self, Request(keys, ttl, wait, mode, f"{socket.gethostname()}:{os.getpid()}"))
+        request = Request(keys, ttl, wait, mode, f"{socket.gethostname()}:{os.getpid()}")
+        return FencedLock(self, request) if fence else Lock(self, request)
 
-    def campaign(self, election: str, value: str, *, ttl: float = 30) -> "Lock":
+    def campaign(self, election: str, value: str, *, ttl: float = 30) -> FencedLock:
         """Returns a lock whose block runs as the leader. Followers see `value`. Leaving the block resigns."""
-        return Lock(self, Request((election,), ttl, math.inf, ("FENCE",), value))
+        return FencedLock(self, Request((election,), ttl, math.inf, ("FENCE",), value))
+
+    def leader(self, election: str) -> str | None:
+        """Returns the leader's value, or None if there is no leader. Raises a RedisError if no proxy can tell."""
+        return self._read_leader(election).result()
+
+    async def leader_async(self, election: str) -> str | None:
+        """Like `leader`, for asyncio."""
+        return await asyncio.wrap_future(self._read_leader(election))
 
     def observe(self, election: str) -> Iterator[str | None]:
         """Yields the leader's value, or None if there is no leader: first the current one, and then each change."""
-        last: list[str | None] = []
+        last: object = self
         while True:
-            if (found := self._proxies.submit(self._leader(election)).result()) and found != last:
-                last = found
-                yield found[0]
+            try:
+                if (leader := self.leader(election)) != last:
+                    yield (last := leader)
+            except redis.RedisError as error:
+                if _ends_observation(error):
+                    raise
             time.sleep(_POLL_INTERVAL)
 
     async def observe_async(self, election: str) -> AsyncIterator[str | None]:
         """Like `observe`, for asyncio."""
-        last: list[str | None] = []
+        last: object = self
         while True:
-            if (found := await asyncio.wrap_future(self._proxies.submit(self._leader(election)))) and found != last:
-                last = found
-                yield found[0]
+            try:
+                if (leader := await self.leader_async(election)) != last:
+                    yield (last := leader)
+            except redis.RedisError as error:
+                if _ends_observation(error):
+                    raise
             await asyncio.sleep(_POLL_INTERVAL)
 
     def close(self) -> None:
-        """Closes the connections. Locks that are still held are lost, and expire."""
-        with self._mutex:
+        """Closes the connections. Waits end with a ConnectionError. Locks that are still held are lost, and expire."""
+        with _mutex:
             started, self._started = self._started, None
+            if started not in _running:
+                return
+            _running.remove(started)
         if started and started.process == os.getpid():
             started.close()
 
-    @property
     def _proxies(self) -> Proxies:
-        with self._mutex:
-            # A forked child has neither its parent's thread nor its locks.
-            if self._started is None or self._started.process != os.getpid():
-                self._started = Proxies(self._urls, self._options)
-            return self._started
+        """Call it under `_mutex`, and submit the work before releasing that, so that `close` finds the work."""
+        # A forked child has neither its parent's thread nor its locks.
+        if self._started is None or self._started.process != os.getpid():
+            self._started = Proxies(self._urls, self._options)
+            _running.add(self._started)
+        return self._started
 
-    async def _leader(self, election: str) -> list[str | None]:
-        """Returns an empty list if the proxies cannot tell."""
-        try:
-            reply = await self._proxies.ask("RINSPECT", election)
-        except RedisError as error:
-            if not is_transient(error):
-                raise
-            return []
-        fields = dict(zip(reply[::2], reply[1::2], strict=True))
-        if fields["state"] == "held":
-            return [(fields["owner"] or "").rsplit("#", 1)[0]]
-        return [None] if fields["state"] == "free" else []
+    def _start(self, term_type: type[Term], request: Request) -> Term:
+        with _mutex:
+            return term_type(self._proxies(), request)
+
+    def _read_leader(self, election: str) -> Future[str | None]:
+        with _mutex:
+            proxies = self._proxies()
+            return proxies.loop.submit(_leader(proxies, election))
 
 
-class Lock:
-    """A re-entrant lock. Entering raises NotAcquired after the wait, and leaving raises Lost if it ended early."""
+class _Closed(redis.ConnectionError):
+    pass
 
-    def __init__(self, client: Client, request: Request) -> None:
-        self._client = client
-        self._request = request
 
-    def __enter__(self) -> Term:
-        term = self._enter()
-        try:
-            term._granted.result()
-            term.check()
-        except BaseException:
-            self._leave()
-            raise
-        return term
+def _ends_observation(error: redis.RedisError) -> bool:
+    return isinstance(error, _Closed) or not is_transient(error)
 
-    async def __aenter__(self) -> Term:
-        term = self._enter()
-        try:
-            await asyncio.shield(asyncio.wrap_future(term._granted))
-            term.check()
-        except BaseException:
-            self._leave()
-            raise
-        return term
 
-    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-        try:
-            if error is None:
-                self._client._entered[self._name()][0].check()
-        finally:
-            if release := self._leave():
-                release.result()
+async def _leader(proxies: Proxies, election: str) -> str | None:
+    give_up = now() + TIMEOUT
+    try:
+        while True:
+            reply = await proxies.ask("RINSPECT", election)
+            fields = dict(zip(reply[::2], reply[1::2], strict=True))
+            if fields["state"] == "held":
+                return str(fields["owner"] or "").rsplit("#", 1)[0]
+            if fields["state"] == "free" and "incomplete" not in fields:
+                return None
+            if now() >= give_up:
+                raise redis.TimeoutError(f"the primaries cannot tell who holds {election}: it is {fields['state']}")
+            await asyncio.sleep(RETRY_DELAY)
+    except asyncio.CancelledError:
+        if proxies.is_closed:
+            raise _Closed("the client was closed") from None
+        raise
 
-    async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
-        try:
-            if error is None:
-                self._client._entered[self._name()][0].check()
-        finally:
-            if release := self._leave():
-                await asyncio.shield(asyncio.wrap_future(release))
 
-    def _name(self) -> Hashable:
-        try:
-            task = asyncio.current_task()
-        except RuntimeError:
-            task = None
-        return os.getpid(), task or threading.current_thread(), frozenset(self._request.keys)
+@atexit.register
+def _flush() -> None:
+    for flushed in [proxies.loop.submit(proxies.flush()) for proxies in _running if proxies.process == os.getpid()]:
+        flushed.result()
 
-    def _enter(self) -> Term:
-        terms = self._client._entered.setdefault(self._name(), [])
-        if terms and terms[0]._request.mode != self._request.mode:
-            raise RuntimeError("this thread or task already holds the lock with other options")
-        terms.append(terms[0] if terms else Term(self._client._proxies, self._request))
-        return terms[0]
 
-    def _leave(self) -> Future[None] | None:
-        terms = self._client._entered[self._name()]
-        term = terms.pop()
-        if terms:
-            return None
-        del self._client._entered[self._name()]
-        return None if term._ended.done() and term._proxies is not self._client._started else term._end()
+def _after_fork() -> None:
+    global _mutex
+    _mutex = threading.RLock()
+    for proxies in _running:
+        proxies.loop.disown()
+    _inherited.extend(_running)
+    _running.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,84 +1,177 @@
-"""Connections to the proxies, on an event loop of their own, which the application cannot block."""
+"""The connections to all proxies. Only a request that waits for a lock has one to itself."""
 
 import asyncio
+import contextlib
+import logging
 import os
+import random
 import threading
-from collections.abc import Coroutine, Sequence
-from concurrent.futures import Future
-from typing import Any, TypeVar
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any
 
-from redis import RedisError
-from redis import TimeoutError as RedisTimeoutError
-from redis.asyncio import ConnectionPool, Redis
+import redis
+from redis.asyncio import ConnectionPool
+from redis.asyncio.connection import AbstractConnection, parse_url
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
-from redis.exceptions import AuthenticationError, ResponseError
+from redis.exceptions import AuthenticationError
 
-T = TypeVar("T")
+from ._line import Line, Unsent, Words
+from ._loop import Loop
 
 TIMEOUT = 2.0
 """Seconds after which a proxy counts as silent."""
 RETRY_DELAY = 0.1
+LOG_INTERVAL = 10.0
+IDLE_CONNECTIONS = 4
+
+log = logging.getLogger("redlock_proxy")
 
 
-def is_transient(error: RedisError) -> bool:
+def now() -> float:
+    """Returns a monotonic time, which on Linux includes the time that the machine was suspended."""
+    clock = getattr(time, "CLOCK_BOOTTIME", None)
+    return time.monotonic() if clock is None else time.clock_gettime(clock)
+
+
+def is_transient(error: redis.RedisError) -> bool:
     """Whether a retry may succeed."""
-    if isinstance(error, ResponseError):
-        return any(sign in str(error) for sign in ("NOQUORUM", "UPSTREAMDOWN", "shutting down"))
-    return not isinstance(error, AuthenticationError)
+    if isinstance(error, redis.ResponseError):
+        return any(sign in str(error) for sign in ("NOQUORUM", "UPSTREAMDOWN", "shutting down", "max number"))
+    return not isinstance(error, AuthenticationError | redis.DataError)
+
+
+class Proxy:
+    def __init__(self, url: str, options: dict[str, Any]) -> None:
+        fixed = {"protocol": 2, "decode_responses": True, "retry": Retry(NoBackoff(), 0), "socket_timeout": None}
+        settings = {**options, **parse_url(url), **fixed}
+        self.name = settings.get("path") or f"{settings.get('host', 'localhost')}:{settings.get('port', 6379)}"
+        self._factory = ConnectionPool(**settings)
+        self._tls: Any = None
+        self._logged_at = now() - LOG_INTERVAL
+        # Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
+        self.taking, self.keeping, self.retrying = (Line(self._connect) for _ in range(3))
+        self._idle: list[Line] = []
+        # A crowd of waiters must not keep the loop busy with handshakes.
+        self._handshakes = asyncio.Semaphore(4)
+
+    @contextlib.contextmanager
+    def own_line(self) -> Iterator[Line]:
+        """Lends a connection to one request, and closes it unless that succeeds."""
+        line = self._idle.pop() if self._idle else Line(self._connect_in_turn)
+        try:
+            yield line
+            self._idle.insert(0, line)
+        except BaseException:
+            line.close()
+            raise
+        if len(self._idle) > IDLE_CONNECTIONS:
+            self._idle.pop().close()
+
+    def report(self, error: redis.RedisError) -> None:
+        if is_transient(error) and now() >= self._logged_at + LOG_INTERVAL:
+            self._logged_at = now()
+            log.warning("a request to the proxy at %s has failed, and is retried: %s", self.name, error)
+
+    async def _connect_in_turn(self) -> AbstractConnection:
+        async with self._handshakes:
+            return await self._connect()
+
+    async def _connect(self) -> AbstractConnection:
+        connection: Any = self._factory.make_connection()  # type: ignore[no-untyped-call]
+        # Loading the certificates costs far more than a handshake. They are read again after a failure.
+        if hasattr(connection, "ssl_context"):
+            self._tls = connection.ssl_context = self._tls or connection.ssl_context
+        try:
+            await connection.connect()
+        except BaseException:
+            self._tls = None
+            await connection.disconnect(nowait=True)
+            raise
+        return connection  # type: ignore[no-any-return]
 
 
 class Proxies:
-    """The pools have no limit, and waiters have their own, so that no renewal waits for a connection."""
-
     def __init__(self, urls: Sequence[str], options: dict[str, Any]) -> None:
-        options = options | {"protocol": 2, "decode_responses": True, "max_connections": 2**31}
-        options |= {"retry": Retry(NoBackoff(), 0), "socket_timeout": None}
-        self.waiting, self.holding = (
-            [Redis.from_pool(ConnectionPool.from_url(url, **options)) for url in urls] for _ in range(2)
-        )
+        self._all = [Proxy(url, options) for url in urls]
+        self.count = len(urls)
         self.current = 0
+        """The index of the proxy that has answered last."""
         self.process = os.getpid()
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="redlock-proxy", daemon=True)
-        self._thread.start()
+        self.is_closed = False
+        self._closing = threading.RLock()
+        self.loop = Loop()
+        self.terms: set[asyncio.Task[None]] = set()
+        self._cleanups: set[asyncio.Task[None]] = set()
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
+    def __getitem__(self, index: int) -> Proxy:
+        return self._all[index % self.count]
 
-    async def send(self, clients: list[Redis], index: int, timeout: float, *words: str | int) -> Any:
-        """Sends a command to one proxy. A timeout closes the connection, which cancels a wait."""
+    async def send(self, index: int, line: Line, limit: float, words: Callable[[], Words]) -> Any:
+        """Sends a command on a line to the proxy `index`. Raises Unsent or a RedisError."""
         try:
-            async with asyncio.timeout(timeout):
-                reply = await clients[index % len(clients)].execute_command(*words)  # type: ignore[no-untyped-call]
-        except TimeoutError:
-            raise RedisTimeoutError(f"no reply from the proxy within {timeout:g} s") from None
-        except OSError as error:
-            raise RedisError(str(error)) from error
-        self.current = index % len(clients)
+            reply = await line.send(limit, words)
+        except (Unsent, redis.RedisError) as error:
+            self[index].report(error.error if isinstance(error, Unsent) else error)
+            raise
+        self.current = index % self.count
         return reply
 
     async def ask(self, *words: str | int) -> Any:
         """Tries each proxy, and the first again, in case its connection was stale."""
         first = self.current
-        for index in range(first, first + len(self.holding)):
+        for index in range(first, first + self.count + 1):
             try:
-                return await self.send(self.holding, index, TIMEOUT, *words)
-            except RedisError as error:
-                if not is_transient(error):
-                    raise
-        return await self.send(self.holding, first, TIMEOUT, *words)
+                return await self.send(index, self[index].keeping, TIMEOUT, lambda: words)
+            except Unsent as unsent:
+                error = unsent.error
+            except redis.RedisError as failed:
+                error = failed
+            if not is_transient(error):
+                break
+        raise error
+
+    def backoff(self, failures: int) -> int:
+        """Returns a factor for delays and timeouts. Without it, reconnects would keep a slow proxy too busy."""
+        return 1 << min(failures // self.count, 3)
+
+    async def pause(self, failures: int) -> None:
+        await asyncio.sleep(RETRY_DELAY * self.backoff(failures) * random.uniform(1, 2))
+
+    def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs `work` in the background. Closing the client waits for it."""
+        task = asyncio.create_task(work)
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)
+        return task
+
+    async def flush(self) -> None:
+        """Gives the releases in the background a last chance."""
+        deadline = now() + TIMEOUT
+        while self._cleanups and now() < deadline:
+            await asyncio.wait(self._cleanups, timeout=deadline - now())
+
+    def call(self, work: Callable[[], None]) -> bool:
+        """Runs `work` on the loop. Returns False instead if the client is closed."""
+        with self._closing:
+            if not self.is_closed:
+                self.loop.call_soon_threadsafe(work)
+            return not self.is_closed
 
     def close(self) -> None:
-        self.submit(self._disconnect()).result()
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
+        with self._closing:
+            self.is_closed = True
+        self.loop.submit(self._disconnect()).result()
+        self.loop.end()
 
     async def _disconnect(self) -> None:
-        tasks = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        for client in self.waiting + self.holding:
-            await client.aclose()
+        for term in self.terms:
+            term.cancel()
+        await asyncio.gather(*self.terms, return_exceptions=True)
+        await self.flush()
+        # A task that is cancelled may start a cleanup.
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)

@@ -3,43 +3,23 @@
 import asyncio
 import contextlib
 import itertools
-import random
-import secrets
-import time
+import os
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from dataclasses import dataclass
+from threading import Event
 
-from redis import RedisError, ResponseError
+import redis
 
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
+from ._line import Line, Unsent, Words
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
+from ._request import Acquisition, Request, release
 
-LONGEST_WAIT = 10.0
-
-
-class NotAcquired(Exception):
-    """Another client held the lock for the whole wait."""
+QUICK_RENEWAL = 0.5
+"""Seconds for which a renewal may delay the others."""
 
 
 class Lost(Exception):
-    """The lock has ended, and another client may hold it."""
-
-
-def now() -> float:
-    """Returns a monotonic time, which on Linux includes the time that the machine was suspended."""
-    clock = getattr(time, "CLOCK_BOOTTIME", None)
-    return time.monotonic() if clock is None else time.clock_gettime(clock)
-
-
-@dataclass(frozen=True)
-class Request:
-    keys: tuple[str, ...]
-    ttl: float
-    wait: float
-    mode: tuple[str | int, ...]
-    label: str
-
-    def command(self, verb: str) -> tuple[str | int, ...]:
-        return (f"R{verb}", *self.keys) if len(self.keys) == 1 else (f"RM{verb}", len(self.keys), *self.keys)
+    """The lock has ended, and another client may hold it. `__cause__` is the last error of a renewal, if any."""
 
 
 class Term:
@@ -47,127 +27,194 @@ class Term:
 
     fence: int | None = None
     """The fencing token, if one was requested."""
+    owner: str
+    """The name that RINSPECT shows, which is unique to the term."""
 
     def __init__(self, proxies: Proxies, request: Request) -> None:
-        # Being unique, the owner lets a retry take over a grant whose reply was lost.
-        self.owner = f"{request.label}#{secrets.token_hex(8)}"
         self._proxies = proxies
         self._request = request
-        self._ttl_ms = round(request.ttl * 1000)
+        self._acquisition = Acquisition(proxies, request)
         self._token = ""
         self._until = 0.0
+        self._why = "its validity has run out"
+        self._last_error: redis.RedisError | None = None
+        self._is_released = False
         self._granted: Future[None] = Future()
-        self._ended: Future[None] = Future()
-        self._ended.set_running_or_notify_cancel()
-        self._running = proxies.submit(self._run())
+        self._granted.set_running_or_notify_cancel()
+        self._ended = Event()
+        self._watchers: set[Callable[[], None]] = set()
+        proxies.loop.call_soon_threadsafe(self._start)
 
     @property
     def held(self) -> bool:
-        """Whether the lock is valid now, by the clock."""
-        return now() < self._until
+        """Whether the lock is valid now, by the clock. A forked child does not hold its parent's locks."""
+        return now() < self._until and not self._is_inherited
 
     def check(self) -> None:
         """Raises Lost unless the lock is held. Call it before each step that must not run twice."""
         if not self.held:
-            raise Lost(f"the lock on {', '.join(self._request.keys)} has ended")
+            why = "it belongs to the parent process" if self._is_inherited else self._why
+            cause = f" ({self._last_error})" if self._last_error else ""
+            raise Lost(f"the lock on {', '.join(self._request.keys)} has ended: {why}{cause}") from self._last_error
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Blocks until the lock ends or `timeout` seconds pass. Returns whether it has ended."""
-        with contextlib.suppress(TimeoutError):
-            self._ended.result(timeout)
+        if self.held:
+            self._ended.wait(timeout)
         return not self.held
 
     async def lost(self) -> None:
         """Waits until the lock ends."""
-        await asyncio.wrap_future(self._ended)
+        loop, ended = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # The caller's loop is closed.
+                loop.call_soon_threadsafe(ended.set)
+
+        self._watchers.add(wake)
+        try:
+            if self.held:
+                await ended.wait()
+        finally:
+            self._watchers.discard(wake)
+
+    def release(self) -> None:
+        """Releases the lock, from any thread. Raises Lost if it had ended early. A second call does nothing."""
+        try:
+            self._check_at_end()
+        finally:
+            self._end().result()
+
+    async def release_async(self) -> None:
+        """Like `release`, for asyncio."""
+        try:
+            self._check_at_end()
+        finally:
+            await asyncio.wrap_future(self._end())
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._proxies.process != os.getpid()
+
+    def _check_at_end(self) -> None:
+        if not self._is_released and not self._is_inherited:
+            self.check()
+
+    @contextlib.contextmanager
+    def _entering(self, undo: Callable[[], object]) -> Iterator[None]:
+        """Wraps the wait for `_granted`."""
+        try:
+            yield
+            self.check()
+        except BaseException as error:
+            undo()
+            if not isinstance(error, Exception) and error.__cause__ is None:
+                error.__cause__ = self._acquisition.last_error
+            raise
+
+    def _end(self) -> Future[None]:
+        """Returns a future that cannot be cancelled, and completes once the caller may go on."""
+        done: Future[None] = Future()
+        done.set_running_or_notify_cancel()
+        if self.held:
+            self._why, self._last_error = "it was released", None
+        was_released, self._is_released, self._until = self._is_released, True, 0
+        if was_released or self._is_inherited or not self._proxies.call(lambda: self._stop(done)):
+            done.set_result(None)
+        elif self._proxies.loop.is_current():
+            # The garbage collector has closed a generator that held the lock. The loop must not wait for itself.
+            return self._granted
+        return done
+
+    # The rest runs on the package's loop.
+
+    def _start(self) -> None:
+        self._running = asyncio.create_task(self._run())
+        self._running.add_done_callback(self._finish)
+        self._proxies.terms.add(self._running)
+
+    def _stop(self, done: Future[None]) -> None:
+        async def give_back() -> None:
+            await asyncio.wait([self._running])
+            if self._token:
+                await release(self._proxies, self._request, self._token)
+
+        self._running.cancel()
+        # While no proxy answers, the release goes on in the background.
+        waiting = asyncio.create_task(asyncio.wait([self._proxies.clean_up(give_back())], timeout=TIMEOUT))
+        waiting.add_done_callback(lambda _: done.set_result(None))
 
     async def _run(self) -> None:
-        try:
-            await self._acquire()
-            self._granted.set_result(None)
-            while self.held:
-                await asyncio.sleep(self._until - self._request.ttl * 2 / 3 - now())
-                await self._renew()
-        except Exception as error:  # noqa: BLE001, since the caller's thread raises it
-            self._granted.set_exception(error)
-        finally:
-            self._until = 0
-            self._granted.cancel()
-            self._ended.set_result(None)
+        grant = await self._acquisition.run()
+        self.owner, self._token, self._until, self.fence = grant.owner, grant.token, grant.until, grant.fence
+        self._granted.set_result(None)
+        while self.held:
+            await asyncio.sleep(self._until - self._request.ttl * 2 / 3 - now())
+            await self._renew()
 
-    async def _acquire(self) -> None:
-        request, proxies = self._request, self._proxies
-        give_up = now() + request.wait
-        first = proxies.current
-        failures = 0
-        while True:
-            sent = now()
-            # Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
-            wait = max(0, min(give_up - sent, request.ttl / 4, LONGEST_WAIT))
-            words = (self._ttl_ms, "OWNER", self.owner, "WAIT", round(wait * 1000), *request.mode)
-            # Waiters back off, or their reconnects would keep a slow proxy too busy for renewals.
-            backoff = 2 ** min(failures // len(proxies.waiting), 3)
-            try:
-                grant = await proxies.send(
-                    proxies.waiting, first + failures, wait + TIMEOUT * backoff, *request.command("LOCK"), *words
-                )
-            except RedisError as error:
-                failures += 1
-                if not is_transient(error) or (now() >= give_up and failures > len(proxies.waiting)):
-                    raise
-                await asyncio.sleep(RETRY_DELAY * backoff * random.uniform(1, 2))
-                continue
-            if grant:
-                self._token = grant[0]
-                self._until = sent + grant[1] / 1000
-                self.fence = grant[2] if len(grant) > 2 else None
-            if self.held:
-                return
-            if now() >= give_up:
-                raise NotAcquired(f"another client holds {', '.join(request.keys)}")
+    def _finish(self, running: asyncio.Task[None]) -> None:
+        self._proxies.terms.remove(running)
+        error = None if running.cancelled() else running.exception()
+        if self._proxies.is_closed and not self._is_released:
+            self._why = "the client was closed"
+        self._until = 0
+        if not self._granted.done():
+            closed = redis.ConnectionError("the client was closed")
+            closed.__cause__ = self._acquisition.last_error
+            self._granted.set_exception(error or closed)
+        self._ended.set()
+        for wake in list(self._watchers):
+            wake()
 
     async def _renew(self) -> None:
         """Asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost."""
-        attempts: set[asyncio.Task[bool]] = set()
+        proxies, first = self._proxies, self._proxies.current
+        attempts: dict[asyncio.Task[bool], Line] = {}
         try:
-            for index in itertools.count(self._proxies.current):
-                attempts.add(asyncio.create_task(self._extend(index)))
+            for index in itertools.count(first):
+                is_quick = index == first or proxies[index].retrying in attempts.values()
+                line = proxies[index].keeping if is_quick else proxies[index].retrying
+                attempts[asyncio.create_task(self._extend(index, line, is_quick))] = line
                 patience = min(self._request.ttl / 10, self._until - now())
-                done, attempts = await asyncio.wait(attempts, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                done, _ = await asyncio.wait(attempts, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
                 if not self.held or any(attempt.result() for attempt in done):
                     return
+                if not done and not self._last_error:
+                    self._last_error = redis.TimeoutError(f"no reply from the proxy at {proxies[index].name}")
+                attempts = {attempt: line for attempt, line in attempts.items() if attempt not in done}
         finally:
             for attempt in attempts:
                 attempt.cancel()
 
-    async def _extend(self, index: int) -> bool:
-        proxies = self._proxies
+    async def _extend(self, index: int, line: Line, is_quick: bool) -> bool:
         sent = now()
-        left = self._until - sent
-        if left <= 0:
-            return False
-        command = (*self._request.command("EXTEND"), self._token, self._ttl_ms)
+        command = self._request.command("EXTEND", self._token, self._request.ttl_ms)
+
+        def within() -> Words:
+            left = max(0, self._until - now())
+            return (*command, "WITHIN", int(1000 * (min(left, QUICK_RENEWAL) if is_quick else left)))
+
+        limit = TIMEOUT + (0 if is_quick else self._until - sent)
         try:
             try:
-                validity = await proxies.send(proxies.holding, index, left, *command, "WITHIN", int(left * 1000))
-            except ResponseError as error:
+                validity = await self._proxies.send(index, line, limit, within)
+            except redis.ResponseError as error:
                 if is_transient(error):
                     raise
                 # A proxy of version 0.4 lacks WITHIN.
-                validity = await proxies.send(proxies.holding, index, left, *command)
-        except RedisError:
+                validity = await self._proxies.send(index, line, limit, lambda: command)
+        except (Unsent, redis.RedisError) as error:
+            self._last_error = error.error if isinstance(error, Unsent) else error
             await asyncio.sleep(RETRY_DELAY)
             return False
-        self._until = sent + validity / 1000 if validity and self.held else 0
+        if self.held and validity:
+            self._until, self._last_error = max(self._until, sent + validity / 1000), None
+        elif self.held:
+            self._until, self._why = 0, "it has expired on the primaries, or was broken"
         return True
 
-    def _end(self) -> Future[None]:
-        self._running.cancel()
-        return self._proxies.submit(self._release())
 
-    async def _release(self) -> None:
-        self._until = 0
-        # A lock that cannot be released expires.
-        with contextlib.suppress(RedisError):
-            if self._token:
-                await self._proxies.ask(*self._request.command("UNLOCK"), self._token)
+class FencedTerm(Term):
+    """A term that has a fencing token."""
+
+    fence: int

@@ -36,7 +36,7 @@ pub(super) async fn take(
     let wait = request.options.wait.unwrap_or_default();
     let deadline = now().after(wait);
     let probes = Probes::new(request.times.ttl, &client.proxies);
-    let mut attempts = Attempts { request, deadline, probes, owner: owner(request) };
+    let mut attempts = Attempts { request, deadline, probes, owner: owner(request), orphan: None };
     // The proxy's limit on `WAIT`, once an error reply has revealed it. Only a request without `WAIT` shows that the
     // lock is held before the wait is over.
     let mut max_wait = if request.names_holder { Duration::ZERO } else { Duration::MAX };
@@ -76,8 +76,11 @@ struct Attempts<'a> {
     request: &'a Request<'a>,
     deadline: Moment,
     probes: Probes,
-    /// With the same `OWNER`, a retry keeps its place in the queue, and takes over a grant whose reply was lost.
+    /// With the same `OWNER`, a retry keeps its place in the queue.
     owner: String,
+    /// The owner of a request without a reply. That may have been granted, or may still arrive, and would then take the
+    /// lock over from a retry with the same owner.
+    orphan: Option<String>,
 }
 
 impl Attempts<'_> {
@@ -87,6 +90,7 @@ impl Attempts<'_> {
         // Giving up on a slow proxy helps only if another attempt follows.
         let may_retry = client.proxies.rotation().untried() > 1 || self.deadline.since(now()) > self.probes.timeout;
         let checked = if may_retry { Some(self.probes.check(client).await?) } else { None };
+        self.free_orphan(client).await?;
 
         let sent_at = now();
         let wait = self.deadline.since(sent_at).min(max_wait);
@@ -101,9 +105,9 @@ impl Attempts<'_> {
             // The failures before this wait are out of date.
             client.proxies.stay();
         }
-        if matches!(reply, Err(RequestError::Silent(_))) && !wait.is_zero() {
-            // Behind a partition the request keeps waiting, and would take the lock over from its own retry.
-            self.owner = owner(self.request);
+        if matches!(reply, Err(RequestError::Silent(_) | RequestError::Failed(_))) && !self.request.takes_over {
+            // A read lock cannot be taken back.
+            self.orphan = Some(std::mem::replace(&mut self.owner, owner(self.request))).filter(|_| !options.shared);
         }
         match reply? {
             Answer::Null => Ok(None),
@@ -111,6 +115,22 @@ impl Attempts<'_> {
                 .map(Some)
                 .ok_or_else(|| RequestError::Failed("unexpected reply to RLOCK".to_owned())),
         }
+    }
+
+    /// Takes back the lock that the orphan may have, and releases it.
+    async fn free_orphan(&mut self, client: &mut LockClient) -> Result<(), RequestError> {
+        let Request { key, times: JobTimes { ttl, .. }, options, .. } = *self.request;
+        while let Some(orphan) = &self.orphan {
+            let (take, limit) =
+                (rlock(key, ttl, orphan, &options.lock_options(), Duration::ZERO), ttl.min(RUN_TTL_DEFAULT));
+            // The late request may take the lock over once more.
+            let is_free = match granted(&client.ask(&take, limit).await?, now()) {
+                Some(grant) => client.ask(&runlock(key, &grant.token), limit).await? != Answer::Integer(0),
+                None => true,
+            };
+            self.orphan.take_if(|_| is_free);
+        }
+        Ok(())
     }
 }
 

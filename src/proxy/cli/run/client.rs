@@ -32,7 +32,7 @@ pub(super) enum RequestError {
     /// The proxy sent this error reply.
     #[error("{0}")]
     Reply(String),
-    /// The connection was refused or closed, so the request is over.
+    /// The connection was refused or closed.
     #[error("{0}")]
     Failed(String),
     /// The proxy did not answer in time, and may still act on the request.

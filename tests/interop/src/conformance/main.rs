@@ -1,5 +1,8 @@
 //! Runs every holder through every scenario, against a rival: `make conformance`. See tests/conformance/README.md.
 
+mod dawdler;
+mod driver;
+mod errand;
 mod holder;
 mod scenario;
 mod site;
@@ -11,6 +14,8 @@ use futures_util::future::join_all;
 use support::{Fleet, Kind, Proxy, ProxyOptions};
 use tokio::sync::{Barrier, Mutex};
 
+use driver::DRIVERS;
+use errand::ERRANDS;
 use holder::{HOLDERS, Holder, shell};
 use scenario::{SCENARIOS, Scenario};
 
@@ -53,26 +58,54 @@ async fn main() -> ExitCode {
     let (first, ()) = tokio::join!(Box::pin(crowded.run(&stage)), packages);
     let mut rows = vec![first];
     rows.extend(join_all(others.map(|scenario| Box::pin(scenario.run(&stage)))).await);
+    rows.extend(run_errands(&stage).await);
     let names: Vec<&str> = stage.holders.iter().map(|holder| holder.name).collect();
     println!("| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
-    for (scenario, row) in SCENARIOS.iter().zip(&rows) {
+    let titles = SCENARIOS.iter().map(|it| format!("{it:?}")).chain(ERRANDS.iter().map(|it| format!("{it:?}")));
+    for (title, row) in titles.zip(&rows) {
         let cells: Vec<&str> = row.iter().map(|cell| *cell.as_ref().unwrap_or(&"FAILED")).collect();
-        println!("| {scenario:?} | {} |", cells.join(" | "));
+        println!("| {title} | {} |", cells.join(" | "));
     }
     let failures: Vec<&String> = rows.iter().flatten().filter_map(|cell| cell.as_ref().err()).collect();
     for failure in &failures {
         println!("FAILED {failure}");
     }
+    test_programs(&stage).await;
     ExitCode::from(u8::from(!failures.is_empty()))
+}
+
+/// Returns a row for each errand, with a cell for each holder.
+async fn run_errands(stage: &Stage) -> Vec<Vec<Result<&'static str, String>>> {
+    let column = async |holder: &&Holder| match DRIVERS.iter().find(|(name, _)| *name == holder.name) {
+        Some((_, command)) => Box::pin(errand::run(stage, command)).await,
+        None => vec![Ok("-"); ERRANDS.len()],
+    };
+    let columns = join_all(stage.holders.iter().map(column)).await;
+    (0..ERRANDS.len()).map(|row| columns.iter().map(|column| column[row].clone()).collect()).collect()
 }
 
 /// Runs the packages' own tests against this build of the proxy.
 async fn test_packages(stage: &Stage, program: &Path) {
-    let fleet = Fleet::start(Kind::any(), 3).await;
-    let proxy = Proxy::start(program, ProxyOptions::new(fleet.addresses()).await_ready()).await;
+    let commands = [r#""$HERE/.venv/bin/python" -m unittest test_client"#, "node --test test.mjs", "./test-go"];
+    run_beside(stage, program, &commands).await;
+}
+
+/// Runs the packages inside real servers, and the READMEs as they are printed.
+async fn test_programs(stage: &Stage) {
+    let commands =
+        [r#""$HERE/.venv/bin/python" "$HERE/programs/main.py""#, r#""$HERE/.venv/bin/python" "$HERE/readmes.py""#];
+    run_beside(stage, &stage.built.join("redlock-proxy"), &commands).await;
+}
+
+/// Runs `commands` side by side, with a proxy in `PROXIES` and an ordinary server in `SERVER`.
+async fn run_beside(stage: &Stage, program: &Path, commands: &[&str]) {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let options = ProxyOptions::new(fleet.addresses().into_iter().take(3)).set("limits.waiters_per_key", 20);
+    let proxy = Proxy::start(program, options.await_ready()).await;
     let run = async |command| {
         let output = shell(stage, command)
             .env("PROXIES", format!("redis://{}", proxy.address()))
+            .env("SERVER", format!("redis://{}", fleet[3].address()))
             .output()
             .await
             .expect("it starts");
@@ -82,6 +115,5 @@ async fn test_packages(stage: &Stage, program: &Path) {
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
         );
     };
-    join_all([r#""$HERE/.venv/bin/python" -m unittest test_client"#, "node --test test.js", "./test-go"].map(&run))
-        .await;
+    join_all(commands.iter().copied().map(&run)).await;
 }

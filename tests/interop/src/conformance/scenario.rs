@@ -42,12 +42,14 @@ pub(crate) enum Scenario {
     PausedClient,
     BlockedLoop,
     LostReplies,
+    /// A balancer cuts off the first request, and delivers it after its retry has been granted.
+    LateRequest,
     LongWait,
     ManyWaiters,
     BrokenLock,
 }
 
-pub(crate) const SCENARIOS: [Scenario; 18] = [
+pub(crate) const SCENARIOS: [Scenario; 19] = [
     Scenario::ManyWaiters,
     Scenario::OnlyProxy(ProxyFault::Restarted),
     Scenario::OnlyProxy(ProxyFault::Killed),
@@ -64,6 +66,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
     Scenario::PausedClient,
     Scenario::BlockedLoop,
     Scenario::LostReplies,
+    Scenario::LateRequest,
     Scenario::LongWait,
     Scenario::BrokenLock,
 ];
@@ -77,6 +80,9 @@ impl Scenario {
     pub(crate) async fn run(self, stage: &Stage) -> Vec<Result<&'static str, String>> {
         let turn = stage.starting.lock().await;
         let mut site = Site::start(stage.built.join("redlock-proxy")).await;
+        if self == Self::LateRequest {
+            site.front.redirect(site.dawdler.address.clone());
+        }
         let running = self.start_holders(stage, &site).await;
         drop(turn);
         let mut rival = site.rival.connect().await;
@@ -110,8 +116,13 @@ impl Scenario {
             ("BLOCK_S", if self == Self::BlockedLoop { BEYOND_TTL.as_secs() } else { 0 }.to_string()),
         ];
         let needs_all = matches!(self, Self::OneOfTwo(_) | Self::LongWait | Self::ManyWaiters);
+        // The other helpers leave the retry to their caller or their library.
+        let retries = |holder: &Holder| holder.level == Level::Complete || holder.name == "ruby";
         let mut running = Vec::new();
         for holder in stage.holders.iter().filter(|holder| !needs_all || holder.level == Level::Complete) {
+            if self == Self::LateRequest && !retries(holder) {
+                continue;
+            }
             if self == Self::LongWait {
                 site.rival.command(&["RLOCK", holder.name, &BEYOND_TTL.as_millis().to_string()]).await.items();
             }
@@ -164,6 +175,7 @@ impl Scenario {
                 site.front.cut();
                 site.front.heal();
             }
+            Self::LateRequest => assert_eq!(site.dawdler.deliver(&site.proxies[0]).await, running.len()),
             // A restart must not end the wait either.
             Self::LongWait => {
                 site.proxies[0].upgrade(&site.program).await;

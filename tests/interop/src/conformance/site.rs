@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use support::{Fleet, Kind, Proxy, ProxyOptions, Relay, eventually};
 
+use crate::dawdler::Dawdler;
+
 pub(crate) struct Site {
     pub(crate) primaries: Fleet,
     /// Between the holders' first proxy and the primaries.
@@ -11,6 +13,8 @@ pub(crate) struct Site {
     pub(crate) proxies: Vec<Proxy>,
     /// Between the holders and their first proxy.
     pub(crate) front: Relay,
+    /// What `front` may lead to instead.
+    pub(crate) dawdler: Dawdler,
     pub(crate) rival: Proxy,
     pub(crate) program: PathBuf,
 }
@@ -28,7 +32,8 @@ impl Site {
         };
         let rival = start(primaries.addresses()).await;
         let proxies = vec![start(links.iter().map(Relay::address).collect()).await, start(primaries.addresses()).await];
-        Self { front: Relay::start(proxies[0].address()), primaries, links, proxies, rival, program }
+        let dawdler = Dawdler::start(proxies[0].address()).await;
+        Self { dawdler, front: Relay::start(proxies[0].address()), primaries, links, proxies, rival, program }
     }
 }
 

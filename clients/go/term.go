@@ -1,0 +1,152 @@
+package redlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// For how long a renewal may delay the others.
+const quickRenewal = 500 * time.Millisecond
+
+var errNotHeld = errors.New("it has expired on the primaries, or was broken")
+
+// A Term is the context of work under a lock. It ends with the lock, and its Done and Err read the clock.
+type Term struct {
+	context.Context
+	// Fence is the fencing token, if one was requested.
+	Fence int64
+	// Owner is unique to the term.
+	Owner string
+
+	client       *Client
+	lock         Lock
+	token        any
+	cancel       context.CancelCauseFunc
+	stopRenewing context.CancelFunc
+	lastError    atomic.Pointer[error]
+	isReleased   atomic.Bool
+	mutex        sync.Mutex
+	until        time.Time
+}
+
+func newTerm(ctx context.Context, client *Client, lock Lock, granted *grant) *Term {
+	t := &Term{Fence: granted.fence, Owner: granted.owner, client: client, lock: lock, token: granted.token, until: granted.until}
+	t.Context, t.cancel = context.WithCancelCause(ctx)
+	// Work that ctx has cancelled still needs its lock to finish.
+	renewing, stop := context.WithCancel(context.Background())
+	t.stopRenewing = stop
+	go t.keep(renewing)
+	return t
+}
+
+// Done implements [context.Context].
+func (t *Term) Done() <-chan struct{} { t.left(); return t.Context.Done() }
+
+// Err implements [context.Context]. Call it before each step that must not run twice.
+func (t *Term) Err() error { t.left(); return t.Context.Err() }
+
+// Held reports whether the lock is valid now. Unlike Err, it ignores the cancellation of the work, which may need the
+// lock to clean up.
+func (t *Term) Held() bool { return t.left() > 0 }
+
+// Release releases the lock. Its error includes [ErrLost] if the lock had ended early. A second call does nothing.
+func (t *Term) Release() (err error) {
+	if t.isReleased.Swap(true) {
+		return nil
+	}
+	if !t.Held() {
+		err = t.loss()
+	}
+	t.stopRenewing()
+	t.cancel(ErrLost)
+	t.setUntil(time.Time{})
+	// While no proxy answers, the release goes on in the background.
+	select {
+	case <-t.client.background(func() { t.client.release(t.lock, t.token) }):
+	case <-time.After(timeout):
+	}
+	return err
+}
+
+func (t *Term) loss() error { return withCause(ErrLost, t.lastError.Load()) }
+
+// left returns the remaining validity, and cancels the context if there is none. A timer could fire too late.
+func (t *Term) left() time.Duration {
+	t.mutex.Lock()
+	left := time.Until(t.until)
+	t.mutex.Unlock()
+	if left <= 0 {
+		t.cancel(t.loss())
+	}
+	return max(left, 0)
+}
+
+// setUntil prolongs a lock that is still valid, or ends it with the zero time.
+func (t *Term) setUntil(until time.Time) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if until.IsZero() || time.Until(t.until) > 0 && until.After(t.until) {
+		t.until = until
+	}
+}
+
+// keep asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost.
+func (t *Term) keep(ctx context.Context) {
+	due := t.lock.TTL * 2 / 3
+	for t.left() > 0 && sleep(ctx, t.left()-due) {
+		renewal, end := context.WithCancel(ctx)
+		first, isRetried := int(t.client.current.Load()), make([]atomic.Bool, len(t.client.proxies))
+		for index := first; ctx.Err() == nil && t.left() > 0 && t.left() <= due; index++ {
+			retried := &isRetried[index%len(isRetried)]
+			isQuick := index == first || retried.Swap(true)
+			attempt, done := context.WithCancel(ctx)
+			go func() {
+				defer done()
+				if t.extend(renewal, index, isQuick); !isQuick {
+					retried.Store(false)
+				}
+			}()
+			if sleep(attempt, min(t.lock.TTL/10, t.left())) && t.left() <= due {
+				silence := fmt.Errorf("no reply from the proxy at %s", t.client.at(index).options.Addr)
+				t.lastError.CompareAndSwap(nil, &silence)
+			}
+		}
+		end()
+	}
+}
+
+func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
+	sent, line, limit, longest := time.Now(), t.client.at(index).keeping, timeout, quickRenewal
+	if !isQuick {
+		line, limit, longest = t.client.at(index).retrying, timeout+t.left(), t.lock.TTL
+	}
+	words := t.lock.command("EXTEND", t.token, t.lock.TTL.Milliseconds())
+	reply, err := line.send(ctx, limit, func() []any {
+		return slices.Concat(words, []any{"WITHIN", min(t.left(), longest).Milliseconds()})
+	})
+	if isReply(err) && !isTransient(err) {
+		// A proxy of version 0.4 lacks WITHIN.
+		reply, err = line.send(ctx, limit, func() []any { return words })
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	t.client.note(index, err)
+	switch {
+	case err != nil:
+		t.lastError.Store(&err)
+		sleep(ctx, retryDelay)
+	case reply == nil:
+		t.lastError.Store(&errNotHeld)
+		t.setUntil(time.Time{})
+	default:
+		if t.setUntil(sent.Add(milliseconds(reply))); t.Held() {
+			t.lastError.Store(nil)
+		}
+	}
+}

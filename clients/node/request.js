@@ -1,0 +1,204 @@
+// Getting a lock from the proxies, and giving it back.
+'use strict';
+const { randomBytes } = require('node:crypto');
+const { Unsent } = require('./line.js');
+const { TIMEOUT, causeOf, isTransient, now } = require('./proxies.js');
+
+/** @typedef {import('./proxies.js').Proxies} Proxies */
+/** @typedef {{ owner: string, token: string, until: number, fence?: number }} Grant */
+
+const LONGEST_WAIT = 10_000;
+const LONGEST_SHARED_WAIT = 1_000;
+
+class NotAcquiredError extends Error {
+  name = 'NotAcquiredError';
+}
+
+class Request {
+  /**
+   * @param {string[]} keys
+   * @param {string} label
+   * @param {import('./types.js').LockOptions} options
+   */
+  constructor(keys, label, { ttl = 30_000, wait = Infinity, fence, shared, permits, signal }) {
+    this.keys = keys;
+    this.label = label;
+    this.ttl = ttl;
+    this.giveUp = now() + wait;
+    this.isShared = Boolean(shared);
+    this.signal = signal;
+    this.mode = [fence ? 'FENCE' : [], shared ? 'SHARED' : [], permits === undefined ? [] : ['PERMITS', permits]].flat();
+  }
+
+  /**
+   * @param {string} verb
+   * @param {(string | number)[]} words
+   */
+  command(verb, ...words) {
+    const { keys } = this;
+    return keys.length === 1 ? [`R${verb}`, ...keys, ...words] : [`RM${verb}`, keys.length, ...keys, ...words];
+  }
+
+  refusal() {
+    return new NotAcquiredError(`another client holds ${this.keys.join(', ')}`);
+  }
+}
+
+/**
+ * Tries until the lock has expired. Returns whether the proxy has reported that the token no longer held it.
+ * @param {Proxies} proxies
+ * @param {Request} request
+ * @param {string} token
+ */
+async function release(proxies, request, token) {
+  for (let giveUp = now() + request.ttl, failures = 0; now() < giveUp && !proxies.closed.aborted; failures++) {
+    try {
+      return Number(await proxies.ask(request.command('UNLOCK', token))) === 0;
+    } catch (error) {
+      if (!isTransient(error)) break;
+      await proxies.pause(failures, proxies.closed);
+    }
+  }
+  return false;
+}
+
+/**
+ * The attempts for one request.
+ *
+ * A request without a reply may have been granted, or may still arrive, and would then take the lock over from a retry
+ * with the same owner. So its owner becomes an *orphan*: it is used only to take that lock back, and release it.
+ */
+class Acquisition {
+  #cancelled = new AbortController();
+  /** @type {string | undefined} */
+  #orphan;
+  /** @type {unknown} */
+  #lastError;
+  #failures = 0;
+  #first;
+  #owner;
+  #proxies;
+  #request;
+
+  /**
+   * @param {Proxies} proxies
+   * @param {Request} request
+   */
+  constructor(proxies, request) {
+    this.#proxies = proxies;
+    this.#request = request;
+    this.#first = proxies.current;
+    this.#owner = this.#newOwner();
+  }
+
+  /**
+   * Leaves nothing behind if it fails or is cancelled.
+   * @returns {Promise<Grant>}
+   */
+  async run() {
+    const signals = [this.#request.signal ?? [], this.#proxies.closing].flat();
+    for (const signal of signals) signal.throwIfAborted();
+    /** @type {(event: Event) => void} */
+    let cancel = () => {};
+    const cancelled = new Promise((_, reject) => {
+      cancel = ({ target }) => {
+        const { reason } = /** @type {AbortSignal} */ (target);
+        // Callers compare the error with their signal's reason, so it is not wrapped.
+        if (this.#lastError && reason instanceof Object && !reason.cause) Reflect.set(reason, 'cause', this.#lastError);
+        reject(reason);
+        this.#cancelled.abort(reason);
+      };
+    });
+    for (const signal of signals) signal.addEventListener('abort', cancel);
+    const attempts = this.#attempts();
+    try {
+      return await Promise.race([attempts, cancelled]);
+    } catch (error) {
+      this.#proxies.cleanUp(this.#undo(attempts));
+      throw error;
+    } finally {
+      for (const signal of signals) signal.removeEventListener('abort', cancel);
+    }
+  }
+
+  async #attempts() {
+    const { giveUp, ttl, isShared } = this.#request;
+    const { signal } = this.#cancelled;
+    // Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
+    const longest = Math.min(ttl / 4, isShared ? LONGEST_SHARED_WAIT : LONGEST_WAIT);
+    for (let isTaken = false; ; signal.throwIfAborted()) {
+      try {
+        await this.#freeOrphan();
+        signal.throwIfAborted();
+        const grant = await this.#send(this.#owner, isTaken ? Math.ceil(Math.min(giveUp - now(), longest)) : 0);
+        if (grant && now() < grant.until) return grant;
+        if (grant) await release(this.#proxies, this.#request, grant.token);
+        [isTaken, this.#lastError] = [true, undefined];
+      } catch (error) {
+        [isTaken, this.#lastError] = [false, error];
+        const isOver = ++this.#failures > this.#proxies.count && now() >= giveUp;
+        if (isOver || !isTransient(error)) throw error;
+        await this.#proxies.pause(this.#failures - 1, signal);
+        continue;
+      }
+      if (now() >= giveUp) throw this.#request.refusal();
+    }
+  }
+
+  /**
+   * @param {string} owner
+   * @param {number} wait
+   * @returns {Promise<Grant | undefined>}
+   */
+  async #send(owner, wait) {
+    const [proxies, request, index, sent] = [this.#proxies, this.#request, this.#first + this.#failures, now()];
+    const line = wait > 0 ? proxies.at(index).borrow() : proxies.at(index).taking;
+    const words = request.command('LOCK', request.ttl, 'OWNER', owner, ...(wait > 0 ? ['WAIT', wait] : []), ...request.mode);
+    const limit = Math.max(wait, 0) + TIMEOUT * proxies.backoff(this.#failures);
+    // Only a closed connection ends a wait. A read lock cannot be taken back, so its short wait runs out.
+    const ending = request.isShared ? proxies.closed : this.#cancelled.signal;
+    const close = () => line.close();
+    if (wait > 0) ending.addEventListener('abort', close);
+    try {
+      const reply = await proxies.send(index, line, limit, () => words, this.#cancelled.signal);
+      if (wait > 0) proxies.at(index).giveBack(line);
+      return reply && { owner, token: reply[0], until: sent + Number(reply[1]), fence: reply[2] && Number(reply[2]) };
+    } catch (error) {
+      if (wait > 0) close();
+      const isSettled = error instanceof Unsent || /** @type {Error} */ (error).name === 'ReplyError';
+      if (!isSettled && owner === this.#owner && !request.isShared) [this.#orphan, this.#owner] = [owner, this.#newOwner()];
+      throw causeOf(error);
+    } finally {
+      ending.removeEventListener('abort', close);
+    }
+  }
+
+  async #freeOrphan() {
+    while (this.#orphan) {
+      const grant = await this.#send(this.#orphan, 0);
+      // The late request may take the lock over once more.
+      if (!grant || !(await release(this.#proxies, this.#request, grant.token))) this.#orphan = undefined;
+    }
+  }
+
+  /** @param {Promise<Grant>} attempts */
+  async #undo(attempts) {
+    const proxies = this.#proxies;
+    const grant = await attempts.catch(() => {});
+    if (grant) await release(proxies, this.#request, grant.token);
+    for (const giveUp = now() + this.#request.ttl; this.#orphan && now() < giveUp && !proxies.closed.aborted; ) {
+      // The proxy must have seen the end of the orphan's connection.
+      await proxies.pause(this.#failures, proxies.closed);
+      await this.#freeOrphan().catch((error) => {
+        if (!isTransient(error)) throw error;
+        this.#failures++;
+      });
+    }
+  }
+
+  #newOwner() {
+    return `${this.#request.label}#${randomBytes(8).toString('hex')}`;
+  }
+}
+
+module.exports = { Acquisition, NotAcquiredError, Request, release };

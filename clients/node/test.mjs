@@ -1,0 +1,136 @@
+// Runs against the proxies in PROXIES. tests/conformance covers the faults.
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { EventEmitter, once } from 'node:events';
+import { connect, createServer } from 'node:net';
+import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Client, LockLostError, NotAcquiredError } from 'redlock-proxy-client';
+
+const [one, other] = [1, 2].map(() => new Client(process.env.PROXIES.split(',')));
+after(() => [one, other].forEach((client) => client.close()));
+
+test('a lock is re-entrant and outlives its ttl', async () => {
+  const work = async (outer) => {
+    await one.lock(['js:b', 'js:a'], (inner) => assert.equal(inner, outer), { wait: 0 });
+    await assert.rejects(other.lock('js:b', assert.fail, { wait: 4_000 }), NotAcquiredError);
+    await assert.rejects(other.lock('js:b', assert.fail, { signal: AbortSignal.timeout(50) }), { name: 'TimeoutError' });
+    return outer.signal;
+  };
+  assert.ok((await one.lock(['js:a', 'js:b'], work, { ttl: 3_000 })).aborted);
+  await other.lock('js:a', () => {}, { wait: 0 });
+});
+
+test('modes', async () => {
+  for (const mode of [{ shared: true }, { permits: 2 }]) {
+    await one.lock('js:mode', () => other.lock('js:mode', () => {}, { ...mode, wait: 0 }), mode);
+    await assert.rejects(one.lock('js:mode', () => one.lock('js:mode', assert.fail), mode), /other options/);
+  }
+  await assert.rejects(one.lock('js:bad', assert.fail, { ttl: 0 }), { name: 'ReplyError' });
+});
+
+test('followers see each leader', async () => {
+  const leaders = other.observe('js:leader');
+  assert.equal((await leaders.next()).value, null);
+  const lead = (value) =>
+    one.campaign('js:leader', value, async ({ fence }) => {
+      assert.equal((await leaders.next()).value, value);
+      return fence;
+    });
+  assert.ok((await lead('host:1#a')) < (await lead('host:2')));
+});
+
+test('a lock is taken and released without a callback', async () => {
+  const lock = await one.acquire('js:apart', { fence: true });
+  assert.ok(lock.fence > 0 && lock.owner.startsWith(await other.leader('js:apart')));
+  await assert.rejects(one.acquire('js:apart', { wait: 0 }), NotAcquiredError);
+  await lock.release();
+  await lock.release();
+  assert.equal(await other.leader('js:apart'), null);
+});
+
+/** Returns a body that fails if it runs beside another one. */
+function alone() {
+  let isRunning = false;
+  return async ({ signal }) => {
+    assert.ok(!isRunning, 'two bodies run side by side');
+    isRunning = true;
+    await sleep(30);
+    signal.throwIfAborted();
+    isRunning = false;
+  };
+}
+
+test('nested calls that are awaited join the lock, and take turns', async () => {
+  const body = alone();
+  const nested = () => one.lock('js:nested', body, { wait: 20_000 });
+  const ways = [
+    nested,
+    () => Promise.all([1, 2, 3].map(nested)),
+    () => Promise.allSettled([nested()]).then(([{ status }]) => assert.equal(status, 'fulfilled')),
+    () => Promise.race([nested(), new Promise(() => {})]),
+    () => sleep(1).then(nested),
+    () => new Promise((resolve, reject) => setTimeout(() => nested().then(resolve, reject))),
+    () => one.lock('js:nested', () => Promise.all([nested(), nested()])),
+    async (lock) => {
+      const early = nested();
+      await body(lock);
+      await early;
+    },
+  ];
+  for (const way of ways) await one.lock('js:nested', way);
+});
+
+test('a listener waits for the body that has emitted its event', async () => {
+  const [events, body, listeners] = [new EventEmitter(), alone(), []];
+  events.on('saved', () => listeners.push(one.lock('js:event', body).then(() => 'ok')));
+  const save = async (lock) => {
+    events.emit('saved');
+    await body(lock);
+    setTimeout(() => events.emit('saved'));
+    await body(lock);
+  };
+  await one.lock('js:event', (lock) => save(lock));
+  assert.deepEqual(await Promise.all(listeners), ['ok', 'ok']);
+});
+
+test('a lock outlives the bodies that have joined it', async () => {
+  let late;
+  const slow = () => one.lock('js:outlive', ({ signal }) => (late = sleep(200).then(() => signal.aborted)));
+  await one.lock('js:outlive', () => Promise.race([slow(), sleep(50)]));
+  assert.equal(await late, false);
+});
+
+test('options that are shared with other connections do no harm', async () => {
+  const all = [{ enableOfflineQueue: false }, { stringNumbers: true }, { lazyConnect: true }, { commandTimeout: 1 }];
+  for (const options of all) {
+    const client = new Client([process.env.PROXIES], options);
+    await client.lock('js:options', ({ signal }) => signal.throwIfAborted(), { wait: 0 }).finally(() => client.close());
+  }
+});
+
+test('a leader that only awaits its signal outlives its connections', async () => {
+  const { hostname, port } = new URL(process.env.PROXIES);
+  const sockets = [];
+  const relay = createServer((socket) => {
+    sockets.push(socket.on('error', () => {}));
+    socket.pipe(connect(port, hostname).unref()).pipe(socket);
+  });
+  await once(relay.listen(0, '127.0.0.1'), 'listening');
+  const source = `
+    const locks = new (require('redlock-proxy-client').Client)(['redis://127.0.0.1:${relay.address().port}']);
+    const lead = ({ signal }) => (console.log('leading'), require('node:events').once(signal, 'abort'));
+    locks.campaign('js:idle', 'me', lead, { ttl: 6000 });`;
+  const leader = spawn(process.execPath, ['--no-warnings', '-e', source], { stdio: ['ignore', 'pipe', 'inherit'] });
+  await once(leader.stdout, 'data');
+  for (const socket of sockets) socket.destroy();
+  const outcome = await Promise.race([once(relay, 'connection').then(() => 'renews'), once(leader, 'exit')]);
+  leader.kill();
+  relay.close();
+  assert.equal(outcome, 'renews');
+});
+
+test('work that blocks beyond the validity is not reported as a success', async () => {
+  const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_000);
+  await assert.rejects(one.lock('js:lost', block, { ttl: 2_000 }), LockLostError);
+});

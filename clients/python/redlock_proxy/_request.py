@@ -1,0 +1,159 @@
+"""Getting a lock from the proxies, and giving it back."""
+
+import asyncio
+import contextlib
+import itertools
+import secrets
+from dataclasses import dataclass
+from typing import Any
+
+from redis import RedisError, ResponseError
+
+from ._line import Unsent, Words
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
+
+LONGEST_WAIT = 10.0
+LONGEST_SHARED_WAIT = 1.0
+
+
+class NotAcquired(Exception):
+    """Another client held the lock for the whole wait."""
+
+
+@dataclass(frozen=True)
+class Request:
+    keys: tuple[str, ...]
+    ttl: float
+    wait: float
+    mode: Words
+    label: str
+
+    def command(self, verb: str, *arguments: str | int) -> Words:
+        if len(self.keys) == 1:
+            return (f"R{verb}", *self.keys, *arguments)
+        return (f"RM{verb}", len(self.keys), *self.keys, *arguments)
+
+    @property
+    def ttl_ms(self) -> int:
+        return round(self.ttl * 1000)
+
+
+@dataclass(frozen=True)
+class Grant:
+    owner: str
+    token: str
+    until: float
+    fence: int | None
+
+
+async def release(proxies: Proxies, request: Request, token: str) -> bool:
+    """Tries until the lock has expired. Returns whether the proxy has reported that the token no longer held it."""
+    give_up = now() + request.ttl
+    for failures in itertools.count():
+        try:
+            return not await proxies.ask(*request.command("UNLOCK", token))
+        except RedisError as error:
+            if not is_transient(error) or now() >= give_up:
+                break
+            await proxies.pause(failures)
+    return False
+
+
+class Acquisition:
+    """The attempts for one request.
+
+    A request without a reply may have been granted, or may still arrive, and would then take the lock over from a
+    retry with the same owner. So its owner becomes an *orphan*: it is used only to take that lock back, and release it.
+    """
+
+    def __init__(self, proxies: Proxies, request: Request) -> None:
+        self.last_error: RedisError | None = None
+        self._proxies = proxies
+        self._request = request
+        self._is_shared = "SHARED" in request.mode
+        self._owner = self._new_owner()
+        self._orphan: str | None = None
+        self._first = proxies.current
+        self._failures = 0
+
+    async def run(self) -> Grant:
+        """Raises NotAcquired or a RedisError. Leaves nothing behind if it fails or is cancelled."""
+        give_up, is_taken = now() + self._request.wait, False
+        try:
+            while True:
+                # Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
+                longest = min(self._request.ttl / 4, LONGEST_SHARED_WAIT if self._is_shared else LONGEST_WAIT)
+                try:
+                    await self._free_orphan()
+                    grant = await self._attempt(max(0, min(give_up - now(), longest)) if is_taken else 0)
+                except RedisError as error:
+                    self.last_error, self._failures, is_taken = error, self._failures + 1, False
+                    if not is_transient(error) or (now() >= give_up and self._failures > self._proxies.count):
+                        raise
+                    await self._proxies.pause(self._failures - 1)
+                    continue
+                if grant and now() < grant.until:
+                    return grant
+                self.last_error, is_taken = None, True
+                if grant:
+                    await release(self._proxies, self._request, grant.token)
+                if now() >= give_up:
+                    raise NotAcquired(f"another client holds {', '.join(self._request.keys)}")
+        finally:
+            if self._orphan:
+                self._proxies.clean_up(self._free_orphan_later())
+
+    async def _attempt(self, wait: float) -> Grant | None:
+        sending = asyncio.create_task(self._send(self._owner, wait))
+        try:
+            return await asyncio.shield(sending)
+        except asyncio.CancelledError:
+            # Only a closed connection ends a wait. A read lock cannot be taken back, so its short wait runs out.
+            if wait and not self._is_shared:
+                sending.cancel()
+            self._proxies.clean_up(self._undo(sending))
+            raise
+
+    async def _send(self, owner: str, wait: float) -> Grant | None:
+        proxies, index, sent = self._proxies, self._first + self._failures, now()
+        options = ("WAIT", round(wait * 1000)) if wait else ()
+        words = self._request.command("LOCK", self._request.ttl_ms, "OWNER", owner, *options, *self._request.mode)
+        limit = wait + TIMEOUT * proxies.backoff(self._failures)
+        try:
+            with proxies[index].own_line() if wait else contextlib.nullcontext(proxies[index].taking) as line:
+                reply: Any = await proxies.send(index, line, limit, lambda: words)
+        except Unsent as unsent:
+            raise unsent.error from None
+        except (RedisError, asyncio.CancelledError) as error:
+            if not isinstance(error, ResponseError) and owner == self._owner and not self._is_shared:
+                self._orphan, self._owner = owner, self._new_owner()
+            raise
+        return Grant(owner, reply[0], sent + reply[1] / 1000, reply[2] if len(reply) > 2 else None) if reply else None
+
+    async def _undo(self, sending: asyncio.Task[Grant | None]) -> None:
+        (grant,) = await asyncio.gather(sending, return_exceptions=True)
+        if isinstance(grant, Grant):
+            await release(self._proxies, self._request, grant.token)
+        await self._free_orphan_later()
+
+    async def _free_orphan(self) -> None:
+        while self._orphan:
+            grant = await self._send(self._orphan, 0)
+            # The late request may take the lock over once more.
+            if not grant or not await release(self._proxies, self._request, grant.token):
+                self._orphan = None
+
+    async def _free_orphan_later(self) -> None:
+        give_up = now() + self._request.ttl
+        while self._orphan and now() < give_up:
+            # The proxy must have seen the end of the orphan's connection.
+            await asyncio.sleep(RETRY_DELAY * self._proxies.backoff(self._failures))
+            try:
+                await self._free_orphan()
+            except RedisError as error:
+                self._failures += 1
+                if not is_transient(error):
+                    return
+
+    def _new_owner(self) -> str:
+        return f"{self._request.label}#{secrets.token_hex(8)}"

@@ -1,0 +1,32 @@
+// Takes and releases locks with the Node package, as its input says.
+import { once } from 'node:events';
+import { createInterface } from 'node:readline';
+import { Client } from 'redlock-proxy-client';
+
+const locks = new Client(process.env.PROXIES.split(','));
+const MODES = { exclusive: {}, shared: { shared: true }, permits: { permits: 2 } };
+const jobs = new Map();
+
+async function hold(job, key, ttl, mode, patience) {
+  const cancelled = new AbortController();
+  const given = new Promise((give) => jobs.set(job, { give, cancel: () => cancelled.abort() }));
+  const limit = setTimeout(() => cancelled.abort(), Number(patience));
+  const work = async ({ signal }) => {
+    console.log(job, 'held');
+    await Promise.race([given, once(signal, 'abort')]);
+  };
+  try {
+    await locks.lock(key, work, { ttl: Number(ttl), signal: cancelled.signal, ...MODES[mode] });
+    console.log(job, 'released');
+  } catch (error) {
+    console.log(job, 'failed', error.message, error.cause?.message);
+  }
+  clearTimeout(limit);
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const [verb, job, ...words] = line.split(' ');
+  if (verb === 'take') hold(job, ...words);
+  else if (verb === 'count') console.log(job, String(process.getActiveResourcesInfo().length));
+  else jobs.get(job)[verb]();
+}

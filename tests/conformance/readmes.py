@@ -1,0 +1,111 @@
+"""Follows the packages' READMEs: each way to install in a new folder, and then every example, type-checked and run."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+CLIENTS = Path(__file__).resolve().parents[2] / "clients"
+BUILT = Path.cwd() / "packages"
+TSC = f"{CLIENTS}/node/node_modules/.bin/tsc --strict --types node --typeRoots {CLIENTS}/node/node_modules/@types"
+REPOSITORY = "git.invalid/redlock-proxy.git"
+
+
+def blocks(package: str, language: str) -> list[str]:
+    found = re.findall(rf"```{language}\n(.*?)```", (CLIENTS / package / "README.md").read_text(), re.S)
+    assert found, f"{package} has no {language}"
+    return found
+
+
+class Readmes(unittest.TestCase):
+    def setUp(self) -> None:
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        clone = self.root / "redlock-proxy"
+        shutil.copytree(CLIENTS, clone / "clients", ignore=shutil.ignore_patterns("node_modules", "__pycache__"))
+        self.variables = os.environ | {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "REDLOCK_PROXY_URL": os.environ["PROXIES"],
+            "REPOSITORY": REPOSITORY,
+            # Git takes the repository's URL for the clone.
+            "GIT_CONFIG_COUNT": "1",
+            "GIT_CONFIG_KEY_0": f"url.file://{clone}.insteadOf",
+            "GIT_CONFIG_VALUE_0": f"https://{REPOSITORY.removesuffix('.git')}",
+            "GIT_ALLOW_PROTOCOL": "https:file",
+            "GOPRIVATE": "git.invalid",
+            "PIP_NO_DEPS": "1",
+            # For pip, 0 turns this option on.
+            "PIP_NO_BUILD_ISOLATION": "0",
+            "PIP_TARGET": ".",
+            "npm_config_prefer_offline": "true",
+            "npm_config_audit": "false",
+        }
+        self.folder = clone
+        self.shell("git init -qb main && git add . && git -c user.name=test -c user.email=test@invalid commit -qm all")
+        (self.root / "redlock-proxy.git").symlink_to(clone)
+
+    def shell(self, script: str) -> str:
+        done = subprocess.run(
+            ["bash", "-ec", script], cwd=self.folder, env=self.variables, capture_output=True, text=True
+        )
+        self.assertEqual(done.returncode, 0, f"{script}\n{done.stdout}{done.stderr}")
+        return done.stdout
+
+    def install(self, script: str) -> None:
+        """Runs `script` in a new application's folder, beside the clone. The built packages are in that folder."""
+        self.folder = Path(shutil.copytree(BUILT, tempfile.mkdtemp(dir=self.root), dirs_exist_ok=True))
+        self.shell(script)
+
+    def run_example(self, source: str, command: str) -> None:
+        """An example prints something. Only a leader goes on after that."""
+        if "campaign" not in source.lower():
+            self.assertTrue(self.shell(command))
+            return
+        with subprocess.Popen(command.split(), cwd=self.folder, env=self.variables, stdout=subprocess.PIPE) as leader:
+            assert leader.stdout
+            line = leader.stdout.readline()
+            leader.kill()
+        self.assertRegex(line, rb"leading with \d+")
+
+    def test_python(self) -> None:
+        for script in blocks("python", "sh"):
+            self.install(script)
+            self.assertIn(str(self.folder), self.shell("python -c 'import redlock_proxy as it; print(it.__file__)'"))
+        for number, source in enumerate(blocks("python", "python")):
+            (self.folder / f"example{number}.py").write_text(source)
+            self.run_example(source, f"python -u example{number}.py")
+        self.shell("mypy --strict example*.py")
+
+    def test_node(self) -> None:
+        for script in blocks("node", "sh"):
+            self.install(f"npm init -y\n{script}")
+            self.shell("""npm ci && npm install && node -e 'require("redlock-proxy-client").Client.name'""")
+        sources = blocks("node", "ts")
+        for number, source in enumerate(sources):
+            (self.folder / f"example{number}.mts").write_text(source)
+        self.shell(f"{TSC} --skipLibCheck --module nodenext --target es2022 example*.mts")
+        for number, source in enumerate(sources):
+            self.run_example(source, f"node example{number}.mjs")
+        # Before ES2017, TypeScript turns async functions into generators.
+        shutil.copy(Path(__file__).with_name("commonjs.ts"), self.folder)
+        self.shell(f"{TSC} --module commonjs --target es2016 --esModuleInterop commonjs.ts")
+        self.assertEqual(self.shell("node commonjs.js"), "nested\n")
+
+    def test_go(self) -> None:
+        sources = blocks("go", "go")
+        for script in blocks("go", "sh"):
+            self.install("go mod init example && go mod edit -go 1.23")
+            for number, source in enumerate(sources):
+                (self.folder / f"example{number}").mkdir()
+                (self.folder / f"example{number}/main.go").write_text(source)
+            self.shell(
+                f"{script}go vet ./... && go build -buildvcs=false -o bin/ ./example*/ && grep -x 'go 1.23' go.mod"
+            )
+        for number, source in enumerate(sources):
+            self.run_example(source, f"bin/example{number}")
+
+
+unittest.main()

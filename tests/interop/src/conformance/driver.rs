@@ -1,0 +1,80 @@
+//! A program that takes and releases locks with one package, as its input says. See tests/conformance/README.md.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::time::Duration;
+
+use support::TIMEOUT;
+use tempfile::NamedTempFile;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout};
+use tokio::time::timeout;
+
+use crate::Stage;
+use crate::holder::shell;
+
+/// The name of each package, as that of its holder, and its driver.
+pub(crate) const DRIVERS: [(&str, &str); 3] = [
+    ("python", r#""$HERE/.venv/bin/python" driver.py"#),
+    ("node", "node driver.mjs"),
+    ("go", "env GORACE=halt_on_error=1 ./driver-go"),
+];
+
+pub(crate) struct Driver {
+    _process: Child,
+    input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
+    log: NamedTempFile,
+    /// Reports that were read while another was awaited, by job.
+    early: HashMap<String, Vec<String>>,
+}
+
+impl Driver {
+    pub(crate) fn start(stage: &Stage, command: &str, variables: &[(&str, &str)]) -> Self {
+        let log = NamedTempFile::new_in(&stage.folder).expect("a file");
+        let mut command = shell(stage, command);
+        command.envs(variables.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut process = command.stderr(File::create(log.path()).expect("a file")).spawn().expect("it starts");
+        let (input, output) = (process.stdin.take().expect("a pipe"), process.stdout.take().expect("a pipe"));
+        Self { _process: process, input, output: BufReader::new(output).lines(), log, early: HashMap::new() }
+    }
+
+    /// Starts a job that cancels its wait after `patience`, and holds the lock until it is told to `give` it back.
+    pub(crate) async fn take(&mut self, job: &str, key: &str, ttl: Duration, mode: &str, patience: Duration) {
+        self.say(&format!("take {job} {key} {} {mode} {}", ttl.as_millis(), patience.as_millis())).await;
+    }
+
+    pub(crate) async fn say(&mut self, line: &str) {
+        self.input.write_all(format!("{line}\n").as_bytes()).await.expect("the driver runs");
+    }
+
+    /// Returns the job's next report.
+    pub(crate) async fn report(&mut self, job: &str) -> Result<String, String> {
+        while self.early.get(job).is_none_or(Vec::is_empty) {
+            let Ok(Ok(Some(line))) = timeout(TIMEOUT, self.output.next_line()).await else {
+                return Err(format!("no report of {job}\n{}", self.log()));
+            };
+            let (from, report) = line.split_once(' ').unwrap_or_default();
+            self.early.entry(from.to_owned()).or_default().push(report.to_owned());
+        }
+        Ok(self.early.get_mut(job).expect("it was checked").remove(0))
+    }
+
+    /// Fails unless the job's next report has one of `signs`.
+    pub(crate) async fn expect(&mut self, job: &str, signs: &[&str]) -> Result<(), String> {
+        let report = self.report(job).await?;
+        let is_right = signs.iter().any(|sign| report.to_lowercase().contains(sign));
+        if is_right { Ok(()) } else { Err(format!("{job}: {report:?} has none of {signs:?}\n{}", self.log())) }
+    }
+
+    /// Returns the number of its tasks, timers or goroutines.
+    pub(crate) async fn tasks(&mut self) -> Result<usize, String> {
+        self.say("count tasks").await;
+        self.report("tasks").await?.parse().map_err(|error| format!("{error}"))
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.log.path()).expect("it is text")
+    }
+}

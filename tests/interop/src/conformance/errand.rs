@@ -1,0 +1,193 @@
+//! The scenarios for the packages alone: many locks, cancellations, releases, and what errors say.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use support::{Authority, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, TIMEOUT, free_port};
+use tokio::time::sleep;
+
+use crate::Stage;
+use crate::driver::Driver;
+
+/// A lock that is left behind outlasts every wait of these scenarios.
+const LONG: Duration = Duration::from_secs(600);
+/// The packages ask for so long a `WAIT` at most.
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// How a refused connection reads in the three languages.
+const REFUSED: [&str; 2] = ["refused", "connect call failed"];
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Errand {
+    ManyLocks,
+    Cancellations,
+    CancelledWait,
+    ReleaseDuringRestart,
+    Causes,
+}
+
+pub(crate) const ERRANDS: [Errand; 5] =
+    [Errand::ManyLocks, Errand::Cancellations, Errand::CancelledWait, Errand::ReleaseDuringRestart, Errand::Causes];
+
+struct Scene<'a> {
+    stage: &'a Stage,
+    command: &'a str,
+    proxy: Proxy,
+    /// The relays to the proxy's plain port, and to that with TLS.
+    front: Relay,
+    secure: Relay,
+    authority: Authority,
+}
+
+/// Runs the errands with one package's driver, one after another.
+pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str, String>> {
+    let (primaries, authority, port) = (Fleet::start(Kind::any(), 3).await, Authority::new(), free_port());
+    let own = authority.issue("proxy", &["127.0.0.1"]);
+    let listen = format!("rediss://127.0.0.1:{port}/?cert_file={}&key_file={}", own.cert_file, own.key_file);
+    let options = ProxyOptions::new(primaries.addresses()).set("max_ttl_ms", LONG.as_millis());
+    let options = options.argument("--listen").argument(listen).await_ready();
+    let proxy = Proxy::start(stage.built.join("redlock-proxy"), options).await;
+    let (front, secure) = (Relay::start(proxy.address()), Relay::start(format!("127.0.0.1:{port}")));
+    let (mut scene, mut cells) = (Scene { stage, command, proxy, front, secure, authority }, Vec::new());
+    for errand in ERRANDS {
+        let outcome = match errand {
+            Errand::ManyLocks => scene.many_locks().await,
+            Errand::Cancellations => scene.cancellations().await,
+            Errand::CancelledWait => scene.cancelled_wait().await,
+            Errand::ReleaseDuringRestart => scene.release_during_restart().await,
+            Errand::Causes => scene.causes().await,
+        };
+        cells.push(outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}")));
+    }
+    cells
+}
+
+async fn until(limit: Duration, what: &str, mut holds: impl AsyncFnMut() -> bool) -> Result<(), String> {
+    let began = Instant::now();
+    while !holds().await {
+        if began.elapsed() > limit {
+            return Err(format!("it is not true that {what}"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+impl Scene<'_> {
+    fn driver(&self) -> Driver {
+        Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", self.front.address()))])
+    }
+
+    async fn are_free(&self, pattern: &str) -> Result<(), String> {
+        let is_free = async || {
+            let locks = self.proxy.command(&["RLOCKS", "MATCH", pattern]).await;
+            !locks.is_error() && locks.items().is_empty()
+        };
+        until(TIMEOUT, "no lock is held", is_free).await
+    }
+
+    /// Over TLS, 500 locks are taken at once, and outlive their ttl.
+    async fn many_locks(&self) -> Result<(), String> {
+        let (url, trusted) = (format!("rediss://{}", self.secure.address()), self.authority.ca_file());
+        let variables = [("PROXIES", &*url), ("SSL_CERT_FILE", &trusted), ("NODE_EXTRA_CA_CERTS", &trusted)];
+        let mut driver = Driver::start(self.stage, self.command, &variables);
+        let (jobs, ttl): (Vec<_>, _) = ((0..500).map(|number| format!("many:{number}")).collect(), LONGEST_WAIT);
+        for job in &jobs {
+            driver.take(job, job, ttl, "exclusive", LONG).await;
+        }
+        for job in &jobs {
+            driver.expect(job, &["held"]).await?;
+        }
+        sleep(ttl).await;
+        for job in &jobs {
+            driver.say(&format!("give {job}")).await;
+        }
+        for job in &jobs {
+            driver.expect(job, &["released"]).await?;
+        }
+        match self.secure.accepted() {
+            ..25 => self.are_free("many:*").await,
+            count => Err(format!("{count} connections")),
+        }
+    }
+
+    /// Jobs contend for a few locks, and give up at generated moments, while replies are on their way.
+    async fn cancellations(&self) -> Result<(), String> {
+        let seed = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
+        let (mut random, mut driver) = (StdRng::seed_from_u64(seed), self.driver());
+        driver.take("first", "cancel:first", LONG, "exclusive", LONG).await;
+        driver.say("give first").await;
+        driver.expect("first", &["held"]).await?;
+        driver.expect("first", &["released"]).await?;
+        let before = driver.tasks().await?;
+        self.front.set(Direction::ToClient, Fault::latency(Duration::from_millis(40)));
+        let jobs: Vec<_> = (0..200).map(|number| number.to_string()).collect();
+        for job in &jobs {
+            let mode = *["exclusive", "exclusive", "shared", "permits"].choose(&mut random).expect("there are some");
+            let key = format!("cancel:{}:{}", mode == "permits", random.random_range(0..3));
+            driver.take(job, &key, LONG, mode, Duration::from_millis(random.random_range(1..250))).await;
+            driver.say(&format!("give {job}")).await;
+            sleep(Duration::from_millis(random.random_range(0..40))).await;
+        }
+        let mut held = 0;
+        for job in &jobs {
+            held += usize::from(driver.report(job).await? == "held");
+        }
+        self.front.heal();
+        let is_clean = async {
+            until(TIMEOUT, "nobody waits", async || self.proxy.counter("waiters").await == 0).await?;
+            // The connections that are kept for later have tasks too.
+            until(TIMEOUT, "no task is left", async || driver.tasks().await.is_ok_and(|now| now <= before + 12))
+                .await?;
+            until(TIMEOUT, "few connections are left", async || self.front.open() <= 10).await?;
+            self.are_free("cancel:*").await?;
+            if (1..jobs.len()).contains(&held) { Ok(()) } else { Err(format!("{held} jobs were not cancelled")) }
+        };
+        is_clean.await.map_err(|what| format!("{what}, with the seed {seed}"))
+    }
+
+    /// A wait leaves the queue when it is cancelled, and not only when its `WAIT` has run out.
+    async fn cancelled_wait(&self) -> Result<(), String> {
+        let mut driver = self.driver();
+        self.proxy.command(&["RLOCK", "taken", &LONG.as_millis().to_string()]).await.items();
+        driver.take("waiter", "taken", LONG, "exclusive", LONG).await;
+        until(TIMEOUT, "it waits", async || self.proxy.counter("waiters").await == 1).await?;
+        driver.say("cancel waiter").await;
+        driver.expect("waiter", &["failed"]).await?;
+        until(LONGEST_WAIT / 2, "it has left the queue", async || self.proxy.counter("waiters").await == 0).await
+    }
+
+    async fn release_during_restart(&mut self) -> Result<(), String> {
+        let mut driver = self.driver();
+        driver.take("job", "restart", LONG, "exclusive", LONG).await;
+        driver.expect("job", &["held"]).await?;
+        self.proxy.kill();
+        driver.say("give job").await;
+        let released = driver.expect("job", &["released"]).await;
+        self.proxy.restart().await;
+        released?;
+        self.are_free("restart").await
+    }
+
+    /// A cancellation and a loss name the last error, and so does the log.
+    async fn causes(&self) -> Result<(), String> {
+        let closed = format!("redis://user:secret@127.0.0.1:{}", free_port());
+        for (url, signs) in [(closed, &REFUSED[..]), (format!("rediss://{}", self.secure.address()), &["certificate"])]
+        {
+            let mut driver = Driver::start(self.stage, self.command, &[("PROXIES", &url)]);
+            driver.take("job", "cause", LONG, "exclusive", LONG).await;
+            let is_logged = |line: &str| line.contains("is retried") && signs.iter().any(|sign| line.contains(sign));
+            until(TIMEOUT, "the retry is logged", async || driver.log().to_lowercase().lines().any(is_logged)).await?;
+            driver.say("cancel job").await;
+            driver.expect("job", signs).await?;
+            assert!(!driver.log().contains("secret"), "{}", driver.log());
+        }
+        let mut driver =
+            Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", self.proxy.address()))]);
+        driver.take("job", "cause", Duration::from_secs(3), "exclusive", LONG).await;
+        driver.expect("job", &["held"]).await?;
+        self.proxy.kill();
+        driver.expect("job", &REFUSED).await
+    }
+}
