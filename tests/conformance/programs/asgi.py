@@ -21,8 +21,8 @@ async def on_the_loop() -> AsyncIterator[None]:
 
 
 @app.get("/0", dependencies=[Depends(on_threads)])
-def with_threads() -> None:
-    increment("fastapi")
+async def with_threads() -> None:
+    await asyncio.to_thread(increment, "fastapi")
 
 
 @app.get("/1", dependencies=[Depends(on_the_loop)])

@@ -98,9 +98,13 @@ class Programs(unittest.TestCase):
             with socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
+        def at_any_moment(number: int) -> int:
+            time.sleep(random.uniform(0, 0.05))
+            return self.get(f"/{number % 2}")
+
         eventually(listens, "the server")
         with rival(name), ThreadPoolExecutor(10) as pool:
-            statuses = set(pool.map(one or (lambda number: self.get(f"/{number % 2}")), range(REQUESTS)))
+            statuses = set(pool.map(one or at_any_moment, range(REQUESTS)))
         self.assertEqual(statuses, {200})
 
     def assert_kept(self, key: str) -> None:
