@@ -120,6 +120,8 @@ pub const REFILL_RETRY_FIRST: Duration = Duration::from_millis(10);
 /// The backoff at which a refill stops waiting for its sources to agree on an adopted lock. By then it has read the key
 /// five times in 150 ms.
 pub const REFILL_BLOCKER_DELAY: Duration = Duration::from_millis(160);
+/// How long a refill from intact sources waits for them to agree on a key, before it blocks that key.
+pub const REFILL_URGENT_DISPUTE: Duration = Duration::from_secs(1);
 /// Maximum backoff before a refill reads again the keys on which its sources disagree.
 pub const REFILL_RETRY_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of keys on which a refill's sources may disagree.

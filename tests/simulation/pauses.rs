@@ -12,7 +12,8 @@ use redlock_locks::primary::members::Persistence;
 use support::pauses::Trouble;
 use support::{Random, from_environment};
 
-use self::stage::{Fault, Stage};
+use self::stage::{Fault, MAX_TTL_MS, Stage, take};
+use super::node::resource_of;
 use super::on_a_paused_clock;
 use super::refill_access::sleep;
 
@@ -26,7 +27,7 @@ fn assert_harmless(disk: Option<Persistence>, faults: impl AsyncFnOnce(&mut Stag
         let mut stage = Stage::start(0, disk, None).await;
         stage.start_clients().await;
         faults(&mut stage).await;
-        sleep(2 * stage::MAX_TTL_MS).await;
+        sleep(2 * MAX_TTL_MS).await;
         let verdict = stage.verdict();
         assert!(verdict.is_clean() && verdict.lost == 0, "{disk:?}: {verdict:?}");
     });
@@ -55,12 +56,37 @@ fn two_of_three_suffice_for_proxies_that_have_just_started() {
 }
 
 #[test]
+fn a_leftover_record_does_not_prolong_a_restart() {
+    for third_ms in [2_600, FOR_EVER] {
+        on_a_paused_clock(async {
+            let mut stage = Stage::start(0, DISKS[1], None).await;
+            let token = async |key| take(&stage.proxy(), resource_of(key), MAX_TTL_MS).await.expect("it is free");
+            let (held, other) = (token(0).await, token(1).await);
+            sleep(100).await;
+            stage
+                .world
+                .with(|state| state.primaries[1].occupy(state.now, 0, other.token().as_bytes(), Some(MAX_TTL_MS)));
+            stage.inject(&[0, 1], Fault::CleanRestart { gain_ms: 0 }, 1_000);
+            stage.inject(&[2], Fault::CleanRestart { gain_ms: 0 }, third_ms);
+            sleep(15_000).await;
+            assert!(stage.verdict().is_clean(), "{third_ms}: {:?}", stage.verdict());
+            assert!(take(&stage.proxy(), resource_of(0), MAX_TTL_MS).await.is_none());
+            // The third source shows which of the two is the lock.
+            let copies = stage.world.with(|state| {
+                state.primaries.iter().flat_map(|it| it.holders(0, state.now)).filter(|it| *it == held.token()).count()
+            });
+            assert!(third_ms == FOR_EVER || copies == 3, "{copies}");
+        });
+    }
+}
+
+#[test]
 fn the_oracle_notices_a_restart_that_is_not_trusted() {
     on_a_paused_clock(async {
         let mut stage = Stage::start(0, None, None).await;
         stage.inject(ALL, Fault::CleanRestart { gain_ms: 0 }, 1_000);
         stage.timeline.events[0].trouble = Trouble::Restart;
-        sleep(2 * stage::MAX_TTL_MS).await;
+        sleep(2 * MAX_TTL_MS).await;
         let pauses = stage.verdict().pauses;
         assert!(pauses.iter().any(|pause| pause.end > pause.start + Duration::from_secs(20)), "{pauses:?}");
     });

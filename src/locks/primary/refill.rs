@@ -57,7 +57,7 @@ use crate::limits::{
     CLOCK_GAIN, DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES,
     REFILL_DRIFT_PER_SECOND, REFILL_LEGACY_WAIT, REFILL_NAMES_MAX, REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL,
     REFILL_READ_BATCH, REFILL_READERS_PER_EDIT, REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH,
-    REFILL_SWEEP_DELAY, REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH,
+    REFILL_SWEEP_DELAY, REFILL_SWEEPS, REFILL_TIME_PER_LOCK, REFILL_URGENT_DISPUTE, REFILL_WRITE_BATCH,
 };
 use crate::lock::{
     AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
@@ -651,8 +651,14 @@ impl<S: RefillSet> Attempt<'_, S> {
     async fn resolve_disputes(&mut self, mut disputes: Disputes) -> Refilled<()> {
         let mut backoff = Backoff::between(REFILL_RETRY_FIRST, REFILL_RETRY_MAX);
         let Refiller { set, clock, .. } = self.refiller;
-        let attempts_end = clock.now().after(SafetyBounds::ROUND);
+        // While intact sources are needed no lock is granted, so one key must not hold up all others.
+        let is_urgent = self.order.has_intact_source();
+        let attempts_end = clock.now().after(if is_urgent { REFILL_URGENT_DISPUTE } else { SafetyBounds::ROUND });
         while !disputes.is_empty() {
+            if is_urgent && set.order(self.node).is_some_and(|now| now.sources.len() > self.order.sources.len()) {
+                // The further source may outvote a value.
+                return Err(RefillError::Changed);
+            }
             self.blocks_keys = clock.now() > attempts_end && set.knows_key_blockers(&self.sources_and_primary()).await;
             self.writes_blockers = backoff.peek() >= REFILL_BLOCKER_DELAY;
             sleep(backoff.next_delay()).await;
