@@ -81,6 +81,28 @@ fn a_leftover_record_does_not_prolong_a_restart() {
 }
 
 #[test]
+fn a_copy_of_a_withdrawn_record_does_not_outlast_a_restart() {
+    on_a_paused_clock(async {
+        let mut stage = Stage::start(0, DISKS[1], None).await;
+        let other = take(&stage.proxy(), resource_of(1), MAX_TTL_MS).await.expect("it is free");
+        stage.world.with(|state| state.primaries[0].occupy(state.now, 0, other.token().as_bytes(), Some(MAX_TTL_MS)));
+        stage.inject(&[2], Fault::Away, FOR_EVER);
+        stage.inject(&[0, 1], Fault::CleanRestart { gain_ms: 0 }, 1_000);
+        let is_copied = || stage.world.with(|state| state.primaries[1].holders(0, state.now).next().is_some());
+        let copied = async {
+            while !is_copied() {
+                sleep(1).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(6), copied).await.expect("it is copied");
+        sleep(50).await;
+        stage.world.with(|state| state.primaries[0].vacate(state.now, 0));
+        sleep(6_000).await;
+        assert!(take(&stage.proxy(), resource_of(0), MAX_TTL_MS).await.is_some());
+    });
+}
+
+#[test]
 fn the_oracle_notices_a_restart_that_is_not_trusted() {
     on_a_paused_clock(async {
         let mut stage = Stage::start(0, None, None).await;

@@ -275,6 +275,8 @@ struct Attempt<'a, S> {
     unswept: VecDeque<(Moment, Vec<(Bytes, Edit)>)>,
     /// Keys whose token may be outdated on the target, because a source has a different token of the same owner.
     outdated: Vec<Bytes>,
+    /// If the target is a source itself, the keys and tokens that it has only as copies. Those vouch for nothing in a sweep.
+    borrowed: Mutex<HashSet<(Bytes, Bytes)>>,
     /// Whether the sources have disagreed on some keys for too long for requests in flight to be the cause. If so, a
     /// [blocker](AdoptedRecord::blocker) is written instead of a copy for each such key that is an adopted lock. The
     /// target then abstains on the key, so that its votes on all other keys are not delayed.
@@ -416,6 +418,7 @@ impl<S: RefillSet> Refiller<S> {
             next_claim: now.into(),
             unswept,
             outdated,
+            borrowed: Mutex::default(),
             writes_blockers: false,
             blocks_keys: false,
         };
@@ -431,8 +434,8 @@ impl<S: RefillSet> Refiller<S> {
         attempt.check_inner_sets().await?;
         attempt.sweep_own().await?;
         attempt.copy_all().await?;
-        attempt.begins = self.clock.now().after(attempt.margin() + self.drift.during(attempt.margin()));
         attempt.sweep_remaining().await?;
+        attempt.begins = self.clock.now().after(attempt.margin() + self.drift.during(attempt.margin()));
         attempt.wait().await?;
         self.set.check_users(node, &others).await?;
         attempt.check_order()?;
@@ -695,6 +698,7 @@ impl<S: RefillSet> Attempt<'_, S> {
         let mut compared = Compared::default();
         let mut unproven = Vec::new();
         let change_key = Resource::of_change();
+        let target = self.order.sources.iter().position(|(source, _)| *source == self.node);
         for (name, found) in names.iter().zip(rows) {
             let Some(found) = found else {
                 compared.unread.push(name.clone());
@@ -707,6 +711,10 @@ impl<S: RefillSet> Attempt<'_, S> {
             if self.first_foreign(name, &found).is_some() {
                 unproven.push(Bytes::copy_from_slice(name));
                 continue;
+            }
+            if let Some(target) = target.filter(|_| is_record(name)) {
+                let borrowed = found.iter().flat_map(|stored| stored.beyond(&found[target]));
+                locked(&self.borrowed).extend(borrowed.map(|token| (name.clone(), token.clone())));
             }
             let found = found.into_iter().map(|stored| self.with_margin(stored)).collect();
             let found = if is_record(name) { without_outvoted(found, self.order.needed) } else { found };
@@ -787,7 +795,7 @@ impl<S: RefillSet> Attempt<'_, S> {
 
     /// [Sweeps](Self::sweep) these locks. Returns the keys for which a source has a different token of the same owner.
     ///
-    /// `own` holds each key's value on the target. Keys for which the first source has the same value are skipped, and
+    /// `own` holds each key's value on the target. Keys for which another source has the same value are skipped, and
     /// that is nearly all of them.
     async fn sweep_changed(
         &self,
@@ -795,7 +803,9 @@ impl<S: RefillSet> Attempt<'_, S> {
         own: Vec<Option<Bytes>>,
         copies: &[(Bytes, Edit)],
     ) -> Refilled<Vec<Bytes>> {
-        let (source, _) = self.order.sources.first().ok_or(RefillError::Changed)?;
+        let Some((source, _)) = self.order.sources.iter().find(|(source, _)| *source != self.node) else {
+            return Ok(Vec::new());
+        };
         let found = self.refiller.set.strings(*source, names).await?;
         let mut same = own.iter().zip(&found).map(|(own, found)| own.is_some() && own == found);
         let changed: Vec<Bytes> = names.iter().filter(|_| same.next() != Some(true)).cloned().collect();
@@ -830,7 +840,12 @@ impl<S: RefillSet> Attempt<'_, S> {
             }
             self.require_locks(&unproven).await?;
             for source in self.sources() {
-                open = self.missing_from(source, open).await?;
+                open = if source == self.node {
+                    let borrowed = locked(&self.borrowed);
+                    open.into_iter().filter_map(|leftover| leftover.among(&borrowed)).collect()
+                } else {
+                    self.missing_from(source, open).await?
+                };
             }
             let mut edits = Vec::new();
             for Leftover { name, own, is_outdated } in open {
@@ -942,6 +957,16 @@ impl<S: RefillSet> Attempt<'_, S> {
 }
 
 impl Leftover {
+    /// Keeps only these keys and tokens. Returns `None` if no token is left to delete.
+    fn among(mut self, tokens: &HashSet<(Bytes, Bytes)>) -> Option<Self> {
+        let is_among = |token: &Bytes| tokens.contains(&(self.name.clone(), token.clone()));
+        if let Stored::Set(members, _) = &mut self.own {
+            members.retain(|(token, _)| is_among(token));
+            return (!members.is_empty()).then_some(self);
+        }
+        self.own.text().is_some_and(is_among).then_some(self)
+    }
+
     /// Removes the tokens that were `found` under the same key on a source, since those are still held. Returns `None`
     /// if no token is left to delete.
     fn without(mut self, found: Stored) -> Option<Self> {
@@ -981,6 +1006,19 @@ impl ScannedNames {
 }
 
 impl Stored {
+    /// Returns the tokens that a copy would add to `own`, without replacing anything there.
+    fn beyond(&self, own: &Self) -> Vec<&Bytes> {
+        match (self, own) {
+            (Self::Text(value, _), Self::Nothing) => vec![value],
+            (Self::Set(members, _), Self::Nothing) => members.iter().map(|(token, _)| token).collect(),
+            (Self::Set(members, _), Self::Set(own, _)) => {
+                let own: HashSet<&Bytes> = own.iter().map(|(token, _)| token).collect();
+                members.iter().map(|(token, _)| token).filter(|token| !own.contains(token)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     pub(crate) fn text(&self) -> Option<&Bytes> {
         if let Self::Text(value, _) = self { Some(value) } else { None }
     }
