@@ -13,7 +13,7 @@ primaries:
 new_set: at_once
 
 # The primaries keep their locks in volumes.
-trust_disk: on
+trust_disk: true
 
 upstream: upstream:6379
 

@@ -94,7 +94,7 @@ impl Conditions {
             fault_every: random.pick(&[60_000, 150_000, 300_000]),
             memory_loss: (self == Self::MemoryLoss).then_some(memory_loss),
             // After a step that is tolerated, keys expire early, as on one server. The specification has no steps.
-            least_step: 2_000_000,
+            has_large_steps: true,
             pace: Pace { late_messages, node_timeout_ms, ttls_ms: [MAX_TTL_MS; 4], ..ORDINARY },
             ..Plan::new(seed, canary)
         }

@@ -92,7 +92,7 @@ impl State {
         if links.any(|link| link.run.is_empty()) {
             return;
         }
-        let by = if by > 0 { by + self.plan.least_step } else { by };
+        let by = if by > 0 && self.plan.has_large_steps { by + 2_000_000 } else { by };
         if (1..=2_000_000).contains(&by) {
             self.checker.small_steps.push((self.now + self.plan.pace.longest_ttl_ms() * 1_000, by.unsigned_abs()));
         }

@@ -138,8 +138,8 @@ pub(super) struct Plan {
     pub(super) repairs_adopted: bool,
     /// How the servers keep their data, if the proxies have `trust_disk`.
     pub(super) disk: Option<Persistence>,
-    /// What is added to each forward step of a clock.
-    pub(super) least_step: i64,
+    /// Whether every forward step of a clock is too large to be tolerated.
+    pub(super) has_large_steps: bool,
 }
 
 impl Plan {
@@ -178,7 +178,7 @@ impl Plan {
             lost_acquires: 0,
             repairs_adopted: false,
             disk: None,
-            least_step: 0,
+            has_large_steps: false,
         };
         match (canary.and_then(Canary::best_caught_in), random.between(0, 99)) {
             (Some(Scenario::Haste), _) | (None, 0..=9) => plan = Self { pace: HASTY, keys: 1, clients: 2, ..plan },

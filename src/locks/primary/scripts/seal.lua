@@ -1,8 +1,8 @@
 -- Voids, writes or deletes the seal. It gets a new stamp only while the member is sound.
 --
 -- KEYS    the marker, the seal
--- ARGV    the expected marker, the expected seal, and the new one, both without a stamp. An empty seal is an absent one.
---         If the expected marker is empty, any existing seal is replaced
+-- ARGV    the expected marker, the expected seal, and the new one, both without a stamp. An empty seal is an absent
+--         one. If the expected marker is empty, any existing seal is replaced
 -- Result  1 if the expected values were found, otherwise 0
 
 local now_ms = require('lib.now_ms')
