@@ -12,7 +12,7 @@ x-server: &server
   command:
     - dragonfly
     - --logtostderr
-    # One snapshot, written at shutdown. With it, `trust_disk` resumes locking seconds after a restart of the whole stack.
+    # One snapshot, written at shutdown. With it, `trust_disk` resumes locking seconds after a restart of the stack.
     - --dir=/data
     - --dbfilename=dump
     # Dragonfly needs 256 MB per thread, and defaults to one thread per core.
