@@ -76,7 +76,7 @@ interop: setup ## clients, Redlock libraries and examples in their languages, th
 	$(if $(ONLY)$(NO_OUTAGE),,$(test_environment) $(CARGO) run --locked --package interop --bin outage)
 
 .PHONY: conformance
-conformance: setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (3 min)
+conformance: setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (6 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy --example holder
 	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
