@@ -129,11 +129,15 @@ async fn a_crash_loads_no_seal_after_a_restart_or_an_operators_save() {
         proxy.reconfigure(options(fleet.addresses()).set("trust_disk", setting));
         proxy.restart().await;
         for (server, before) in fleet.iter().zip(before) {
-            let id = |seal: Option<String>| Some(seal?.split(' ').nth(3)?.to_owned());
+            // A save's id is unique only within one run.
+            let id = |seal: Option<String>| {
+                let words: Vec<_> = seal?.split(' ').map(str::to_owned).collect();
+                Some((words[1].clone(), words[3].clone()))
+            };
             let before = id(before);
             let is_replaced = async || {
                 let state = id(server.get(SEAL).await);
-                state != before && state.is_none_or(|state| state.starts_with("saved"))
+                state != before && state.is_none_or(|(_, state)| state.starts_with("saved"))
             };
             eventually(is_replaced, "the snapshot to be replaced").await;
         }
