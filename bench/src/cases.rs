@@ -20,6 +20,7 @@ pub mod memory;
 pub mod options;
 pub mod overload;
 pub mod peers;
+pub mod redisson;
 pub mod relay;
 pub mod renewals;
 pub mod trouble;

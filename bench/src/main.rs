@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bench::cases::{
     Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping, memory,
-    options, overload, peers, relay, renewals, trouble,
+    options, overload, peers, redisson, relay, renewals, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -79,6 +79,8 @@ enum Case {
     Renewals,
     /// SET … NX and a script that releases, on adopted keys
     Adopted,
+    /// Redisson's lock through the proxy, on one server and as its Redlock
+    Redisson,
     /// Members on a Redis Cluster, against standalone servers
     Cluster,
     /// One primary is unresponsive
@@ -170,6 +172,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Options => vec![options::measure(&stand(), plan)],
         Case::Renewals => vec![renewals::measure(&stand(), plan)],
         Case::Adopted => vec![adopted::measure(parts, plan, arguments.former.as_deref())],
+        Case::Redisson => vec![redisson::measure(parts, plan)],
         Case::Cluster => vec![cluster::measure(parts, &arguments.plan(&["1", "64", "1x64"]))],
         Case::Dead => vec![dead::measure(parts, plan)],
         Case::Trouble => vec![trouble::measure(parts, plan)],

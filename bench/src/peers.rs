@@ -38,7 +38,7 @@ pub struct Peer {
 /// Starts the helper program of each Redlock library in `tests/peers`, in name order. Returns the libraries that are
 /// ready, and an error message for each of the others.
 pub fn start(stand: &Stand) -> (Vec<Peer>, Vec<String>) {
-    programs::start_each(&folder(), |name, run| Peer::start(stand, name, run))
+    programs::start_each(&folder(), |name, run| Peer::start(stand, name, run, &stand.primary_ports()))
 }
 
 fn folder() -> PathBuf {
@@ -51,11 +51,19 @@ impl Peer {
     /// # Errors
     /// Fails if the program cannot be started or does not become ready.
     pub fn start_one(stand: &Stand, name: &str) -> Result<Self, String> {
-        Self::start(stand, name, &folder().join(name).join("run")).map_err(|reason| format!("{name}: {reason}"))
+        Self::start_on(stand, name, &stand.primary_ports())
     }
 
-    fn start(stand: &Stand, name: &str, run: &Path) -> Result<Self, String> {
-        let ports: Vec<String> = stand.primary_ports().iter().map(u16::to_string).collect();
+    /// Like `start_one`, with the servers at `ports` in place of the primaries.
+    ///
+    /// # Errors
+    /// Fails as `start_one` does.
+    pub fn start_on(stand: &Stand, name: &str, ports: &[u16]) -> Result<Self, String> {
+        Self::start(stand, name, &folder().join(name).join("run"), ports).map_err(|reason| format!("{name}: {reason}"))
+    }
+
+    fn start(stand: &Stand, name: &str, run: &Path, ports: &[u16]) -> Result<Self, String> {
+        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         Self::start_with(stand, name, run, &[("PRIMARY_PORTS".to_owned(), ports.join(" "))])
     }
 

@@ -8,15 +8,18 @@
 //! error that names it. It is never relayed, because the lock is not on the upstream.
 //!
 //! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
-//! handles their writes to other keys.
+//! handles their writes to other keys. `hash_value` stores a re-entrant lock, and `redisson` has what is particular to
+//! that library.
 //!
 //! This crate does no I/O and reads no clock.
 
 mod deferred;
+mod hash_value;
 mod hashes;
 pub mod limits;
 mod lua;
 mod one_key;
+mod redisson;
 mod scripts;
 
 use std::collections::{BTreeSet, HashMap};
@@ -30,10 +33,11 @@ use redlock_resp::{CommandError, Reply, glob, parse_integer as integer, printabl
 
 pub use self::deferred::DeferredWrite;
 use self::lua::{Access, Invocation, Lua};
-pub use self::one_key::{Consulted, Evaluated, HeldKey, KeyChange};
-use self::one_key::{OneKey, deletes, writes};
+pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
+use self::one_key::{OneKey, deletes, is_hash_command, writes};
+pub use self::redisson::{Renewals, Watchdog};
 pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
-use crate::limits::KEYS_PER_COMMAND;
+use crate::limits::{KEYS_PER_COMMAND, WAITER_RETRY_MS};
 
 /// Maximum number of bytes of a client's argument that an error or a log line shows.
 const SHOWN_BYTES: usize = 128;
@@ -62,6 +66,11 @@ impl Adopt {
     /// Returns whether `key` matches a pattern of the `adopt` setting.
     pub fn matches(&self, key: &[u8]) -> bool {
         glob_matches(&self.patterns, key)
+    }
+
+    /// Returns whether `key` is the latch of an adopted lock, which is stored in that lock and not on the upstream.
+    pub fn has_latch(&self, key: &[u8]) -> bool {
+        redisson::locks_of_latch(key).any(|lock| self.matches(lock))
     }
 
     /// Returns the key patterns of the `adopt` setting, joined by commas and truncated for the log.
@@ -96,6 +105,37 @@ impl Adopt {
         }
     }
 
+    /// Parses a call of Redisson's watchdog. Returns `None` if the request is anything else.
+    pub fn read_renewals(
+        &self,
+        request: &[Bytes],
+        longest_key: usize,
+        texts: &ScriptTexts,
+    ) -> Option<Result<Renewals, CommandError>> {
+        let [command, script, count, rest @ ..] = request else { return None };
+        let watchdog = Watchdog::of(command, script)?;
+        let (keys, arguments) = rest.split_at(rest.len() / 2);
+        let is_well_formed = integer(count) == keys.len().try_into().ok() && arguments.len() == keys.len() + 1;
+        let (ttl, fields) = match (watchdog, arguments.split_first().filter(|_| is_well_formed)) {
+            (Watchdog::Batch, None) => return Some(Err(CommandError::Syntax)),
+            (Watchdog::Batch, arguments) => arguments?,
+            (Watchdog::Single, arguments) => arguments.filter(|_| keys.len() == 1)?,
+        };
+        let call = |script: &'static str, locks: &[(&Bytes, &Bytes)]| -> Vec<Bytes> {
+            let arguments = locks.iter().map(|lock| lock.0).chain([ttl]).chain(locks.iter().map(|lock| lock.1));
+            let head = ["EVAL".into(), script.into(), locks.len().to_string().into()];
+            head.into_iter().chain(arguments.map(|word| Bytes::copy_from_slice(word))).collect()
+        };
+        let (adopted, relayed): (Vec<_>, Vec<_>) = keys.iter().zip(fields).partition(|(key, _)| self.matches(key));
+        let read = |lock| self.read(&call(Watchdog::RENEW_ONE, &[lock]), longest_key, texts);
+        Some(adopted.into_iter().map(read).collect::<Result<_, _>>().map(|adopted| Renewals {
+            watchdog,
+            adopted,
+            relayed: (!relayed.is_empty()).then(|| call(Watchdog::RENEW_ALL, &relayed)),
+            is_adopted: keys.iter().map(|key| self.matches(key)).collect(),
+        }))
+    }
+
     /// Parses a command or script call on an adopted key. `longest_key` is the maximum key length in bytes, and `texts`
     /// resolves `EVALSHA` digests. The result is a copy, and does not keep the read buffer alive.
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
@@ -114,7 +154,7 @@ impl Adopt {
             }
         };
         let resource = Resource::new(key, longest_key)?;
-        Ok(LockCode { name, resource, instructions, watch: None, protects_holder: self.protects_holder })
+        Ok(LockCode { protects_holder: self.protects_holder, ..LockCode::new(name, resource, instructions) })
     }
 
     /// Parses `EVAL script numkeys key … argument …`, `EVALSHA digest …` or one of their read-only variants into an
@@ -147,6 +187,7 @@ impl Adopt {
             None => texts.text(digest),
         };
         let Some(text) = text else { return Ok(Instruction::UnknownScript) };
+        redisson::check_type(key, text.as_deref().unwrap_or_default(), &keys)?;
         let lua = text.and_then(|text| Lua::parse(&text)).map_err(|reason| digest.refused(key, reason))?;
         let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
         let patterns = Arc::clone(&self.patterns);
@@ -167,7 +208,7 @@ fn xx_as_ifeq(mut words: Vec<Bytes>) -> Vec<Bytes> {
 }
 
 fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
-    patterns.iter().any(|pattern| glob::matches_key(pattern, key))
+    patterns.iter().any(|pattern| glob::matches_key(pattern, key)) && !redisson::is_auxiliary(key)
 }
 
 /// Formats a client's argument for an error or the log.
@@ -193,6 +234,8 @@ pub struct LockCode {
     pub watch: Option<Arc<LockWatch>>,
     /// Whether the code is refused if it would replace the holder's value with another.
     pub protects_holder: bool,
+    /// When the proxy read the request, if that is known.
+    pub arrived: Option<Moment>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -212,9 +255,13 @@ impl fmt::Debug for LockCode {
 }
 
 impl LockCode {
+    fn new(name: &'static str, resource: Resource, instructions: Vec<Instruction>) -> Self {
+        Self { name, resource, instructions, watch: None, protects_holder: false, arrived: None }
+    }
+
     /// Creates an empty transaction on a watched lock. It runs only if the lock has not changed since WATCH.
     pub fn guarded(resource: Resource, watch: Arc<LockWatch>) -> Self {
-        Self { name: "exec", resource, instructions: Vec::new(), watch: Some(watch), protects_holder: false }
+        Self { watch: Some(watch), ..Self::new("exec", resource, Vec::new()) }
     }
 
     /// Whether this is a transaction that must be aborted because its watched lock has changed.
@@ -231,13 +278,7 @@ impl LockCode {
     /// Creates the instruction for a `PUBLISH` that is queued in a transaction on the lock `resource`.
     pub fn publish(resource: Resource, channel: &[u8], message: &[u8]) -> Self {
         let words = [b"PUBLISH", channel, message].map(Bytes::copy_from_slice).into();
-        Self {
-            name: "publish",
-            resource,
-            instructions: vec![Instruction::Command(words)],
-            watch: None,
-            protects_holder: false,
-        }
+        Self::new("publish", resource, vec![Instruction::Command(words)])
     }
 
     /// Creates the instructions `GET` and `PTTL` for the lock `resource`, so that both are answered from a single read
@@ -245,7 +286,7 @@ impl LockCode {
     pub fn value_and_expiry(resource: Resource) -> Self {
         let key = Bytes::copy_from_slice(resource.as_bytes());
         let instructions = ["get", "pttl"].map(|name| Instruction::Command(vec![name.into(), key.clone()])).into();
-        Self { name: "get", resource, instructions, watch: None, protects_holder: false }
+        Self::new("get", resource, instructions)
     }
 
     /// Appends the instructions of `next`, a later command on the same lock in a `MULTI` transaction.
@@ -270,19 +311,48 @@ impl LockCode {
     /// fail.
     pub fn evaluate(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Evaluated, CommandError> {
         let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
-        let replies = self.instructions.iter().map(|instruction| match instruction {
-            Instruction::Command(words) => key.run(words),
-            Instruction::Script(lua, call) => lua.evaluate(call, &mut key),
-            Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),
-        });
-        let replies = replies.collect::<Result<_, _>>()?;
-        key.finish(replies)
+        let replies = self.run(&mut key)?;
+        let mut evaluated = key.finish(replies)?;
+        // A waiter sleeps for the ttl that it is told, unless a release is published. `RBREAK`, `RUNLOCK` and a release
+        // with an unknown outcome publish nothing.
+        if let ([Reply::Integer(left_ms)], Some(held)) = (&mut evaluated.replies[..], held)
+            && (evaluated.consulted, &evaluated.change) == (Consulted::Expiry, &KeyChange::Nothing)
+            && held.left_ms() == u64::try_from(*left_ms).ok()
+            && self.evaluate(None, now_ms).is_ok_and(|on_free| on_free.count_change.is_some())
+        {
+            *left_ms = (*left_ms).clamp(*WAITER_RETRY_MS.start(), *WAITER_RETRY_MS.end());
+        }
+        Ok(evaluated)
     }
 
-    /// Returns whether these instructions consist of exactly one Redis command, and not of a script or several
-    /// commands.
+    fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {
+        let replies = self.instructions.iter().map(|instruction| match instruction {
+            Instruction::Command(words) => key.run(words),
+            Instruction::Script(lua, call) => lua.evaluate(call, key),
+            Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),
+        });
+        replies.collect()
+    }
+
+    /// Returns whether the client may be told to resend this code after a failure that had no effect.
+    ///
+    /// Older versions of Redisson, such as 3.17, answer one `TRYAGAIN` with all their resends, even if the first of them
+    /// succeeds. They use no latch and no `EVALSHA`.
+    pub fn may_be_resent(&self) -> bool {
+        let mut key = OneKey::new(self.resource.as_bytes(), None, Some(0));
+        let _ = self.run(&mut key);
+        let counts = |instruction: &Instruction| match instruction {
+            Instruction::Script(lua, _) => lua.literals().any(|name| name.eq_ignore_ascii_case(b"hincrby")),
+            Instruction::Command(_) | Instruction::UnknownScript => false,
+        };
+        let (is_unlatched, is_entry) = (key.uses_hash && !key.is_latched, key.is_held());
+        !(is_unlatched && self.instructions.iter().any(counts)) || (is_entry && self.name == "evalsha")
+    }
+
+    /// Returns whether these instructions consist of exactly one Redis command on a string, and not of a script or
+    /// several commands.
     pub fn is_one_command(&self) -> bool {
-        matches!(self.instructions[..], [Instruction::Command(_)])
+        matches!(self.instructions[..], [Instruction::Command(_)]) && !is_hash_command(self.name)
     }
 
     /// Returns whether the client does not `WATCH` the lock and no instruction names a write command, even in a

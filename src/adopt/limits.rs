@@ -1,5 +1,7 @@
 //! The limits on lock code.
 
+use std::ops::RangeInclusive;
+
 pub use redlock_resp::limits::*;
 
 /// Maximum size of a relayed Lua script, in bytes, that is analyzed to report that it implements a lock, when no keys
@@ -25,3 +27,7 @@ pub const SCRIPTS_CACHED: usize = 1_024;
 /// upstream to execute afterwards. The limit applies per script, and per connection together with the proxy's own
 /// requests in flight. Further writes are dropped and counted.
 pub const DEFERRED_WRITES: usize = 128;
+
+/// The range of the ttl that a waiter for a hash lock is told. The lower bound keeps it from spinning while the records
+/// outlive the lock.
+pub const WAITER_RETRY_MS: RangeInclusive<i64> = 20..=1_000;

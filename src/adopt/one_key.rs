@@ -5,12 +5,16 @@
 //! server, and are checked in the same order. The result is the difference between the key's initial and final state
 //! ([`KeyChange`]).
 
+mod hash;
+
 use std::fmt;
 
 use bytes::Bytes;
 use redlock_core::lock::fingerprint;
 use redlock_resp::{CommandError, Reply, parse_integer as integer};
 
+pub(super) use self::hash::is_hash_command;
+use crate::hash_value::HashValue;
 use crate::{DeferredWrite, refused, shown};
 
 /// The commands that only read their key.
@@ -43,12 +47,13 @@ const MAX_EXPIRY_MS: i64 = i64::MAX / 2;
 /// Returns the lower-case form of the command `name` if the proxy supports that command on a lock key, and otherwise
 /// `None`.
 pub(super) fn known(name: &[u8]) -> Option<&'static str> {
-    READING.iter().chain(&WRITING).copied().find(|known| known.as_bytes().eq_ignore_ascii_case(name))
+    let mut names = [&READING[..], &WRITING, &hash::READING, &hash::WRITING].into_iter().flatten().copied();
+    names.find(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Whether this is one of the commands that may change a lock.
 pub(super) fn writes(name: &[u8]) -> bool {
-    WRITING.iter().any(|writing| writing.as_bytes().eq_ignore_ascii_case(name))
+    WRITING.iter().chain(&hash::WRITING).any(|writing| writing.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Whether this is `DEL` or `UNLINK`, whose arguments are all keys.
@@ -90,6 +95,22 @@ impl HeldKey {
     pub fn by_record(record: &[u8], left_ms: u64) -> Self {
         let by = if record.is_empty() { HeldBy::NonString } else { HeldBy::Token };
         Self { value: fingerprint(record).into(), left_ms: Some(left_ms), by }
+    }
+
+    pub(super) fn left_ms(&self) -> Option<u64> {
+        self.left_ms
+    }
+
+    fn is_hash(&self) -> bool {
+        HashValue::is_marked(&self.value)
+    }
+
+    /// Returns whether both states have the same holder: the same value or, in a hash, the same field.
+    fn has_holder_of(&self, other: &Self) -> bool {
+        match (HashValue::parse(&self.value), HashValue::parse(&other.value)) {
+            (Some(one), Some(other)) => one.field == other.field,
+            _ => self.value == other.value,
+        }
     }
 }
 
@@ -137,6 +158,15 @@ pub enum Consulted {
     Expiry,
 }
 
+/// A change of a hash lock's count, including the first entry and the release. Unlike a change of a string lock, it takes
+/// effect again if the client resends it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CountChange {
+    /// The script stores its result in a latch, by which it recognizes a resent call.
+    Latched,
+    Unlatched,
+}
+
 /// The result of evaluating an application's commands or scripts against one observed state of a lock: their replies
 /// and their effects.
 #[derive(Clone, PartialEq)]
@@ -146,6 +176,8 @@ pub struct Evaluated {
     pub change: KeyChange,
     /// Whether the change replaces the holder's value with a different one.
     pub replaces_holder: bool,
+    /// Set if the change is to the count of a hash lock.
+    pub count_change: Option<CountChange>,
     /// Writes to other keys, and `PUBLISH` commands, to send to the upstream once the change to the lock has been
     /// applied.
     pub deferred: Vec<DeferredWrite>,
@@ -154,6 +186,7 @@ pub struct Evaluated {
 
 /// An in-memory simulation of a Redis server with a single key, the lock. An application's lock commands and scripts
 /// run against it to determine their replies and effects.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the commands that have run")]
 pub(super) struct OneKey<'a> {
     name: &'a [u8],
     /// The Unix time in milliseconds according to the primaries' clocks, or `None` if none has reported it yet.
@@ -168,6 +201,10 @@ pub(super) struct OneKey<'a> {
     /// Whether the key was last written by `SETNX`, which cannot set an expiry. Only then may a lock be acquired
     /// without a ttl, since the client is expected to set one next.
     awaits_expiry: bool,
+    /// Whether a hash command has run on the lock.
+    pub(super) uses_hash: bool,
+    /// Whether a script has used a latch.
+    pub(super) is_latched: bool,
     consulted: Consulted,
     pub(super) deferred: Vec<DeferredWrite>,
 }
@@ -183,6 +220,8 @@ impl<'a> OneKey<'a> {
             is_expiry_set: false,
             is_written: false,
             awaits_expiry: false,
+            uses_hash: false,
+            is_latched: false,
             consulted,
             deferred,
         }
@@ -192,11 +231,24 @@ impl<'a> OneKey<'a> {
         self.name
     }
 
+    /// Returns whether the key is a shared lock, or of another type that lock code does not expect.
+    pub(super) fn is_opaque(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.by == HeldBy::NonString)
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.held.is_some()
+    }
+
     /// Compares the key's initial and final state, and returns the resulting change together with `replies`. Fails if
     /// the commands leave the key without an expiry (except after `SETNX` on a free key), or overwrite a lock that is
     /// held through `RLOCK` or a Redlock library.
     pub(super) fn finish(self, replies: Vec<Reply>) -> Result<Evaluated, CommandError> {
-        let replaces_holder = self.before.zip(self.held.as_ref()).is_some_and(|(old, new)| old.value != new.value);
+        let replaces_holder = self.before.zip(self.held.as_ref()).is_some_and(|(old, new)| !old.has_holder_of(new));
+        let is_hash = self.held.as_ref().or(self.before).is_some_and(HeldKey::is_hash);
+        if is_hash && self.held.as_ref().is_some_and(|held| held.left_ms.is_none()) && !replaces_holder {
+            return Err(self.breaks("the script or transaction that creates it sets an expiry"));
+        }
         let change = match (self.before, self.held) {
             (None, None) if self.is_written => KeyChange::Touch,
             (None, None) => KeyChange::Nothing,
@@ -214,7 +266,16 @@ impl<'a> OneKey<'a> {
             }
             _ => return Err(CommandError::AdoptedOverwrite(shown(self.name))),
         };
-        Ok(Evaluated { replies, change, replaces_holder, deferred: self.deferred, consulted: self.consulted })
+        let count_change = (is_hash && !matches!(change, KeyChange::Nothing | KeyChange::Renew(_)))
+            .then_some(if self.is_latched { CountChange::Latched } else { CountChange::Unlatched });
+        Ok(Evaluated {
+            replies,
+            change,
+            replaces_holder,
+            count_change,
+            deferred: self.deferred,
+            consulted: self.consulted,
+        })
     }
 
     /// Runs the Redis command `words` against the in-memory lock key, and returns its reply. `Err` refuses the whole
@@ -231,6 +292,9 @@ impl<'a> OneKey<'a> {
         if key != self.name {
             return Err(refused(command, self.name));
         }
+        if is_hash_command(name) {
+            return self.run_on_hash(name, words);
+        }
         let truth = |is_so: bool| Reply::Integer(is_so.into());
         Ok(match (name, words) {
             ("get", []) => self.get()?,
@@ -242,21 +306,21 @@ impl<'a> OneKey<'a> {
             ("ttl", []) => self.left(|millis| millis.saturating_add(500) / 1_000),
             ("pttl", []) => self.left(|millis| millis),
             ("set", [value, options @ ..]) => self.set(value, options)?,
-            ("mset", [value]) => self.write(value, None),
-            ("setex", [time, value]) => self.write(value, Some(self.parse_ttl(name, b"ex", time)?)),
-            ("psetex", [time, value]) => self.write(value, Some(self.parse_ttl(name, b"px", time)?)),
+            ("mset", [value]) => self.write(value, None)?,
+            ("setex", [time, value]) => self.write(value, Some(self.parse_ttl(name, b"ex", time)?))?,
+            ("psetex", [time, value]) => self.write(value, Some(self.parse_ttl(name, b"px", time)?))?,
             ("setnx" | "msetnx", [_]) if self.exists() => truth(false),
             ("setnx" | "msetnx", [value]) => {
-                self.write(value, None);
+                self.write(value, None)?;
                 self.awaits_expiry = true;
                 truth(true)
             }
             ("del" | "unlink" | "delex", []) => truth(self.delete()),
             ("getdel", []) => (self.get()?, self.delete()).0,
             ("getex", options) => self.get_and_expire(options)?,
-            ("delifeq", [value]) => truth(self.is_held_by(value) && self.delete()),
+            ("delifeq", [value]) => truth(self.is_held_by(value)? && self.delete()),
             ("delex", [option, value]) if option.eq_ignore_ascii_case(b"ifeq") => {
-                truth(self.is_held_by(value) && self.delete())
+                truth(self.is_held_by(value)? && self.delete())
             }
             ("expire", [time, options @ ..]) => truth(self.expire(name, b"ex", time, options)?),
             ("pexpire", [time, options @ ..]) => truth(self.expire(name, b"px", time, options)?),
@@ -299,18 +363,19 @@ impl<'a> OneKey<'a> {
     }
 
     /// Returns the reply to `TYPE` for the lock key: `none` if it is free, `zset` for a shared lock, which the
-    /// primaries store as a sorted set, and otherwise `string`.
+    /// primaries store as a sorted set, and otherwise `hash` or `string`.
     fn type_name(&mut self) -> &'static str {
-        match self.consult(Consulted::Value).map(|held| held.by) {
+        match self.consult(Consulted::Value) {
             None => "none",
-            Some(HeldBy::Value | HeldBy::Token) => "string",
-            Some(HeldBy::NonString) => "zset",
+            Some(HeldKey { by: HeldBy::NonString, .. }) => "zset",
+            Some(held) if held.is_hash() => "hash",
+            Some(_) => "string",
         }
     }
 
     fn value(&mut self) -> Result<Option<Bytes>, CommandError> {
         match self.consult(Consulted::Value) {
-            Some(HeldKey { by: HeldBy::NonString, .. }) => Err(CommandError::WrongType),
+            Some(held) if held.by == HeldBy::NonString || held.is_hash() => Err(CommandError::WrongType),
             held => Ok(held.map(|held| held.value.clone())),
         }
     }
@@ -319,8 +384,11 @@ impl<'a> OneKey<'a> {
         Ok(self.value()?.map_or(Reply::Null, Reply::Bulk))
     }
 
-    fn is_held_by(&mut self, value: &Bytes) -> bool {
-        self.consult(Consulted::Value).is_some_and(|held| held.by == HeldBy::Value && held.value == value)
+    fn is_held_by(&mut self, value: &Bytes) -> Result<bool, CommandError> {
+        match self.consult(Consulted::Value) {
+            Some(held) if held.is_hash() => Err(CommandError::WrongType),
+            held => Ok(held.is_some_and(|held| held.by == HeldBy::Value && held.value == value)),
+        }
     }
 
     /// Implements `GETRANGE` on the lock's value. Both bounds are inclusive, and negative ones count from the end.
@@ -343,11 +411,14 @@ impl<'a> OneKey<'a> {
 
     /// Sets the in-memory lock key to `value` with a ttl of `left_ms`, and returns `OK`. `None` means no expiry, and a
     /// ttl of zero deletes the key.
-    fn write(&mut self, value: &Bytes, left_ms: Option<u64>) -> Reply {
+    fn write(&mut self, value: &Bytes, left_ms: Option<u64>) -> Result<Reply, CommandError> {
+        if HashValue::is_marked(value) {
+            return Err(CommandError::AdoptedMark(shown(self.name)));
+        }
         self.consult(Consulted::Value);
         (self.is_written, self.is_expiry_set, self.awaits_expiry) = (true, true, false);
         self.held = (left_ms != Some(0)).then(|| HeldKey { value: value.clone(), left_ms, by: HeldBy::Value });
-        Reply::OK
+        Ok(Reply::OK)
     }
 
     /// Converts `time`, in the unit of a SET option (EX, PX, EXAT or PXAT), to milliseconds from now. Returns 0 for a
@@ -395,7 +466,7 @@ impl<'a> OneKey<'a> {
         };
         let previous = get.map(|_| self.get()).transpose()?;
         let may_write = match condition {
-            Some((_, Some(expected))) => self.is_held_by(expected),
+            Some((_, Some(expected))) => self.is_held_by(expected)?,
             // Lock code renews with `XX`, and must not fail with an error once RLOCK has the lock.
             Some((option, None)) if option == b"xx" => {
                 self.consult(Consulted::Value).is_some_and(|held| held.by == HeldBy::Value)
@@ -406,7 +477,7 @@ impl<'a> OneKey<'a> {
         if !may_write {
             return Ok(previous.unwrap_or(Reply::Null));
         }
-        let written = self.write(value, left_ms);
+        let written = self.write(value, left_ms)?;
         self.is_expiry_set = is_expiry_set;
         Ok(previous.unwrap_or(written))
     }
@@ -432,8 +503,8 @@ impl<'a> OneKey<'a> {
         if left_ms.is_none() && self.held.as_ref().is_some_and(|held| held.left_ms.is_none()) {
             return Ok(reply);
         }
-        if left_ms == Some(0) || self.is_held_by(value) {
-            self.write(value, left_ms);
+        if left_ms == Some(0) || self.is_held_by(value)? {
+            self.write(value, left_ms)?;
         }
         Ok(reply)
     }

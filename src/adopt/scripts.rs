@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use bytes::Bytes;
 use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer as integer};
 
+use crate::hash_value::HashValue;
 use crate::hashes::hash_keys;
 use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
 use crate::lua::{self, Access, Invocation, KeyTemplate, Lua, NAME_PART_BYTES};
@@ -312,13 +313,17 @@ fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
         access: Access::ReadWrite,
         patterns: Arc::new([]),
     };
-    let changes = |holder: Option<Bytes>| {
+    let change = |holder: Option<Bytes>| {
         let (held, name) = (holder.map(|value| HeldKey::by_value(value, 1_000)), WORD);
         let mut key = OneKey::new(&name, held.as_ref(), Some(0));
         lua.evaluate(&call, &mut key).ok()?;
-        Some(key.finish(Vec::new()).ok()?.change != KeyChange::Nothing)
+        key.finish(Vec::new()).ok().map(|evaluated| (evaluated.change != KeyChange::Nothing, evaluated.count_change))
     };
-    changes(Some("0".into())) == Some(false) && [changes(None), changes(Some(WORD))].contains(&Some(true))
+    let changes = |holder| change(holder).map(|(changes, _)| changes);
+    match change(None) {
+        Some((_, Some(_))) => changes(Some(HashValue::new("0".into(), 1).encode())) == Some(false),
+        _ => changes(Some("0".into())) == Some(false) && [changes(None), changes(Some(WORD))].contains(&Some(true)),
+    }
 }
 
 /// An operator's description of a script that cannot be evaluated, such as `extend value ttl_ms -> 1 0 0`. It is

@@ -20,6 +20,9 @@ pub const ADOPTED_EXTENSIONS: usize = 4;
 /// The minimum time for which a command or script on an adopted lock is retried when it conflicts with other clients'
 /// changes to the key.
 pub const ADOPTED_RETRY_TIME: Duration = Duration::from_secs(2);
+/// How long after a request's arrival a change of a hash lock's count may start. Redisson gives up after 3 s, and older
+/// versions then resend the request.
+pub const COUNT_CHANGE_TIME: Duration = Duration::from_secs(2);
 /// Upper bound of the random backoff before the first retry of a command on an adopted lock.
 pub const ADOPTED_BACKOFF: Duration = Duration::from_millis(4);
 

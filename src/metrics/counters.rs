@@ -160,6 +160,8 @@ counters! {
     Counter adopted_without_expiry,
     /// Adopted locks that the client neither gave an expiry nor released before they ended.
     Counter adopted_ended_unreleased,
+    /// Renewals by Redisson's watchdog that were reported as successful although their result is unknown.
+    Counter adopted_renewals_undecided,
     /// Lock commands and scripts, such as SET NX PX, that were relayed to the upstream because their key is not
     /// adopted.
     Counter unadopted_locks,

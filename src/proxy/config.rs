@@ -233,6 +233,8 @@ pub enum UpstreamDown {
     Close,
     /// While the upstream is unreachable, a command that needs it gets an `UPSTREAMDOWN` error.
     Error,
+    /// Like `Error`, but the proxy answers `PING`, so that clients which check their connections with it keep them.
+    Ping,
 }
 
 /// `upstream_sharing`: whether different clients' stateless, non-blocking commands are multiplexed over shared upstream

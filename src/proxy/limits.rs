@@ -21,6 +21,8 @@ pub const ADOPTED_QUEUED_BYTES: usize = 256 * 1024;
 pub const ADOPTED_WARNINGS: usize = 256;
 /// Maximum number of configured keys and patterns of adopted locks.
 pub const ADOPTED_PATTERNS: usize = 256;
+/// How long the proxy waits for a renewal by Redisson's watchdog before it replies. Redisson gives up after 3 s.
+pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of configured users.
 pub const USERS: usize = 256;
 /// Maximum length of a user's name, in bytes.

@@ -442,6 +442,11 @@ impl Session {
         match &mut command {
             LockCommand::Rbreak(command) => command.client = self.connection.client().named(),
             LockCommand::ApplyPrimaries(command) => command.client = self.connection.client().named(),
+            LockCommand::Adopted(command) => {
+                if let Some(relay) = &mut self.relay {
+                    relay.relay_renewals(command, &self.service, &self.connection);
+                }
+            }
             _ => {}
         }
         self.service.log_once.note(&command, self.connection.client());

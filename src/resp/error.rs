@@ -16,6 +16,10 @@ use crate::limits::{ADOPTED_VALUE_BYTES, KEYS_PER_COMMAND, LISTED_LOCKS, OWNER_B
 const RAISE: &str = "for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it (SIGHUP), or restart \
                      the proxy with --set max_ttl_ms=N";
 
+/// The advice for lock code on a hash that the proxy refuses.
+pub const HASH_REMEDY: &str =
+    "keep one field with a count in the hash, in a script that the proxy can evaluate, or leave the key out of `adopt`";
+
 /// Maximum number of bytes of client input that an error reply quotes. It applies to the command name, and separately
 /// to all arguments together.
 const SHOWN_BYTES: usize = 128;
@@ -140,6 +144,22 @@ pub enum CommandError {
         "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedHolder(String),
+    /// Lock code would break a rule of hash locks. Contains the key and the rule.
+    #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries, which can be a hash only if {1}")]
+    AdoptedHash(String, &'static str),
+    /// A string for this adopted key begins like the stored form of a hash lock.
+    #[error(r"ERR the value for '{0}' begins with \0hash\0, which the proxy's setting `adopt` reserves for hashes")]
+    AdoptedMark(String),
+    /// A script belongs to a lock type of Redisson that cannot be adopted.
+    #[error("ERR Redisson's {name} is not run on '{key}', which the proxy's setting `adopt` makes a lock: {remedy}")]
+    AdoptedType {
+        /// The name of the lock type.
+        name: &'static str,
+        /// The lock key on which the script was refused.
+        key: String,
+        /// What to use instead.
+        remedy: &'static str,
+    },
     /// A transaction on an adopted key is not supported. Contains the key, and a sentence for the client that says why.
     #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
     AdoptedTransaction(String, &'static str),
@@ -286,6 +306,9 @@ impl CommandError {
             Self::AdoptedScript { .. } => {
                 "declare in `adopt_scripts` what the script does, or leave the key out of `adopt`"
             }
+            Self::AdoptedHash(..) => HASH_REMEDY,
+            Self::AdoptedMark(_) => "begin the value with other bytes, or leave the key out of `adopt`",
+            Self::AdoptedType { remedy, .. } => remedy,
             Self::AdoptedNoExpiry(_) => "give the lock an expiry, or leave the key out of `adopt`",
             Self::AdoptedOverwrite(_) => "delete the key and take it with NX, or leave it out of `adopt`",
             Self::AdoptedHolder(_) => "delete the key and take it with NX, or set `adopt_overwrite: true`",

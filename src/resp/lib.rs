@@ -31,7 +31,7 @@ pub use redis_protocol::redis_keyslot as key_slot;
 pub use self::answer::{Answer, AnswerReader, info_field};
 pub use self::boundary::{ReplyError, ReplyScanner, Scan};
 pub use self::delimiter::{Advance, Extent, Head, NextWord, Peeked, RequestDelimiter, Word, Words};
-pub use self::error::{CommandError, ErrorKind, printable};
+pub use self::error::{CommandError, ErrorKind, HASH_REMEDY, printable};
 pub use self::integer::{parse_integer, write_bulk, write_header};
 pub use self::reply::{Reply, Version, encode_push};
 pub use self::request::{ProtocolError, Request, RequestDecoder, RequestLimits, encode_request};

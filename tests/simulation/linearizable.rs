@@ -222,7 +222,13 @@ impl Connection for Session {
                 error if error.is_error_with("TRYAGAIN") => return Response::Failed,
                 error => error,
             },
-            Some(Err(Unserved::NoQuorum(_))) if self.around.canary == Some(Canary::ErrorMeansNoEffect) => {
+            // These errors invite the client to resend a count change, so they must have had no effect.
+            Some(Err(Unserved::NotRun(_) | Unserved::Later(_) | Unserved::NoQuorum(_))) if request.changes_count() => {
+                return Response::NotSent;
+            }
+            Some(Err(Unserved::NoQuorum(_) | Unserved::Unrepeatable(_)))
+                if self.around.canary == Some(Canary::ErrorMeansNoEffect) =>
+            {
                 return Response::NotSent;
             }
             Some(Err(_)) | None => return Response::Failed,
@@ -267,7 +273,7 @@ enum Failure {
 async fn world(seed: u64, profile: Option<Profile>, canary: Option<Canary>) -> Result<Summary, (Failure, String)> {
     let (mut random, conditions, counters) = (Random::stream(seed, 3), Conditions::of(seed), Arc::default());
     let plan = conditions.plan(seed, canary, &mut random);
-    let by_seed = if random.percent(50) { Profile::Mixed } else { random.pick(&Profile::ALL) };
+    let by_seed = if random.percent(50) { Profile::Mixed } else { random.pick(&Profile::STRINGS) };
     let profile = profile.unwrap_or(by_seed);
     let (around, _driver) = begin(&plan, &mut random, &counters);
     let world = &around.world;
@@ -374,6 +380,18 @@ fn adopted_locks_are_linearizable_in_every_world() {
     }
 }
 
+#[test]
+fn hash_locks_are_linearizable_and_safe_to_resend() {
+    let seeds = 0..from_environment("REDLOCK_SEEDS").unwrap_or(SEEDS.div_ceil(4));
+    let mut total = Summary::default();
+    for seed in from_environment("REDLOCK_SEED").map_or(seeds, |seed| seed..seed + 1) {
+        let outcome = on_a_paused_clock(world(seed, Some(Profile::Reentrant), None));
+        total += outcome.unwrap_or_else(|(failure, what)| panic!("REDLOCK_SEED={seed}: {failure:?}:\n{what}"));
+    }
+    println!("{total:?}");
+    assert!(total.grants * 20 >= total.operations, "too few grants: {total:?}");
+}
+
 /// Asserts that the deliberate bug `canary` produces a non-linearizable history for some seed with these `conditions`.
 #[track_caller]
 fn must_be_caught(canary: Canary, profile: Profile, conditions: Conditions) {
@@ -397,6 +415,11 @@ fn equal_values_that_add_up_are_caught() {
 #[test]
 fn an_error_that_hides_an_effect_is_caught() {
     must_be_caught(Canary::ErrorMeansNoEffect, Profile::EqualValues, Conditions::Faults);
+}
+
+#[test]
+fn a_count_change_that_is_resent_after_an_effect_is_caught() {
+    must_be_caught(Canary::ErrorMeansNoEffect, Profile::Reentrant, Conditions::Faults);
 }
 
 #[test]

@@ -9,8 +9,8 @@ use super::value::LuaValue;
 use super::{Access, Halt};
 use crate::deferred::{CommandTarget, is_deferrable};
 use crate::limits::DEFERRED_WRITES;
-use crate::one_key::writes;
-use crate::{DeferredWrite, shown};
+use crate::one_key::{deletes, writes};
+use crate::{DeferredWrite, redisson, shown};
 
 impl Evaluation<'_, '_> {
     /// Runs the command of a `redis.call` or `redis.pcall` and returns its reply. Returns `None` for a write to a key
@@ -31,31 +31,23 @@ impl Evaluation<'_, '_> {
             }
             self.has_selected |= name.eq_ignore_ascii_case(b"select");
         }
+        if let [name, key, ..] = &words[..]
+            && redisson::is_latch(key)
+            && !deletes(name)
+        {
+            return in_script(self.key.run_on_latch(&words)).map(Some);
+        }
         match CommandTarget::of(&words, self.key.name(), self.patterns) {
-            CommandTarget::Lock => self.run_on_lock(&words).map(Some),
+            CommandTarget::Lock => in_script(self.key.run(&words)).map(Some),
             CommandTarget::OtherLock(key) => {
                 Err(Halt::Unsupported(format!("it also writes '{}', which is adopted as well", shown(&key))))
             }
             CommandTarget::Upstream { write, deletes_lock } => {
                 if deletes_lock {
-                    self.run_on_lock(&["del".into(), Bytes::copy_from_slice(self.key.name())])?;
+                    in_script(self.key.run(&["del".into(), Bytes::copy_from_slice(self.key.name())]))?;
                 }
                 self.defer(write).map(|()| None)
             }
-        }
-    }
-
-    fn run_on_lock(&mut self, words: &[Bytes]) -> Result<Reply, Halt> {
-        match self.key.run(words) {
-            Ok(reply) => Ok(reply),
-            Err(CommandError::Arity(_)) => {
-                Ok(Reply::Error("ERR Wrong number of args calling Redis command from script".into()))
-            }
-            Err(CommandError::AdoptedCommand { command, .. }) => Err(Halt::Unsupported(format!(
-                "its {command} cannot be had over several primaries, where a lock is one key with a value and an expiry"
-            ))),
-            Err(error @ CommandError::AdoptedClock) => Err(Halt::Refused(error)),
-            Err(mistake) => Ok(mistake.into()),
         }
     }
 
@@ -69,5 +61,22 @@ impl Evaluation<'_, '_> {
         }
         self.key.deferred.push(write);
         Ok(())
+    }
+}
+
+/// Converts the result of a command on the lock into what `redis.call` sees, or into the refusal of the whole script.
+fn in_script(result: Result<Reply, CommandError>) -> Result<Reply, Halt> {
+    match result {
+        Ok(reply) => Ok(reply),
+        Err(CommandError::Arity(_)) => {
+            Ok(Reply::Error("ERR Wrong number of args calling Redis command from script".into()))
+        }
+        Err(CommandError::AdoptedCommand { command, .. }) => Err(Halt::Unsupported(format!(
+            "its {command} cannot be had over several primaries, where a lock is one key with a value and an expiry"
+        ))),
+        Err(error @ (CommandError::AdoptedClock | CommandError::AdoptedHash(..) | CommandError::AdoptedMark(_))) => {
+            Err(Halt::Refused(error))
+        }
+        Err(mistake) => Ok(mistake.into()),
     }
 }

@@ -89,7 +89,7 @@ impl Evaluation<'_, '_> {
         let bad_argument = || Halt::BadArgument(reason());
         let value = match (builtin, arguments) {
             (Builtin::RedisCall | Builtin::RedisPcall, _) => match self.command(arguments)? {
-                Some(reply) if reply == CommandError::WrongType.into() => LuaValue::Opaque,
+                Some(reply) if self.key.is_opaque() && reply == CommandError::WrongType.into() => LuaValue::Opaque,
                 Some(Reply::Error(text)) if builtin == Builtin::RedisCall => {
                     return Err(Halt::ErrorReply(text.into_owned()));
                 }

@@ -21,6 +21,7 @@ mod take;
 mod watch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
@@ -35,10 +36,10 @@ use self::take::TakeOutcome;
 use super::inspect::Records;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, NoQuorum};
-use crate::adopt::{Consulted, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
+use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::backoff::Backoff;
 use crate::coordinator::release::WakeWaiters;
-use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME};
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, COUNT_CHANGE_TIME};
 use crate::lock::{
     DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource, Token, Ttl,
 };
@@ -58,6 +59,10 @@ pub enum Unserved {
     Refused(CommandError),
     /// The primaries reached no quorum, so the command may or may not have changed the key.
     NoQuorum(NoQuorum),
+    /// Like `NoQuorum`, but the command may have changed the count of a hash lock, and would change it again if resent.
+    Unrepeatable(NoQuorum),
+    /// The primaries reached no quorum, and the command has certainly had no effect.
+    NotRun(NoQuorum),
     /// The command failed without changing the key, and the client may retry it. The text gives the reason.
     Later(&'static str),
     /// The transaction was aborted because the lock key has changed since WATCH.
@@ -76,6 +81,7 @@ impl From<NoQuorum> for Unserved {
     }
 }
 
+const OVERDUE: Unserved = Unserved::Later("the command was not run, because its client may have given up by now");
 const CONTENDED: Unserved = Unserved::Later("this lock is contended, and the command was not run in time");
 
 /// The result of one try at running a command on an adopted lock. `Ok(None)` means that it had no effect, and the key
@@ -91,12 +97,15 @@ impl Coordinator {
         max_ttl: Ttl,
         client: &Arc<ClientPresence>,
     ) -> Result<Served, Unserved> {
+        let now = self.clock.now();
         let mut execution = Execution {
             coordinator: self,
             code,
             max_ttl,
             client,
-            deadline: self.clock.now().after(ADOPTED_RETRY_TIME.max(4 * self.rules.node_timeout)),
+            deadline: now.after(ADOPTED_RETRY_TIME.max(4 * self.rules.node_timeout)),
+            count_deadline: code.arrived.unwrap_or(now).after(COUNT_CHANGE_TIME),
+            count_change: None,
             backoff: Backoff::new(ADOPTED_BACKOFF),
             membership_backoff: MembershipBackoff::default(),
             obstacle: None,
@@ -111,7 +120,16 @@ impl Coordinator {
             // The client may have pipelined its transaction already.
             code.watch.iter().for_each(|watch| watch.mark_changed());
         }
-        served
+        match served {
+            Err(Unserved::NoQuorum(reason)) if execution.count_change == Some(CountChange::Unlatched) => {
+                Err(Unserved::Unrepeatable(reason))
+            }
+            served => served,
+        }
+    }
+
+    fn is_past(&self, deadline: Option<Moment>) -> bool {
+        deadline.is_some_and(|deadline| self.clock.now() > deadline)
     }
 
     /// Reads the key on all primaries. Returns once the replies determine its state, or every primary has replied or
@@ -131,6 +149,10 @@ struct Execution<'a> {
     client: &'a ClientPresence,
     /// The time after which the command is no longer retried, and fails because the lock is contended.
     deadline: Moment,
+    /// The time after which no change of a hash lock's count starts.
+    count_deadline: Moment,
+    /// Set if the latest try changes the count of a hash lock.
+    count_change: Option<CountChange>,
     backoff: Backoff,
     membership_backoff: MembershipBackoff,
     /// The distinct lock records read while waiting for another proxy's write to finish, and when the newest of them
@@ -158,7 +180,7 @@ impl Execution<'_> {
             return Ok(served);
         }
         if self.code.is_read_only() {
-            self.coordinator.admit_read(self.client, &self.code.resource).await?;
+            self.coordinator.admit_read(self.client, &self.code.resource).await.map_err(Unserved::NotRun)?;
         }
         loop {
             if let Some(served) = self.read_and_try().await? {
@@ -278,7 +300,8 @@ impl Execution<'_> {
     /// Otherwise returns that result as it is. Returns `Ok(None)` if the key must be read again.
     async fn take(&mut self, evaluated: Evaluated) -> Tried {
         let KeyChange::Take(value, asked_ms) = &evaluated.change else { return Ok(unchanged(evaluated)) };
-        let request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
+        let mut request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
+        request.start_by = self.start_by(evaluated.count_change)?;
         let is_first = !std::mem::replace(&mut self.has_attempted, true);
         match self.coordinator.take_adopted(&request, is_first, self.client).await? {
             TakeOutcome::Granted(lock) => Ok(Some(Served { evaluated, lock })),
@@ -307,6 +330,7 @@ impl Execution<'_> {
             Ok(None) | Err(_) => (Proposal::Confirm, None),
         };
         self.releases = matches!(proposal, Proposal::Release);
+        let start_by = self.start_by(evaluated.as_ref().and_then(|evaluated| evaluated.count_change))?;
         if let Some(left) = about_to_expire(state) {
             // If the records expired between the two phases, the outcome would be unknown.
             sleep(left).await;
@@ -315,7 +339,7 @@ impl Execution<'_> {
         if !self.may_propose(state, read).await? {
             return Ok(None);
         }
-        match self.coordinator.propose(&self.code.resource, state, read, proposal).await? {
+        match self.coordinator.propose(&self.code.resource, state, read, proposal, start_by).await? {
             Proposed::Chosen(lock) => {
                 let (resource, record) = (&self.code.resource, state.latest().as_bytes());
                 if self.releases {
@@ -327,6 +351,14 @@ impl Execution<'_> {
             }
             Proposed::Lost => self.pause().await.map(|()| None),
         }
+    }
+
+    /// Notes what the next try does to the count of a hash lock. If it changes it, returns the time by which the change
+    /// must start, or fails if that has passed.
+    fn start_by(&mut self, count_change: Option<CountChange>) -> Result<Option<Moment>, Unserved> {
+        self.count_change = count_change;
+        let deadline = count_change.map(|_| self.count_deadline);
+        if self.coordinator.is_past(deadline) { Err(OVERDUE) } else { Ok(deadline) }
     }
 
     /// Counts an acquisition that was refused because the lock is held.
@@ -399,10 +431,10 @@ impl Execution<'_> {
         let answered = read.with(|records| records.inspect.answered());
         let reason = self.coordinator.explain((answered, read.reasons()));
         if reason.is_transient() {
-            return if self.membership_backoff.pause().await { Ok(None) } else { Err(reason.into()) };
+            return if self.membership_backoff.pause().await { Ok(None) } else { Err(Unserved::NotRun(reason)) };
         }
         if answered.len() < read.quorum.needed() || self.is_stalled(read) {
-            return Err(reason.into());
+            return Err(Unserved::NotRun(reason));
         }
         self.back_off().await.map(|()| None)
     }
@@ -418,7 +450,9 @@ impl Execution<'_> {
                 *since = now;
             }
         }
-        now.since(*since) >= self.coordinator.rules.node_timeout
+        // A count change must get its turn before its deadline.
+        let longest = self.count_change.map_or(Duration::MAX, |_| COUNT_CHANGE_TIME / 2);
+        now.since(*since) >= self.coordinator.rules.node_timeout.min(longest)
     }
 
     /// Deletes a lock that was acquired with RLOCK or by a Redlock library. Returns false if it was already gone.

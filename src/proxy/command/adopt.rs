@@ -1,7 +1,12 @@
 //! Requests on adopted locks: finding their keys, and grouping their lock code. [`redlock_adopt`] evaluates it.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::Shared;
 pub use redlock_adopt::*;
+use tokio::sync::oneshot;
 
 use super::relayed::KeyPositions;
 use super::{Resources, integer};
@@ -22,7 +27,38 @@ pub enum Adopted {
     /// The request is the `EXEC` of a transaction on locks. Holds the queued commands grouped by lock, and the source
     /// of each element of the reply array.
     Transaction(Vec<LockCode>, Vec<ExecElement>),
+    /// A call of Redisson's watchdog, and the upstream's reply for its locks that are not adopted.
+    Renewals(Renewals, UpstreamReply),
 }
+
+/// The encoded reply that the upstream will give to a request of the proxy.
+#[derive(Debug, Clone, Default)]
+pub struct UpstreamReply(Option<Shared<oneshot::Receiver<Bytes>>>);
+
+impl UpstreamReply {
+    /// Returns the sender of the reply that this value then waits for.
+    pub(crate) fn expect(&mut self) -> oneshot::Sender<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.0 = Some(receiver.shared());
+        sender
+    }
+
+    /// Waits for the reply. Returns `None` if none will come.
+    pub(crate) async fn get(self) -> Option<Bytes> {
+        self.0?.await.ok()
+    }
+}
+
+impl PartialEq for UpstreamReply {
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Some(one), Some(other)) => one.ptr_eq(other),
+            (one, other) => one.is_none() && other.is_none(),
+        }
+    }
+}
+
+impl Eq for UpstreamReply {}
 
 /// The source of one element of the `EXEC` reply, for a transaction that includes commands on locks. The commands are
 /// grouped by lock, and each group yields a list of replies that is consumed in order.
@@ -46,14 +82,26 @@ impl Adopted {
             Self::Alone(code) => code.name,
             Self::Several(codes) => codes.first().map_or("del", |code| code.name),
             Self::Transaction(..) => "exec",
+            Self::Renewals(..) => "eval",
+        }
+    }
+
+    /// Returns the code for each of the request's adopted locks.
+    pub fn codes(&self) -> &[LockCode] {
+        match self {
+            Self::Alone(code) => std::slice::from_ref(code),
+            Self::Several(codes) | Self::Transaction(codes, _) => codes,
+            Self::Renewals(renewals, _) => &renewals.adopted,
         }
     }
 
     pub fn resources(&self) -> Resources {
-        match self {
-            Self::Alone(code) => Resources::One(code.resource.clone()),
-            Self::Several(codes) | Self::Transaction(codes, _) => {
-                Resources::Several(codes.iter().map(|code| code.resource.clone()).collect())
+        match self.codes() {
+            [code] => Resources::One(code.resource.clone()),
+            codes => {
+                // A watchdog call may name a lock twice, and must not wait for itself.
+                let distinct: HashSet<_> = codes.iter().map(|code| &code.resource).collect();
+                Resources::Several(distinct.into_iter().cloned().collect())
             }
         }
     }

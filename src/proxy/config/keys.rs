@@ -271,10 +271,10 @@ keys! {
     UPSTREAM: Special = "upstream", "", Special(Kind::Upstream),
         "The server to which the proxy relays every command that it does not handle itself, such as GET and SET. With \
          null, the proxy serves only locks.";
-    UPSTREAM_DOWN: Choice<UpstreamDown> = "upstream_down", "",
-        Choice { words: &["close", "error"], meanings: [UpstreamDown::Close, UpstreamDown::Error] },
+    UPSTREAM_DOWN: Choice<UpstreamDown, 3> = "upstream_down", "",
+        Choice { words: &["close", "error", "ping"], meanings: [UpstreamDown::Close, UpstreamDown::Error, UpstreamDown::Ping] },
         "What happens to a command while the upstream is unreachable. `close` disconnects the client, as a failed \
-         server would; `error` returns UPSTREAMDOWN.";
+         server would; `error` returns UPSTREAMDOWN; `ping` does too, but answers PING.";
     UPSTREAM_CONNECT_TIMEOUT_MS: Integer = "upstream_connect_timeout_ms", "milliseconds",
         Integer::within(limits::UPSTREAM_CONNECT_TIMEOUT_MS, limits::UPSTREAM_CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to the upstream. Once connected, the proxy waits for a reply as long as the client \

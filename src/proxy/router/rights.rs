@@ -3,7 +3,7 @@
 //! The check is a pure function of a user's rights and a parsed command. It runs for every lock command, so it
 //! allocates only to build a refusal. Commands that are relayed to the upstream are not checked.
 
-use crate::command::adopt::{Adopted, LockCode, shown};
+use crate::command::adopt::{LockCode, shown};
 use crate::command::{CommandError, LockCommand, MembersChange, glob};
 use crate::lock::Resource;
 
@@ -46,10 +46,7 @@ impl Rights {
             LockCommand::Rmlock(command) => command.resources.iter().try_for_each(lock),
             LockCommand::Rmunlock(command) => command.resources.iter().try_for_each(lock),
             LockCommand::Rmextend(command) => command.resources.iter().try_for_each(lock),
-            LockCommand::Adopted(command) => match &**command {
-                Adopted::Alone(code) => lock(&code.resource),
-                Adopted::Several(codes) | Adopted::Transaction(codes, _) => self.check_adopted(codes),
-            },
+            LockCommand::Adopted(command) => self.check_adopted(command.codes()),
             LockCommand::Rinspect(command) => self.inspect.require("inspect", &command.resource),
             LockCommand::Rbreak(command) => self.break_.require("break", &command.resource),
             LockCommand::Rlocks(_) if self.inspect.is_empty() => Err(Denied::Command("rlocks")),

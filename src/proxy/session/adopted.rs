@@ -1,7 +1,9 @@
 //! Runs lock code on adopted keys through the coordinator, and builds the reply that a single server would send.
 
 mod setnx;
+mod watchdog;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ pub(super) use self::setnx::SetnxLocks;
 use super::Service;
 use super::lock_commands::LockReply;
 use super::reply_queue::{Settled, Turn};
-use crate::command::adopt::{Adopted, DeferredWrite, ExecElement, KeyChange, LockCode};
+use crate::command::adopt::{Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode};
 use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, Unserved};
 use crate::lock::Moment;
 use crate::protocol::Reply;
@@ -40,6 +42,8 @@ struct KeyOutcome {
     /// One reply for each of the request's commands on this lock, or a single error reply that stands for all of them.
     replies: Result<Vec<Reply>, Reply>,
     change: KeyChange,
+    /// Whether the client may resend the request although the change has been made.
+    is_repeatable: bool,
     lock: Option<AdoptedLock>,
     deferred: Vec<DeferredWrite>,
 }
@@ -50,7 +54,7 @@ impl KeyOutcome {
         let Some(lock) = self.lock.take() else { return };
         match service.coordinator.prolong_until(lock, turn).await {
             Ok(lock) => self.lock = lock,
-            Err(reason) => self.replies = Err(try_again(reason)),
+            Err(reason) => self.replies = Err(failure(reason, self.is_repeatable)),
         }
     }
 }
@@ -63,12 +67,12 @@ impl AdoptedReply {
     }
 
     /// Builds the reply for a request whose locks no longer have the requested ttl left by the time that the reply can
-    /// be written. Gives up the locks that were acquired or extended, and returns `TRYAGAIN` errors for them. A
+    /// be written. Gives up the locks that were acquired or extended, and returns errors for them. A
     /// transaction's other results are still returned.
     pub(super) fn too_late(mut self) -> Reply {
         for outcome in &mut self.outcomes {
             if let Some(lock) = outcome.lock.take() {
-                outcome.replies = Err(try_again(lock.too_late()));
+                outcome.replies = Err(failure(lock.too_late(), outcome.is_repeatable));
             }
         }
         self.written()
@@ -124,10 +128,16 @@ fn add(sum: Reply, next: Reply) -> Reply {
     }
 }
 
-/// Builds the error reply for a command whose outcome is unknown for lack of a quorum. Client libraries treat its
-/// TRYAGAIN code as a request to retry.
-fn try_again(reason: NoQuorum) -> Reply {
-    Reply::Error(format!("TRYAGAIN {}", reason.into_text()).into())
+/// Builds the error reply for a command that was not served. Client libraries resend it after `TRYAGAIN`, and report
+/// `NOQUORUM` to the application.
+pub(super) fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
+    let reason = reason.to_string();
+    let text = if may_be_resent {
+        format!("TRYAGAIN {reason}")
+    } else {
+        format!("NOQUORUM {}", reason.trim_start_matches("NOQUORUM "))
+    };
+    Reply::Error(text.into())
 }
 
 /// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
@@ -142,6 +152,9 @@ pub(super) async fn run(
         Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
         Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
         Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
+        Adopted::Renewals(renewals, upstream) => {
+            return Settled::Reply(Box::pin(watchdog::renew(renewals, upstream, service)).await);
+        }
     };
     let mut outcomes = join_all(codes.iter().map(|code| serve(code, &service, &presence))).await;
     if turn.is_some() || outcomes.len() > 1 {
@@ -159,7 +172,11 @@ async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence
     let counters = &service.counters;
     let max_ttl = service.command_limits().max_ttl;
     let started = Instant::now();
-    let failure = match service.coordinator.serve(code, max_ttl, presence).await {
+    let no_quorum = |reason: NoQuorum, may_be_resent| {
+        counters.adopted_noquorum.increment();
+        failure(reason, may_be_resent)
+    };
+    let reply = match service.coordinator.serve(code, max_ttl, presence).await {
         Ok(Served { evaluated, lock }) => {
             counters.adopted_commands.increment();
             if evaluated.replaces_holder {
@@ -170,6 +187,7 @@ async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence
             return KeyOutcome {
                 replies: Ok(evaluated.replies),
                 change: evaluated.change,
+                is_repeatable: evaluated.count_change != Some(CountChange::Unlatched),
                 lock,
                 deferred: evaluated.deferred,
             };
@@ -182,11 +200,15 @@ async fn serve(code: &LockCode, service: &Service, presence: &Arc<ClientPresence
             service.report_refused(None, code.name, code.resource.as_bytes(), &error);
             error.into()
         }
-        Err(Unserved::NoQuorum(reason)) => {
-            counters.adopted_noquorum.increment();
-            try_again(reason)
-        }
-        Err(Unserved::Later(reason)) => Reply::Error(format!("TRYAGAIN {reason}").into()),
+        Err(Unserved::NoQuorum(reason) | Unserved::NotRun(reason)) => no_quorum(reason, code.may_be_resent()),
+        Err(Unserved::Unrepeatable(reason)) => no_quorum(reason, false),
+        Err(Unserved::Later(reason)) => failure(reason, code.may_be_resent()),
     };
-    KeyOutcome { replies: Err(failure), change: KeyChange::Nothing, lock: None, deferred: Vec::new() }
+    KeyOutcome {
+        replies: Err(reply),
+        change: KeyChange::Nothing,
+        is_repeatable: true,
+        lock: None,
+        deferred: Vec::new(),
+    }
 }

@@ -18,7 +18,7 @@ use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, adopted, operators};
-use crate::command::adopt::{Adopted, DeferredWrite, KeyChange};
+use crate::command::adopt::{Adopted, DeferredWrite, KeyChange, LockCode};
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
 };
@@ -449,7 +449,9 @@ pub(super) fn shutting_down() -> Reply {
 /// client libraries treat as retryable.
 pub(super) fn refuse_while_draining(command: &LockCommand) -> Reply {
     match command {
-        LockCommand::Adopted(_) => Reply::Error("TRYAGAIN the proxy is shutting down".into()),
+        LockCommand::Adopted(command) => {
+            adopted::failure("the proxy is shutting down", command.codes().iter().all(LockCode::may_be_resent))
+        }
         _ => shutting_down(),
     }
 }

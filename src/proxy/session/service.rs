@@ -27,7 +27,7 @@ use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
 use crate::local::{ServerView, Snapshot};
 use crate::lock::Moment;
 use crate::primary::{MaxTtl, Primaries};
-use crate::protocol::RequestLimits;
+use crate::protocol::{HASH_REMEDY, RequestLimits};
 use crate::relay::Upstreams;
 use crate::router::{ProxyPassword, SessionMode};
 use crate::telemetry::text;
@@ -243,6 +243,8 @@ pub(super) struct LogOnce {
     tls: Mutex<Option<Instant>>,
     /// When a `NOPERM` error was last logged.
     no_permission: Mutex<Option<Instant>>,
+    /// When an undecided renewal was last logged.
+    undecided_renewal: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
     /// The commands and scripts that the proxy has refused to run on an adopted lock, and for which it has logged a
     /// warning. They are grouped by the advice that the warning gave.
@@ -313,6 +315,18 @@ impl Service {
         }
     }
 
+    /// Counts a renewal by Redisson's watchdog whose result is unknown, and logs it, at most once a second.
+    pub(super) fn report_undecided_renewal(&self, reason: &str) {
+        self.counters.adopted_renewals_undecided.increment();
+        if may_log(&self.log_once.undecided_renewal) {
+            tracing::warn!(
+                reason,
+                "a renewal by Redisson's watchdog is undecided: unless the next one succeeds, the lock may end without \
+                 its holder's knowledge; this is logged at most once a second"
+            );
+        }
+    }
+
     /// Counts the replacement of an adopted lock's value by a different one, and logs the first.
     pub(super) fn report_overwrite(&self, key: &[u8]) {
         self.counters.adopted_overwritten.increment();
@@ -333,8 +347,7 @@ impl Service {
         let subject = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
         let uses_hash =
             ScriptDigest::parse(subject.as_bytes()).is_some_and(|digest| self.scripts.uses_hash(digest, |_| true));
-        let remedy =
-            if uses_hash { "a lock in a hash cannot be adopted, so leave the key out of `adopt`" } else { remedy };
+        let remedy = if uses_hash { HASH_REMEDY } else { remedy };
         let mut refused = self.log_once.refused.lock().unwrap_or_else(PoisonError::into_inner);
         let subjects = refused.entry(remedy).or_default();
         if subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned()) {

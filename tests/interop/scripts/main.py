@@ -26,7 +26,7 @@ CRATES = "rslock@0.7.3 redlock@2.0.0"
 JAVA = ["tests/interop/locks/java", "tests/peers/redisson"]
 PYTHON = {"tests/peers/aioredlock": "aioredlock", "tests/peers/redlock-py": "redlock"}
 # The number of the table's scripts that these packages contain.
-FOUND = 119
+FOUND = 118
 
 ROOT = Path("../../..").resolve()
 BUILD = Path("build").resolve()

@@ -43,11 +43,6 @@ pub(crate) async fn check(program: &Program, environment: &Environment, patience
         let port = servers.proxy.port();
         let mut hosts = Hosts { one: start(port).await?, other: start(port).await?, patience };
         let title = hosts.one.title().to_owned();
-        if program.name.contains("redisson") {
-            let refused = hosts.one.order(&format!("acquire adopted:hash {TTL_MS}")).await?;
-            let says_why = refused.contains("adopt") && refused.contains("several primaries");
-            return expect(says_why, format!("the error should give the reason: {refused}")).map(|()| title);
-        }
         hosts.lock_lifecycle(&mut servers, "adopted:all").await?;
         hosts.expire(&mut servers, "adopted:brief").await?;
 

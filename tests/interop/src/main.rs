@@ -9,6 +9,7 @@ mod adoption;
 mod exclusion;
 mod hosts;
 mod programs;
+mod redisson;
 mod sharing;
 mod stage;
 
@@ -77,8 +78,15 @@ async fn run(program: &Program, stage: &Stage) -> Result<String, Failure> {
             exclusion::check(program, stage, &own.environment, TIMEOUT).await?;
             adoption::check(program, &own.environment, TIMEOUT).await
         }
+        Kind::Redisson => on_this_thread(|| redisson::check(program, TIMEOUT)),
+        Kind::SpringBoot => on_this_thread(|| redisson::spring_boot::check(program, TIMEOUT)),
         Kind::OneServer => adoption::check(program, &own.environment, TIMEOUT).await,
     }
+}
+
+/// Runs a future that the compiler cannot prove to be `Send`.
+fn on_this_thread<F: Future>(future: impl FnOnce() -> F) -> F::Output {
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(future()))
 }
 
 fn report(program: &Program, took: Duration, outcome: &Result<String, Failure>) {

@@ -26,6 +26,10 @@ pub(crate) enum Kind {
     /// The program wraps a third-party lock library that is written for a single Redis server, so that the test runner
     /// can use that library through the proxy.
     OneServer,
+    /// The program calls several versions of Redisson as the test runner directs.
+    Redisson,
+    /// A Spring Boot application, of which two instances increment a counter under a lock.
+    SpringBoot,
 }
 
 /// A client, lock library or example under test: a directory with an executable named `run`.
@@ -59,6 +63,11 @@ pub(crate) fn find(root: &Path, wanted: &[String]) -> Vec<Program> {
             if run.is_file() {
                 let name = folder.strip_prefix(root).expect("it was found below it").to_string_lossy();
                 let name = name.trim_start_matches("tests/interop/").to_owned();
+                let kind = match name.as_str() {
+                    "redisson" => Kind::Redisson,
+                    "redisson/spring-boot" => Kind::SpringBoot,
+                    _ => kind,
+                };
                 programs.push(Program { name, kind, run });
             }
         }

@@ -65,7 +65,7 @@ async fn the_model_explains_the_histories_of_a_plain_server() {
     for kind in Kind::all_with(Feature::ReferenceReplies) {
         let server = Server::start(kind, ServerOptions::default()).await;
         let (addresses, is_as_modelled) = ([server.address()], expired_set_is_a_write(&server).await);
-        for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses, is_as_modelled))).await {
+        for summary in join_all(Profile::all().map(|profile| run(spec, profile, &addresses, is_as_modelled))).await {
             assert_eq!(summary.failed, 0, "{kind}");
         }
     }
@@ -81,7 +81,7 @@ async fn histories_through_two_proxies_are_linearizable() {
     let addresses = proxies.each_ref().map(Proxy::address);
     let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
     let mut total = Summary::default();
-    for summary in join_all(Profile::ALL.map(|profile| run(spec, profile, &addresses, true))).await {
+    for summary in join_all(Profile::all().map(|profile| run(spec, profile, &addresses, true))).await {
         total += summary;
     }
     // A busy machine makes a few replies too late. The simulation has the strict bound.

@@ -14,8 +14,9 @@ use crate::record::Record;
 use crate::rig::Rig;
 
 /// The command mix for each key under test. With more keys than entries, the list repeats.
-const PROFILES: [Profile; 6] = [
+const PROFILES: [Profile; 7] = [
     Profile::Mixed,
+    Profile::Reentrant,
     Profile::RenewalBesideDelete,
     Profile::Mixed,
     Profile::EqualValues,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 
+use super::Unserved;
 use super::expiry::{AdoptedLock, Expiry};
 use super::watch::Notified;
 use crate::backoff::Backoff;
@@ -93,14 +94,15 @@ impl SingleRound<RevisionTally> {
 
 impl Coordinator {
     /// Runs both phases of Paxos to apply `proposal` to a held adopted lock. `state` is the lock's state according to
-    /// `read`.
+    /// `read`. The proposal is lost if its second phase cannot begin by `start_by`.
     pub(super) async fn propose(
         self: &Arc<Self>,
         resource: &Resource,
         state: &GrantState,
         read: &SingleRound<Records>,
         proposal: Proposal,
-    ) -> Result<Proposed, NoQuorum> {
+        start_by: Option<Moment>,
+    ) -> Result<Proposed, Unserved> {
         let (asked, kept_for) = (read.with(|records| records.asked), state.kept_for().unwrap_or_default());
         let sighting = Sighting::new(state.quorum(), asked, kept_for, self.rules.drift);
         let (basis, latest) = (Basis { started: self.clock.now(), sighting }, state.latest());
@@ -109,9 +111,10 @@ impl Coordinator {
         let is_first = latest.accepted() == 0 && !latest.is_released();
         let counters = OptionFuture::from(is_first.then(|| self.read_counters(resource)));
         let (promised, counters) = tokio::join!(self.promise(resource, state, ballot, basis), counters);
-        let Some(promised) = promised? else { return Ok(Proposed::Lost) };
-        if let Some(counters) = counters
-            && Box::pin(self.notify_of_grant(resource, latest, &counters?)).await? == Notified::GrantIsGone
+        let Some(promised) = promised.map_err(Unserved::NotRun)? else { return Ok(Proposed::Lost) };
+        if let Some(counters) = counters.transpose().map_err(Unserved::NotRun)?
+            && Box::pin(self.notify_of_grant(resource, latest, &counters)).await.map_err(Unserved::NotRun)?
+                == Notified::GrantIsGone
         {
             self.delete_leftovers(resource, latest, sighting);
             return Ok(Proposed::Lost);
@@ -124,27 +127,29 @@ impl Coordinator {
             Some(KeyState::Adopted(state)) => state.is_everywhere(),
             _ => false,
         };
-        match proposal {
+        // Other proposers would wait for a promise that is left behind.
+        let is_overdue = self.is_past(start_by);
+        Ok(match if is_overdue { Proposal::Confirm } else { proposal } {
             Proposal::Confirm => {
                 // A primary that has this version keeps its expiry, or each confirmation would prolong the lock.
                 let has_expiry = |node| promised.contains(node) && state.is_current_on(node);
                 let ttl = |node| if has_expiry(node) { Ttl::clamped(1) } else { unchanged_ttl };
                 let confirmed = self.accept(resource, &latest.confirmed(ballot), ttl, basis).await;
-                Ok(confirmed.ok().flatten().map_or(Proposed::Lost, |_| Proposed::Chosen(None)))
+                confirmed.ok().flatten().filter(|_| !is_overdue).map_or(Proposed::Lost, |_| Proposed::Chosen(None))
             }
             Proposal::Write(value, expiry) => {
                 let (record, window) = (latest.written(&value, ballot), self.window(self.clock.now(), expiry.ttl));
                 let Some(renewed_on) = self.accept(resource, &record, |_| expiry.ttl, basis).await? else {
                     return Ok(Proposed::Lost);
                 };
-                self.lock_of_renewal(resource, &record, renewed_on, window, expiry).await.map(Proposed::Chosen)
+                self.lock_of_renewal(resource, &record, renewed_on, window, expiry).await.map(Proposed::Chosen)?
             }
             Proposal::WriteValue(value) => {
                 let (found, record) = (latest.promising(ballot), latest.written(&value, ballot));
-                self.replace(resource, &found, &record, basis).await.map(|()| Proposed::Chosen(None))
+                self.replace(resource, &found, &record, basis).await.map(|()| Proposed::Chosen(None))?
             }
             Proposal::Release if state.is_idle() && is_everywhere() => {
-                self.delete_promised(resource, latest, ballot).await
+                self.delete_promised(resource, latest, ballot).await?
             }
             Proposal::Release => {
                 let record = latest.released(ballot);
@@ -153,9 +158,9 @@ impl Coordinator {
                 }
                 // RLOCK and older proxies take the key for held until the records are gone.
                 self.release_round(resource, &record.token()).await;
-                Ok(Proposed::Chosen(None))
+                Proposed::Chosen(None)
             }
-        }
+        })
     }
 
     /// Has the grant of `record` confirmed under a new ballot, and returns the state for an acceptor that lacks it.
@@ -179,7 +184,8 @@ impl Coordinator {
             }
             // A client's proposal is never preempted, since the client would get an error.
             if state.is_idle()
-                && let Proposed::Chosen(_) = self.propose(resource, &state, &read, Proposal::Confirm).await.ok()?
+                && let Proposed::Chosen(_) =
+                    self.propose(resource, &state, &read, Proposal::Confirm, None).await.ok()?
             {
                 return Some(state.latest().confirmed(state.next_ballot()?));
             }

@@ -21,7 +21,8 @@ use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum, ValidityWindow};
 use crate::lock::{
-    AcquireVerdict, AdoptedRecord, DeleteReason, Owner, ReleaseTally, Sighting, Token, Ttl, WatchCounter, WatchTally,
+    AcquireVerdict, AdoptedRecord, DeleteReason, Moment, NodeSet, Owner, ReleaseTally, Sighting, Token, Ttl,
+    WatchCounter, WatchTally,
 };
 use crate::primary::{SingleRound, operation};
 use crate::protocol::CommandError;
@@ -33,6 +34,17 @@ pub(super) struct TakeRequest {
     /// The client's WATCH of the key, or `None` if it has none. The request fails if the key has been locked since that
     /// WATCH.
     watcher: Option<Registration>,
+    /// The time after which no attempt is sent.
+    pub(super) start_by: Option<Moment>,
+}
+
+/// How an attempt to acquire an adopted lock ended.
+enum Attempted {
+    /// It had no effect and found no holder, so it may be retried.
+    Void,
+    /// It failed, and its records cannot have reached a quorum.
+    NotRun(NoQuorum),
+    Decided(Decided),
 }
 
 pub(super) enum TakeOutcome {
@@ -58,6 +70,7 @@ impl Coordinator {
             acquire: AcquireRequest { owner, ..AcquireRequest::plain(code.resource.clone(), expiry.ttl) },
             expiry,
             watcher: code.registration(),
+            start_by: None,
         })
     }
 
@@ -78,7 +91,7 @@ impl Coordinator {
             counter_read = Some(self.submit_counter_read(acquire.resource()));
             attempt
         };
-        let decided = self.attempt_adopted(acquire, is_first, start, client).await;
+        let decided = self.attempt_adopted(request, is_first, start, client).await;
         let attempt = match self.granted(acquire, decided)? {
             Ok(attempt) => attempt,
             Err(outcome) => return Ok(outcome),
@@ -157,7 +170,7 @@ impl Coordinator {
             }
             attempt
         };
-        let decided = self.attempt_adopted(acquire, options.is_first, start, client).await;
+        let decided = self.attempt_adopted(request, options.is_first, start, client).await;
         let Ok(attempt) = self.granted(acquire, decided)? else { return Ok(None) };
         let counters = self.read_counters(acquire.resource()).await?;
         if let Some(watcher) = request.watcher {
@@ -166,25 +179,26 @@ impl Coordinator {
         Ok(Some((attempt, record, counters)))
     }
 
-    /// Classifies `decided`, the result of an attempt to acquire an adopted lock, which is `None` if the attempt had no
-    /// effect. Returns `Ok(Ok(attempt))` if the lock was granted, `Ok(Err(outcome))` if it is held or the attempt had
-    /// no effect, and `Err` if there was no quorum.
+    /// Counts the result of an attempt to acquire an adopted lock. Returns `Ok(Ok(attempt))` if the lock was granted,
+    /// `Ok(Err(outcome))` if it is held or the attempt may be retried, and `Err` if there was no quorum.
     fn granted(
         &self,
         request: &AcquireRequest,
-        decided: Option<Decided>,
-    ) -> Result<Result<Attempt, TakeOutcome>, NoQuorum> {
-        match decided {
-            Some(Decided::Granted(attempt)) => Ok(Ok(attempt)),
-            Some(Decided::Held | Decided::Split) => Ok(Err(TakeOutcome::Held)),
-            Some(unsettled) => match self.counted(request, unsettled) {
-                Acquired::NoQuorum(reason) => Err(reason),
-                _ => Ok(Err(TakeOutcome::Lost)),
-            },
-            None => {
+        attempted: Attempted,
+    ) -> Result<Result<Attempt, TakeOutcome>, Unserved> {
+        let (unsettled, failure): (_, fn(NoQuorum) -> Unserved) = match attempted {
+            Attempted::Decided(Decided::Granted(attempt)) => return Ok(Ok(attempt)),
+            Attempted::Decided(Decided::Held | Decided::Split) => return Ok(Err(TakeOutcome::Held)),
+            Attempted::Void => {
                 self.counters.rlock_split_retries.increment();
-                Ok(Err(TakeOutcome::Lost))
+                return Ok(Err(TakeOutcome::Lost));
             }
+            Attempted::NotRun(reason) => (Decided::Unsettled(AcquireVerdict::NoQuorum, reason), Unserved::NotRun),
+            Attempted::Decided(unsettled) => (unsettled, Unserved::NoQuorum),
+        };
+        match self.counted(request, unsettled) {
+            Acquired::NoQuorum(reason) => Err(failure(reason)),
+            _ => Ok(Err(TakeOutcome::Lost)),
         }
     }
 
@@ -212,44 +226,46 @@ impl Coordinator {
         Ok(TakeOutcome::Granted(self.lock_of_take(grant, request.expiry).await?))
     }
 
-    /// Waits until the primaries have capacity, calls `start` to send an attempt, and returns its result. Returns
-    /// `None` if the attempt had no effect and found no holder, so that it may be retried.
+    /// Waits until the primaries have capacity, calls `start` to send an attempt, and returns its result.
     async fn attempt_adopted(
         self: &Arc<Self>,
-        request: &AcquireRequest,
+        TakeRequest { acquire: request, start_by, .. }: &TakeRequest,
         is_first: bool,
         start: impl FnOnce() -> Attempt,
         client: &ClientPresence,
-    ) -> Option<Decided> {
+    ) -> Attempted {
         if self.queues.has_queues()
             && let Some(decided) = Box::pin(self.answer_from_queue(request, client)).await
         {
-            return Some(decided);
+            return Attempted::Decided(decided);
         }
         if let Err(reason) = self.enter(client, &request.resources).await {
-            return Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
+            return Attempted::NotRun(reason);
         }
         // The client may have left while the retry waited for admission.
-        if !is_first && client.has_left() {
-            return None;
+        if (!is_first && client.has_left()) || self.is_past(*start_by) {
+            return Attempted::Void;
         }
         let attempt = start();
         let (key, verdict) = self.drive(&attempt, client).await;
         self.log_attempt([key], &attempt.token, verdict);
         let reason = match verdict {
-            AcquireVerdict::Granted => return Some(Decided::Granted(attempt)),
+            AcquireVerdict::Granted => return Attempted::Decided(Decided::Granted(attempt)),
             AcquireVerdict::Held if key.round.holder().is_some_and(|record| AdoptedRecord::marks_release(&record)) => {
-                return None;
+                return Attempted::Void;
             }
-            AcquireVerdict::Held => return Some(Decided::Held),
+            AcquireVerdict::Held => return Attempted::Decided(Decided::Held),
             AcquireVerdict::Split => self.explain(key.round.report()),
             _ => Box::pin(self.failure_reason(&key.round, verdict)).await,
         };
         let may_retry = verdict == AcquireVerdict::Split || reason.is_transient();
-        if may_retry && Box::pin(self.withdraw_unconfirmed(attempt, reason.is_transient())).await {
-            return None;
+        if !may_retry && may_hold(&attempt).len() < key.round.quorum.needed() {
+            return Attempted::NotRun(reason);
         }
-        Some(Decided::Unsettled(AcquireVerdict::NoQuorum, reason))
+        if may_retry && Box::pin(self.withdraw_unconfirmed(attempt, reason.is_transient())).await {
+            return Attempted::Void;
+        }
+        Attempted::Decided(Decided::Unsettled(AcquireVerdict::NoQuorum, reason))
     }
 
     /// Deletes the records of a failed attempt to acquire an adopted lock. Returns true if the attempt certainly had no
@@ -257,8 +273,7 @@ impl Coordinator {
     /// `members_change` says that a membership change is in progress, which is then waited for first.
     async fn withdraw_unconfirmed(&self, mut attempt: Attempt, members_change: bool) -> bool {
         let (resource, round) = (&attempt.key.resource, &attempt.key.round);
-        let (never_set, _) = round.never_set();
-        let may_hold = round.close().without(never_set);
+        let may_hold = may_hold(&attempt);
         if may_hold.len() < round.quorum.needed() {
             return true;
         }
@@ -278,6 +293,12 @@ impl Coordinator {
         release.complete().await;
         may_hold.without(release.with(ReleaseTally::deleted)).len() < round.quorum.needed()
     }
+}
+
+/// Ends the round of a failed attempt, and returns the primaries that have or may yet get its record.
+fn may_hold(attempt: &Attempt) -> NodeSet {
+    let (never_set, _) = attempt.key.round.never_set();
+    attempt.key.round.close().without(never_set)
 }
 
 /// Returns whether no client that watches the key needs to be told of this acquisition. `read` fetched the counters

@@ -324,7 +324,7 @@ fn upstream_down_takes_a_keyword() {
     for source in SOURCES {
         assert_eq!(three_primaries().key(source, key, "close").config().upstream_down, UpstreamDown::Close);
         assert_eq!(three_primaries().key(source, key, "error").config().upstream_down, UpstreamDown::Error);
-        let expected = format!("{}`retry` is not known; expected: close or error", source.place(key));
+        let expected = format!("{}`retry` is not known; expected: close or error or ping", source.place(key));
         assert_eq!(three_primaries().key(source, key, "retry").refusal(), expected);
     }
 }

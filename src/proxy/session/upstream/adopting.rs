@@ -12,7 +12,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
-use crate::command::adopt::{Adopted, ExecElement, LockCode, ScriptDigest, ScriptTexts, Touch, shown, touches};
+use crate::command::adopt::{
+    Adopt, Adopted, ExecElement, LockCode, ScriptDigest, ScriptTexts, Touch, UpstreamReply, Watchdog, shown, touches,
+};
 use crate::command::{CommandError, LockCommand};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES, LOCK_SCRIPT_BYTES};
 use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Words, encode_request};
@@ -75,7 +77,9 @@ impl LockTransaction {
 
     /// Adds the lock command `code` to the transaction's queued commands for the same lock. Returns that lock's index
     /// among the locks that the transaction uses.
-    fn append(&mut self, code: LockCode) -> usize {
+    fn append(&mut self, mut code: LockCode) -> usize {
+        // The time before EXEC is the client's own.
+        code.arrived = None;
         if let Some((lock, queued)) =
             self.codes.iter_mut().enumerate().find(|(_, queued)| queued.resource == code.resource)
         {
@@ -151,7 +155,7 @@ impl UpstreamRelay {
         }
         // Look no further than the limit, so that a refusal does not depend on how much input has arrived.
         let inspected = unseen.get(..limits.request_bytes).unwrap_or(unseen);
-        match touches(inspected, head.words, |key| adopt.matches(key)) {
+        match self.touch(adopt, inspected, head) {
             Touch::None => None,
             Touch::Incomplete if unseen.len() <= limits.request_bytes => Some(RelayStep::ReadMore),
             _ if !self.can_accept_local(session) => {
@@ -168,6 +172,27 @@ impl UpstreamRelay {
                 (state, _) => self.refuse_unseen(session, head, state),
             }),
         }
+    }
+
+    /// Checks whether the proxy has to answer the request at the start of `bytes`.
+    ///
+    /// Besides requests that name an adopted key, these are two of Redisson's. The `DEL` of a latch must not depend on the
+    /// upstream. Nor must a batch of renewals, even without an adopted lock: after an error Redisson skips its other
+    /// batches.
+    fn touch(&self, adopt: &Adopt, bytes: &[u8], head: &Head) -> Touch {
+        let is_alone = || self.mode.state() == ConnectionState::Normal && self.transaction.is_none();
+        match head.word(0) {
+            b"del" if head.words == 2 && is_alone() => {
+                return touches(bytes, head.words, |key| adopt.matches(key) || adopt.has_latch(key));
+            }
+            name @ (b"eval" | b"evalsha") if head.words >= 6 && is_alone() => match Watchdog::is_batch(name, bytes) {
+                Some(true) => return Touch::Some,
+                Some(false) => {}
+                None => return Touch::Incomplete,
+            },
+            _ => {}
+        }
+        touches(bytes, head.words, |key| adopt.matches(key))
     }
 
     /// Refuses a request whose keys do not all appear within its first `request_bytes` bytes, so that the proxy cannot
@@ -188,7 +213,10 @@ impl UpstreamRelay {
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
         let authorize = |codes: &[LockCode]| session.connection.authorize(|rights| rights.check_adopted(codes));
         let read = || {
-            let codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
+            let mut codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
+            for code in &mut codes {
+                code.arrived = Some(service.clock.now());
+            }
             authorize(&codes).map(|()| codes)
         };
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
@@ -211,7 +239,13 @@ impl UpstreamRelay {
                 authorize(std::slice::from_ref(&code))?;
                 self.begin_watching(code)
             }),
-            _ => read().map(standalone_event),
+            ("del", [_, key]) if adopt.has_latch(key) => Ok(RelayEvent::Reply(Reply::Integer(0))),
+            _ => match adopt.read_renewals(words, service.limits.key_bytes, &service.scripts) {
+                Some(renewals) => {
+                    renewals.map(|it| RelayEvent::Routed(route(Adopted::Renewals(it, UpstreamReply::default()))))
+                }
+                None => read().map(standalone_event),
+            },
         };
         let event = taken.unwrap_or_else(|error| {
             service.report_refused(

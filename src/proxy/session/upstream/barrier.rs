@@ -594,7 +594,8 @@ impl UpstreamRelay {
         self.down.as_ref().map_or_else(|| "UPSTREAMDOWN".to_owned(), ToString::to_string)
     }
 
-    /// Returns whether this is a handshake command that the proxy can answer now and replay to the upstream later.
+    /// Returns whether this is a handshake command that the proxy can answer now and replay to the upstream later. With
+    /// `upstream_down: ping`, so is `PING`.
     pub(super) fn is_replayable_handshake(&self, head: &Head) -> bool {
         let command = Relayed::of(head);
         match command.topic {
@@ -609,6 +610,7 @@ impl UpstreamRelay {
                 let selects = |words: &Vec<Vec<u8>>| words.first().is_some_and(|name| name == b"SELECT");
                 head.words == 2 && head.word(1) == b"0" && !self.upstreams.setup_commands().iter().any(selects)
             }
+            _ if head.word(0) == b"ping" => self.upstreams.when_down() == UpstreamDown::Ping,
             _ => command.effect == Effect::Quit,
         }
     }
@@ -656,7 +658,7 @@ impl UpstreamRelay {
 
     /// Handles `answer`, the upstream's reply to a request that the proxy sent on its own behalf and that no client is
     /// waiting for.
-    pub(super) fn on_background_reply(&mut self, background: &BackgroundRequest, answer: &[u8]) {
+    pub(super) fn on_background_reply(&mut self, background: BackgroundRequest, answer: &[u8]) {
         match background {
             BackgroundRequest::Barrier(_) if answer.starts_with(b"-NOAUTH") => {
                 self.upstreams.set_auth_requirement(AuthRequirement::Password);
@@ -672,7 +674,7 @@ impl UpstreamRelay {
                 self.upstreams.cluster_check().into_iter().for_each(|check| check.note_hello(answer));
             }
             BackgroundRequest::Mark => self.mark.answered(answer),
-            BackgroundRequest::Command(name) => self.upstreams.learned().learn(name, answer),
+            BackgroundRequest::Command(name) => self.upstreams.learned().learn(&name, answer),
             BackgroundRequest::Barrier(_) | BackgroundRequest::KeepAlive => {}
         }
     }

@@ -4,16 +4,19 @@
 //! They go over the client's own line, so they have its user and database, and run before its later commands. The
 //! lock's reply does not wait for them, because locks must not depend on the upstream. Delivery is therefore best
 //! effort: a write that cannot be sent, or that the upstream refuses, is counted and logged, and is not retried.
+//!
+//! Renewals of Redisson's locks on the upstream go the same way, but their reply is awaited for a limited time.
 
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::Probe;
 use super::barrier::BackgroundRequest;
 use super::{RequestGate, UpstreamConnection, UpstreamRelay};
-use crate::command::adopt::DeferredWrite;
+use crate::command::adopt::{Adopted, DeferredWrite};
 use crate::limits::DEFERRED_WRITES;
 use crate::local::Connection;
 use crate::protocol::encode_request;
@@ -25,13 +28,21 @@ pub(super) struct PendingWrite {
     /// The command and its arguments. After sending, only the name and the key are kept, for error reports.
     words: DeferredWrite,
     is_sent: bool,
+    /// Where the reply goes, if the request on the lock waits for it. That request then reports a failure itself.
+    reply: Option<oneshot::Sender<Bytes>>,
     service: Arc<Service>,
 }
 
 impl PendingWrite {
+    fn new(words: DeferredWrite, reply: Option<oneshot::Sender<Bytes>>, service: &Arc<Service>) -> Self {
+        Self { words, is_sent: false, reply, service: Arc::clone(service) }
+    }
+
     /// Handles the upstream's reply to this write: reports the write as failed if the reply is an error.
-    pub(super) fn answered(&self, answer: &[u8]) {
-        if let Some(error) = answer.strip_prefix(b"-") {
+    pub(super) fn answered(mut self, answer: &[u8]) {
+        if let Some(reply) = self.reply.take() {
+            let _ = reply.send(Bytes::copy_from_slice(answer));
+        } else if let Some(error) = answer.strip_prefix(b"-") {
             // Only the error code: the rest may quote a value.
             self.service.report_failed_write(&self.words, error.split(u8::is_ascii_whitespace).next());
         }
@@ -40,7 +51,7 @@ impl PendingWrite {
 
 impl Drop for PendingWrite {
     fn drop(&mut self) {
-        if !self.is_sent {
+        if !self.is_sent && self.reply.is_none() {
             self.service.report_failed_write(&self.words, None);
         }
     }
@@ -62,12 +73,25 @@ impl UpstreamRelay {
         service: &Arc<Service>,
         connection: &Connection,
     ) {
-        let pending = |words: &&DeferredWrite| PendingWrite {
-            words: (*words).clone(),
-            is_sent: false,
-            service: Arc::clone(service),
-        };
-        let writes: Vec<PendingWrite> = writes.iter().map(pending).collect();
+        let pending = |words: &&DeferredWrite| PendingWrite::new((*words).clone(), None, service);
+        self.queue_deferred(writes.iter().map(pending).collect(), connection);
+    }
+
+    /// Queues the renewal of those locks in a call of Redisson's watchdog that are not adopted, if `command` is one.
+    pub(in crate::session) fn relay_renewals(
+        &mut self,
+        command: &mut Adopted,
+        service: &Arc<Service>,
+        connection: &Connection,
+    ) {
+        if let Adopted::Renewals(renewals, reply) = command
+            && let Some(words) = renewals.relayed.take()
+        {
+            self.queue_deferred(vec![PendingWrite::new(words, Some(reply.expect()), service)], connection);
+        }
+    }
+
+    fn queue_deferred(&mut self, writes: Vec<PendingWrite>, connection: &Connection) {
         if self.background_requests.len() + self.deferred.len() + writes.len() <= DEFERRED_WRITES {
             self.deferred.extend(writes);
             self.connect_and_send_deferred(connection);

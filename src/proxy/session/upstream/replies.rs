@@ -215,7 +215,7 @@ impl UpstreamRelay {
         }
         let answer = self.replies.take_last();
         if let Some(background) = self.background_requests.pop_front() {
-            self.on_background_reply(&background, &answer);
+            self.on_background_reply(background, &answer);
             return None;
         }
         self.answered(session, answer, is_nonce_echoed)

@@ -88,7 +88,7 @@ enum Event {
 fn may_write(command: Command) -> bool {
     use Command::{Exists, Get, LastDigit, Mget, Pttl, Strlen, Ttl, Type};
     !matches!(command, Get | Mget | Exists | Strlen | LastDigit | Type | Pttl | Ttl)
-        && !matches!(command, Command::Script(Script::Holds | Script::HoldsReadOnly, ..))
+        && !matches!(command, Command::Script(Script::Holds | Script::HoldsReadOnly | Script::Count, ..))
 }
 
 /// Returns, for each operation, whether the checker may skip it: it is an acquisition that was refused, without reading

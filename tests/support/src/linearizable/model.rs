@@ -1,6 +1,6 @@
 //! The sequential model: what a request does to one Redis key at one instant. Time and `WATCH` are left to the checker.
 
-use super::request::{ADDED_TTL_CAP_MS, Command, ExpireIf, Expiry, Framing, LockValue, Request, Script, SetIf};
+use super::request::{ADDED_TTL_CAP_MS, COUNTS, Command, ExpireIf, Expiry, Framing, LockValue, Request, Script, SetIf};
 use super::{Dialect, Spec};
 use crate::Value;
 
@@ -153,7 +153,23 @@ impl Key {
             Script::Release => flag(self.is_held_by(value) && self.delete()),
             Script::ReleaseOrGet if self.is_held_by(value) => flag(self.delete()),
             Script::TakeOrGet | Script::ReleaseOrGet => self.get(),
+            Script::Count => Value::Integer(self.count(value).into()),
+            Script::Enter if self.count(value) == 0 && self.entry.is_some() => Value::Integer(0),
+            Script::Leave if self.count(value) == 0 => Value::Integer(-1),
+            Script::Enter | Script::Leave => {
+                let count = if script == Script::Enter { self.count(value) + 1 } else { self.count(value) - 1 };
+                if count == 0 {
+                    self.delete();
+                } else {
+                    self.set(value * COUNTS + count, if ttl_ms == 0 { Expiry::Keep } else { Expiry::After(ttl_ms) });
+                }
+                Value::Integer(count.into())
+            }
         }
+    }
+
+    fn count(&mut self, field: LockValue) -> LockValue {
+        self.value().filter(|value| value / COUNTS == field).map_or(0, |value| value % COUNTS)
     }
 
     fn value(&mut self) -> Option<LockValue> {

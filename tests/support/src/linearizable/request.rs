@@ -87,7 +87,18 @@ pub(super) enum Script {
     Release,
     /// If the key has the caller's value, deletes it and returns 1; otherwise returns its current value.
     ReleaseOrGet,
+    /// If the key is absent, or a hash with the caller's field, increments that field, sets the ttl and returns the
+    /// count; otherwise returns 0.
+    Enter,
+    /// If the hash has the caller's field, decrements it, deletes the key at 0 and returns the count; otherwise returns
+    /// -1. It sets the ttl unless that is 0.
+    Leave,
+    /// Returns the count of the caller's field, or 0.
+    Count,
 }
+
+/// The model stores a hash as one value: its field times this number, plus its count.
+pub(super) const COUNTS: LockValue = 10_000;
 
 /// The longest ttl that [`Script::AddTtl`] sets. Must match the number hard-coded in that script's Lua source.
 pub(super) const ADDED_TTL_CAP_MS: u64 = 900;
@@ -132,6 +143,19 @@ impl Script {
             Self::Release => &["return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0"],
             Self::ReleaseOrGet => &["local holder = redis.call('get', KEYS[1]) \
                  if holder == ARGV[1] then return redis.call('del', KEYS[1]) end return holder"],
+            Self::Enter => &[
+                "if redis.call('exists', KEYS[1]) > redis.call('hexists', KEYS[1], ARGV[1]) then return 0 end \
+                 local count = redis.call('hincrby', KEYS[1], ARGV[1], 1) \
+                 redis.call('pexpire', KEYS[1], ARGV[2]) return count",
+                "local count = (redis.call('hget', KEYS[1], ARGV[1]) or 0) + 1 \
+                 if count == 1 and redis.call('exists', KEYS[1]) == 1 then return 0 end \
+                 redis.call('hset', KEYS[1], ARGV[1], count) redis.call('pexpire', KEYS[1], ARGV[2]) return count",
+            ],
+            Self::Leave => &["if redis.call('hexists', KEYS[1], ARGV[1]) == 0 then return -1 end \
+                 local count = redis.call('hincrby', KEYS[1], ARGV[1], -1) \
+                 if count == 0 then redis.call('hdel', KEYS[1], ARGV[1]) \
+                 elseif ARGV[2] ~= '0' then redis.call('pexpire', KEYS[1], ARGV[2]) end return count"],
+            Self::Count => &["return tonumber(redis.call('hget', KEYS[1], ARGV[1]) or 0)"],
         }
     }
 }
@@ -270,6 +294,11 @@ impl Request {
 
     pub(super) fn single(command: Command) -> Self {
         Self::new(Framing::Single, [command])
+    }
+
+    /// Returns whether the request enters or leaves a hash lock.
+    pub fn changes_count(&self) -> bool {
+        matches!(self.commands[..], [Command::Script(Script::Enter | Script::Leave, ..)])
     }
 
     /// Converts the ttl of a single-command request to an absolute time, counted from `unix_ms`, unless it exceeds

@@ -55,6 +55,7 @@ impl Connection for TcpConnection {
         match exchange(&mut client, &commands).await {
             Ok(reply)
                 if !reply.is_error_with("TRYAGAIN")
+                    && !reply.is_error_with("NOQUORUM")
                     && !is_partly_failed(&reply)
                     && !reply.is_error_with("UPSTREAMDOWN") =>
             {

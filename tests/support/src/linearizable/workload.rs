@@ -35,12 +35,19 @@ pub enum Profile {
     SetnxThenExpire,
     /// Clients run scripts that acquire or release the lock, and that return the key's current value if they cannot.
     ValueReaders,
+    /// Each client enters and leaves a hash lock under its own field, and sometimes deletes or renews it.
+    Reentrant,
 }
 
 impl Profile {
-    /// Every command mix that the random clients can send, starting with `Mixed`.
-    pub const ALL: [Self; 5] =
+    /// The command mixes on strings, starting with `Mixed`.
+    pub const STRINGS: [Self; 5] =
         [Self::Mixed, Self::RenewalBesideDelete, Self::EqualValues, Self::SetnxThenExpire, Self::ValueReaders];
+
+    /// Returns every command mix.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::STRINGS.into_iter().chain([Self::Reentrant])
+    }
 }
 
 /// The transport over which one test client sends requests to any of the proxies.
@@ -255,6 +262,7 @@ impl<C> Client<C> {
         let longest_ms = self.longest_ttl_ms();
         let command = match (self.workload.profile, self.holding.take()) {
             (Profile::Mixed, holding) => return self.mixed_request(holding),
+            (Profile::Reentrant, _) => self.hash_command(),
             (Profile::RenewalBesideDelete, _) if self.number == 0 => {
                 Command::Script(Script::Renew, self.last_granted(), longest_ms)
             }
@@ -284,6 +292,16 @@ impl<C> Client<C> {
             }
         };
         Request::single(command)
+    }
+
+    fn hash_command(&mut self) -> Command {
+        let (field, ttl_ms) = (LockValue::try_from(self.number + 1).expect("few clients"), self.ttl_ms());
+        match self.random.random_range(0..100) {
+            0..40 => Command::Script(Script::Enter, field, ttl_ms),
+            40..80 => Command::Script(Script::Leave, field, self.pick(&[0, ttl_ms])),
+            80..90 => Command::Script(Script::Count, field, 0),
+            _ => self.pick(&[Command::Del, Command::Exists, Command::Pttl, Command::Expire(ttl_ms, ExpireIf::Always)]),
+        }
     }
 
     /// Returns one to three random commands for a transaction.
