@@ -28,8 +28,8 @@ demo: ## try it: three local primaries and the proxy on 127.0.0.1:6379, until Ct
 	@PATH="$$PATH:$(cached_tools)" $(CARGO) run --locked --quiet -- dev
 
 .PHONY: setup
-setup: ## install what the tests need: redis-server, valkey-server, redis-py, ioredis, libfaketime, iproute2, prometheus, haproxy
-	@scripts/tools redis valkey python node faketime ip prometheus haproxy
+setup: ## install what the tests need: redis-server, valkey-server, redis-py, ioredis, libfaketime, iproute2, jq, prometheus, haproxy
+	@scripts/tools redis valkey python node faketime ip jq prometheus haproxy
 
 .PHONY: clippy
 clippy: ## check the formatting, and run clippy

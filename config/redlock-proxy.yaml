@@ -69,8 +69,8 @@ cluster_address_map: null # a mapping from host:port to host:port
 upstream: null # an address, a mapping, a list of them, or a Sentinel service
 
 # What happens to a command while the upstream is unreachable. `close` disconnects the client, as a failed server would;
-# `error` returns UPSTREAMDOWN.
-upstream_down: close # close or error
+# `error` returns UPSTREAMDOWN; `ping` does too, but answers PING.
+upstream_down: close # close, error or ping
 
 # Timeout for connecting to the upstream. Once connected, the proxy waits for a reply as long as the client does.
 upstream_connect_timeout_ms: 10000 # milliseconds, 1 to 600000
@@ -270,3 +270,5 @@ log:
   level: "info" # error, warn, info, debug, trace, off, or comma-separated target=level
   # Format of log lines.
   format: text # text or json
+  # Patterns of lock names, such as `billing:*`, whose holds are logged, whatever the log level.
+  history: [] # patterns, at most 32 of them

@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} have lost locks that they were still using"
 
-      # The next two rules need `metrics.lock_patterns`. A lock that is released through another proxy looks expired to
+      # The next three rules need `metrics.lock_patterns`. A lock that is released through another proxy looks expired to
       # the proxy that granted it, and is an unmatched release on the other, so the sums cover all proxies.
       - alert: RedlockProxyLocksExpire
         expr: |
@@ -129,6 +129,23 @@ groups:
         annotations:
           summary: "The median wait for locks that match {{ $labels.pattern }} is {{ $value | humanizeDuration }}"
           description: "The status page shows who holds the locks that clients wait for."
+
+      # Set the limit to suit your longest job, and exclude patterns of locks that are meant to stay, such as a leader's.
+      - alert: RedlockProxyLongHold
+        expr: max by (pattern) (redlock_proxy_pattern_longest_hold_seconds) > 6 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A lock that matches {{ $labels.pattern }} has been held for {{ $value | humanizeDuration }}"
+          description: "Its job may hang, while later runs skip. `redlock-proxy locks` shows the holder."
+
+      - alert: RedlockProxyCertificateExpires
+        expr: redlock_proxy_certificate_expiring == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} at {{ $labels.instance }} expires soon, or has expired"
+          description: "Open connections keep working, but new ones will fail. Renew it."
 
       # A restart increments both counters.
       - alert: RedlockProxyPrimaryForgets

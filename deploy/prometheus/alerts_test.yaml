@@ -9,6 +9,8 @@ tests:
       - {series: 'up{job="redlock-proxy",instance="a"}', values: 1x60}
       - {series: 'redlock_proxy_restart_obstacle{instance="a",cause="refill_off"}', values: 1x60}
       - {series: 'redlock_proxy_ready{instance="a"}', values: 1x60}
+      - {series: 'redlock_proxy_pattern_longest_hold_seconds{instance="a",pattern="job:*"}', values: 3600+30x60}
+      - {series: 'redlock_proxy_certificate_expiring{instance="a",certificate="p1"}', values: 0x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="up"}', values: 1x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="down"}', values: 0x60}
       - {series: 'redlock_proxy_rlock_granted_total{instance="a"}', values: 0+100x60}
@@ -56,6 +58,8 @@ tests:
       - {series: 'up{job="redlock-proxy",instance="gone"}', values: 0x60}
       - {series: 'redlock_proxy_restart_obstacle{instance="a",cause="no_refill"}', values: 1x60}
       - {series: 'redlock_proxy_ready{instance="a"}', values: 0x60}
+      - {series: 'redlock_proxy_pattern_longest_hold_seconds{instance="a",pattern="job:*"}', values: 21000+30x60}
+      - {series: 'redlock_proxy_certificate_expiring{instance="a",certificate="p1"}', values: 1x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="up"}', values: 0x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p1",state="outside"}', values: 1x60}
       - {series: 'redlock_proxy_primary_state{instance="a",primary="p2",state="superseded"}', values: 0x20 1 0x39}
@@ -104,10 +108,12 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="RedlockProxyBusy"}', value: 1}
+          - {labels: '{alertname="RedlockProxyCertificateExpires"}', value: 1}
           - {labels: '{alertname="RedlockProxyDown"}', value: 1}
           - {labels: '{alertname="RedlockProxyLimitReached"}', value: 1}
           - {labels: '{alertname="RedlockProxyLocksExpire"}', value: 1}
           - {labels: '{alertname="RedlockProxyLocksLost"}', value: 1}
+          - {labels: '{alertname="RedlockProxyLongHold"}', value: 1}
           - {labels: '{alertname="RedlockProxyLongWaits"}', value: 1}
           - {labels: '{alertname="RedlockProxyNoLocks"}', value: 1}
           - {labels: '{alertname="RedlockProxyNoQuorum"}', value: 1}

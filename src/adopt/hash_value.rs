@@ -72,6 +72,12 @@ impl HashValue {
     }
 }
 
+/// Returns the part of a stored value that names the lock's holder: the field of a hash, or all of a string.
+pub fn holder_in(value: &[u8]) -> Bytes {
+    let value = Bytes::copy_from_slice(value);
+    HashValue::parse(&value).map_or(value, |hash| hash.field)
+}
+
 fn digest_of(name: &[u8]) -> u64 {
     u64::from_be_bytes(sha1_smol::Sha1::from(name).digest().bytes().first_chunk().copied().unwrap_or_default())
 }

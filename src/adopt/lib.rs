@@ -32,6 +32,7 @@ use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::{CommandError, Reply, glob, parse_integer as integer, printable};
 
 pub use self::deferred::DeferredWrite;
+pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};

@@ -22,7 +22,7 @@ mod request;
 mod retry;
 mod waiting;
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub use self::acquire::{Acquired, Grant};
 use self::admission::Admission;
 pub use self::adopted::{AdoptedLock, Served, Unserved};
 use self::adopted::{KeyQueues, Prolonged};
-pub use self::client_presence::ClientPresence;
+pub use self::client_presence::{ClientPresence, Identify, Identity};
 pub use self::inspect::{Inspection, LockHolder};
 pub use self::keeping::extend::{Extended, ExtendedSeveral, Extension, Retry, Within};
 use self::keeping::leases::Leases;
@@ -43,6 +43,9 @@ use self::keeping::loss_log::LossLog;
 use self::keeping::renewals::Renewals;
 use self::keeping::repair::Repairs;
 pub use self::release::{Released, ReleasedSeveral};
+use self::reporting::history::History;
+pub use self::reporting::history::LOG_TARGET as HISTORY_TARGET;
+pub use self::reporting::holds::KnownGrant;
 pub use self::reporting::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::reporting::no_quorum::NoQuorum;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
@@ -83,6 +86,9 @@ pub struct Coordinator {
     permit_scans: tokio::sync::Mutex<Instant>,
     /// The statistics by lock name pattern. Unset if no patterns are configured.
     stats: OnceLock<Box<LockStats>>,
+    history: History,
+    /// Whether `stats` or `history` has any pattern.
+    is_observed: AtomicBool,
     permit_hints: PermitHints,
 }
 
@@ -124,6 +130,8 @@ impl Coordinator {
             session_limits,
             permit_scans,
             stats: OnceLock::new(),
+            history: History::new(rules.sender),
+            is_observed: AtomicBool::new(false),
             permit_hints: PermitHints::new(),
         })
     }

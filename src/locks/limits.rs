@@ -236,6 +236,12 @@ pub const SCANNED_KEYS: usize = 500;
 pub const QUEUES_SCANNED: usize = 10_000;
 /// Maximum number of patterns in `metrics.lock_patterns`. Each adds about 55 time series.
 pub const LOCK_PATTERNS: usize = 32;
+/// Maximum number of holds that the lock history remembers.
+pub const HISTORY_HOLDS: usize = 2_000_000;
+/// How far beyond a lock's expiry a renewal's line in the history bounds its hold: a quarter of its age, in this range.
+pub const HISTORY_SLACK: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::from_secs(3_600);
+/// Interval between two searches for expired holds in the lock history.
+pub const HISTORY_SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of held locks whose hold time is being measured. Further grants are only counted.
 pub const TRACKED_LOCKS: usize = 100_000;
 /// Minimum interval between two searches for expired entries in a full table of locks whose hold time is measured.

@@ -11,6 +11,10 @@ use crate::latency::Durations;
 pub struct Counter(AtomicU64);
 
 impl Counter {
+    pub const fn new() -> Self {
+        Self(AtomicU64::new(0))
+    }
+
     /// Adds one.
     pub fn increment(&self) {
         self.add(1);
@@ -240,6 +244,8 @@ counters! {
     Counter errors_protocol,
     /// Connections closed because a client did not read its replies.
     Counter clients_closed_output_limit,
+    /// Log lines that were dropped because standard error was not read fast enough.
+    Counter log_lines_dropped,
 }
 
 impl Counters {

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,12 +11,14 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use redlock_resp::{Answer, AnswerReader, ReplyScanner, encode_request};
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::limits::{CONNECTION_ATTEMPT_DELAY, PRIMARY_REPLY_BYTES, READ_AHEAD_BYTES};
+use crate::resolver::resolve;
 use crate::tls::{ClientTls, Failure};
 use crate::{Address, EncryptedStream, Endpoint, Socket, Tcp};
 
@@ -23,7 +26,7 @@ use crate::{Address, EncryptedStream, Endpoint, Socket, Tcp};
 /// pass `None` to keep the system defaults. Fails with `TimedOut` after at most `limit`.
 pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) -> io::Result<Socket> {
     let began = Instant::now();
-    let opened = timeout(limit, open(&endpoint.address)).await;
+    let opened = timeout(limit, open(&endpoint.address, limit)).await;
     let socket = opened.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))?;
     if let Some(tcp) = tcp {
         socket.configure(tcp)?;
@@ -33,7 +36,7 @@ pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) ->
     // Use slightly less than the remaining time. The caller may have the same deadline, and would otherwise time out
     // first and miss the more specific error.
     let left = limit.saturating_sub(began.elapsed()) * 9 / 10;
-    let encrypted = timeout(left, encrypt(socket, &endpoint.address, tls)).await;
+    let encrypted = timeout(left, encrypt(socket, &endpoint.address, tls, Handshake::MayResume)).await;
     encrypted.unwrap_or_else(|_| Err(Failure::TimedOut.into()))
 }
 
@@ -41,27 +44,42 @@ pub async fn connect(endpoint: &Endpoint, tcp: Option<&Tcp>, limit: Duration) ->
 pub async fn connect_to(endpoint: &Endpoint, addresses: Vec<SocketAddr>) -> io::Result<Socket> {
     let socket = Socket::Tcp(connect_first(addresses).await?);
     match &endpoint.tls {
-        Some(tls) => encrypt(socket, &endpoint.address, tls).await,
+        Some(tls) => encrypt(socket, &endpoint.address, tls, Handshake::MayResume).await,
         None => Ok(socket),
     }
 }
 
+/// Whether a handshake may resume an earlier session, in which case the server presents no certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handshake {
+    MayResume,
+    Full,
+}
+
 /// Performs the TLS handshake with a server, which must present a certificate for its name.
-async fn encrypt(socket: Socket, address: &Address, tls: &ClientTls) -> io::Result<Socket> {
+pub(crate) async fn encrypt(socket: Socket, address: &Address, tls: &ClientTls, kind: Handshake) -> io::Result<Socket> {
     let (Socket::Tcp(stream), Address::Tcp { host, .. }) = (socket, address) else {
         return Err(io::Error::new(ErrorKind::Unsupported, "there is no TLS on a Unix socket"));
     };
-    let config = tls.parts().map_err(io::Error::other)?;
+    let mut config = tls.parts().map_err(io::Error::other)?;
+    if kind == Handshake::Full {
+        Arc::make_mut(&mut config).resumption = Resumption::disabled();
+    }
     // Strip an IPv6 zone ID: it only has meaning on this host.
     let name = tls.files().server_name.as_deref().unwrap_or_else(|| host.split('%').next().unwrap_or(host));
     let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-    Ok(Socket::Encrypted(Box::new(EncryptedStream::connect(stream, config, name).await?)))
+    let stream = EncryptedStream::connect(stream, config, name).await?;
+    tls.note_server(address, stream.session());
+    Ok(Socket::Encrypted(Box::new(stream)))
 }
 
-async fn open(address: &Address) -> io::Result<Socket> {
+pub(crate) async fn open(address: &Address, limit: Duration) -> io::Result<Socket> {
     match address {
         Address::Tcp { host, port } => {
-            connect_first(lookup_host((host.as_str(), *port)).await?.collect()).await.map(Socket::Tcp)
+            let is_slow = |_| io::Error::new(ErrorKind::TimedOut, "no answer from the name server in time");
+            // Time out before the caller does, which would blame the server.
+            let addresses = timeout(limit * 9 / 10, resolve(host, *port)).await.map_err(is_slow)??;
+            connect_first(addresses).await.map(Socket::Tcp)
         }
         Address::Unix(path) => UnixStream::connect(path).await.map(Socket::Unix),
     }

@@ -76,6 +76,10 @@ impl EncryptedStream {
         }
     }
 
+    pub(super) fn session(&self) -> &Connection {
+        &self.connection
+    }
+
     /// Returns the underlying TCP stream.
     pub(super) fn tcp(&self) -> &TcpStream {
         &self.tcp

@@ -17,6 +17,14 @@ pub const ACCEPT_BACKLOG: i32 = 1_024;
 pub const SENTINEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the host name of a connected primary or sentinel is resolved again.
 pub const NAME_INTERVAL: Duration = Duration::from_secs(2);
+/// A lookup that takes this long may make a connection attempt time out, so its answer is kept.
+pub const SLOW_LOOKUP: Duration = Duration::from_millis(500);
+/// How long the answer to a slow lookup is used.
+pub const SLOW_ANSWER_LIFETIME: Duration = Duration::from_secs(30);
+/// How long a subcommand waits for a lookup. The system's resolver waits 5 s for each name server that is down.
+pub const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
+/// A certificate counts as expiring for this long before its end, or for a fifth of its lifetime if that is less.
+pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(14 * 86_400);
 /// For how long no answer must have the connected address before a name counts as moved.
 pub const NAME_RECHECK_TIME: Duration = Duration::from_secs(1);
 /// The pause between lookups during [`NAME_RECHECK_TIME`].

@@ -4,13 +4,14 @@
 //! different subset of a name's addresses each time.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{NAME_INTERVAL, NAME_RECHECK_INTERVAL, NAME_RECHECK_TIME};
+use crate::resolver::look_up;
 use crate::{Address, Conversation};
 
 const LOG_TARGET: &str = "redlock_proxy::net::names";
@@ -57,7 +58,7 @@ async fn other_addresses_by<F: Future<Output = io::Result<Vec<SocketAddr>>>>(
 async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let (sender, receiver) = oneshot::channel();
     let name = (host.to_owned(), port);
-    std::thread::Builder::new().spawn(move || sender.send(name.to_socket_addrs().map(Vec::from_iter)))?;
+    std::thread::Builder::new().spawn(move || sender.send(look_up(name)))?;
     let found = receiver.await.map_err(io::Error::other)?;
     tracing::debug!(target: LOG_TARGET, host, ?found, "name resolved");
     found

@@ -5,8 +5,9 @@
 //! alone. If the files do not match each other, the previous configuration stays in use, because a renewal writes them
 //! one at a time.
 //!
-//! This module does only file I/O. The TLS stream is in `net`.
+//! The TLS stream is in `encrypted`.
 
+mod expiry;
 pub(crate) mod fields;
 mod verifiers;
 
@@ -24,8 +25,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage, RootCertStore, ServerConfig};
 
+pub use self::expiry::{Certificate, Period};
 pub use self::fields::{FieldValue, TlsFields};
 use self::verifiers::{NoVerifier, Pinning};
+use crate::Address;
 use crate::files::{Reloadable, When, decode};
 
 const LOG_TARGET: &str = "redlock_proxy::tls";
@@ -42,6 +45,9 @@ pub trait Files: fmt::Debug + Send + Sync {
 
     /// Returns the paths of all configured files.
     fn paths(&self) -> Vec<&Path>;
+
+    /// Returns the path of the proxy's own certificate, if it has one.
+    fn certificate(&self) -> Option<&Path>;
 
     /// Reads the files and builds the configuration.
     fn read(&self) -> Result<Self::Parts, FileError>;
@@ -60,11 +66,15 @@ pub struct FileError {
 pub struct Tls<F: Files> {
     files: F,
     last: Mutex<Loaded<F::Parts>>,
+    /// The servers that were reached with this configuration, and the periods of their certificates.
+    servers: Mutex<Vec<(Address, Period)>>,
 }
 
 /// The most recent configuration that loaded successfully, and the state of the files.
 struct Loaded<P> {
     parts: Option<Arc<P>>,
+    /// The period of the proxy's own certificate in `parts`.
+    period: Option<Period>,
     /// Each file's metadata at the last load attempt, even a failed one, for detecting changes. `None` if it could not
     /// be read.
     stamps: Vec<Option<Stamp>>,
@@ -77,7 +87,11 @@ type Stamp = (u64, u64, u64, [i64; 4]);
 impl<F: Files> Tls<F> {
     /// Creates a configuration that reads `files` on first use.
     pub fn new(files: F) -> Self {
-        Self { files, last: Mutex::new(Loaded { parts: None, stamps: Vec::new() }) }
+        Self {
+            files,
+            last: Mutex::new(Loaded { parts: None, period: None, stamps: Vec::new() }),
+            servers: Mutex::default(),
+        }
     }
 
     /// Returns the files that the configuration is loaded from.
@@ -118,6 +132,8 @@ impl<F: Files> Tls<F> {
         last.stamps = self.stamps();
         let parts = Arc::new(self.files.read()?);
         last.parts = Some(Arc::clone(&parts));
+        last.period =
+            self.files.certificate().and_then(|path| Period::of_chain(&certificates("cert_file", path).ok()?));
         Ok(parts)
     }
 
@@ -190,6 +206,10 @@ impl Files for ClientFiles {
         self.ca.iter().chain(identity).map(PathBuf::as_path).collect()
     }
 
+    fn certificate(&self) -> Option<&Path> {
+        self.identity.as_ref().map(|(certificate, _)| certificate.as_path())
+    }
+
     fn read(&self) -> Result<ClientConfig, FileError> {
         let provider = provider();
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
@@ -219,6 +239,10 @@ impl Files for ServerFiles {
     fn paths(&self) -> Vec<&Path> {
         let (certificate, key) = &self.identity;
         [certificate, key].into_iter().chain(&self.client_ca).map(PathBuf::as_path).collect()
+    }
+
+    fn certificate(&self) -> Option<&Path> {
+        Some(&self.identity.0)
     }
 
     fn read(&self) -> Result<ServerConfig, FileError> {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use dashmap::DashMap;
 
 use crate::config::DEFAULT_USER;
+use crate::coordinator::{Identify, Identity};
 use crate::lock::Moment;
 use crate::protocol::Version;
 
@@ -127,9 +128,7 @@ impl Client {
 
     /// Returns the client's address, followed by its name if it has one.
     pub fn named(&self) -> String {
-        let name = self.details().name;
-        let name = String::from_utf8_lossy(&name);
-        if name.is_empty() { self.address.clone() } else { format!("{} {name}", self.address) }
+        self.identity().named()
     }
 
     /// Registers the waker of the client's task, for [`Clients::wake_all`]. It stays registered after a wake-up.
@@ -183,6 +182,13 @@ impl Client {
     }
 }
 
+impl Identify for Client {
+    fn identity(&self) -> Identity {
+        let ClientDetails { name, user, .. } = self.details();
+        Identity { user, address: self.address.clone(), name: Some(name).filter(|name| !name.is_empty()) }
+    }
+}
+
 /// Returns the number that identifies a protocol version in `HELLO` and `CLIENT LIST`.
 pub fn protocol_number(version: Version) -> i64 {
     match version {
@@ -196,6 +202,13 @@ pub fn protocol_number(version: Version) -> i64 {
 pub struct Registration {
     clients: Arc<Clients>,
     client: Arc<Client>,
+}
+
+impl Registration {
+    /// Returns a handle that identifies the client, also after it has disconnected.
+    pub(crate) fn handle(&self) -> Arc<dyn Identify> {
+        self.client.clone()
+    }
 }
 
 impl Deref for Registration {

@@ -176,6 +176,22 @@ impl Config {
 
     /// All configured certificates and keys, which are reloaded while the proxy runs.
     pub fn certificates(&self) -> Vec<Arc<dyn Reloadable>> {
+        let servers = self.client_tls().into_iter().map(|tls| tls as Arc<dyn Reloadable>);
+        let listen = self.listen.iter().filter_map(|listen| listen.tls.clone().map(|tls| tls as Arc<dyn Reloadable>));
+        listen.chain(servers).collect()
+    }
+
+    /// The servers that are named as primaries, or that know where those are.
+    pub(crate) fn primary_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        self.primaries.iter().flat_map(|primary| match primary {
+            PrimaryAddress::Server(server) => std::slice::from_ref(server),
+            PrimaryAddress::Service { service, .. } => &service.sentinels,
+            PrimaryAddress::Slot { cluster, .. } => &cluster.seeds,
+        })
+    }
+
+    /// The TLS configurations of all connections to servers.
+    pub(crate) fn client_tls(&self) -> Vec<Arc<ClientTls>> {
         let upstream: Vec<Option<&Arc<ClientTls>>> = match &self.upstream {
             None => Vec::new(),
             Some(Upstream::Server(server)) => vec![server.tls.as_ref()],
@@ -187,10 +203,7 @@ impl Config {
             PrimaryAddress::Service { service, .. } => service.all_tls().collect(),
             PrimaryAddress::Slot { cluster, .. } => vec![cluster.seeds[0].tls.as_ref()],
         });
-        let servers = primaries.chain(upstream).flatten();
-        let servers = servers.map(|tls| Arc::clone(tls) as Arc<dyn Reloadable>);
-        let listen = self.listen.iter().filter_map(|listen| listen.tls.clone().map(|tls| tls as Arc<dyn Reloadable>));
-        listen.chain(servers).collect()
+        primaries.chain(upstream).flatten().cloned().collect()
     }
 }
 
@@ -303,6 +316,8 @@ pub struct Log {
     pub level: String,
     /// The format of log lines.
     pub format: LogFormat,
+    /// The patterns of the lock names that the lock history covers.
+    pub history: Vec<String>,
 }
 
 /// A configuration together with the source (file, variable, flag or default) of each value.
@@ -409,7 +424,7 @@ fn config(values: &mut Values) -> Option<Config> {
         limits: limits(values),
         lock_patterns: values.lock_patterns(admin.is_some()),
         admin,
-        log: Log { level: values.log_level(), format: values.choice(&keys::LOG_FORMAT) },
+        log: values.log(),
         password_files: Vec::new(),
     };
     check_loops(values, &config);
@@ -645,7 +660,7 @@ pub struct Changes {
 /// Returns whether a reload can change the configuration key `key` without a restart.
 fn is_live(key: &str) -> bool {
     match key {
-        "max_ttl_ms" | "max_wait_ms" | "rbreak" | "log.level" => true,
+        "max_ttl_ms" | "max_wait_ms" | "rbreak" | "log.level" | "log.history" => true,
         // These size memory or configure connections at startup.
         "limits.operations_per_primary" | "limits.reply_nesting" => false,
         key => key.starts_with("limits.") || key.starts_with("auth."),

@@ -6,6 +6,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod admin;
+mod certificates;
 pub mod cli;
 pub mod clients;
 pub mod command;

@@ -143,6 +143,12 @@ pub const HISTORY_SAMPLES: usize = 300;
 pub const HISTORY_EVENTS: usize = 30;
 /// An event on the status page is merged with an equal one that occurred at most this long before.
 pub const EVENT_MERGE_WINDOW: Duration = Duration::from_secs(60);
+/// Interval at which the ends of the certificates are checked, and those of servers read again if they are near.
+pub const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which the certificates of all servers are read again.
+pub const CERTIFICATE_REREAD_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Interval at which the warning about a certificate is repeated.
+pub const CERTIFICATE_LOG_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 /// Maximum length of a pattern in `metrics.lock_patterns`, in bytes.
 pub const LOCK_PATTERN_BYTES: usize = 200;
 /// Maximum number of concurrent connections to `admin.listen`.

@@ -123,6 +123,7 @@ impl Server {
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
         // another proxy.
         renewals.spawn(Arc::clone(&coordinator).run_renewals());
+        renewals.spawn(Arc::clone(&coordinator).run_history());
         let files = watch::Sender::new(config.watched_files());
         renewals.spawn(reload_loop(files.subscribe(), renewal));
         let view = snapshots(&primaries, &drain);
@@ -243,6 +244,7 @@ fn coordinator(config: &Config, primaries: &Primaries, clock: Clock, counters: &
     let rules = rules(config, SystemEntropy.jitter());
     let coordinator = Coordinator::new(primaries.nodes(), rules, clock, Arc::new(SystemEntropy), Arc::clone(counters));
     coordinator.collect_stats(&config.lock_patterns);
+    coordinator.log_history(&config.log.history);
     coordinator
 }
 
@@ -273,6 +275,7 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(primaries).report_waits());
     tasks.spawn(Arc::clone(primaries).report_obstacles());
+    tasks.spawn(service.certificates.clone().watch());
     if let Some(BoundListener { listener, .. }) = admin {
         tasks.spawn(admin::serve(service, listener));
         tasks.spawn(Arc::clone(primaries).keep_rehearsing());

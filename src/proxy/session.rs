@@ -135,6 +135,7 @@ impl Session {
         }
         let local_address = socket.local_address().map(|address| address.to_string()).unwrap_or_default();
         let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
+        let presence = Arc::new(ClientPresence::of(registration.handle()));
         let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
             connection: Connection::new(registration, users),
@@ -153,7 +154,7 @@ impl Session {
             startable: VecDeque::new(),
             in_flight: 0,
             waiting: 0,
-            presence: Arc::default(),
+            presence,
             unconfirmed: Unconfirmed::default(),
         }
     }

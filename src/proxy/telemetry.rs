@@ -21,7 +21,12 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::coordinator::HISTORY_TARGET;
+use crate::counters::Counter;
 use crate::limits::{LOG_BUFFER_BYTES, LOG_FLUSH};
+
+/// The number of lines that did not fit into the buffer. The log belongs to the process, and so does this counter.
+pub(crate) static DROPPED_LINES: Counter = Counter::new();
 
 /// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -57,7 +62,8 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, String> {
             }
         }
     }
-    EnvFilter::builder().parse(filter).map_err(|error| error.to_string())
+    // The history has its own setting, so only a directive that names it hides it.
+    EnvFilter::builder().parse(format!("{HISTORY_TARGET}=info,{filter}")).map_err(|error| error.to_string())
 }
 
 /// Installs the global logger. Keep the returned `LogWriter` until the process exits: dropping it flushes the log.
@@ -182,6 +188,7 @@ impl Write for &LogLines {
         let mut state = self.shared.lock();
         if line.len() > self.shared.capacity.saturating_sub(state.waiting.len()) {
             state.dropped += 1;
+            DROPPED_LINES.increment();
         } else {
             state.waiting.extend_from_slice(line);
         }

@@ -343,3 +343,37 @@ async fn low_descriptor_limit_lowers_max_connections() {
     next.expect_bytes("-ERR max number of clients reached\r\n").await;
     assert!(Lock::of(&clients_in[0].call(&["RLOCK", &support::unique_key("seated"), "30000"]).await).is_some());
 }
+
+#[tokio::test]
+async fn every_subcommand_and_the_log_name_the_connection_limit() {
+    let (authority, port) = (support::Authority::new(), support::free_port());
+    let identity = authority.issue("proxy", &["127.0.0.1"]);
+    let listen = format!("rediss://127.0.0.1:{port}/?cert_file={}&key_file={}", identity.cert_file, identity.key_file);
+    let options = patient(shared(Kind::any(), 3).await.addresses()).set("limits.connections", 4);
+    let proxy = start(options.argument("--listen").argument(listen)).await;
+    let mut clients = Vec::new();
+    while clients.len() < 4 {
+        clients.push(connect_until_accepted(&proxy).await);
+    }
+    let commands = [
+        "locks",
+        "break job",
+        "break --owner x",
+        "primaries",
+        "primaries apply",
+        "primaries begin",
+        "ping --ready",
+        "run job true",
+        "lock job",
+        "extend job token",
+        "unlock job token",
+    ];
+    for url in [proxy.address(), format!("rediss://127.0.0.1:{port}/?ca_file={}", authority.ca_file())] {
+        for command in commands {
+            let words: Vec<_> = command.split(' ').collect();
+            let output = support::run_program(crate::common::PROXY, &words, &[("REDLOCK_PROXY_URL", &url)]).await;
+            assert!(String::from_utf8_lossy(&output.stderr).contains("max number of clients"), "{command}: {output:?}");
+        }
+    }
+    proxy.wait_for_log("limits.connections is reached").await;
+}

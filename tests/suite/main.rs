@@ -27,6 +27,7 @@ mod groups;
 mod handover;
 mod handshake;
 mod health;
+mod history;
 mod hostile;
 mod hostile_corpus;
 mod inspect;

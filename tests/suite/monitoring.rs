@@ -34,7 +34,10 @@ async fn alerts_fire_when_they_should_and_only_then() {
 async fn start_with_admin(fleet: &Fleet) -> (Proxy, Server, String) {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = patient(fleet.addresses()).set("upstream", upstream.address()).set("admin.listen", "127.0.0.1:0");
-    let proxy = start(options.set("metrics.lock_patterns", "watched*")).await;
+    let authority = support::Authority::new();
+    let support::Identity { cert_file, key_file } = authority.issue("proxy", &["127.0.0.1"]);
+    let tls = format!("rediss://127.0.0.1:0/?cert_file={cert_file}&key_file={key_file}");
+    let proxy = start(options.set("metrics.lock_patterns", "watched*").argument("--listen").argument(tls)).await;
     let address = admin_address(&proxy).await;
     (proxy, upstream, address)
 }

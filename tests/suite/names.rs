@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
-use support::{Fleet, Kind, Proxy, ProxyOptions, Sentinel, Value, eventually};
+use support::{Fleet, Kind, Proxy, ProxyOptions, Sentinel, Value, eventually, run_program};
 use tempfile::TempDir;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -181,5 +181,36 @@ async fn the_name_of_a_sentinel_is_followed() {
         let is_there =
             async || proxy.command(&["RPRIMARIES"]).await.items()[0].field("current_address") == Some(&expected);
         eventually(is_there, "the named sentinel's master").await;
+    }
+}
+
+/// Lookups take 4 s, longer than any timeout for connecting: the name server is silent, and then the file answers.
+const SLOW_LOOKUPS: &str = r#"
+ip link set lo up
+cd "$FOLDER"
+printf 'nameserver 127.0.0.2\noptions timeout:4 attempts:1\n' > resolv.conf
+echo 'hosts: dns files' > nsswitch.conf
+for file in hosts resolv.conf nsswitch.conf; do mount --bind $file /etc/$file; done
+python3 -c 'import socket, time; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("127.0.0.2", 53)); open("bound", "w"); time.sleep(99)' &
+until [ -e bound ]; do sleep 0.05; done
+redis-server --port 7001 --save '' >/dev/null &
+"$PROXY" --primary locks.test:7001 --set new_set=at_once 2>log &
+until "$PROXY" ping --ready 127.0.0.1:6379 2>/dev/null; do sleep 0.1; done
+"$PROXY" run --via locks.test:6379 one -- echo by a proxy & one=$!
+"$PROXY" run --primary locks.test:7001 two -- echo by itself & two=$!
+"$PROXY" locks --via locks.test:6379 --match none
+wait $one && wait $two && cat log
+"#;
+
+#[tokio::test]
+async fn a_slow_name_server_only_delays_the_first_connection() {
+    let names = Names::new();
+    let namespaces = ["--map-root-user", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    let environment = [("PROXY", PROXY), ("FOLDER", names.folder.path().to_str().expect("UTF-8"))];
+    let output =
+        run_program("unshare", &[&namespaces[..], &["bash", "-ec", SLOW_LOOKUPS]].concat(), &environment).await;
+    let shown = String::from_utf8_lossy(&output.stdout);
+    for text in ["by a proxy", "by itself", "No lock is held", "no answer from the name server"] {
+        assert!(shown.contains(text), "no {text:?}: {output:?}");
     }
 }

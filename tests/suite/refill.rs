@@ -256,3 +256,24 @@ async fn a_refill_waits_for_the_upgrade_of_the_last_proxy() {
     refilled(&new).await;
     assert_eq!(fleet[0].get("job").await, Some(lock.token));
 }
+
+#[tokio::test]
+async fn removing_an_abandoned_set_as_documented_allows_refills_again() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let abandoned = start(options(fleet.addresses()).set("key_prefix", "old:")).await;
+    let fenced = abandoned.command(&["RLOCK", "job", "5000", "FENCE"]).await;
+    assert_eq!(abandoned.command(&["RUNLOCK", "job", &fenced.items()[0].text()]).await, Value::Integer(1));
+    abandoned.terminate();
+    abandoned.wait_exit().await;
+    let proxy = start(options(fleet.addresses())).await;
+    fleet[0].flushall().await;
+    wait_for_status(&proxy, "the key_prefix of another set").await;
+
+    let page = std::fs::read_to_string("docs/primaries.md").expect("it exists");
+    let block = page.split("```").find(|block| block.contains("'old:redlock-proxy:*'")).expect("the commands");
+    let script: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ").or(line.strip_prefix("> "))).collect();
+    let ports: Vec<_> = fleet.iter().map(|server| server.port().to_string()).collect();
+    let script = script.join("\n").replace("10.0.0.1 10.0.0.2 10.0.0.4", &ports.join(" ")).replace(" -h ", " -p ");
+    assert!(support::run_program("bash", &["-ec", &script], &[]).await.status.success());
+    refilled(&proxy).await;
+}

@@ -227,3 +227,20 @@ async fn upstream_rights_suffice_and_a_missing_one_is_named() {
         assert!(matches!(&reply, Value::Error(text) if text.contains("'info'")), "{reply:?}");
     }
 }
+
+#[tokio::test]
+async fn the_documented_user_outlives_a_restart() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("users.acl");
+    fs::write(&file, "").expect("it is ours");
+    let arguments = vec!["--aclfile".to_owned(), file.display().to_string()];
+    let mut server = Server::start(Kind::Redis, ServerOptions { arguments, ..ServerOptions::default() }).await;
+    let page = fs::read_to_string("docs/operations.md").expect("it exists");
+    let block = page.split("```").find(|block| block.contains("ACL SETUSER redlock")).expect("the commands");
+    let script: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ").or(line.strip_prefix("> "))).collect();
+    let script =
+        script.join("\n").replace("10.0.0.1 10.0.0.2 10.0.0.3", &server.port().to_string()).replace(" -h ", " -p ");
+    assert!(support::run_program("bash", &["-ec", &script], &[]).await.status.success());
+    server.restart().await;
+    assert_eq!(server.command(&["AUTH", "redlock", "secret"]).await, Value::ok());
+}

@@ -1,6 +1,7 @@
 //! TLS to clients, primaries and the upstream, with real servers and real clients.
 
 mod clients;
+mod expiry;
 mod self_signed;
 mod mistakes;
 mod servers;

@@ -72,21 +72,21 @@ impl Coordinator {
         if self.queues.has_queues()
             && let Some(decided) = Box::pin(self.answer_from_queue(&request, &client)).await
         {
-            return self.counted(&request, decided);
+            return self.counted(&request, decided, &client);
         }
         if request.kind.is_shared() && self.queues.has_blocked_remote_writer(&request.resources) {
-            return self.counted(&request, Decided::Held);
+            return self.counted(&request, Decided::Held, &client);
         }
         let (mut backoff, mut membership_backoff) =
             (Backoff::new(self.rules.retry_delay), MembershipBackoff::default());
         let (mut number, mut previous) = (1, None::<Box<Decided>>);
         loop {
             if let Err(reason) = self.enter(&client, &request.resources).await {
-                return self.counted(&request, Decided::Unsettled(AcquireVerdict::NoQuorum, reason));
+                return self.counted(&request, Decided::Unsettled(AcquireVerdict::NoQuorum, reason), &client);
             }
             // The client may have left while the retry waited for admission.
             if let Some(previous) = previous.take_if(|_| client.has_left()) {
-                return self.counted(&request, *previous);
+                return self.counted(&request, *previous, &client);
             }
             let is_first = number == 1;
             let decided = match request.kind.permits() {
@@ -110,7 +110,7 @@ impl Coordinator {
                 Decided::Granted(_) | Decided::Held | Decided::Split => false,
             };
             if !should_retry {
-                return self.counted(&request, decided);
+                return self.counted(&request, decided, &client);
             }
             previous = Some(Box::new(decided));
         }
@@ -190,7 +190,15 @@ impl Coordinator {
         };
         let (key, more_keys) =
             (attempt_on(request.resource()), request.resources.iter().skip(1).map(attempt_on).collect());
-        Attempt { coordinator: Arc::clone(self), token, key, more_keys, kept: false, first: options.is_first }
+        Attempt {
+            coordinator: Arc::clone(self),
+            token,
+            key,
+            more_keys,
+            kept: false,
+            first: options.is_first,
+            waited_ms: 0,
+        }
     }
 
     /// Waits for the attempt's outcome. Unless the lock is granted, the attempt's records are deleted from the
@@ -315,7 +323,7 @@ impl Coordinator {
 
     /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
     /// the attempt took the lock over on a quorum, also replaces the previous token on the remaining primaries.
-    pub(super) fn counted(&self, request: &AcquireRequest, mut decided: Decided) -> Acquired {
+    pub(super) fn counted(&self, request: &AcquireRequest, mut decided: Decided, client: &ClientPresence) -> Acquired {
         if matches!(decided, Decided::Granted(_))
             && let Some(max_ttl) = self.exceeded_max_ttl(request)
         {
@@ -344,12 +352,8 @@ impl Coordinator {
             Decided::Unsettled(AcquireVerdict::Abandoned, _) => counters.rlock_abandoned.increment(),
             Decided::Unsettled(_, reason) => count_failure(counters, reason, &counters.rlock_noquorum),
         }
-        if let Some(stats) = self.stats() {
-            match &decided {
-                Decided::Granted(attempt) => stats.on_grant(request, attempt),
-                Decided::Held | Decided::Split => stats.on_refusal(&request.resources),
-                Decided::Unsettled(..) => {}
-            }
+        if self.is_observed() {
+            self.note_decision(request, &decided, client);
         }
         match decided {
             Decided::Granted(attempt) => Acquired::Granted(Grant(attempt)),
@@ -382,6 +386,8 @@ pub(crate) struct Attempt {
     pub(super) kept: bool,
     /// Whether this is the request's first attempt, with no wait in a queue before it.
     first: bool,
+    /// How long the request has waited in a queue.
+    pub(super) waited_ms: u32,
 }
 
 /// The state of an attempt for one of its keys.
@@ -425,8 +431,8 @@ impl Drop for Attempt {
             if let Some(lease) = lease {
                 self.coordinator.end_lease(lease);
             }
-            if let Some(stats) = self.coordinator.stats().filter(|_| round.was_won()) {
-                stats.on_withdrawal(resource, self.token.as_bytes());
+            if self.coordinator.is_observed() && round.was_won() {
+                self.coordinator.note_withdrawal(resource, self.token.as_bytes());
             }
             self.coordinator.withdraw(
                 round.close(),

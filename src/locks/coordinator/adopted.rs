@@ -34,6 +34,7 @@ pub(super) use self::key_queue::KeyQueues;
 use self::proposal::{Proposal, Proposed};
 use self::take::TakeOutcome;
 use super::inspect::Records;
+use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
@@ -343,9 +344,14 @@ impl Execution<'_> {
             Proposed::Chosen(lock) => {
                 let (resource, record) = (&self.code.resource, state.latest().as_bytes());
                 if self.releases {
-                    self.coordinator.note_release(resource, record, ReleaseVerdict::Released);
+                    self.coordinator.note_release(
+                        resource,
+                        record,
+                        ReleaseVerdict::Released,
+                        Releaser::LockCode(self.client),
+                    );
                 } else if let Some(lock) = &lock {
-                    self.coordinator.note_extension(resource.as_bytes(), record, lock.confirmed());
+                    self.coordinator.note_rewrite(resource, (record, lock.record()), lock.confirmed(), self.client);
                 }
                 Ok(evaluated.map(|evaluated| Served { evaluated, lock }))
             }
@@ -463,11 +469,11 @@ impl Execution<'_> {
         if let Some(held) = coordinator.leases.find(resource, &token)
             && held.lock().lease.lose()
         {
-            coordinator.report_loss(&held, "its key was deleted");
+            coordinator.report_break(&held, "its key was deleted");
         }
         let started = coordinator.clock.now();
         let (verdict, round) = coordinator.release_round(resource, &token).await;
-        coordinator.note_release(resource, token.as_bytes(), verdict);
+        coordinator.note_release(resource, token.as_bytes(), verdict, Releaser::Other(self.client));
         match verdict {
             ReleaseVerdict::Released => Ok(coordinator.make_final(resource, &token, started).await.map(|()| true)?),
             // Once it has deleted anything it must not run again, or it would meet the next holder.

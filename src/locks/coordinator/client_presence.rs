@@ -1,18 +1,45 @@
-//! Tracks whether the client that started an operation is still connected.
+//! The client that started an operation: who it is, and whether it is still connected.
 
+use std::fmt::Debug;
 use std::pin::pin;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use crate::lock::Moment;
 
+/// Who a client is, for the lock history.
+#[derive(Debug, Default)]
+pub struct Identity {
+    pub user: Option<Arc<str>>,
+    pub address: String,
+    /// The name that the client has given its connection.
+    pub name: Option<Bytes>,
+}
+
+impl Identity {
+    /// Returns the client's address, followed by its name if it has one.
+    pub fn named(&self) -> String {
+        match &self.name {
+            Some(name) => format!("{} {}", self.address, String::from_utf8_lossy(name)),
+            None => self.address.clone(),
+        }
+    }
+}
+
+/// The source of a client's identity, which may change while it is connected.
+pub trait Identify: Debug + Send + Sync {
+    fn identity(&self) -> Identity;
+}
+
 /// Lets operations check whether their client has disconnected, or whether its waits have been cancelled.
 #[derive(Debug, Default)]
 pub struct ClientPresence {
+    client: Option<Arc<dyn Identify>>,
     left: AtomicBool,
     wait_cancelled: AtomicBool,
     notify: Notify,
@@ -25,6 +52,14 @@ pub struct ClientPresence {
 }
 
 impl ClientPresence {
+    pub fn of(client: Arc<dyn Identify>) -> Self {
+        Self { client: Some(client), ..Self::default() }
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        self.client.as_ref().map(|client| client.identity()).unwrap_or_default()
+    }
+
     /// Records EOF on the client's connection. Operations in flight finish, no further attempts start, and waits are
     /// cancelled.
     pub fn leave(&self) {

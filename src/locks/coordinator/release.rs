@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::acquire::KeyAttempt;
+use super::reporting::holds::Releaser;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
 use crate::clock;
 use crate::lock::{
@@ -85,7 +86,7 @@ impl Coordinator {
             self.counters.runlock_not_held.increment();
             return Released::NotHeld;
         }
-        let released = self.release_records(resource, token).await;
+        let released = self.release_records(resource, token, Releaser::Holder).await;
         match &released {
             Released::Released => &self.counters.runlock_released,
             Released::NotHeld => &self.counters.runlock_not_held,
@@ -119,10 +120,10 @@ impl Coordinator {
 
     /// Deletes the lock's records that hold `token`, and returns whether the token held the lock. For a session lock,
     /// the caller must already have stopped its renewal.
-    pub(super) async fn release_records(&self, resource: Resource, token: Token) -> Released {
+    pub(super) async fn release_records(&self, resource: Resource, token: Token, by: Releaser<'_>) -> Released {
         let started = self.clock.now();
         let (verdict, round) = self.release_round(&resource, &token).await;
-        self.note_release(&resource, token.as_bytes(), verdict);
+        self.note_release(&resource, token.as_bytes(), verdict, by);
         match verdict {
             ReleaseVerdict::Released => self
                 .make_final(&resource, &token, started)
@@ -285,12 +286,12 @@ impl Coordinator {
         if let Some(held) = self.leases.find(&resource, &token)
             && held.lock().lease.lose()
         {
-            self.report_loss(&held, "it was broken by RBREAK");
+            self.report_break(&held, "it was broken by RBREAK");
         }
         let released = if found.mode == Some(LockMode::Exclusive) && found.inspect.holder().is_none() {
-            self.break_blocked(&resource, token).await
+            self.break_blocked(&resource, token, client).await
         } else {
-            self.release_records(resource.clone(), token).await
+            self.release_records(resource.clone(), token, Releaser::Other(client)).await
         };
         if !matches!(released, Released::NotHeld) {
             self.announce_break(&resource);
@@ -302,7 +303,7 @@ impl Coordinator {
     }
 
     /// Deletes a [blocked](InspectTally::blocked) lock, whose records are too few for the verdict of a release.
-    async fn break_blocked(&self, resource: &Resource, token: Token) -> Released {
+    async fn break_blocked(&self, resource: &Resource, token: Token, client: &ClientPresence) -> Released {
         // This form also matches the lock's own blockers.
         let token = AdoptedRecord::of_token(&token).map_or(token, |record| record.released(0).token());
         let round = self.submit_release(resource, &token, DeleteReason::Requested);
@@ -310,7 +311,10 @@ impl Coordinator {
         match round.verdict().await {
             ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),
             _ if round.with(ReleaseTally::deleted).is_empty() => Released::NotHeld,
-            _ => Released::Released,
+            _ => {
+                self.note_release(resource, token.as_bytes(), ReleaseVerdict::Released, Releaser::Other(client));
+                Released::Released
+            }
         }
     }
 

@@ -84,13 +84,14 @@ impl Coordinator {
                 stats.on_wait(&waiter.request.resources, self.clock.now().since(began));
             }
             match ended {
-                Waited::Won(attempt) => {
+                Waited::Won(mut attempt) => {
                     self.counters.wait_granted.increment();
-                    self.counted(&waiter.request, Decided::Granted(attempt))
+                    attempt.waited_ms = self.clock.now().since(began).as_millis().try_into().unwrap_or(u32::MAX);
+                    self.counted(&waiter.request, Decided::Granted(attempt), &client)
                 }
                 Waited::Expired(outcome) => {
                     self.counters.wait_expired.increment();
-                    self.counted(&waiter.request, outcome.into())
+                    self.counted(&waiter.request, outcome.into(), &client)
                 }
                 Waited::Abandoned => {
                     self.counters.wait_abandoned.increment();

@@ -24,6 +24,7 @@ use crate::primary::health::Cause;
 use crate::primary::refill::RefillStatus;
 use crate::primary::{PrimaryState, VOTES};
 use crate::session::Service;
+use crate::tls::{Certificate, Period};
 
 const PREFIX: &str = "redlock_proxy";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -107,6 +108,7 @@ impl Collector for ServiceMetrics {
         if let Some(stats) = self.0.coordinator.stats() {
             encode_patterns(&mut encoder, &stats.collect(view.now))?;
         }
+        encode_certificates(&mut encoder, &self.0.certificates.all())?;
         encode_refills(&mut encoder, &snapshot)?;
         encode_primaries(&mut encoder, &snapshot)
     }
@@ -175,13 +177,26 @@ fn encode_patterns(encoder: &mut DescriptorEncoder<'_>, patterns: &[(&PatternSta
     for (stats, held) in patterns {
         metric.encode_family(&Labels(&[("pattern", &stats.pattern)]))?.encode_gauge(&held.count)?;
     }
-    let help = "Age of the oldest lock that this proxy has granted, and has seen neither released nor expire.";
+    let help =
+        "Age of the oldest lock that this proxy has granted or extended, and has seen neither released nor expire.";
     let mut metric =
         encoder.encode_descriptor("pattern_longest_hold", help, Some(&Unit::Seconds), MetricType::Gauge)?;
     for (stats, held) in patterns {
         metric.encode_family(&Labels(&[("pattern", &stats.pattern)]))?.encode_gauge(&held.longest.as_secs_f64())?;
     }
     Ok(())
+}
+
+fn encode_certificates(encoder: &mut DescriptorEncoder<'_>, certificates: &[Certificate]) -> fmt::Result {
+    let mut gauge = |name, help, unit: Option<&Unit>, read: fn(Period) -> u64| {
+        let mut metric = encoder.encode_descriptor(name, help, unit, MetricType::Gauge)?;
+        certificates.iter().try_for_each(|Certificate { name, period, .. }| {
+            metric.encode_family(&Labels(&[("certificate", name)]))?.encode_gauge(&read(*period))
+        })
+    };
+    let help = "When the certificate in this file, or of this server, expires.";
+    gauge("certificate_expiry_timestamp", help, Some(&Unit::Seconds), |period| period.not_after)?;
+    gauge("certificate_expiring", "1 if it is time to renew the certificate.", None, |period| period.is_ending().into())
 }
 
 fn encode_refills(encoder: &mut DescriptorEncoder<'_>, snapshot: &Snapshot) -> fmt::Result {

@@ -26,6 +26,11 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
     let snapshot = (view.primaries)();
     let obstacles: Value =
         snapshot.obstacles.iter().map(|it| json!({ "text": it.text, "is_latent": it.cause.is_latent() })).collect();
+    let ending: Value = service
+        .certificates
+        .ending()
+        .map(|it| json!({ "text": it.to_string(), "has_ended": it.period.has_ended() }))
+        .collect();
     let percentiles = view.latency.percentiles(view.now);
     let counters: serde_json::Map<String, Value> = Counters::TABLE
         .iter()
@@ -38,6 +43,7 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         "why_not_ready": why_not_ready,
         "draining": service.drain.has_begun(),
         "obstacles": obstacles,
+        "ending": ending,
         "voting": snapshot.voting,
         "quorum": snapshot.needed(),
         "primaries": snapshot.primaries.iter().map(|one| primary(one, history, view.now)).collect::<Value>(),

@@ -205,10 +205,13 @@ pub struct PrimariesArgs {
     /// Wait up to TIME (30s, 5m) until it is safe to restart a primary; exit with 1 on timeout
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
-    /// Allow the restart despite this obstacle. May be repeated
-    #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = [Cause::SharedHost.name(), Cause::NoRefill.name(), Cause::NoSync.name()])]
+    /// Allow the restart despite this obstacle. May be repeated, or given in `REDLOCK_ACCEPT`
+    #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = ACCEPTABLE)]
     pub accept: Vec<String>,
 }
+
+/// The obstacles to a restart that an operator may accept.
+pub(super) const ACCEPTABLE: [&str; 3] = [Cause::SharedHost.name(), Cause::NoRefill.name(), Cause::NoSync.name()];
 
 /// The subcommands of `primaries`.
 #[derive(Debug, Subcommand)]
@@ -261,8 +264,11 @@ pub struct LocksArgs {
 #[derive(Debug, Args)]
 pub struct BreakArgs {
     /// The name of the lock
-    #[arg(value_name = "KEY")]
-    pub key: OsString,
+    #[arg(value_name = "KEY", required_unless_present = "owner")]
+    pub key: Option<OsString>,
+    /// Break all locks whose owner matches, such as 'web-1:*' for those of one host
+    #[arg(long, value_name = "PATTERN", conflicts_with = "key")]
+    pub owner: Option<OsString>,
     /// The proxies to connect to.
     #[command(flatten)]
     pub proxies: ProxiesArgs,

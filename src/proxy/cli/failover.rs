@@ -11,6 +11,7 @@ use crate::config::Endpoint;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{PING_TIMEOUT, RUN_RETRY_FIRST};
 use crate::lock::Rotation;
+use crate::net::resolve_ahead;
 
 /// The proxies that the user has named, at least one.
 #[derive(Clone)]
@@ -37,6 +38,11 @@ impl Proxies {
 
     pub(super) fn current(&self) -> &Endpoint {
         &self.endpoints[self.rotation.current()]
+    }
+
+    /// Waits for a slow name server, so that it does not count against the timeouts of the first request.
+    pub(super) async fn resolve_ahead(&self) {
+        resolve_ahead(self.endpoints.iter().map(|proxy| &proxy.address), 1).await;
     }
 
     pub(super) fn rotation(&self) -> Rotation {
@@ -88,6 +94,7 @@ impl Proxies {
     /// Chooses the proxy for an operator's command, which is not safe to repeat on another: one that has a quorum or,
     /// failing that, one that responds.
     pub(super) async fn choose(&mut self) -> &Endpoint {
+        self.resolve_ahead().await;
         let has_quorum = async |proxy: &Endpoint| status(proxy).await.ok().filter(|it| it.has_quorum).ok_or(());
         let responds = async |proxy: &Endpoint| match status(proxy).await {
             // An error reply counts as a response.

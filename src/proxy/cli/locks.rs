@@ -1,4 +1,5 @@
-//! `redlock-proxy locks` lists the locks held through any proxy. `redlock-proxy break KEY` forcibly releases one.
+//! `redlock-proxy locks` lists the locks held through any proxy. `redlock-proxy break` forcibly releases one, or
+//! all of some owners.
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -8,8 +9,10 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::args::{BreakArgs, LocksArgs};
+use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, duration, name, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
+use crate::limits::LISTED_LOCKS;
 use crate::protocol::Answer;
 
 /// Timeout for listing locks, of which there may be many.
@@ -24,9 +27,13 @@ pub(super) fn list(args: &LocksArgs) -> Exit {
     with_proxies(&args.proxies, async |proxies| {
         loop {
             let mut proxy = Proxy::connect(proxies.choose().await).await?;
-            let count = args.count.to_string();
-            let words = [&b"RLOCKS"[..], b"MATCH", name(&args.pattern), b"COUNT", count.as_bytes()];
-            let Answer::Array(locks) = proxy.ask(&words, LIST_TIMEOUT).await? else { return Err(not_a_proxy()) };
+            let (pattern, count) = (name(&args.pattern), args.count.to_string());
+            let words = [&b"RLOCKS"[..], b"MATCH", pattern, b"COUNT", count.as_bytes(), b"DETAILS"];
+            let listed = match proxy.ask(&words, LIST_TIMEOUT).await {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => proxy.ask(&words[..5], LIST_TIMEOUT).await,
+                listed => listed,
+            };
+            let Answer::Array(locks) = listed? else { return Err(not_a_proxy()) };
             let locks = locks.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
             let shown = if args.json { as_json(&locks) } else { as_table(&locks, args.count) };
             let is_page = args.watch.is_some() && !args.json && io::stdout().is_terminal();
@@ -43,9 +50,9 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     if locks.is_empty() {
         return "No lock is held.\n".to_owned();
     }
-    let mut lines: Vec<[String; 6]> = locks.iter().map(|lock| line(*lock)).collect();
+    let mut lines: Vec<[String; 7]> = locks.iter().map(|lock| line(*lock)).collect();
     lines.sort_unstable();
-    let mut text = table(["LOCK", "OWNER", "ENDS IN", "WAITING", "CLIENT", "HOLDER"], &lines);
+    let mut text = table(["LOCK", "OWNER", "ENDS IN", "WAITING", "CLIENT", "HOLDER", "HELD FOR"], &lines);
     let count = lines.len();
     let noun = if count == 1 { "lock" } else { "locks" };
     let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
@@ -60,16 +67,22 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     text
 }
 
-fn line(lock: Fields<'_>) -> [String; 6] {
+fn line(lock: Fields<'_>) -> [String; 7] {
     let or_none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     [
         lock.text("key"),
         or_none(lock.text("owner")),
         lock.number("ttl").map_or("never".to_owned(), duration),
         lock.number("waiters").unwrap_or(0).to_string(),
-        or_none(lock.text("session")),
+        or_none(lock.text(client_field(lock))),
         lock.text("holder"),
+        or_none(lock.number("age").map(duration).unwrap_or_default()),
     ]
+}
+
+/// Returns the field that names the holder's client. Older proxies know it only for session locks.
+fn client_field(lock: Fields<'_>) -> &'static str {
+    if lock.bytes("client").is_some() { "client" } else { "session" }
 }
 
 /// Formats the locks as a single line of JSON, so that a program can read `--watch` output line by line.
@@ -82,7 +95,8 @@ fn as_json(locks: &[Fields<'_>]) -> String {
             "owner": text(*lock, "owner"),
             "holder": text(*lock, "holder"),
             "mode": text(*lock, "mode"),
-            "client": text(*lock, "session"),
+            "client": text(*lock, client_field(*lock)),
+            "age_ms": lock.number("age"),
             "waiters": lock.number("waiters"),
         });
         if lock.number("incomplete").is_some() {
@@ -93,36 +107,79 @@ fn as_json(locks: &[Fields<'_>]) -> String {
     format!("{}\n", Value::Array(locks.iter().map(lock).collect()))
 }
 
-/// Shows the holder of a lock, asks for confirmation, and breaks the lock.
+/// Shows what is to be broken, asks for confirmation, and breaks it.
 pub(super) fn break_lock(args: &BreakArgs) -> Exit {
-    with_proxies(&args.proxies, async |proxies| {
-        let mut proxy = Proxy::connect(proxies.choose().await).await?;
-        let key = name(&args.key);
-        let found = proxy.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
-        let found = Fields::of(&found)?;
-        let holder = found.text("holder");
-        if holder.is_empty() {
-            log(no_holder_message(key, &found.text("state")));
-            return Ok(Exit::NotYet);
-        }
-        print(&described(key, found));
-        if !args.yes && !confirm()? {
-            return Ok(Exit::NotYet);
-        }
-        // Reconnect: the first connection may have hit an idle timeout during the prompt.
-        let mut proxy = Proxy::connect(proxies.choose().await).await?;
-        match proxy.ask(&[b"RBREAK", key, holder.as_bytes()], INSPECT_TIMEOUT).await? {
-            Answer::Integer(1) => {
-                print("The lock is broken. Its holder may still be running.\n");
-                Ok(Exit::Done)
-            }
-            Answer::Integer(_) => {
-                log("not broken: that holder no longer holds the lock");
-                Ok(Exit::NotYet)
-            }
-            _ => Err(not_a_proxy()),
-        }
+    with_proxies(&args.proxies, async |proxies| match (&args.key, &args.owner) {
+        (Some(key), _) => break_one(proxies, name(key), args.yes).await,
+        (None, Some(owner)) => break_owned(proxies, name(owner), args.yes).await,
+        (None, None) => Ok(Exit::Usage),
     })
+}
+
+async fn break_one(proxies: &mut Proxies, key: &[u8], is_confirmed: bool) -> io::Result<Exit> {
+    let found = Proxy::connect(proxies.choose().await).await?.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
+    let found = Fields::of(&found)?;
+    let holder = found.text("holder");
+    if holder.is_empty() {
+        log(no_holder_message(key, &found.text("state")));
+        return Ok(Exit::NotYet);
+    }
+    print(&described(key, found));
+    let question = "Its holder may still be running, and another client can acquire it immediately. Break it?";
+    if !is_confirmed && !confirm(question)? {
+        return Ok(Exit::NotYet);
+    }
+    // Reconnect: the first connection may have hit an idle timeout during the prompt.
+    let mut proxy = Proxy::connect(proxies.choose().await).await?;
+    if rbreak(&mut proxy, key, &holder).await? {
+        print("The lock is broken. Its holder may still be running.\n");
+        Ok(Exit::Done)
+    } else {
+        log("not broken: that holder no longer holds the lock");
+        Ok(Exit::NotYet)
+    }
+}
+
+/// Breaks the locks whose owners match `pattern`. Only the holds that were listed are broken.
+async fn break_owned(proxies: &mut Proxies, pattern: &[u8], is_confirmed: bool) -> io::Result<Exit> {
+    let count = LISTED_LOCKS.to_string();
+    let words = [&b"RLOCKS"[..], b"OWNER", pattern, b"COUNT", count.as_bytes(), b"DETAILS"];
+    let listed = match Proxy::connect(proxies.choose().await).await?.ask(&words, LIST_TIMEOUT).await {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            return Err(io::Error::other("--owner needs a proxy of version 0.6 or later"));
+        }
+        listed => listed?,
+    };
+    let Answer::Array(locks) = listed else { return Err(not_a_proxy()) };
+    let locks = locks.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
+    if locks.is_empty() {
+        log(format_args!("no lock has an owner that matches {}; see `redlock-proxy locks`", printable(pattern)));
+        return Ok(Exit::NotYet);
+    }
+    print(&as_table(&locks, usize::MAX));
+    let question = "Their holders may still be running, and other clients can acquire them immediately. Break them?";
+    if !is_confirmed && !confirm(question)? {
+        return Ok(Exit::NotYet);
+    }
+    let (mut proxy, mut broken) = (Proxy::connect(proxies.choose().await).await?, 0);
+    for lock in &locks {
+        let key = lock.bytes("key").ok_or_else(not_a_proxy)?;
+        let failed = |error| io::Error::other(format!("{}: {error}; {broken} broken so far", printable(key)));
+        broken += usize::from(rbreak(&mut proxy, key, &lock.text("holder")).await.map_err(failed)?);
+    }
+    print(&format!("{broken} broken, {} had ended. Their holders may still be running.\n", locks.len() - broken));
+    if locks.len() == LISTED_LOCKS {
+        log("there may be more: repeat the command");
+    }
+    Ok(Exit::Done)
+}
+
+/// Returns whether `holder` still held the lock.
+async fn rbreak(proxy: &mut Proxy, key: &[u8], holder: &str) -> io::Result<bool> {
+    match proxy.ask(&[b"RBREAK", key, holder.as_bytes()], INSPECT_TIMEOUT).await? {
+        Answer::Integer(broken) => Ok(broken == 1),
+        _ => Err(not_a_proxy()),
+    }
 }
 
 fn no_holder_message(key: &[u8], state: &str) -> String {
@@ -155,14 +212,14 @@ fn described(key: &[u8], found: Fields<'_>) -> String {
     lines.iter().fold(String::new(), |text, [name, value]| text + &format!("{name:8}  {value}\n"))
 }
 
-/// Asks the user whether to break the lock, and returns `true` if the answer is yes. Returns `false` without asking if
+/// Asks the user `question`, and returns `true` if the answer is yes. Returns `false` without asking if
 /// standard input is not a terminal.
-fn confirm() -> io::Result<bool> {
+fn confirm(question: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() {
         log("not broken: cannot ask for confirmation without a terminal; pass --yes");
         return Ok(false);
     }
-    print("Its holder may still be running, and another client can acquire it immediately. Break it? [y/N] ");
+    print(&format!("{question} [y/N] "));
     io::stdout().flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

@@ -41,7 +41,10 @@ pub(super) fn run(args: &PingArgs) -> Exit {
         }
     };
     let checks = Checks { ready: args.ready, upstream: args.upstream };
-    let result = runtime.block_on(proxies.try_each(async |proxy| ping(proxy, checks).await));
+    let result = runtime.block_on(async {
+        proxies.resolve_ahead().await;
+        proxies.try_each(async |proxy| ping(proxy, checks).await).await
+    });
     // Do not wait for a DNS lookup that may still be running, since it has no timeout.
     runtime.shutdown_background();
     match result {
@@ -64,7 +67,9 @@ async fn ping(proxy: &Endpoint, checks: Checks) -> Result<String, String> {
     match timeout(PING_TIMEOUT, ask(proxy, checks)).await {
         Ok(Ok(PingAnswer::Alive(text))) => Ok(text),
         Ok(Ok(PingAnswer::NotReady(reason))) => Err(format!("{address} is not ready: {reason}")),
-        Ok(Err(error)) if error.kind() != io::ErrorKind::TimedOut => Err(format!("no answer from {address}: {error}")),
+        Ok(Err(error)) if error.kind() != io::ErrorKind::TimedOut || error.to_string().contains("name server") => {
+            Err(format!("no answer from {address}: {error}"))
+        }
         Ok(Err(_)) | Err(_) => Err(format!("no answer from {address} within {} ms", PING_TIMEOUT.as_millis())),
     }
 }

@@ -12,13 +12,13 @@
 //! or, with `--now`, for ending a set's wait, and confirms it. Both are safe to interrupt: progress is stored on the
 //! primaries, and the next run resumes from there.
 
-use std::fmt;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
+use std::{env, fmt};
 
 use tokio::time::sleep;
 
-use super::args::{PrimariesAction, PrimariesArgs};
+use super::args::{ACCEPTABLE, PrimariesAction, PrimariesArgs};
 use super::failover::Proxies;
 use super::proxy::{Proxy, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
@@ -28,6 +28,8 @@ use crate::primary::health::{self, Cause, Obstacle, Voter};
 use crate::primary::members::BEGIN_NOW;
 use crate::protocol::{Answer, info_field};
 
+/// It lacks the prefix `REDLOCK_PROXY_`, under which a proxy rejects unknown names.
+const ACCEPT_VARIABLE: &str = "REDLOCK_ACCEPT";
 /// How long the primaries must stay healthy (able to keep a quorum if one is restarted) for `--wait` to succeed. This
 /// is longer than the proxy takes to notice a failure, unless its probe interval has been raised.
 const HEALTHY_FOR: Duration = Duration::from_secs(3);
@@ -54,13 +56,29 @@ pub(super) fn run(args: &PrimariesArgs) -> Exit {
             let words: &[&str] = if *now { &["BEGIN", "NOW"] } else { &["BEGIN"] };
             with_proxies(proxies, async |proxies| begin(proxies.choose().await, words, *yes).await)
         }
-        None => with_proxies(&args.proxies, async |proxies| Ok(watch(args, proxies).await)),
+        None => match accepted_causes(args) {
+            Ok(accepted) => with_proxies(&args.proxies, async |proxies| Ok(watch(args, &accepted, proxies).await)),
+            Err(error) => {
+                log(error);
+                Exit::Usage
+            }
+        },
+    }
+}
+
+/// Returns the causes in `--accept` and in its variable. Versions without the flag reject it, but ignore the variable.
+fn accepted_causes(args: &PrimariesArgs) -> Result<Vec<String>, String> {
+    let variable = env::var_os(ACCEPT_VARIABLE).unwrap_or_default().to_string_lossy().into_owned();
+    let causes = variable.split(',').map(str::trim).filter(|cause| !cause.is_empty());
+    match causes.clone().find(|cause| !ACCEPTABLE.contains(cause)) {
+        Some(cause) => Err(format!("{ACCEPT_VARIABLE}: {cause:?} is not one of {}", ACCEPTABLE.join(", "))),
+        None => Ok(causes.map(str::to_owned).chain(args.accept.iter().cloned()).collect()),
     }
 }
 
 /// Queries the state of the primaries and prints it. With `--wait`, first polls until it has been safe to restart a
 /// primary for `HEALTHY_FOR`, or the wait times out.
-async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
+async fn watch(args: &PrimariesArgs, accepted: &[String], proxies: &mut Proxies) -> Exit {
     let began = Instant::now();
     let mut next_line = began;
     let mut healthy_since: Option<Instant> = None;
@@ -68,11 +86,11 @@ async fn watch(args: &PrimariesArgs, proxies: &mut Proxies) -> Exit {
         let proxy = proxies.choose().await;
         let asked = Instant::now();
         let found = fetch_set(proxy).await;
-        let is_healthy_now = found.as_ref().is_ok_and(|set| set.obstacle(&args.accept).is_none());
+        let is_healthy_now = found.as_ref().is_ok_and(|set| set.obstacle(accepted).is_none());
         healthy_since = healthy_since.or_else(|| Some(Instant::now())).filter(|_| is_healthy_now);
         let is_healthy = healthy_since.is_some_and(|since| args.wait.is_none() || since.elapsed() >= HEALTHY_FOR);
         if is_healthy || args.wait.is_none_or(|wait| began.elapsed() >= wait) {
-            return report(&proxy.address, found, &args.accept, is_healthy);
+            return report(&proxy.address, found, accepted, is_healthy);
         }
         if Instant::now() >= next_line {
             for primary in found.iter().flat_map(|set| &set.primaries).filter(|primary| !primary.refill.is_empty()) {

@@ -61,6 +61,8 @@ impl Proxy {
         // itself.
         match proxy.ask(&Status::REQUEST, PING_TIMEOUT).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
+            // The proxy has closed the connection after this error, so the real request would not repeat it.
+            Err(error) if error.to_string().starts_with("ERR max number of clients") => Err(error),
             _ => Ok(proxy),
         }
     }

@@ -1,4 +1,4 @@
-//! `RLOCKS [MATCH pattern] [COUNT n]`: list the held locks.
+//! `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`: list the held locks.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::rinspect::{incomplete, millis, mode_word, number, text, word};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
-use super::{ArgumentCursor, CommandError, CommandLimits, integer};
+use super::{ArgumentCursor, CommandError, CommandLimits, glob, integer};
 use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT};
 use crate::lock::{LockMode, Resource, Token, fingerprint};
 use crate::protocol::Reply;
 
-/// `RLOCKS [MATCH pattern] [COUNT n]`
+/// `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`
 ///
 /// Scans the primaries for lock names in batches, and queries all primaries for the holders of each lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +20,10 @@ pub struct Rlocks {
     pub pattern: Bytes,
     /// Maximum number of entries to list.
     pub count: usize,
+    /// A glob-style pattern that the holder's `OWNER` must match.
+    pub owner: Option<Bytes>,
+    /// Whether the entries also say when and to whom each lock was granted.
+    pub has_details: bool,
 }
 
 /// One entry of the `RLOCKS` reply: a holder of a lock that a quorum of primaries reports as held.
@@ -38,13 +42,24 @@ pub struct HeldLock {
     pub waiters: usize,
     /// Whether the list may lack locks, because of a grace period.
     pub is_incomplete: bool,
+    /// The fields that `DETAILS` adds.
+    pub details: Option<GrantDetails>,
+}
+
+/// What this proxy knows about the grant of a listed lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrantDetails {
+    /// How long ago the lock was granted.
+    pub age: Option<Duration>,
+    /// The address and name of the holder's client.
+    pub client: Option<String>,
 }
 
 impl Rlocks {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], _limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RLOCKS.name, arguments);
-        let (mut pattern, mut count) = (None, None);
+        let (mut pattern, mut count, mut owner, mut has_details) = (None, None, None, false);
         while let Some(option) = arguments.option() {
             if option.eq_ignore_ascii_case(b"match") && pattern.is_none() {
                 pattern = Some(arguments.value()?.clone());
@@ -52,12 +67,22 @@ impl Rlocks {
                 let wanted = integer(arguments.value()?).and_then(|count| usize::try_from(count).ok());
                 count =
                     Some(wanted.filter(|count| (1..=LISTED_LOCKS).contains(count)).ok_or(CommandError::ListedLocks)?);
+            } else if option.eq_ignore_ascii_case(b"owner") && owner.is_none() {
+                owner = Some(arguments.value()?.clone());
+            } else if option.eq_ignore_ascii_case(b"details") && !has_details {
+                has_details = true;
             } else {
                 return Err(CommandError::Syntax);
             }
         }
         let pattern = pattern.unwrap_or(Bytes::from_static(b"*"));
-        Ok(Self { pattern, count: count.unwrap_or(LISTED_LOCKS_DEFAULT) })
+        Ok(Self { pattern, count: count.unwrap_or(LISTED_LOCKS_DEFAULT), owner, has_details })
+    }
+
+    /// Returns whether the holder with this token is to be listed.
+    pub fn wants(&self, token: &[u8]) -> bool {
+        let matches = |pattern: &Bytes| Token::owner_in(token).is_some_and(|owner| glob::matches_key(pattern, owner));
+        self.owner.as_ref().is_none_or(matches)
     }
 
     /// Builds the reply: an array with one map for each holder of each lock.
@@ -69,7 +94,8 @@ impl Rlocks {
 impl HeldLock {
     /// Returns approximately how many bytes this lock adds to the `RLOCKS` reply.
     pub fn reply_bytes(&self) -> usize {
-        200 + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
+        let details = self.details.as_ref().map_or(0, |details| 50 + details.client.as_ref().map_or(0, String::len));
+        200 + details + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
     }
 
     fn into_reply(self) -> Reply {
@@ -83,6 +109,10 @@ impl HeldLock {
             (word("session"), self.session.map_or(Reply::Null, text)),
             (word("waiters"), number(self.waiters)),
         ];
+        if let Some(GrantDetails { age, client }) = self.details {
+            fields.push((word("age"), age.map_or(Reply::Null, millis)));
+            fields.push((word("client"), client.map_or(Reply::Null, text)));
+        }
         fields.extend(incomplete(self.is_incomplete));
         Reply::Map(fields)
     }
@@ -104,6 +134,8 @@ pub(super) static RLOCKS: Entry = Entry {
     arguments: &[
         Argument::new("pattern", ArgumentKind::Pattern).token("MATCH").optional(),
         Argument::new("count", ArgumentKind::Integer).token("COUNT").optional(),
+        Argument::new("owner", ArgumentKind::Pattern).token("OWNER").optional(),
+        Argument::new("details", ArgumentKind::PureToken).token("DETAILS").optional(),
     ],
     subcommands: &[],
 };

@@ -466,4 +466,6 @@ keys! {
     LOG_FORMAT: Choice<LogFormat> = "log.format", "",
         Choice { words: &["text", "json"], meanings: [LogFormat::Text, LogFormat::Json] },
         "Format of log lines.";
+    LOG_HISTORY: Texts = "log.history", "patterns", Texts(limits::LOCK_PATTERNS),
+        "Patterns of lock names, such as `billing:*`, whose holds are logged, whatever the log level.";
 }

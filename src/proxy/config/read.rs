@@ -181,8 +181,14 @@ impl Values {
         meanings[value]
     }
 
+    /// Reads `log.*`.
+    pub(super) fn log(&mut self) -> super::Log {
+        let (level, format) = (self.log_level(), self.choice(&keys::LOG_FORMAT));
+        super::Log { level, format, history: self.words(&keys::LOG_HISTORY, "job:*", super::adopt::check_pattern) }
+    }
+
     /// Reads `log.level`, a tracing filter.
-    pub(super) fn log_level(&mut self) -> String {
+    fn log_level(&mut self) -> String {
         let key = &keys::LOG_LEVEL;
         let value = self.value(key, |raw| {
             let filter = word(raw)?.trim();

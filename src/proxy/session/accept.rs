@@ -23,6 +23,8 @@ use crate::tls::{Failure, ServerTls};
 /// Minimum interval between two log messages about accept failures.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
+const REJECTION: &[u8] = b"-ERR max number of clients reached\r\n";
+
 /// Accepts clients until the drain begins, including those that are connecting at that moment, then waits for all
 /// sessions to end. Dropping the future aborts the sessions.
 pub(crate) async fn accept_loop(
@@ -116,17 +118,22 @@ impl Accepted {
             }));
             return;
         }
-        service.counters.rejected_connections.increment();
-        service.counters.errors_limit.increment();
-        tracing::debug!(%peer, "rejecting a client: connection limit reached");
-        if self.tls.is_some() {
-            // A rejected client is not worth a TLS handshake, and could not read the error without one.
-            return;
-        }
-        // The error fits in the send buffer of a new socket, so the write fails only if the peer is gone.
-        let written = socket.write_first(b"-ERR max number of clients reached\r\n");
-        if written.is_ok() && self.rejected.len() < LINGERING_REJECTIONS {
-            self.rejected.spawn(reject(socket));
+        service.report_rejection(&peer);
+        let has_room = self.rejected.len() < LINGERING_REJECTIONS;
+        match self.tls.clone() {
+            // The limit on these tasks also bounds the handshakes that rejected clients cost.
+            Some(tls) if has_room => {
+                self.rejected.spawn(async move {
+                    if let Ok(Ok(mut socket)) = timeout(LINGERING_CLOSE, socket.accept_tls(&tls)).await
+                        && socket.try_write(REJECTION).is_ok()
+                    {
+                        reject(socket).await;
+                    }
+                });
+            }
+            // The error fits in the send buffer of a new socket, so the write fails only if the peer is gone.
+            None if socket.write_first(REJECTION).is_ok() && has_room => _ = self.rejected.spawn(reject(socket)),
+            _ => {}
         }
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Service;
-use crate::command::{ApplyPrimaries, HeldLock, MembersChange, Rbreak, Rlocks, glob};
+use crate::command::{ApplyPrimaries, GrantDetails, HeldLock, MembersChange, Rbreak, Rlocks, glob};
 use crate::config::User;
 use crate::coordinator::{ClientPresence, Coordinator, LockHolder, NoQuorum, Released};
 use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES};
@@ -142,7 +142,7 @@ pub(super) async fn list(
         if missing == 0 || listing.is_full() {
             break;
         }
-        match listing.read(index, &command.pattern).await {
+        match listing.read(index, &command).await {
             Ok(()) => missing -= 1,
             Err(ListError::Names(reason)) => failure = Some(format!("{} {reason}", primary.address)),
             Err(ListError::Holders(reason)) => return Reply::Error(reason.into_text().into()),
@@ -163,10 +163,10 @@ impl Listing<'_> {
         self.remaining_count == 0 || self.bytes == 0
     }
 
-    /// Scans the primary at `index` for locks whose names match the glob `pattern`, and adds them to the `RLOCKS` reply
-    /// that is being built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
-    async fn read(&mut self, index: usize, pattern: &[u8]) -> Result<(), ListError> {
-        let user = self.user;
+    /// Scans the primary at `index` for locks that `command` asks for, and adds them to the reply that is being
+    /// built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
+    async fn read(&mut self, index: usize, command: &Rlocks) -> Result<(), ListError> {
+        let (user, pattern) = (self.user, &*command.pattern);
         let is_wanted = |name: &Resource| {
             let name = name.lock_name();
             glob::matches_key(pattern, name) && user.is_none_or(|user| user.rights.inspect.matches(name))
@@ -181,7 +181,7 @@ impl Listing<'_> {
             let resources: Vec<_> =
                 unseen.filter_map(|name| Resource::of_record(name, longest).ok()).filter(&is_wanted).collect();
             let (service, client) = (self.service, self.client);
-            let reads = stream::iter(resources).map(|name| read_holders(service, client, name));
+            let reads = stream::iter(resources).map(|name| read_holders(service, client, command, name));
             let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
             while !self.is_full()
                 && let Some((name, locks)) = found.try_next().await.map_err(ListError::Holders)?
@@ -206,6 +206,7 @@ impl Listing<'_> {
 async fn read_holders(
     service: &Arc<Service>,
     client: &ClientPresence,
+    command: &Rlocks,
     name: Resource,
 ) -> Result<(Resource, Vec<HeldLock>), NoQuorum> {
     service.coordinator.admit_listing(client, &name).await?;
@@ -213,8 +214,13 @@ async fn read_holders(
     let Some(mode) = found.mode else { return Ok((name, Vec::new())) };
     let lock = name.client_name().into_owned();
     let waiters = service.coordinator.waiters(&lock);
-    let held = |LockHolder { token, remaining, client, .. }| {
+    let held = |LockHolder { resource, token, remaining, client }| {
         let session = service.client_name(client);
+        let details = command.has_details.then(|| {
+            let known = service.coordinator.known_grant(&resource, &token);
+            let age = known.as_ref().map(|known| service.clock.now().since(known.granted_at));
+            GrantDetails { age, client: session.clone().or_else(|| Some(known?.client?.to_string())) }
+        });
         HeldLock {
             resource: lock.clone(),
             mode,
@@ -223,8 +229,9 @@ async fn read_holders(
             session,
             waiters,
             is_incomplete: found.is_incomplete,
+            details,
         }
     };
-    let locks = found.holders.into_iter().map(held).collect();
+    let locks = found.holders.into_iter().filter(|holder| command.wants(&holder.token)).map(held).collect();
     Ok((name, locks))
 }

@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, watch};
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
 use super::adopted::SetnxLocks;
 use super::upstream::Unblocker;
+use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
@@ -26,11 +27,12 @@ use crate::limits::ADOPTED_WARNINGS;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
 use crate::local::{ServerView, Snapshot};
 use crate::lock::Moment;
+use crate::net::Peer;
 use crate::primary::{MaxTtl, Primaries};
 use crate::protocol::{HASH_REMEDY, RequestLimits};
 use crate::relay::Upstreams;
 use crate::router::{ProxyPassword, SessionMode};
-use crate::telemetry::text;
+use crate::telemetry::{DROPPED_LINES, text};
 
 /// A session's handle to the proxy's shared state.
 #[derive(Clone)]
@@ -42,6 +44,7 @@ pub struct Service {
     /// Enforces the limit on connected clients: each client holds one permit.
     pub(crate) connection_permits: Arc<ConnectionPermits>,
     pub(crate) latency: Arc<Latency>,
+    pub(crate) certificates: Certificates,
     pub(crate) drain: Drain,
     /// How long an idle client without pending replies stays connected once the drain has begun.
     pub(crate) drain_idle_timeout: Duration,
@@ -114,6 +117,7 @@ impl Service {
             clients: Clients::new(),
             connection_permits: Arc::new(ConnectionPermits::new(server_info.max_clients)),
             latency: Arc::new(Latency::new()),
+            certificates: Certificates::new(config),
             drain,
             drain_idle_timeout,
             drain_deadline: config.shutdown_grace.saturating_sub(DRAIN_CLOSING.min(drain_idle_timeout)),
@@ -171,6 +175,7 @@ impl Service {
     pub fn reconfigured(&self, config: &Config, max_clients: usize) -> Arc<Self> {
         self.connection_permits.set_max(max_clients);
         self.coordinator.set_limits(&config.limits);
+        self.coordinator.log_history(&config.log.history);
         if let Some(upstreams) = &self.upstreams {
             upstreams.reconfigure(config);
         }
@@ -206,6 +211,7 @@ impl Service {
     /// Returns references to the proxy's counters, limits and other state at `now`, from which the reply to a command
     /// such as `INFO` is built.
     pub(crate) fn server_view(&self, now: Moment) -> ServerView<'_> {
+        self.counters.log_lines_dropped.raise(DROPPED_LINES.value());
         ServerView {
             now,
             started: self.server_info.started,
@@ -241,6 +247,8 @@ pub(super) struct LogOnce {
     overwrite: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
+    /// When a client was last logged as rejected at the connection limit.
+    rejection: Mutex<Option<Instant>>,
     /// When a `NOPERM` error was last logged.
     no_permission: Mutex<Option<Instant>>,
     /// When an undecided renewal was last logged.
@@ -257,6 +265,16 @@ impl Service {
         self.counters.tls_failures.increment();
         if may_log(&self.log_once.tls) {
             tracing::warn!(peer, reason, "a client is refused");
+        }
+    }
+
+    /// Counts a client that is rejected at the connection limit, and logs it, at most once a second.
+    pub(super) fn report_rejection(&self, peer: &Peer) {
+        self.counters.rejected_connections.increment();
+        self.counters.errors_limit.increment();
+        if may_log(&self.log_once.rejection) {
+            let limit = self.server_info.max_clients;
+            tracing::warn!(%peer, limit, "a client is rejected: limits.connections is reached; this is logged at most once a second");
         }
     }
 

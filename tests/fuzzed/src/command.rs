@@ -165,8 +165,10 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
         | LockCommand::Rmlock(Rmlock { ttl, .. })
         | LockCommand::Rextend(Rextend { ttl, .. })
         | LockCommand::Rmextend(Rmextend { ttl, .. }) => words.push(number(ttl.as_millis())),
-        LockCommand::Rlocks(Rlocks { pattern, count }) => {
+        LockCommand::Rlocks(Rlocks { pattern, count, owner, has_details }) => {
             words.extend(["COUNT".into(), number(*count as u64), "MATCH".into(), pattern.clone()]);
+            words.extend(owner.iter().flat_map(|owner| ["OWNER".into(), owner.clone()]));
+            words.extend(has_details.then(|| "DETAILS".into()));
         }
         LockCommand::Rbreak(Rbreak { holder, .. }) => words.push(holder.clone().into()),
         LockCommand::CheckPrimaries => words.push("CHECK".into()),

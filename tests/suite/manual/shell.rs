@@ -23,7 +23,8 @@ exec 2>&1
 ip link set lo up
 for address in 10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5 10.0.0.6 10.0.0.9; do
   ip address add $address/32 dev lo
-  redis-server --bind $address --port 6379 --save '' --protected-mode no >/dev/null &
+  touch $address.conf
+  redis-server $address.conf --bind $address --port 6379 --save '' --protected-mode no >/dev/null &
   until redis-cli -h $address PING >/dev/null 2>&1; do sleep 0.05; done
 done
 ";

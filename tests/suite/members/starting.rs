@@ -145,3 +145,19 @@ async fn a_restarted_proxy_continues_the_wait() {
     let full_ms = i64::try_from(DAY + DAY / 100 + 2 + PATIENT_MS).expect("about a day");
     assert!((full_ms / 2..=full_ms - 1_000).contains(&left_ms(&proxy).await));
 }
+
+#[tokio::test]
+async fn begin_now_founds_no_set_of_a_minority() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    fleet[1..].iter_mut().for_each(support::Server::kill);
+    let proxy = Proxy::start(PROXY, waiting(&fleet)).await;
+    let is_refused = async || {
+        let (code, text) = primaries(&proxy, &["begin", "--now", "--yes"], "").await;
+        assert_eq!(code, Some(1), "{text}");
+        text.contains("only 1 of the 3 configured primaries")
+    };
+    eventually(is_refused, "the refusal").await;
+    fleet[1].restart().await;
+    eventually(async || primaries(&proxy, &["begin", "--now", "--yes"], "").await.0 == Some(0), "a majority").await;
+    granted(&lock(&proxy).await);
+}

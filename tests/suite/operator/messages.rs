@@ -134,3 +134,22 @@ async fn a_missing_upstream_password_is_reported_at_the_start() {
     assert!(matches!(proxy.command(&["GET", "key"]).await, Value::Error(_)));
     proxy.wait_for_log("add it to `upstream`").await;
 }
+
+#[tokio::test]
+async fn the_environment_may_accept_an_obstacle() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses()).set("quarantine", "off")).await;
+    for (accepted, code) in [("", 1), ("no_refill, no_sync", 0), ("few_votes", 64)] {
+        let output =
+            support::run_program(PROXY, &["primaries", &proxy.address()], &[("REDLOCK_ACCEPT", accepted)]).await;
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_full_primary_is_reported_with_the_fencing_counters() {
+    let mut fleet = Fleet::start(Kind::Redis, 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    fleet[0].config_set("maxmemory", "1").await;
+    assert!(proxy.wait_for_log("out of memory").await.contains("FENCE keeps a key for fence_retention_ms"));
+}

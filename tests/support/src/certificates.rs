@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
@@ -67,6 +68,13 @@ impl Authority {
         let certificate =
             parameters(file, names, year).signed_by(&key, &self.issuer).expect("the parameters are right");
         self.write(file, &certificate, &key)
+    }
+
+    /// Like `issue`, but the certificate expires at this Unix time.
+    pub fn issue_ending(&self, file: &str, names: &[&str], at: Duration) -> Identity {
+        let (mut params, key) = (parameters(file, names, 2100), KeyPair::generate().expect("a key can be made"));
+        params.not_after = date_time_ymd(1970, 1, 1) + at;
+        self.write(file, &params.signed_by(&key, &self.issuer).expect("the parameters are right"), &key)
     }
 
     /// Creates a self-signed certificate that expires on 1 January of `year`, in this authority's directory. If `is_ca`,

@@ -8,7 +8,7 @@
 //!
 //! Times are durations since an arbitrary epoch common to all clients. The submodules use the same intervals to check
 //! that fencing numbers increase ([`fences`]) and that primaries keep no stale records ([`leaks`]). Another checks
-//! that locks are granted at all ([`progress`]).
+//! that locks are granted at all ([`progress`]), and one that the proxies' logs tell the same story ([`logged`]).
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 pub mod fences;
 pub mod leaks;
+pub mod logged;
 pub mod past;
 pub mod progress;
 

@@ -15,6 +15,7 @@ use std::time::Instant;
 use rustix::process::Signal;
 
 use crate::client::ByteClient;
+use crate::history::logged::LoggedHolds;
 use crate::ports::free_port;
 use crate::process::{self, Footprint, Process};
 use crate::resp::{Value, encode_command};
@@ -41,6 +42,7 @@ pub struct ProxyOptions {
     await_ready: bool,
     listens_as_configured: bool,
     activated_by: Option<Arc<TcpListener>>,
+    history: Option<LoggedHolds>,
 }
 
 impl ProxyOptions {
@@ -126,6 +128,13 @@ impl ProxyOptions {
         self.listens_as_configured()
     }
 
+    /// Turns on the history of all locks, whose lines then go to `holds` instead of [`Proxy::log`].
+    #[must_use]
+    pub fn logging_to(mut self, holds: &LoggedHolds) -> Self {
+        self.history = Some(holds.clone());
+        self.set("log.format", "json").set("log.history", "*")
+    }
+
     fn command(&self, binary: &Path, port: u16) -> Command {
         let mut command = process::command(if self.activated_by.is_some() { Path::new("/bin/sh") } else { binary });
         command.stdin(Stdio::null());
@@ -185,7 +194,7 @@ impl Proxy {
     /// Starts a proxy that is expected to fail, and returns its exit status and log.
     pub async fn fails(binary: impl AsRef<Path>, port: u16, options: &ProxyOptions) -> (ExitStatus, String) {
         let process = Process::spawn("a proxy that fails", options.command(binary.as_ref(), port));
-        let log = Log::follow(process.child().stderr.take().expect("its standard error is piped"));
+        let log = Log::follow(process.child().stderr.take().expect("its standard error is piped"), None);
         let status = process.wait_exit().await;
         log.wait_for_end();
         (status, log.text())
@@ -329,7 +338,7 @@ impl Proxy {
 async fn launch(binary: &Path, port: u16, options: &ProxyOptions) -> Option<(Process, Log)> {
     let process = Process::spawn(format!("the proxy on port {port}"), options.command(binary, port));
     let errors = process.child().stderr.take().expect("its standard error is piped");
-    let log = Log::follow(errors);
+    let log = Log::follow(errors, options.history.clone());
     let started = Instant::now();
     while !(process.listens_on(port) && answers(port, options).await) {
         if let Some(status) = process.exit_status() {

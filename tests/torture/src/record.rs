@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use support::History;
+use support::history::logged::LoggedHolds;
 use tokio::sync::watch;
 
-use crate::plan::{PROXIES, PlannedFault};
+use crate::plan::{Kind, PROXIES, PlannedFault};
 use crate::score::{Attempt, Mode, Outcome, Tally};
 
 /// How much history before and after a violation the report shows.
 const AROUND: Duration = Duration::from_secs(4);
+
+/// How long a line may stay in a proxy's log buffer, and so be lost when the proxy is killed.
+const UNWRITTEN_FOR: Duration = Duration::from_millis(500);
 
 /// Maximum number of violations shown. Further ones tend to be of the same kind.
 const MAX_REPORTED: usize = 6;
@@ -158,6 +162,22 @@ impl Record {
                 order_violations.len()
             ));
         }
+    }
+
+    /// Checks that the holds in the proxies' logs agree with the history. Returns the number of grants compared.
+    pub(crate) fn judge_logs(&self, logged: &LoggedHolds) -> usize {
+        let epoch = SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").saturating_sub(self.now());
+        let is_kill = |seen: &&SeenFault| seen.fault.kind == Kind::ProxyKilled;
+        let around = |seen: &SeenFault| seen.from.saturating_sub(UNWRITTEN_FOR)..seen.to.unwrap_or(Duration::MAX);
+        let kills: Vec<_> = self.round().seen_faults.iter().filter(is_kill).map(around).collect();
+        let agreement = logged.compare(&self.history(), epoch, |at| kills.iter().any(|kill| kill.contains(&at)));
+        if let Some(first) = agreement.differences.first() {
+            self.report_violation(format!(
+                "{} grants differ from the logs, first: {first}",
+                agreement.differences.len()
+            ));
+        }
+        agreement.grants
     }
 
     /// Formats the history of a key and the faults around this interval.

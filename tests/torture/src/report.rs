@@ -53,6 +53,8 @@ pub(crate) struct Report {
     pub(crate) tallies: BTreeMap<Mode, Tally>,
     /// Operation counts of the random-command clients whose histories are checked for linearizability.
     pub(crate) programs: Summary,
+    /// The number of grants that were compared with the lock history in the proxies' logs.
+    pub(crate) logged: usize,
     pub(crate) costs: Costs,
     /// In a run on a Redis Cluster, the cause of each NOQUORUM reply that the test has explained, and so does not count
     /// as a violation.
@@ -96,7 +98,7 @@ impl Report {
     fn head(&self) -> String {
         let Setting { seed, minutes, clients, server, topology, commit, machine, date, repeat } = &self.setting;
         let Summary { operations, failed, grants } = self.programs;
-        let (phases, took) = (self.phases, self.took.as_secs());
+        let (phases, took, logged) = (self.phases, self.took.as_secs(), self.logged);
         let violations: Vec<String> =
             self.violations.iter().map(|violation| format!("```\n{violation}\n```\n\n")).collect();
         format!(
@@ -104,6 +106,7 @@ impl Report {
              - seed {seed}, {minutes} minutes asked for, {phases} fault phases in {took} s\n\
              - {server}: {topology}, {clients} clients\n\
              - programs on adopted keys: {operations} operations, {grants} grants, {failed} failed\n\
+             - grants compared with the lock history: {logged}\n\
              - commit {commit}\n- {machine}\n- again: `{repeat}`\n\n",
             self.verdict(),
             violations.concat()

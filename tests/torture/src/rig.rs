@@ -8,6 +8,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use support::history::leaks::Found;
+use support::history::logged::LoggedHolds;
 use support::{Cluster, Footprint, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -61,6 +62,8 @@ pub(crate) struct Rig {
     pub(crate) relays: Vec<Vec<Relay>>,
     pub(crate) proxies: Vec<Mutex<Proxy>>,
     pub(crate) addresses: Vec<String>,
+    /// The holds in the proxies' logs. Those of a former version are missing.
+    pub(crate) logged: LoggedHolds,
     counters: Plain<Counters>,
 }
 
@@ -98,7 +101,7 @@ impl Rig {
         }
         let sentinels = if has_sentinels { Some(Sentinels::start(&mut servers[..PRIMARIES]).await) } else { None };
         let upstream = Server::start(kind, ServerOptions::default()).await;
-        let (mut relays, mut proxies) = (Vec::new(), Vec::new());
+        let (mut relays, mut proxies, logged) = (Vec::new(), Vec::new(), LoggedHolds::default());
         for proxy in 0..if has_cluster { cluster::PROXIES } else { PROXIES } {
             let (options, links) = if let Some(cluster) = &cluster {
                 cluster::connect(cluster, proxy, options([], settings))
@@ -110,7 +113,7 @@ impl Rig {
                 (options(&links[..PRIMARIES], settings), links)
             };
             let former = run_options.former_proxy.as_ref().filter(|_| proxy == PROXIES - 1);
-            let options = if former.is_some() { options } else { adopting(options, &upstream) };
+            let options = if former.is_some() { options } else { adopting(options, &upstream).logging_to(&logged) };
             proxies.push(Proxy::start(former.unwrap_or(&run_options.proxy), options).await);
             relays.push(links);
         }
@@ -128,6 +131,7 @@ impl Rig {
             relays,
             addresses: proxies.iter().map(Proxy::address).collect(),
             proxies: proxies.into_iter().map(Mutex::new).collect(),
+            logged,
             counters: Plain::default(),
         }
     }
@@ -177,7 +181,7 @@ impl Rig {
             format!("{{address: '{address}', name: '{name}'}}")
         };
         let primaries = format!("[{}]", (0..PRIMARIES).map(entry).collect::<Vec<_>>().join(", "));
-        adopting(options([], &self.settings).set("primaries", primaries), &self.upstream)
+        adopting(options([], &self.settings).set("primaries", primaries), &self.upstream).logging_to(&self.logged)
     }
 
     /// Returns the server's kind and version.

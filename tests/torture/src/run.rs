@@ -177,6 +177,7 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
     }
     rig.check_for_panics(record).await;
     record.judge();
+    report.logged += run_options.former_proxy.as_ref().map_or_else(|| record.judge_logs(&rig.logged), |_| 0);
 
     let round = record.next_round();
     let seen_faults: Vec<_> = round.seen_faults.iter().map(|seen| (seen.fault.kind, seen.from)).collect();
@@ -187,9 +188,8 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
         report.recovered(recovery);
     }
     report.excused.extend(round.excused);
-    let mut granted = 0;
+    let granted: u64 = round.tallies.values().map(|tally| tally.granted).sum();
     for (mode, tally) in round.tallies {
-        granted += tally.granted;
         report.tallies.entry(mode).or_default().add(tally);
     }
     let (faults, well) = (seen_faults.len(), quiet.0.saturating_sub(healed).as_millis());

@@ -15,7 +15,7 @@ use crate::adopt::LockCode;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::{AcquireRequest, Coordinator, Grant, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS};
-use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Resource, Revision, Ttl};
+use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Resource, Revision, Token, Ttl};
 use crate::primary::WallClock;
 use crate::protocol::CommandError;
 
@@ -61,6 +61,10 @@ impl AdoptedLock {
     /// Returns the lifetime of the lock's records.
     pub(super) fn confirmed(&self) -> Confirmed {
         Confirmed { started: self.window.started, ttl: self.window.ttl }
+    }
+
+    pub(super) fn record(&self) -> &Token {
+        self.grant.token()
     }
 
     /// Returns the grant, which the caller marks as delivered once the reply is sent. Dropping the grant instead
@@ -203,6 +207,7 @@ impl Coordinator {
             if round.is_applied().await {
                 lock.window = self.window(now, ttl);
                 self.prolonged.insert(record.version_id(), &lock);
+                self.note_extension(lock.grant.resource().as_bytes(), record.as_bytes(), lock.confirmed());
                 continue;
             }
             let is_gone = round.with(|votes| votes.rejected.len() >= round.quorum.blocking());

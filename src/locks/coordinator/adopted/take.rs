@@ -92,7 +92,7 @@ impl Coordinator {
             attempt
         };
         let decided = self.attempt_adopted(request, is_first, start, client).await;
-        let attempt = match self.granted(acquire, decided)? {
+        let attempt = match self.granted(acquire, decided, client)? {
             Ok(attempt) => attempt,
             Err(outcome) => return Ok(outcome),
         };
@@ -100,7 +100,7 @@ impl Coordinator {
             Some(read) if is_unwatched(&attempt, &read).await => WatchTally::default(),
             _ => Box::pin(self.read_counters(acquire.resource())).await?,
         };
-        self.finish_take(request, attempt, &counters).await
+        self.finish_take(request, attempt, &counters, client).await
     }
 
     /// Acquires an adopted lock for a transaction with WATCH: reserves the key with a placeholder record, checks that
@@ -121,7 +121,7 @@ impl Coordinator {
         let basis =
             Basis { started, sighting: Sighting::new(attempt.key.round.quorum, started, ttl.as_duration(), drift) };
         self.replace(&attempt.key.resource, &record.reservation(), &record, basis).await?;
-        self.finish_take(request, attempt, &counters).await
+        self.finish_take(request, attempt, &counters, client).await
     }
 
     /// Marks a free key as modified for the clients that WATCH it, and leaves it free. The key is briefly reserved with
@@ -171,7 +171,7 @@ impl Coordinator {
             attempt
         };
         let decided = self.attempt_adopted(request, options.is_first, start, client).await;
-        let Ok(attempt) = self.granted(acquire, decided)? else { return Ok(None) };
+        let Ok(attempt) = self.granted(acquire, decided, client)? else { return Ok(None) };
         let counters = self.read_counters(acquire.resource()).await?;
         if let Some(watcher) = request.watcher {
             self.check_registration(watcher, &counters)?;
@@ -185,6 +185,7 @@ impl Coordinator {
         &self,
         request: &AcquireRequest,
         attempted: Attempted,
+        client: &ClientPresence,
     ) -> Result<Result<Attempt, TakeOutcome>, Unserved> {
         let (unsettled, failure): (_, fn(NoQuorum) -> Unserved) = match attempted {
             Attempted::Decided(Decided::Granted(attempt)) => return Ok(Ok(attempt)),
@@ -196,7 +197,7 @@ impl Coordinator {
             Attempted::NotRun(reason) => (Decided::Unsettled(AcquireVerdict::NoQuorum, reason), Unserved::NotRun),
             Attempted::Decided(unsettled) => (unsettled, Unserved::NoQuorum),
         };
-        match self.counted(request, unsettled) {
+        match self.counted(request, unsettled, client) {
             Acquired::NoQuorum(reason) => Err(failure(reason)),
             _ => Ok(Err(TakeOutcome::Lost)),
         }
@@ -209,6 +210,7 @@ impl Coordinator {
         request: &TakeRequest,
         mut attempt: Attempt,
         counters: &WatchTally,
+        client: &ClientPresence,
     ) -> Result<TakeOutcome, Unserved> {
         if counters.unnotified(self.quorum()).is_some()
             && let Some(record) = AdoptedRecord::of_token(&attempt.token)
@@ -220,7 +222,7 @@ impl Coordinator {
                 return Err(self.explain_too_late(attempt.key.round.report()).into());
             }
         }
-        let Acquired::Granted(grant) = self.counted(&request.acquire, Decided::Granted(attempt)) else {
+        let Acquired::Granted(grant) = self.counted(&request.acquire, Decided::Granted(attempt), client) else {
             return Ok(TakeOutcome::Lost);
         };
         Ok(TakeOutcome::Granted(self.lock_of_take(grant, request.expiry).await?))

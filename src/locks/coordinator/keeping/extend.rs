@@ -12,10 +12,11 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
-use super::leases::{BoundLock, LockSession};
+use super::leases::{BoundLock, GONE, LockSession};
 use super::reclaim::Pass;
 use super::repair::Repairable;
 use crate::clock::Clock;
+use crate::coordinator::reporting::history::End;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{ClientPresence, Coordinator, NoQuorum, ValidityWindow};
 use crate::limits::RECONNECT_MAX;
@@ -266,6 +267,7 @@ impl Coordinator {
                 if let Some(lease) = lease {
                     self.lose_bound(&lease);
                 }
+                self.note_end(&resource, token.as_bytes(), End::Lost(GONE));
                 Extended::Lost
             }
         }

@@ -28,6 +28,8 @@ use super::renewals::rate;
 use super::resume::Heir;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::reporting::history::End;
+use crate::coordinator::reporting::holds::Releaser;
 use crate::coordinator::{BoundLockView, Coordinator, NoQuorum};
 use crate::limits::RENEWAL_SLACK;
 use crate::lock::{
@@ -69,12 +71,22 @@ pub(crate) struct BoundLockState {
     /// When the session lock must next be renewed or checked for expiry, which is its key in the map of timers.
     /// `Moment::END` if it has no timer.
     timer_at: Moment,
+    /// When this proxy granted the lock. `Moment::END` if the lock was resumed from another.
+    granted_at: Moment,
     slot: Option<LockSlot>,
 }
 
 impl BoundLock {
     pub(crate) fn belongs_to(&self, connection: Option<&LockSession>) -> bool {
         connection.is_some_and(|connection| std::ptr::eq(connection, Arc::as_ptr(&self.session)))
+    }
+
+    pub(crate) fn granted_at(&self) -> Option<Moment> {
+        Some(self.lock().granted_at).filter(|at| *at != Moment::END)
+    }
+
+    pub(super) fn set_granted_at(&self, at: Option<Moment>) {
+        self.lock().granted_at = at.unwrap_or(Moment::END);
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, BoundLockState> {
@@ -147,7 +159,13 @@ impl Leases {
     pub(crate) fn bind(&self, name: Packed, lease: Lease, slot: LockSlot, notify: bool) -> Arc<BoundLock> {
         let session = Arc::clone(&slot.session);
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        let state = Mutex::new(BoundLockState { lease, rate: 0, timer_at: Moment::END, slot: Some(slot) });
+        let state = Mutex::new(BoundLockState {
+            lease,
+            rate: 0,
+            timer_at: Moment::END,
+            granted_at: Moment::END,
+            slot: Some(slot),
+        });
         let held = Arc::new(BoundLock { name, session, notify, number, state });
         held.session.bind(&held);
         if notify {
@@ -509,7 +527,16 @@ impl Coordinator {
         // First, so that no lock returns to this connection afterwards.
         session.leave();
         for held in session.bound().iter().filter(|held| !self.return_to_heir(held)) {
-            self.end_lease(held);
+            if self.end_lease(held) {
+                self.note_session_end(held, End::Abandoned);
+            }
+        }
+    }
+
+    fn note_session_end(&self, held: &BoundLock, end: End<'_>) {
+        if self.is_observed() {
+            let (resource, token) = held.name.unpack();
+            self.note_end(&resource, token.as_bytes(), end);
         }
     }
 
@@ -568,7 +595,9 @@ impl Coordinator {
         let won = Confirmed { started: round.window.started, ttl: round.window.ttl };
         let (_, taken_over) = round.never_set();
         let lease = Lease::offered(won, taken_over, &self.lease_rules());
-        self.leases.bind(Packed::new(resource, token), lease, slot, notify)
+        let held = self.leases.bind(Packed::new(resource, token), lease, slot, notify);
+        held.set_granted_at(Some(won.started));
+        held
     }
 
     /// Starts renewing a lock once the client has been sent the grant.
@@ -597,7 +626,7 @@ impl Coordinator {
         if self.end_lease(held) {
             self.counters.session_released_on_close.increment();
             let (resource, token) = held.name.unpack();
-            self.note_release(&resource, token.as_bytes(), ReleaseVerdict::Released);
+            self.note_release(&resource, token.as_bytes(), ReleaseVerdict::Released, Releaser::Holder);
             let reason = DeleteReason::Requested;
             match self.deletable(held) {
                 // Only this kind of release bars a reclaim that is in flight.
@@ -675,6 +704,13 @@ impl Coordinator {
     /// Marks a session lock as lost on its connection, cancels its timer, and logs `reason`. Call this only once per
     /// lock.
     pub(crate) fn report_loss(&self, held: &Arc<BoundLock>, reason: &str) {
+        self.note_session_end(held, End::Lost(reason));
+        self.report_break(held, reason);
+    }
+
+    /// Like [`report_loss`](Self::report_loss), for a lock that another client is about to delete. The history waits
+    /// for the outcome.
+    pub(crate) fn report_break(&self, held: &Arc<BoundLock>, reason: &str) {
         self.retire(held);
         let max = self.session_limits.max_per_connection();
         if let Some((heir, notify)) = held.session.take_heir(held).and_then(Heir::connected) {

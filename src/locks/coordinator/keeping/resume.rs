@@ -56,6 +56,7 @@ impl Coordinator {
         }
         let slot = self.reserve(&session)?;
         let heir = previous.as_ref().and_then(|previous| Heir::after(previous, &session));
+        let granted_at = previous.as_ref().and_then(|previous| previous.granted_at());
         if let Some(previous) = previous {
             self.end_lease(&previous);
             // Another thread may have ended it, and not yet unregistered it.
@@ -63,6 +64,7 @@ impl Coordinator {
         }
         let lease = Lease::offered(extension.round.extension(), NodeSet::EMPTY, &self.lease_rules());
         let held = self.leases.bind(Packed::new(&resource, &token), lease, slot, notify);
+        held.set_granted_at(granted_at);
         if let Some(heir) = heir {
             session.set_heir(&held, heir);
         }
@@ -83,6 +85,7 @@ impl Coordinator {
             // The verdict of a renewal in flight goes to the lease that has just ended.
             lease.unsettled(self.clock.now(), 0);
             let returned = self.leases.bind(held.name.clone(), lease, slot, notify);
+            returned.set_granted_at(held.granted_at());
             self.hand_over_bound(&returned);
             if session.has_left() {
                 self.end_lease(&returned);

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::patterns::Matcher;
+use crate::coordinator::AcquireRequest;
 use crate::coordinator::acquire::Attempt;
-use crate::coordinator::{AcquireRequest, Coordinator};
 use crate::counters::Counter;
 use crate::latency::Histogram;
 use crate::limits::{LOCK_PATTERNS, TRACKED_LOCKS, TRACKED_LOCKS_SWEEP_INTERVAL};
-use crate::lock::{Confirmed, Moment, ReleaseVerdict, Resource, Token};
-use crate::protocol::glob;
+use crate::lock::{Moment, ReleaseVerdict, Resource, Token};
 
 /// Number of parts of the table of grants. Each has its own mutex, so that worker threads rarely contend.
 const SHARDS: usize = 16;
@@ -58,7 +58,7 @@ pub struct PatternStats {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HeldNow {
     pub count: u64,
-    /// The age of the oldest of these locks.
+    /// The age of the oldest of these locks, and of those that this proxy only extends.
     pub longest: Duration,
 }
 
@@ -74,12 +74,14 @@ struct Shard {
 struct Hold {
     /// The index of the pattern that the lock's name matches.
     pattern: usize,
-    granted_at: Moment,
+    /// When the lock was granted or, if that was through another proxy, first extended through this one.
+    since: Moment,
+    is_granted_here: bool,
     expires_at: Moment,
 }
 
 impl LockStats {
-    fn new(patterns: &[String]) -> Self {
+    pub(super) fn new(patterns: &[String]) -> Self {
         let stats = |pattern: &String| PatternStats {
             pattern: pattern.clone(),
             matcher: Matcher::new(pattern.as_bytes()),
@@ -105,8 +107,8 @@ impl LockStats {
             self.sweep(&mut shard, now);
             for hold in shard.holds.values() {
                 let (_, held) = &mut all[hold.pattern];
-                held.count += 1;
-                held.longest = held.longest.max(now.since(hold.granted_at));
+                held.count += u64::from(hold.is_granted_here);
+                held.longest = held.longest.max(now.since(hold.since));
             }
         }
         all
@@ -128,18 +130,25 @@ impl LockStats {
         let stats = &self.patterns[pattern];
         stats.granted.increment();
         let earlier = replaced.iter().filter_map(|previous| self.remove(resource.as_bytes(), previous));
-        let earliest = earlier.map(|hold| hold.granted_at).min();
+        let earliest = earlier.filter(|hold| hold.is_granted_here).map(|hold| hold.since).min();
         if earliest.is_none() && !replaced.is_empty() {
             // The proxy that made the earlier grant will count it as expired.
             stats.unmatched_releases.increment();
         }
-        let key = key_of(resource.as_bytes(), token);
-        let mut shard = self.shard(key);
-        if shard.holds.len() < TRACKED_LOCKS / SHARDS || self.make_room(&mut shard, now) {
-            shard.holds.insert(key, Hold { pattern, granted_at: earliest.unwrap_or(now), expires_at });
-        } else {
+        let hold = Hold { pattern, since: earliest.unwrap_or(now), is_granted_here: true, expires_at };
+        if !self.track(key_of(resource.as_bytes(), token), hold, now) {
             stats.untracked.increment();
         }
+    }
+
+    /// Adds an entry to the table. Returns false if that is full.
+    fn track(&self, key: u64, hold: Hold, now: Moment) -> bool {
+        let mut shard = self.shard(key);
+        let has_room = shard.holds.len() < TRACKED_LOCKS / SHARDS || self.make_room(&mut shard, now);
+        if has_room {
+            shard.holds.insert(key, hold);
+        }
+        has_room
     }
 
     /// Forgets a grant that was never delivered to its client.
@@ -148,18 +157,23 @@ impl LockStats {
     }
 
     /// Records that the lock named `resource` on the primaries now lasts at least until `until`.
-    fn on_extension(&self, resource: &[u8], token: &[u8], until: Moment) {
+    pub(super) fn on_extension(&self, resource: &[u8], token: &[u8], now: Moment, until: Moment) {
         let key = key_of(resource, token);
         if let Some(hold) = self.shard(key).holds.get_mut(&key) {
             hold.expires_at = hold.expires_at.max(until);
+            return;
+        }
+        // A hung job outlives the proxy that granted its lock.
+        if let Some(pattern) = Resource::of_record(resource, usize::MAX).ok().and_then(|name| self.pattern_of(&name)) {
+            self.track(key, Hold { pattern, since: now, is_granted_here: false, expires_at: until }, now);
         }
     }
 
     /// Records a release at `now`. One that reached no quorum ends the hold too, since its deletes are retried.
-    fn on_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict, now: Moment) {
-        match (self.remove(resource.as_bytes(), token), verdict) {
+    pub(super) fn on_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict, now: Moment) {
+        match (self.remove(resource.as_bytes(), token).filter(|hold| hold.is_granted_here), verdict) {
             (Some(hold), ReleaseVerdict::NotHeld) => self.patterns[hold.pattern].expired.increment(),
-            (Some(hold), _) => self.patterns[hold.pattern].hold.record(now.since(hold.granted_at)),
+            (Some(hold), _) => self.patterns[hold.pattern].hold.record(now.since(hold.since)),
             (None, ReleaseVerdict::Released) => {
                 if let Some(pattern) = self.pattern_of(resource) {
                     self.patterns[pattern].unmatched_releases.increment();
@@ -182,7 +196,7 @@ impl LockStats {
     /// Returns when the lock was granted to `token`, or `None` if the table of grants has no entry for it.
     pub(crate) fn granted_at(&self, resource: &Resource, token: &[u8]) -> Option<Moment> {
         let key = key_of(resource.as_bytes(), token);
-        self.shard(key).holds.get(&key).map(|hold| hold.granted_at)
+        self.shard(key).holds.get(&key).filter(|hold| hold.is_granted_here).map(|hold| hold.since)
     }
 
     /// Returns the index of the first pattern that matches the name by which clients know the lock.
@@ -216,7 +230,7 @@ impl LockStats {
 
     fn sweep(&self, shard: &mut Shard, now: Moment) {
         for (_, hold) in shard.holds.extract_if(|_, hold| hold.expires_at <= now) {
-            self.patterns[hold.pattern].expired.increment();
+            self.patterns[hold.pattern].expired.add(hold.is_granted_here.into());
         }
     }
 
@@ -225,35 +239,6 @@ impl LockStats {
         let index = usize::from(key.to_le_bytes()[4]) % SHARDS;
         // Nothing that runs under this mutex panics.
         self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Coordinator {
-    /// Starts to collect statistics for the locks whose names match `patterns`. Has no effect if there are no patterns,
-    /// or if statistics are already being collected.
-    pub fn collect_stats(&self, patterns: &[String]) {
-        if !patterns.is_empty() {
-            self.stats.get_or_init(|| Box::new(LockStats::new(patterns)));
-        }
-    }
-
-    /// Returns the statistics by lock name pattern, or `None` if no patterns are configured.
-    pub fn stats(&self) -> Option<&LockStats> {
-        self.stats.get().map(Box::as_ref)
-    }
-
-    /// Records in the statistics that a quorum has extended the lock named `resource` on the primaries.
-    pub(crate) fn note_extension(&self, resource: &[u8], token: &[u8], Confirmed { started, ttl }: Confirmed) {
-        if let Some(stats) = self.stats() {
-            stats.on_extension(resource, token, started.after(Duration::from_millis(ttl.as_millis())));
-        }
-    }
-
-    /// Records in the statistics that a release of the lock has just ended with `verdict`.
-    pub(crate) fn note_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict) {
-        if let Some(stats) = self.stats() {
-            stats.on_release(resource, token, verdict, self.clock.now());
-        }
     }
 }
 
@@ -294,42 +279,6 @@ impl Hasher for IdentityHasher {
 
     fn write_u64(&mut self, key: u64) {
         self.0 = key;
-    }
-}
-
-/// A glob pattern, split so that the usual forms (`job:*`, `*:mutex`, `tenant:*:import`) are matched by comparing
-/// slices instead of by backtracking.
-#[derive(Debug)]
-struct Matcher {
-    /// The literal bytes before the first special character.
-    prefix: Box<[u8]>,
-    rest: Rest,
-}
-
-/// The part of a glob pattern from its first special character on.
-#[derive(Debug)]
-enum Rest {
-    /// A star, followed by these literal bytes.
-    EndsWith(Box<[u8]>),
-    Glob(Box<[u8]>),
-}
-
-impl Matcher {
-    fn new(pattern: &[u8]) -> Self {
-        let is_special = |byte: &u8| b"*?[\\".contains(byte);
-        let (prefix, rest) = pattern.split_at(pattern.iter().position(is_special).unwrap_or(pattern.len()));
-        let rest = match rest {
-            [b'*', suffix @ ..] if !suffix.iter().any(is_special) => Rest::EndsWith(suffix.into()),
-            rest => Rest::Glob(rest.into()),
-        };
-        Self { prefix: prefix.into(), rest }
-    }
-
-    fn matches(&self, name: &[u8]) -> bool {
-        name.strip_prefix(&*self.prefix).is_some_and(|name| match &self.rest {
-            Rest::EndsWith(suffix) => suffix.is_empty() || name.ends_with(suffix),
-            Rest::Glob(pattern) => glob::matches_key(pattern, name),
-        })
     }
 }
 

@@ -45,7 +45,9 @@ impl WriteRefusal {
 /// Returns `None` for an error that reads get too, and that the link reports by itself.
 pub(crate) fn describe(reason: &NoVoteReason) -> Option<String> {
     let remedy = match reason {
-        NoVoteReason::OutOfMemory => "raise its maxmemory, or move other data away",
+        NoVoteReason::OutOfMemory => {
+            "raise its maxmemory, or move other data away. Each name that was locked with FENCE keeps a key for fence_retention_ms"
+        }
         NoVoteReason::Other(error) => match error.kind {
             OtherKind::TooFewReplicas => "restore its replicas, or set min-replicas-to-write to 0",
             OtherKind::CannotSave => "repair its disk, or disable persistence",

@@ -241,6 +241,13 @@ impl Primaries {
                     Err(NoFreshStart::Needless) => return Ok(Applied::Granting),
                     Err(NoFreshStart::Unreached) => return Err(NO_PRIMARY.to_owned()),
                 };
+                let (founders, configured) = (waiver.start.as_ref().map(|start| start.members.names().len()), self.all.len());
+                if let Some(founders) = founders.filter(|founders| waiver.losses.is_none() && 2 * founders <= configured) {
+                    return Err(format!(
+                        "the set would have only {founders} of the {configured} configured primaries as members: start the \
+                         others and repeat the command or, to do without them, run {BEGIN} first"
+                    ));
+                }
                 let plan = Applied::PlannedNow(waiver.clone(), shared.reclaimed.get());
                 if !plan.is_confirmed(confirmation)? {
                     return Ok(plan);

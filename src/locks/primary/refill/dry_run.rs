@@ -49,7 +49,9 @@ impl RefillError {
             Self::Drift => "; lower it",
             Self::Upstream => "; give the locks servers of their own, or set a key_prefix and refill: on",
             Self::OldVersion => "; upgrade it",
-            Self::InnerSet => "; give the sets different databases or prefixes",
+            Self::InnerSet => {
+                "; give the sets different databases or prefixes or, if the other is abandoned, delete its keys that contain redlock-proxy:"
+            }
             Self::Failed(..) => "; check that server and its ACL",
             Self::FewSources(..) | Self::Disputes | Self::Changed | Self::Claimed(_) => "; try again",
         }

@@ -90,6 +90,9 @@ function problems(state) {
     const isNews = isLatent || (canLock && voting < primaries.length);
     if (isNews) add("warn", but("a restart is not safe"), `Do not restart a primary: ${text}.`);
   }
+  for (const { text, has_ended: hasEnded } of state.ending) {
+    add(hasEnded ? "bad" : "warn", but(`a certificate ${hasEnded ? "has expired" : "expires soon"}`), `${capitalize(text)}.`);
+  }
   for (const { address } of primaries.filter(missesRequests)) {
     add("warn", but("a primary misses requests"), `Primary ${address} answers too late, or with errors.`);
   }

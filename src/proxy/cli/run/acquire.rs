@@ -1,5 +1,6 @@
 //! Acquires a lock for `run` and `lock`: waits, retries, and finds out who holds a lock that is refused.
 
+use std::os::unix::process::parent_id;
 use std::time::Duration;
 
 use super::client::{ErrorClass, Failure, Granted, LockClient, RequestError, granted, now, rlock, runlock};
@@ -138,7 +139,9 @@ impl Attempts<'_> {
 /// label would take the lock over from each other.
 fn owner(request: &Request<'_>) -> String {
     let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let name = request.options.owner.clone().unwrap_or_else(host);
+    // The parent is `run` itself for its keeper, and the script that goes on to hold the lock for `lock`.
+    let process = || if request.takes_over { host() } else { format!("{}:{}", host(), parent_id()) };
+    let name = request.options.owner.clone().unwrap_or_else(process);
     if request.takes_over { name } else { format!("{name}/{:016x}", SystemEntropy.jitter()) }
 }
 

@@ -241,7 +241,9 @@ pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embe
             (vec![embedded.address()], Some(embedded))
         }
     };
-    Ok((LockClient::new(&addresses).map_err(Failure::Invalid)?, embedded))
+    let client = LockClient::new(&addresses).map_err(Failure::Invalid)?;
+    client.proxies.resolve_ahead().await;
+    Ok((client, embedded))
 }
 
 pub(super) fn now() -> Moment {

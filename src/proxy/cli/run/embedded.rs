@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use super::options::{Source, SourceArgs};
 use crate::cli::args::SettingsArgs;
 use crate::config::{Address, Config, Problems};
-use crate::net::Inherited;
+use crate::net::{Inherited, resolve_ahead};
 use crate::server::Server;
 
 /// A running in-process proxy.
@@ -47,6 +47,8 @@ impl Embedded {
         config.users.clear();
         // A proxy on this host may use the same configuration file, and already listen on that address.
         config.admin = None;
+        let servers: Vec<_> = config.primary_endpoints().map(|server| &server.address).collect();
+        resolve_ahead(servers.iter().copied(), servers.len() / 2 + 1).await;
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
         let (stop, stopped) = oneshot::channel();
         let server = tokio::spawn(async { _ = server.run(async { _ = stopped.await }).await });

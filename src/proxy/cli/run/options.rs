@@ -94,7 +94,7 @@ pub struct RequestArgs {
     /// Allow this many concurrent jobs instead of one. All must pass the same number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(PERMITS)), conflicts_with = "fence", help = "Allow this many concurrent jobs instead of one: 1 to 1024. All must pass the same number")]
     pub permits: Option<u16>,
-    /// The owner that RINSPECT shows [default: the host name]. By itself it is only a label: two jobs with the same
+    /// The owner that RINSPECT shows [default: HOST:PID]. By itself it is only a label: two jobs with the same
     /// name still exclude each other
     #[arg(long, value_name = "NAME")]
     pub owner: Option<String>,

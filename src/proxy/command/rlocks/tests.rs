@@ -8,11 +8,13 @@ fn parse(line: &str) -> Result<Rlocks, CommandError> {
 
 #[test]
 fn pattern_and_count_come_in_any_order() {
-    let command = |pattern: &str, count| Ok(Rlocks { pattern: Bytes::copy_from_slice(pattern.as_bytes()), count });
+    let command = |pattern: &str, count| {
+        Ok(Rlocks { pattern: Bytes::copy_from_slice(pattern.as_bytes()), count, owner: None, has_details: false })
+    };
     assert_eq!(parse(""), command("*", LISTED_LOCKS_DEFAULT));
     assert_eq!(parse("MATCH job:*"), command("job:*", LISTED_LOCKS_DEFAULT));
     assert_eq!(parse("count 7 match COUNT"), command("COUNT", 7));
-    for invalid in ["MATCH", "COUNT", "job:*", "MATCH a MATCH b", "COUNT 1 COUNT 1"] {
+    for invalid in ["MATCH", "COUNT", "job:*", "MATCH a MATCH b", "COUNT 1 COUNT 1", "OWNER", "DETAILS DETAILS"] {
         assert_eq!(parse(invalid), Err(CommandError::Syntax), "{invalid}");
     }
     for invalid in ["COUNT 0", "COUNT -1", "COUNT x", "COUNT 10001"] {
@@ -31,6 +33,7 @@ fn a_listed_lock_shows_no_token() {
         session: None,
         waiters: 2,
         is_incomplete: false,
+        details: None,
     };
     let shown = format!("{:?}", Rlocks::found(vec![lock]));
     assert!(shown.contains("worker") && shown.contains("1500") && !shown.contains(digits), "{shown}");

@@ -153,7 +153,7 @@ fn the_key_prefix_is_text_of_at_most_256_bytes() {
 #[test]
 fn log_format_and_level_are_validated() {
     let log = three_primaries().config().log;
-    assert_eq!(log, Log { level: "info".to_owned(), format: LogFormat::Text });
+    assert_eq!(log, Log { level: "info".to_owned(), format: LogFormat::Text, history: Vec::new() });
     for source in SOURCES {
         let with = |key: &Key, value: &str| three_primaries().key(source, key, value);
         assert_eq!(with(&keys::LOG_FORMAT, "json").config().log.format, LogFormat::Json);

@@ -43,7 +43,7 @@ fn info_redlock_has_its_fields_in_their_order() {
          withdrawals_sent:0\nwithdrawals_pending:0\nlate_grants_undone:0\nquarantines:0\nrefills:0\nincarnation_changes:0\n\
          relay_connections:0\nrelay_connect_failures:0\nrelay_commands:0\nrelay_fences:0\n\
          relay_bytes_in:0\nrelay_bytes_out:0\n\
-         errors_syntax:0\nerrors_auth:0\nerrors_limit:0\nerrors_protocol:0\nclients_closed_output_limit:0\n\
+         errors_syntax:0\nerrors_auth:0\nerrors_limit:0\nerrors_protocol:0\nclients_closed_output_limit:0\nlog_lines_dropped:0\n\
          rlock_usec_p50:40\nrlock_usec_p99:40\nrlock_usec_p999:40\n\
          primary0:address=127.0.0.1:7001,state=up,rtt_us=85,operations=12345,unknown=0,unsent=0,reconnects=1,queue=0\n\
          primary1:address=[::1]:7002,state=duplicate,rtt_us=0,operations=0,unknown=0,unsent=0,reconnects=0,queue=0\n"

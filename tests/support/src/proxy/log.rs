@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::history::logged::LoggedHolds;
 use crate::waiting::TIMEOUT;
 
 /// Maximum number of lines kept. The oldest are dropped first.
@@ -23,14 +24,17 @@ struct Lines {
 }
 
 impl Log {
-    pub(super) fn follow(pipe: impl io::Read + Send + 'static) -> Self {
+    pub(super) fn follow(pipe: impl io::Read + Send + 'static, history: Option<LoggedHolds>) -> Self {
         let log = Self(Arc::default());
         let writer = log.clone();
         let read_all = move || {
             let mut pipe = BufReader::new(pipe);
             let mut line = Vec::new();
             while matches!(pipe.read_until(b'\n', &mut line), Ok(length) if length > 0) {
-                writer.push(String::from_utf8_lossy(&line).trim_end().to_owned());
+                let text = String::from_utf8_lossy(&line).trim_end().to_owned();
+                if !history.as_ref().is_some_and(|history| history.read(&text)) {
+                    writer.push(text);
+                }
                 line.clear();
             }
             writer.lines(|lines| lines.ended = true);

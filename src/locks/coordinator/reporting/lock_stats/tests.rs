@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::lock::Owner;
+use crate::protocol::glob;
 
 fn second(seconds: u64) -> Moment {
     Moment::from_micros(seconds * 1_000_000)
@@ -44,8 +45,8 @@ fn a_lock_counts_under_the_first_matching_pattern() {
 fn a_lock_expires_once_after_its_longest_extension() {
     let stats = stats_of(&["*"]);
     stats.insert(&name("a"), &token(1), second(1), second(10), &[]);
-    stats.on_extension(b"a", &token(1), second(20));
-    stats.on_extension(b"a", &token(1), second(12));
+    stats.on_extension(b"a", &token(1), second(5), second(20));
+    stats.on_extension(b"a", &token(1), second(6), second(12));
     assert_eq!(stats.collect(second(19))[0].1, HeldNow { count: 1, longest: Duration::from_secs(18) });
     assert_eq!(stats.collect(second(20))[0].1, HeldNow::default());
     stats.on_release(&name("a"), &token(1), ReleaseVerdict::NotHeld, second(21));
@@ -67,6 +68,18 @@ fn a_take_over_continues_the_hold() {
     // The earlier grant came from another proxy.
     stats.insert(&name("a"), &token(4), second(60), second(70), &[token(3)]);
     assert_eq!(all.unmatched_releases.value(), 1);
+}
+
+#[test]
+fn a_lock_of_another_proxy_ages_from_its_first_extension_and_counts_nowhere_else() {
+    let stats = stats_of(&["*"]);
+    stats.on_extension(b"a", &token(1), second(5), second(20));
+    stats.on_extension(b"b", &token(2), second(7), second(20));
+    assert_eq!(stats.collect(second(19))[0].1, HeldNow { count: 0, longest: Duration::from_secs(14) });
+    assert_eq!(stats.granted_at(&name("a"), &token(1)), None);
+    stats.on_release(&name("a"), &token(1), ReleaseVerdict::Released, second(19));
+    let (all, held) = stats.collect(second(20))[0];
+    assert_eq!((all.expired.value(), all.unmatched_releases.value(), held), (0, 1, HeldNow::default()));
 }
 
 #[test]

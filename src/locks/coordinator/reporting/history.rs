@@ -1,0 +1,230 @@
+//! The lock history (`log.history`): log lines that say who held a lock, from when, and how the hold ended.
+//!
+//! A holder may renew and release through any proxy, and a proxy may be killed, so no proxy is sure to see the end of a
+//! hold. Every line therefore has `until_ms`, the time by which the hold ends unless a later line says otherwise. A
+//! renewal is logged only if it passes that time, and then moves it well ahead.
+
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, SystemTime};
+
+use dashmap::DashMap;
+
+use super::patterns::Matcher;
+use crate::adopt::holder_in;
+use crate::coordinator::Identity;
+use crate::limits::{HISTORY_HOLDS, HISTORY_SLACK};
+use crate::lock::{Moment, Resource, Token, fingerprint};
+use crate::log::text;
+
+/// The target of the lock history's lines.
+pub const LOG_TARGET: &str = "redlock_proxy::history";
+
+/// The holds that this proxy has logged and not yet seen end.
+#[derive(Debug)]
+pub(crate) struct History {
+    /// Tells this proxy's lines from those of others, and from its own before a restart.
+    proxy: String,
+    patterns: RwLock<Vec<Matcher>>,
+    holds: DashMap<HoldName, Hold>,
+}
+
+/// Identifies a hold in the same way on every proxy.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct HoldName {
+    resource: Resource,
+    id: String,
+}
+
+#[derive(Debug)]
+struct Hold {
+    /// When this proxy first saw the hold.
+    since: Moment,
+    /// The holder's address and name, if this proxy granted the lock.
+    client: Option<Arc<str>>,
+    expires_at: Moment,
+    /// The `until_ms` of the last line.
+    logged_until: Moment,
+}
+
+/// What the first line of a hold says about its grant.
+pub(super) struct Granted<'a> {
+    pub(super) token: &'a Token,
+    pub(super) client: &'a Identity,
+    pub(super) fence: Option<u64>,
+    pub(super) waited: Duration,
+    pub(super) validity_ms: u64,
+    pub(super) expires_at: Moment,
+}
+
+/// How a hold ended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum End<'a> {
+    /// The client is given if no token proves that it is the holder.
+    Released(Option<&'a Identity>),
+    Broken(&'a Identity),
+    TakenOver(&'a Identity),
+    /// The text is the cause.
+    Lost(&'a str),
+    /// The connection of a session lock closed, or the grant was not delivered.
+    Abandoned,
+    /// Its ttl ran out, as far as this proxy knows.
+    Expired,
+}
+
+impl End<'_> {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Released(_) => "released",
+            Self::Broken(_) => "broken",
+            Self::TakenOver(_) => "taken_over",
+            Self::Lost(_) => "lost",
+            Self::Abandoned => "abandoned",
+            Self::Expired => "expired",
+        }
+    }
+
+    /// Whether the hold has ended for all proxies. Otherwise it lasts until its records expire, and its holder may
+    /// renew it through another.
+    fn is_final(self) -> bool {
+        matches!(self, Self::Released(_) | Self::Broken(_) | Self::TakenOver(_))
+    }
+}
+
+impl History {
+    pub(crate) fn new(proxy: u64) -> Self {
+        Self { proxy: format!("{proxy:016x}"), patterns: RwLock::default(), holds: DashMap::new() }
+    }
+
+    /// Logs the locks that match `patterns` from now on. The last lines of other holds stay as they are.
+    pub(super) fn set_patterns(&self, patterns: &[String]) {
+        *self.patterns.write().unwrap_or_else(PoisonError::into_inner) =
+            patterns.iter().map(|pattern| Matcher::new(pattern.as_bytes())).collect();
+        self.holds.retain(|name, _| self.covers(&name.resource));
+    }
+
+    fn covers(&self, resource: &Resource) -> bool {
+        let name = resource.lock_name();
+        self.patterns.read().unwrap_or_else(PoisonError::into_inner).iter().any(|pattern| pattern.matches(name))
+    }
+
+    /// Returns the name of the hold that `record` stands for, or `None` if the history does not cover the lock.
+    pub(super) fn name(&self, resource: &Resource, record: &[u8]) -> Option<HoldName> {
+        self.covers(resource).then(|| HoldName { resource: resource.clone(), id: hold_id(record) })
+    }
+
+    pub(super) fn begin(&self, name: HoldName, grant: &Granted<'_>, now: Moment) {
+        let Granted { token, client, fence, waited, validity_ms, expires_at } = *grant;
+        let (time_ms, until_ms) = wall_times(now, expires_at);
+        tracing::info!(
+            target: LOG_TARGET, event = "begin", key = text(name.resource.lock_name()), hold = name.id,
+            kind = kind_of(&name.resource, token), owner = Token::owner_in(token.as_bytes()).map(text),
+            user = client.user.as_deref(), client = client.address, client_name = client.name.as_deref().map(text),
+            fence, waited_ms = millis(waited), validity_ms, time_ms, until_ms, proxy = self.proxy, "lock history"
+        );
+        self.track(
+            name,
+            Hold { since: now, client: Some(client.named().into()), expires_at, logged_until: expires_at },
+        );
+    }
+
+    pub(super) fn renew(&self, name: HoldName, expires_at: Moment, now: Moment) {
+        let log = |name: &HoldName, since: Moment| {
+            // A hold of days needs a few lines a day, and a short one still gets a close bound.
+            let until = expires_at.after((now.since(since) / 4).clamp(*HISTORY_SLACK.start(), *HISTORY_SLACK.end()));
+            let (time_ms, until_ms) = wall_times(now, until);
+            tracing::info!(
+                target: LOG_TARGET, event = "renew", key = text(name.resource.lock_name()), hold = name.id, time_ms,
+                until_ms, proxy = self.proxy, "lock history"
+            );
+            until
+        };
+        if let Some(mut hold) = self.holds.get_mut(&name) {
+            hold.expires_at = hold.expires_at.max(expires_at);
+            if expires_at > hold.logged_until {
+                hold.logged_until = log(&name, hold.since);
+            }
+            return;
+        }
+        let logged_until = log(&name, now);
+        self.track(name, Hold { since: now, client: None, expires_at, logged_until });
+    }
+
+    /// Logs the end of a hold. An end that is not final is logged only if this proxy has logged the hold before.
+    pub(super) fn end(&self, name: &HoldName, end: End<'_>, now: Moment) {
+        match self.holds.remove(name) {
+            _ if end.is_final() => self.log_end(name, end, now, now),
+            Some((_, hold)) => self.log_end(name, end, now, hold.expires_at),
+            None => {}
+        }
+    }
+
+    /// Logs the end of the holds whose ttl has run out.
+    pub(super) fn sweep(&self, now: Moment) {
+        self.holds.retain(|name, hold| {
+            if hold.expires_at <= now {
+                self.log_end(name, End::Expired, now, hold.expires_at);
+            }
+            hold.expires_at > now
+        });
+    }
+
+    /// Returns when this proxy granted the lock and to which client, or `None` if it did not.
+    pub(super) fn grant_of(&self, name: &HoldName) -> Option<(Moment, Arc<str>)> {
+        self.holds.get(name).and_then(|hold| Some((hold.since, hold.client.clone()?)))
+    }
+
+    /// A hold that does not fit is still bounded by its lines, since each of its renewals is then logged.
+    fn track(&self, name: HoldName, hold: Hold) {
+        if self.holds.len() < HISTORY_HOLDS {
+            self.holds.insert(name, hold);
+        }
+    }
+
+    fn log_end(&self, name: &HoldName, end: End<'_>, now: Moment, until: Moment) {
+        let (by, cause) = match end {
+            End::Released(by) => (by, None),
+            End::Broken(by) | End::TakenOver(by) => (Some(by), None),
+            End::Lost(cause) => (None, Some(cause)),
+            End::Abandoned | End::Expired => (None, None),
+        };
+        let (time_ms, until_ms) = wall_times(now, until);
+        tracing::info!(
+            target: LOG_TARGET, event = "end", key = text(name.resource.lock_name()), hold = name.id,
+            reason = end.reason(), "final" = end.is_final(), cause, user = by.and_then(|by| by.user.as_deref()),
+            client = by.map(|by| &by.address), client_name = by.and_then(|by| by.name.as_deref()).map(text),
+            time_ms, until_ms, proxy = self.proxy, "lock history"
+        );
+    }
+}
+
+/// Returns the ID of the hold that `record` stands for. For a token it is the digest that `RLOCKS` shows. The record of
+/// an adopted lock changes with each renewal, so only its holder and its grant count.
+pub(super) fn hold_id(record: &[u8]) -> String {
+    match Token::value_in(record) {
+        Some(value) => fingerprint(&[&holder_in(value), Token::grant_in(record)].concat()),
+        None => fingerprint(record),
+    }
+}
+
+fn kind_of(resource: &Resource, token: &Token) -> &'static str {
+    if resource.is_permit() {
+        "permit"
+    } else if Token::value_in(token.as_bytes()).is_some() {
+        "adopted"
+    } else if token.is_shared() {
+        "shared"
+    } else {
+        "exclusive"
+    }
+}
+
+/// Converts `now` and `until` to Unix times in milliseconds, rounded outwards.
+fn wall_times(now: Moment, until: Moment) -> (u64, u64) {
+    let time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let end = (time + until.since(now)).saturating_sub(now.since(until));
+    (millis(time), millis(end) + 1)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

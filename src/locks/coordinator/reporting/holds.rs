@@ -1,0 +1,192 @@
+//! Tells the [statistics](super::lock_stats) and the [history](super::history) when holds begin, are renewed and end.
+//!
+//! Both are off by default. One flag guards both, so that they then cost a lock command one load.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::history::{End, Granted, hold_id};
+use super::lock_stats::LockStats;
+use crate::coordinator::acquire::{Attempt, Decided};
+use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator};
+use crate::limits::HISTORY_SWEEP_INTERVAL;
+use crate::lock::{Confirmed, FenceNumber, Moment, ReleaseVerdict, Resource, Token, Validity};
+
+/// What this proxy knows about the grant of a held lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KnownGrant {
+    pub granted_at: Moment,
+    /// The address and name of the client that got it.
+    pub client: Option<Arc<str>>,
+}
+
+impl Coordinator {
+    /// Starts to collect statistics for the locks whose names match `patterns`. Has no effect if there are no patterns,
+    /// or if statistics are already being collected.
+    pub fn collect_stats(&self, patterns: &[String]) {
+        if !patterns.is_empty() {
+            self.stats.get_or_init(|| Box::new(LockStats::new(patterns)));
+            self.is_observed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the statistics by lock name pattern, or `None` if no patterns are configured.
+    pub fn stats(&self) -> Option<&LockStats> {
+        self.stats.get().map(Box::as_ref)
+    }
+
+    /// Logs the history of the locks whose names match `patterns`, in place of earlier patterns.
+    pub fn log_history(&self, patterns: &[String]) {
+        self.history.set_patterns(patterns);
+        self.is_observed.store(!patterns.is_empty() || self.stats().is_some(), Ordering::Relaxed);
+    }
+
+    /// Logs the holds that expire. Never returns.
+    pub async fn run_history(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(HISTORY_SWEEP_INTERVAL).await;
+            self.history.sweep(self.clock.now());
+        }
+    }
+
+    /// Returns what is known about the grant that `record` stands for, or `None` if this proxy did not make it or has
+    /// no reason to remember it.
+    pub fn known_grant(&self, resource: &Resource, record: &[u8]) -> Option<KnownGrant> {
+        let logged = self.history.name(resource, record).and_then(|name| self.history.grant_of(&name));
+        if let Some((granted_at, client)) = logged {
+            return Some(KnownGrant { granted_at, client: Some(client) });
+        }
+        let bound = || self.leases.find(resource, &Token::of_record(record).ok()?)?.granted_at();
+        let granted_at = self.stats().and_then(|stats| stats.granted_at(resource, record)).or_else(bound)?;
+        Some(KnownGrant { granted_at, client: None })
+    }
+
+    pub(crate) fn is_observed(&self) -> bool {
+        self.is_observed.load(Ordering::Relaxed)
+    }
+
+    /// Notes the outcome of a request for locks.
+    #[cold]
+    pub(crate) fn note_decision(&self, request: &AcquireRequest, decided: &Decided, client: &ClientPresence) {
+        match (decided, self.stats()) {
+            (Decided::Granted(attempt), stats) => {
+                stats.inspect(|stats| stats.on_grant(request, attempt));
+                self.log_grant(request, attempt, client);
+            }
+            (Decided::Held | Decided::Split, Some(stats)) => stats.on_refusal(&request.resources),
+            _ => {}
+        }
+    }
+
+    fn log_grant(&self, request: &AcquireRequest, attempt: &Attempt, client: &ClientPresence) {
+        let token = &attempt.token;
+        for key in attempt.keys() {
+            let Some(name) = self.history.name(&key.resource, token.as_bytes()) else { continue };
+            let (client, window, now) = (client.identity(), key.round.window, self.clock.now());
+            if request.successor().is_some() {
+                let mut replaced = key.round.replaced();
+                replaced.sort_unstable();
+                replaced.dedup();
+                for previous in &replaced {
+                    self.note_end(&key.resource, previous, End::TakenOver(&client));
+                }
+            }
+            let grant = Granted {
+                token,
+                client: &client,
+                fence: key.round.fence().map(FenceNumber::value),
+                waited: Duration::from_millis(attempt.waited_ms.into()),
+                validity_ms: window.validity(now).map_or(0, Validity::as_millis),
+                expires_at: window.started.after(window.ttl.as_duration()),
+            };
+            self.history.begin(name, &grant, now);
+        }
+    }
+
+    /// Notes that a grant was never delivered to its client.
+    pub(crate) fn note_withdrawal(&self, resource: &Resource, token: &[u8]) {
+        self.stats().inspect(|stats| stats.on_withdrawal(resource, token));
+        self.note_end(resource, token, End::Abandoned);
+    }
+
+    /// Notes that a quorum has extended the lock named `resource` on the primaries.
+    pub(crate) fn note_extension(&self, resource: &[u8], token: &[u8], Confirmed { started, ttl }: Confirmed) {
+        if !self.is_observed() {
+            return;
+        }
+        let until = started.after(ttl.as_duration());
+        self.stats().inspect(|stats| stats.on_extension(resource, token, started, until));
+        if let Some(name) = Resource::of_record(resource, usize::MAX).ok().and_then(|it| self.history.name(&it, token))
+        {
+            self.history.renew(name, until, self.clock.now());
+        }
+    }
+
+    /// Notes that a client has rewritten the record of an adopted lock from `old` to `new`, which may name another
+    /// holder.
+    pub(crate) fn note_rewrite(
+        &self,
+        resource: &Resource,
+        (old, new): (&[u8], &Token),
+        confirmed: Confirmed,
+        client: &ClientPresence,
+    ) {
+        if self.is_observed()
+            && let Some(name) = self.history.name(resource, new.as_bytes())
+            && hold_id(old) != hold_id(new.as_bytes())
+        {
+            let (client, now) = (client.identity(), self.clock.now());
+            self.note_end(resource, old, End::TakenOver(&client));
+            let expires_at = confirmed.started.after(confirmed.ttl.as_duration());
+            let validity_ms =
+                self.window(confirmed.started, confirmed.ttl).validity(now).map_or(0, Validity::as_millis);
+            let grant =
+                Granted { token: new, client: &client, fence: None, waited: Duration::ZERO, validity_ms, expires_at };
+            self.history.begin(name, &grant, now);
+        }
+        self.note_extension(resource.as_bytes(), new.as_bytes(), confirmed);
+    }
+
+    /// Notes that the deletion of a lock's records has just ended with `verdict`.
+    pub(crate) fn note_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict, by: Releaser<'_>) {
+        if self.is_observed() {
+            self.observe_release(resource, token, verdict, by);
+        }
+    }
+
+    #[cold]
+    fn observe_release(&self, resource: &Resource, token: &[u8], verdict: ReleaseVerdict, by: Releaser<'_>) {
+        self.stats().inspect(|stats| stats.on_release(resource, token, verdict, self.clock.now()));
+        let Some(name) = self.history.name(resource, token) else { return };
+        let end = |end: End<'_>| self.history.end(&name, end, self.clock.now());
+        match (verdict, by) {
+            (ReleaseVerdict::NotHeld, _) => end(End::Lost("its records were gone when it was to be released")),
+            // The holder has let go, even if its records remain for now.
+            (_, Releaser::Holder) => end(End::Released(None)),
+            (ReleaseVerdict::Released, Releaser::LockCode(client)) => end(End::Released(Some(&client.identity()))),
+            (ReleaseVerdict::Released, Releaser::Other(client)) => end(End::Broken(&client.identity())),
+            (ReleaseVerdict::NoQuorum, _) => {}
+        }
+    }
+
+    /// Logs the end of a hold, if the history covers it.
+    pub(crate) fn note_end(&self, resource: &Resource, token: &[u8], end: End<'_>) {
+        if self.is_observed()
+            && let Some(name) = self.history.name(resource, token)
+        {
+            self.history.end(&name, end, self.clock.now());
+        }
+    }
+}
+
+/// Who asked for a lock's records to be deleted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Releaser<'a> {
+    /// A client that has the token.
+    Holder,
+    /// A client that deleted an adopted lock, which need not be its holder.
+    LockCode(&'a ClientPresence),
+    /// A client that does not have the token.
+    Other(&'a ClientPresence),
+}
