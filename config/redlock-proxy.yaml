@@ -70,7 +70,7 @@ upstream: null # an address, a mapping, a list of them, or a Sentinel service
 
 # What happens to a command while the upstream is unreachable. `close` disconnects the client, as a failed server would;
 # `error` returns UPSTREAMDOWN; `ping` does too, but answers PING.
-upstream_down: close # close, error or ping
+upstream_down: close # close or error or ping
 
 # Timeout for connecting to the upstream. Once connected, the proxy waits for a reply as long as the client does.
 upstream_connect_timeout_ms: 10000 # milliseconds, 1 to 600000
