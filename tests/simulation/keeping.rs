@@ -69,7 +69,7 @@ fn locks_that_could_not_be_renewed_are_refused() {
     let groups = vec![Group { kind: Kind::Session, count: 8_000, ttl_ms: 3_000, taken_ms: 0..10_000 }];
     let outcome =
         History { commands_per_second: Some(2_000), is_raced: false, ..History::new(groups, vec![], 20_000) }.run(None);
-    assert!(outcome.lost == 0 && (1_000..4_000).contains(&outcome.held), "{outcome:?}");
+    assert!(outcome.lost == 0 && (1_000..2_000).contains(&outcome.held), "{outcome:?}");
 }
 
 #[test]

@@ -17,6 +17,10 @@ pub struct RenewalLoad {
     has_backlog: bool,
     /// For how much of the last `RENEWAL_LOAD_WINDOW` renewals were queued, as a moving average.
     backlogged: Duration,
+    /// The part of `backlogged` in which replies kept coming, and the successes in the same window. Their ratio is the
+    /// speed of renewals. An outage or a jump in latency says nothing about that.
+    saturated: Duration,
+    successes: f64,
     /// Since when renewals have been in flight without a success.
     waiting_since: Option<Moment>,
     /// The latency that gaps have revealed. Queueing cannot raise it, and any faster reply lowers it.
@@ -27,7 +31,16 @@ pub struct RenewalLoad {
 impl RenewalLoad {
     pub fn new(now: Moment) -> Self {
         let zero = Duration::ZERO;
-        Self { updated: now, has_backlog: false, backlogged: zero, waiting_since: None, delay: zero, latency: zero }
+        Self {
+            updated: now,
+            has_backlog: false,
+            backlogged: zero,
+            saturated: zero,
+            successes: 0.0,
+            waiting_since: None,
+            delay: zero,
+            latency: zero,
+        }
     }
 
     /// Records how many renewals are in flight and queued from now on.
@@ -35,12 +48,16 @@ impl RenewalLoad {
         let weight = now.since(self.updated).div_duration_f64(RENEWAL_LOAD_WINDOW).min(1.0);
         let sample = if self.has_backlog { RENEWAL_LOAD_WINDOW } else { Duration::ZERO };
         self.backlogged = self.backlogged.mul_f64(1.0 - weight) + sample.mul_f64(weight);
+        let sample = if self.delay(now).is_zero() { sample } else { Duration::ZERO };
+        self.saturated = self.saturated.mul_f64(1.0 - weight) + sample.mul_f64(weight);
+        self.successes *= 1.0 - weight;
         self.updated = now;
         self.has_backlog = queued > 0;
         self.waiting_since = (in_flight > 0).then(|| self.waiting_since.unwrap_or(now));
     }
 
     pub fn handle_success(&mut self, started: Moment, now: Moment) {
+        self.successes += 1.0;
         self.latency = now.since(started);
         let delay = self.delay(now).min(self.latency);
         // Latency that no gap explains is queueing, which more renewals in flight would only add to.
@@ -55,7 +72,19 @@ impl RenewalLoad {
         significant.max().unwrap_or_default().min(SafetyBounds::ROUND)
     }
 
-    /// Whether further session locks must be refused. Half of the time is left for other commands and for failures.
+    /// Returns the renewals per second up to which session locks are admitted, unless no limit is in sight.
+    ///
+    /// It is half of the measured speed, which leaves the other half for other commands and for failures. Unlike the
+    /// backlog, a limit also counts the locks whose first renewal is still to come.
+    pub fn admissible(&self) -> Option<f64> {
+        if self.is_full() {
+            return Some(0.0);
+        }
+        let is_measured = self.saturated > RENEWAL_LOAD_WINDOW / 100 && self.successes >= 1.0;
+        is_measured.then(|| self.successes / self.saturated.as_secs_f64() / 2.0)
+    }
+
+    /// Whether renewals are queued for more than half of the time.
     pub fn is_full(&self) -> bool {
         self.backlogged > RENEWAL_LOAD_WINDOW / 2
     }
@@ -71,3 +100,6 @@ impl RenewalLoad {
         self.has_backlog && self.is_full() && left < self.latency * 3 / 2
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -485,7 +485,7 @@ pub enum ReserveError {
 impl Coordinator {
     /// Reserves capacity for one more session lock of this connection.
     pub fn reserve(&self, session: &Arc<LockSession>) -> Result<LockSlot, ReserveError> {
-        if self.renewals.is_full.load(Ordering::Relaxed) {
+        if self.renewals.is_full() {
             self.counters.busy_refused.increment();
             return Err(ReserveError::Busy(NoQuorum::busy()));
         }

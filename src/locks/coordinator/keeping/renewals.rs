@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -27,11 +27,30 @@ use crate::log::text;
 const LOG_TARGET: &str = "redlock_proxy::coordinator::renewals";
 
 /// What the renewal task shares with the sessions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Renewals {
     /// The sum of the held locks' [rates](rate).
     pub(crate) demand: AtomicU64,
-    pub(crate) is_full: AtomicBool,
+    /// The demand from which on further session locks are refused.
+    max_demand: AtomicU64,
+}
+
+impl Default for Renewals {
+    fn default() -> Self {
+        Self { demand: AtomicU64::new(0), max_demand: AtomicU64::new(u64::MAX) }
+    }
+}
+
+impl Renewals {
+    pub(crate) fn is_full(&self) -> bool {
+        self.demand.load(Ordering::Relaxed) >= self.max_demand.load(Ordering::Relaxed)
+    }
+
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+    fn set_limit(&self, per_second: Option<f64>) {
+        let max_demand = per_second.unwrap_or(f64::INFINITY) * RATE_PERIOD.as_secs_f64();
+        self.max_demand.store(max_demand as u64, Ordering::Relaxed);
+    }
 }
 
 /// The period in which [`rate`] counts renewals: long enough for a lock of a day to have one.
@@ -79,11 +98,12 @@ impl Coordinator {
             });
             let next_timer = self.leases.next();
             load.update(now, in_flight.len(), queue.len() + usize::from(next_timer.is_some_and(|at| at <= now)));
-            self.renewals.is_full.store(load.is_full(), Ordering::Relaxed);
+            let admissible = load.admissible();
+            self.renewals.set_limit(admissible);
 
             let first =
                 queue.keys().next().map(|(until, _)| if may_start(*until, in_flight.len()) { now } else { *until });
-            let is_busy = !in_flight.is_empty() || load.is_full();
+            let is_busy = !in_flight.is_empty() || admissible.is_some();
             let wake = [next_timer, first, is_busy.then(|| now.after(RENEWAL_GAP))].into_iter().flatten().min();
             let pause = wake.map(|at| at.since(self.clock.now()));
             let renewed = tokio::select! {
