@@ -129,6 +129,9 @@ fn with_bug(script: &Script, canary: Canary) -> String {
             (COMPARISON, "redis.call('get', key) ~= expected and (ttl ~= '1' or not redis.call('get', key))")
         }
         (Canary::TombstoneIgnored, "reclaim") => ("redis.call('get', tombstone)", "nil"),
+        (Canary::TombstoneIgnored, "reclaim_many") => {
+            return script.source().replace("redis.call('get', tombstone)", "nil").replace(" and not tombstone", "");
+        }
         _ => return script.source().to_owned(),
     };
     assert_eq!(script.source().matches(right).count(), 1, "{} must have `{right}` for {canary:?}", script.name());

@@ -13,12 +13,29 @@ use redlock_locks::protocol::Answer;
 use support::{ByteClient, Kind, Random, Server, ServerOptions, Value, from_environment};
 
 use super::lua;
-use super::store::Store;
+use super::store::{self, Entry, Store};
 
 /// Ten minutes, in milliseconds.
 const STEP: i64 = 600_000;
-const KEYS: [&str; 13] = [
-    "a", "b", "fence:a", "fence:b", "guard", "owner", "note", "key_note", "count", "marker", "members", "claim", "seal",
+/// A `2` marks the keys that belong to `b` in a call for both locks.
+const KEYS: [&str; 17] = [
+    "a",
+    "b",
+    "fence:a",
+    "fence:b",
+    "guard",
+    "owner",
+    "note",
+    "key_note",
+    "guard2",
+    "owner2",
+    "note2",
+    "key_note2",
+    "count",
+    "marker",
+    "members",
+    "claim",
+    "seal",
 ];
 const MARKERS: [&str; 3] =
     ["1 main 3 600000 run 01 sound", "1 main 3 7200000 run 02 grace", "2 other 3 600000 next 03 forgot"];
@@ -93,7 +110,8 @@ impl Generator {
         self.stored.clear();
         let mut commands = vec![words(&[&["DEL"], &KEYS[..]].concat())];
         for key in KEYS {
-            let value = match (key, self.random.below(10)) {
+            let role = key.trim_end_matches('2');
+            let value = match (role, self.random.below(10)) {
                 ("a" | "b", 0..3) | ("fence:a" | "fence:b", 0) => {
                     commands.extend(self.set(key, now_ms));
                     continue;
@@ -120,7 +138,7 @@ impl Generator {
                 ("claim", _) => self.pick(&CLAIMS),
                 _ => self.pick(&MARKERS),
             };
-            let (ttl, lasts) = (self.ttl(), key == "marker" || key != "guard" && self.random.percent(10));
+            let (ttl, lasts) = (self.ttl(), key == "marker" || role != "guard" && self.random.percent(10));
             commands.push(words(&["SET", key, &value, "PX", &ttl][..if lasts { 3 } else { 5 }]));
             self.stored.extend(value.rsplit_once(' ').filter(|_| key == "seal").map(|(body, _)| body.to_owned()));
             self.stored.push(value);
@@ -147,8 +165,14 @@ impl Generator {
     /// Returns the keys and the arguments for a call.
     fn call(&mut self, name: &str) -> (Words, Words) {
         if let Some(single) = name.strip_suffix("_many") {
-            let keys = if single == "raise" { ["fence:a", "fence:b"] } else { ["a", "b"] };
-            return (words(&keys), [self.call(single).1, self.call(single).1].concat());
+            let (first, second) = (self.call(single), self.call(single));
+            let keys = second.0.into_iter().map(|key| match key.as_str() {
+                "a" => "b".to_owned(),
+                "fence:a" => "fence:b".to_owned(),
+                "count" | "marker" => key,
+                _ => key + "2",
+            });
+            return (first.0.into_iter().chain(keys).collect(), [first.1, second.1].concat());
         }
         let (ttl, marker, kind) =
             (self.ttl(), self.pick(&MARKERS), self.random.pick(&["exclusive", "shared", "adopted"]));
@@ -179,7 +203,7 @@ impl Generator {
                     (self.random.pick(&["renew", "create", "end"]), self.random.pick(&["exclusive", "shared"]));
                 (
                     &["a", "note", "count", "guard", "marker", "key_note"],
-                    &[&marker, step, &self.token(kind), kind, &ttl, &self.ttl(), self.random.pick(&["0", "0", "1"])],
+                    &[&marker, step, &self.token(kind), kind, &ttl, "4800000", self.random.pick(&["0", "0", "1"])],
                 )
             }
             "negotiate" | "mark" | "seal" | "record_evictions" => return self.bookkeeping_call(name, &marker),
@@ -315,6 +339,57 @@ async fn compare(server: &mut ByteClient, script: &Script, generator: &mut Gener
         assert_eq!(comparable(real, now_ms), comparable(simulated, now_ms), "{}", context());
     }
     (comparable(&simulated[0], now_ms), has_written)
+}
+
+/// Returns the keys' contents, to the millisecond.
+fn contents(store: &mut Store) -> Vec<Option<Entry>> {
+    KEYS.iter().map(|key| store.get(key.as_bytes()).cloned()).collect()
+}
+
+/// These two have a second implementation of their usual cases. They document what differs for a key of another type or
+/// without an expiry.
+#[test]
+fn grouped_reclaims_and_repairs_do_what_single_ones_do() {
+    for (many, single) in [(&scripts::RECLAIM_MANY, &scripts::RECLAIM), (&scripts::REPAIR_MANY, &scripts::REPAIR)] {
+        let mut usual_writes = 0;
+        for seed in 0..4_000 {
+            let (mut generator, mut grouped) = (Generator::new(seed), Store::default());
+            grouped.micros = 1_000 * 100 * STEP.cast_unsigned();
+            let mut setup = generator.keys(grouped.now_ms());
+            // Most of the usual cases need free keys.
+            setup.extend(Some(words(&["DEL", "a", "b"])).filter(|_| seed % 2 == 0));
+            for command in &setup {
+                grouped.run(&bytes(command));
+            }
+            for key in [b"a", b"b"] {
+                grouped.get(key).map(|record| record.expires_ms.get_or_insert(101 * STEP));
+            }
+            let (before, mut separate) = (contents(&mut grouped), grouped.clone());
+            let (keys, arguments) = generator.call(many.name());
+            let halves = keys.chunks(keys.len() / 2).zip(arguments.chunks(arguments.len() / 2));
+            let mut expected = Vec::new();
+            let mut has_other_type = false;
+            for ((keys, arguments), record) in halves.zip(&before) {
+                let is_exclusive = arguments.iter().any(|word| word == "exclusive");
+                has_other_type |= is_exclusive && matches!(record, Some(Entry { value: store::Value::Set(_), .. }));
+                expected.push(lua::run(&mut separate, single, None, keys.len(), &bytes(&[keys, arguments].concat())));
+                let is_stored = record.is_none() && separate.get(keys[0].as_bytes()).is_some();
+                usual_writes += usize::from(is_exclusive && is_stored);
+            }
+            let call = [keys.clone(), arguments].concat();
+            let reply = lua::run(&mut grouped, many, None, keys.len(), &bytes(&call));
+            let (grouped, separate) = (contents(&mut grouped), contents(&mut separate));
+            let case = || format!("seed {seed}: {} {call:?} after {setup:#?}", many.name());
+            assert_eq!(grouped[..2], separate[..2], "the records, {}", case());
+            if !has_other_type {
+                assert_eq!(reply, Answer::Array(expected), "{}", case());
+                for ((key, grouped), separate) in KEYS.iter().zip(grouped).zip(separate) {
+                    assert_eq!(grouped, separate, "{key}, {}", case());
+                }
+            }
+        }
+        assert!(usual_writes > 10, "{} stored only {usual_writes} exclusive locks", many.name());
+    }
 }
 
 #[tokio::test]

@@ -125,7 +125,7 @@ impl State {
     fn run_on_locks(&mut self, connection: usize, command: &Command<'_>) -> Answer {
         let (server, (works, is_group)) = (self.connections[connection].server, Work::of(command));
         let now = self.take_turn(server, works.len());
-        // A grouped script fails before its first write, or not at all.
+        // The server refuses a grouped script before its first write, or not at all.
         if let Some(refusal) = self.refusal(server, &works[0]) {
             return refusal;
         }

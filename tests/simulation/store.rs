@@ -140,7 +140,8 @@ impl Store {
         let previous = find(b"get").map(|_| self.text(key)).transpose()?;
         let may_write = find(b"nx").is_none() || self.get(key).is_none();
         if may_write {
-            let expires_ms = ttl.map(|ttl| self.now_ms() + ttl);
+            let deadline = find(b"pxat").map(|at| number::<i64>(options[at + 1]));
+            let expires_ms = deadline.or(ttl.map(|ttl| self.now_ms() + ttl));
             self.put(key, Entry { value: Value::Text(Bytes::copy_from_slice(value)), expires_ms });
         }
         Ok(match previous {

@@ -23,7 +23,9 @@ impl<'a> Work<'a> {
                 let (keys, arguments) = words.split_at(*key_count);
                 match script.name().strip_suffix("_many") {
                     Some(name) => {
-                        let parts = keys.iter().zip(arguments.chunks(arguments.len() / keys.len()));
+                        let keys = keys.iter().step_by(keys_per_lock(name));
+                        let arguments = arguments.chunks(arguments.len() / keys.len());
+                        let parts = keys.zip(arguments);
                         (parts.map(|(key, arguments)| Self { name, key, arguments }).collect(), true)
                     }
                     None => (vec![Self { name: script.name(), key: keys[0], arguments }], false),
@@ -130,6 +132,15 @@ impl<'a> Work<'a> {
     /// Whether it is the take-over script, used to change the ballots of an adopted lock.
     fn is_promise(&self) -> bool {
         self.name == "take_over" && self.arguments[2] == b"1" && Token::value_in(self.arguments[1]).is_some()
+    }
+}
+
+/// Returns how many keys a script has for each lock. The first is the record's or the counter's.
+fn keys_per_lock(script: &str) -> usize {
+    match script {
+        "reclaim" => 6,
+        "repair" => 4,
+        _ => 1,
     }
 }
 

@@ -25,6 +25,7 @@ scripts! {
     RAISE = "raise",
     RAISE_MANY = "raise_many",
     RECLAIM = "reclaim",
+    RECLAIM_MANY = "reclaim_many",
     RECORD_EVICTIONS = "record_evictions",
     REFILL_CLAIM = "refill_claim",
     REFILL_FINISH = "refill_finish",
@@ -34,6 +35,7 @@ scripts! {
     RELEASE_ADOPTED = "release_adopted",
     RELEASE_MANY = "release_many",
     REPAIR = "repair",
+    REPAIR_MANY = "repair_many",
     REPAIR_READ = "repair_read",
     REPAIR_READ_MANY = "repair_read_many",
     SEAL = "seal",
@@ -59,14 +61,18 @@ const HELPERS: &[(&str, &str)] = &helpers![
     "KEY_BLOCKER",
     "TOMBSTONE",
     "adopted",
+    "batch",
     "each_key",
     "extend_shared",
     "is_error",
     "markers",
     "now_ms",
+    "outcomes",
     "read_record",
     "readers",
+    "reclaim",
     "release_shared",
+    "repair",
     "seals",
     "take_shared",
     "tokens",
@@ -157,27 +163,32 @@ fn add_code(file: &'static str, lines: &mut Vec<&'static str>, included: &mut Ve
     }
 }
 
-/// The batch form of a single-key script: it processes each of its keys, which must be distinct, and returns an array
-/// of the results.
+/// The batch form of a script: it processes several distinct locks, and returns an array of the results.
 ///
-/// A failure on one key yields an error element at that position. The script as a whole can fail only before its first
-/// write.
+/// A failure on one lock yields an error element at that position. If the script as a whole fails, each operation is sent
+/// again by itself. So it must fail before its first write, or its operations must allow for that.
 #[derive(Debug)]
 pub(crate) struct GroupScript {
     pub(crate) script: &'static Script,
-    /// Number of arguments per key.
+    /// Number of keys per lock.
+    pub(crate) keys: u64,
+    /// Number of arguments per lock.
     pub(crate) arguments: u64,
-    /// What each key has between the configured prefix and the lock's name.
+    /// What a lock's only key has between the configured prefix and the lock's name.
     pub(crate) key_prefix: &'static [u8],
 }
 
 impl GroupScript {
     pub(crate) const fn on_records(script: &'static Script, arguments: u64) -> Self {
-        Self { script, arguments, key_prefix: b"" }
+        Self::on_keys(script, 1, arguments)
     }
 
     pub(crate) const fn on_counters(script: &'static Script, arguments: u64) -> Self {
-        Self { script, arguments, key_prefix: FENCE_PREFIX }
+        Self { key_prefix: FENCE_PREFIX, ..Self::on_records(script, arguments) }
+    }
+
+    pub(crate) const fn on_keys(script: &'static Script, keys: u64, arguments: u64) -> Self {
+        Self { script, keys, arguments, key_prefix: b"" }
     }
 }
 

@@ -4,7 +4,8 @@
 //! their batch is complete, which adds no latency because the batch is written as a whole. Other operations may
 //! overtake them, but never one on the same lock.
 //!
-//! On a server that shards its keys across threads, there is one call for each thread.
+//! On a server that shards its keys across threads, there is one call for each thread, unless each lock has several
+//! keys anyway.
 //!
 //! A server can reject the whole call because of one key, for example one that its ACL denies. Nothing has been
 //! executed in that case: each operation is resent separately, and grouping is suspended for a while.
@@ -146,7 +147,9 @@ impl Group {
     /// stores their script's key; they are on distinct locks, so their order does not matter.
     fn split(&mut self, out: &Encoder<'_>) -> Calls {
         let mut calls = Calls::one(self.operations.len());
-        if let ScriptForm::GroupedByThread(threads) = out.dialect.scripts {
+        if let ScriptForm::GroupedByThread(threads) = out.dialect.scripts
+            && self.script.keys == 1
+        {
             let thread = |queued: &Queued| {
                 let key = [out.prefix, self.script.key_prefix, queued.operation.resource().as_bytes()];
                 shard_of(&key, threads.into())

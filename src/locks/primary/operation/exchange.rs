@@ -277,8 +277,8 @@ impl Encoder<'_> {
 
     /// Writes the start of a script call for this many operations. The caller writes their keys and arguments.
     pub(crate) fn group_script(&mut self, group: &GroupScript, operations: usize, call: ScriptCall) {
-        let keys = operations as u64;
-        write_header(b'*', 3 + keys * (1 + group.arguments), self.output);
+        let keys = operations as u64 * group.keys;
+        write_header(b'*', 3 + keys + operations as u64 * group.arguments, self.output);
         self.name_script(group.script, call);
         self.integer(keys);
     }

@@ -10,15 +10,17 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::exchange::is_script_missing;
 use super::repair::write_guard;
-use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
+use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{ExtendVote, ReleaseVote, Resource, SafetyBounds, Token, Ttl};
-use crate::primary::link::control::Dialect;
+use crate::primary::link::control::{AcquireForm, Dialect};
 use crate::primary::members::Grace;
 use crate::primary::membership::own_keys::{GUARD_PREFIX, MARKER_KEY};
 use crate::primary::reason::{classify, unexpected};
-use crate::primary::scripts::RECLAIM;
+use crate::primary::scripts::{RECLAIM, RECLAIM_MANY};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, write_bulk};
+
+static GROUP: GroupScript = GroupScript::on_keys(&RECLAIM_MANY, 6, 7);
 
 // The results of the script.
 const DONE: i64 = 1;
@@ -52,6 +54,36 @@ pub struct Reclaim {
     pub details: Box<(Grace, ReclaimStep)>,
 }
 
+impl Reclaim {
+    fn encode_keys(&self, out: &mut Encoder<'_>) {
+        let count = count_key(&self.details.0);
+        let key_hash = xxh64(self.resource.as_bytes(), 0);
+        let note = format!(":{:016x}", xxh64(self.token.as_bytes(), key_hash));
+        out.key(&self.resource);
+        write_bulk([out.prefix, &count, note.as_bytes()], out.output);
+        write_bulk([out.prefix, &count], out.output);
+        write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
+        write_bulk([out.prefix, MARKER_KEY], out.output);
+        write_bulk([out.prefix, &count, format!(":key:{key_hash:016x}").as_bytes()], out.output);
+    }
+
+    fn encode_arguments(&self, out: &mut Encoder<'_>) {
+        let (grace, step) = &*self.details;
+        let (step, ttl_ms) = match step {
+            ReclaimStep::Renew(ttl, _) => ("renew", ttl.as_millis()),
+            ReclaimStep::Create(ttl, _) => ("create", ttl.as_millis()),
+            ReclaimStep::End(_) => ("end", (grace.quarantine + SafetyBounds::ROUND).as_secs() * 1_000),
+        };
+        let kind = if self.token.is_shared() { "shared" } else { "exclusive" };
+        for word in [&grace.marker, step.as_bytes(), self.token.as_bytes(), kind.as_bytes()] {
+            out.bulk(word);
+        }
+        out.integer(ttl_ms);
+        out.integer((grace.left + SafetyBounds::ROUND).as_secs() * 1_000);
+        out.integer(grace.is_intact.into());
+    }
+}
+
 impl Exchange for Reclaim {
     fn scripts() -> Vec<&'static Script> {
         vec![&RECLAIM]
@@ -62,29 +94,21 @@ impl Exchange for Reclaim {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        let (grace, step) = &*self.details;
-        let (step, ttl_ms) = match step {
-            ReclaimStep::Renew(ttl, _) => ("renew", ttl.as_millis()),
-            ReclaimStep::Create(ttl, _) => ("create", ttl.as_millis()),
-            ReclaimStep::End(_) => ("end", (grace.quarantine + SafetyBounds::ROUND).as_secs() * 1_000),
-        };
-        let count = count_key(grace);
-        let key_hash = xxh64(self.resource.as_bytes(), 0);
-        let note = format!(":{:016x}", xxh64(self.token.as_bytes(), key_hash));
-        out.multi_key_script(&RECLAIM, 6, 7);
-        out.key(&self.resource);
-        write_bulk([out.prefix, &count, note.as_bytes()], out.output);
-        write_bulk([out.prefix, &count], out.output);
-        write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
-        write_bulk([out.prefix, MARKER_KEY], out.output);
-        write_bulk([out.prefix, &count, format!(":key:{key_hash:016x}").as_bytes()], out.output);
-        let kind = if self.token.is_shared() { "shared" } else { "exclusive" };
-        for word in [&grace.marker, step.as_bytes(), self.token.as_bytes(), kind.as_bytes()] {
-            out.bulk(word);
+        out.multi_key_script(&RECLAIM, GROUP.keys, GROUP.arguments);
+        self.encode_part(GroupPart::Key, out);
+        self.encode_part(GroupPart::Arguments, out);
+    }
+
+    fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
+        (dialect.acquire == AcquireForm::SetNxGet).then_some(&GROUP)
+    }
+
+    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
+        match part {
+            GroupPart::Before => {}
+            GroupPart::Key => self.encode_keys(out),
+            GroupPart::Arguments => self.encode_arguments(out),
         }
-        out.integer(ttl_ms);
-        out.integer((grace.left + SafetyBounds::ROUND).as_secs() * 1_000);
-        out.integer(grace.is_intact.into());
     }
 
     fn reply_count(&self, _dialect: Dialect) -> usize {

@@ -7,13 +7,14 @@ use xxhash_rust::xxh64::xxh64;
 use super::exchange::is_script_missing;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{RepairStep, RepairVote, Resource, Token};
-use crate::primary::link::control::Dialect;
+use crate::primary::link::control::{AcquireForm, Dialect};
 use crate::primary::membership::own_keys::{GUARD_PREFIX, MARKER_KEY};
 use crate::primary::reason::{classify, unexpected};
-use crate::primary::scripts::{REPAIR, REPAIR_READ, REPAIR_READ_MANY};
+use crate::primary::scripts::{REPAIR, REPAIR_MANY, REPAIR_READ, REPAIR_READ_MANY};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, write_bulk};
 
+static GROUP: GroupScript = GroupScript::on_keys(&REPAIR_MANY, 4, 5);
 static READ_GROUP: GroupScript = GroupScript::on_records(&REPAIR_READ_MANY, 2);
 
 /// Writes the name of the guard key for `part` of a token. A collision only makes two repairs take turns.
@@ -33,6 +34,43 @@ pub struct Repair {
     pub ticket: Ticket<RepairVote>,
 }
 
+impl Repair {
+    fn encode_keys(&self, out: &mut Encoder<'_>) {
+        out.key(&self.resource);
+        if self.step != RepairStep::Read {
+            let token = self.token.as_bytes();
+            let owner = Token::owner_in(token).filter(|_| !self.token.is_shared());
+            write_guard(&self.resource, Token::grant_in(token), out);
+            write_guard(&self.resource, owner.unwrap_or(Token::grant_in(token)), out);
+            write_bulk([out.prefix, MARKER_KEY], out.output);
+        }
+    }
+
+    fn encode_arguments(&self, out: &mut Encoder<'_>) {
+        let (step, millis) = match self.step {
+            RepairStep::Read => return self.encode_token(out),
+            RepairStep::Claim { guard_ms } => ("claim", guard_ms),
+            RepairStep::Write { after_guard_ms } => ("write", after_guard_ms),
+            RepairStep::Abandon => ("abandon", 0),
+            RepairStep::Bar { life_ms } => ("bar", life_ms),
+            RepairStep::Revoke => ("revoke", 0),
+        };
+        out.bulk(step.as_bytes());
+        self.encode_token(out);
+        out.integer(self.id);
+        out.bulk(itoa::Buffer::new().format(millis).as_bytes());
+    }
+
+    fn encode_token(&self, out: &mut Encoder<'_>) {
+        out.bulk(self.token.as_bytes());
+        out.bulk(match Token::value_in(self.token.as_bytes()) {
+            Some(_) => b"adopted",
+            None if self.token.is_shared() => b"shared",
+            None => b"exclusive",
+        });
+    }
+}
+
 impl Exchange for Repair {
     fn scripts() -> Vec<&'static Script> {
         vec![&REPAIR_READ, &REPAIR]
@@ -43,47 +81,30 @@ impl Exchange for Repair {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        let token = self.token.as_bytes();
-        let (step, millis) = match self.step {
-            RepairStep::Read => {
-                out.script(&REPAIR_READ, 2);
-                self.encode_part(GroupPart::Key, out);
-                return self.encode_part(GroupPart::Arguments, out);
-            }
-            RepairStep::Claim { guard_ms } => ("claim", guard_ms),
-            RepairStep::Write { after_guard_ms } => ("write", after_guard_ms),
-            RepairStep::Abandon => ("abandon", 0),
-            RepairStep::Bar { life_ms } => ("bar", life_ms),
-            RepairStep::Revoke => ("revoke", 0),
-        };
-        let owner = Token::owner_in(token).filter(|_| !self.token.is_shared());
-        out.multi_key_script(&REPAIR, 4, 5);
-        out.key(&self.resource);
-        write_guard(&self.resource, Token::grant_in(token), out);
-        write_guard(&self.resource, owner.unwrap_or(Token::grant_in(token)), out);
-        write_bulk([out.prefix, MARKER_KEY], out.output);
-        out.bulk(step.as_bytes());
+        match self.step {
+            RepairStep::Read => out.script(&REPAIR_READ, READ_GROUP.arguments),
+            _ => out.multi_key_script(&REPAIR, GROUP.keys, GROUP.arguments),
+        }
+        self.encode_part(GroupPart::Key, out);
         self.encode_part(GroupPart::Arguments, out);
-        out.integer(self.id);
-        out.bulk(itoa::Buffer::new().format(millis).as_bytes());
     }
 
-    fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
-        (self.step == RepairStep::Read).then_some(&READ_GROUP)
+    fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
+        match self.step {
+            RepairStep::Read => Some(&READ_GROUP),
+            // The other steps are rare.
+            RepairStep::Claim { .. } | RepairStep::Write { .. } if dialect.acquire == AcquireForm::SetNxGet => {
+                Some(&GROUP)
+            }
+            _ => None,
+        }
     }
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
         match part {
             GroupPart::Before => {}
-            GroupPart::Key => out.key(&self.resource),
-            GroupPart::Arguments => {
-                out.bulk(self.token.as_bytes());
-                out.bulk(match Token::value_in(self.token.as_bytes()) {
-                    Some(_) => b"adopted",
-                    None if self.token.is_shared() => b"shared",
-                    None => b"exclusive",
-                });
-            }
+            GroupPart::Key => self.encode_keys(out),
+            GroupPart::Arguments => self.encode_arguments(out),
         }
     }
 

@@ -1,0 +1,56 @@
+-- Runs one step of a repair. It takes the keys and the arguments of repair.lua.
+
+local TOMBSTONE = require('lib.TOMBSTONE')
+local read_record = require('lib.read_record')
+local votes = require('lib.votes')
+
+local function repair(keys, arguments)
+  local key, guard, owners_guard, marker = unpack(keys)
+  local step, token, kind, id, millis = unpack(arguments)
+
+  local state, now = read_record(key, token, kind)
+  local found_guard = redis.call('get', guard) or ''
+
+  if step == 'revoke' then
+    redis.call('del', owners_guard)
+    return state
+  end
+
+  if step == 'bar' then
+    local left = found_guard == TOMBSTONE and redis.call('pttl', guard) or 0
+    if left < tonumber(millis) then redis.call('set', guard, TOMBSTONE, 'px', millis) end
+    return state
+  end
+
+  local is_vacant = state == votes.VACANT or state == votes.BLOCKED
+  local claimant = id .. ' '
+  local claim = claimant .. (redis.call('get', marker) or '')
+
+  if step == 'claim' then
+    if not is_vacant or found_guard ~= '' then return votes.RELATED end
+    redis.call('set', guard, claim, 'px', millis)
+    if owners_guard ~= guard then redis.call('set', owners_guard, claim, 'px', millis) end
+    return state
+  end
+
+  -- Both `write` and `abandon` remove this repair's guards.
+  if found_guard:sub(1, #claimant) ~= claimant then return votes.RELATED end
+  local ttl = math.floor(redis.call('pttl', guard) + millis)
+  local is_revoked = redis.call('get', owners_guard) ~= found_guard
+  redis.call('del', guard, is_revoked and guard or owners_guard)
+  if step ~= 'write' or found_guard ~= claim or is_revoked or not is_vacant or ttl < 1 then
+    return votes.RELATED
+  end
+
+  -- The key keeps the expiry of a blocker, on which the holder may rely, or of other readers.
+  local key_ttl = math.max(ttl, redis.call('pttl', key))
+  if kind == 'shared' then
+    redis.call('zadd', key, now + ttl, token)
+    redis.call('pexpire', key, key_ttl)
+  else
+    redis.call('set', key, token, 'px', key_ttl)
+  end
+  return state
+end
+
+return repair
