@@ -356,8 +356,13 @@ fn grouped_reclaims_and_repairs_do_what_single_ones_do() {
             let (mut generator, mut grouped) = (Generator::new(seed), Store::default());
             grouped.micros = 1_000 * 100 * STEP.cast_unsigned();
             let mut setup = generator.keys(grouped.now_ms());
-            // Most of the usual cases need free keys.
+            // Most of the usual cases need free keys, and a repair's write needs its guards.
             setup.extend(Some(words(&["DEL", "a", "b"])).filter(|_| seed % 2 == 0));
+            if seed % 4 == 0 {
+                let (claim, ttl) = (format!("7 {}", MARKERS[0]), generator.ttl());
+                setup.push(words(&["SET", "marker", MARKERS[0]]));
+                setup.extend(["guard", "owner", "guard2"].map(|key| words(&["SET", key, &claim, "PX", &ttl])));
+            }
             for command in &setup {
                 grouped.run(&bytes(command));
             }
@@ -388,7 +393,7 @@ fn grouped_reclaims_and_repairs_do_what_single_ones_do() {
                 }
             }
         }
-        assert!(usual_writes > 10, "{} stored only {usual_writes} exclusive locks", many.name());
+        assert!(usual_writes > 50, "{} stored only {usual_writes} exclusive locks", many.name());
     }
 }
 
