@@ -36,63 +36,54 @@
 #     service: mymaster
 #     password: ${UPSTREAM_PASSWORD}                                 # also user, password_file, database, address_map
 
-# Addresses on which to accept clients: host:port, [ipv6]:port, unix:/path, or a mapping with options.
+# Where to accept clients: host:port, [ipv6]:port, unix:/path, or a mapping with options.
 listen: ["127.0.0.1:6379"] # addresses, 1 to 16 of them
 
-# Sets SO_REUSEPORT, so that a new proxy can listen on the same addresses before the old one exits. Both must enable it.
+# Lets a new proxy listen on the same addresses before the old one exits. Both must enable it.
 reuse_port: false # true or false
 
-# The independent servers that vote on locks. Use an odd number, and the same list on every proxy. Required for locks
-# unless `cluster` is set; a proxy with only `upstream` just relays.
+# The independent servers that vote on locks. Use an odd number. Not needed with `cluster`, or to only relay.
 primaries: # addresses, 1 to 9 of them
   - 10.0.0.1:6379
   - 10.0.0.2:6379
   - 10.0.0.3:6379
 
-# Some nodes of a Redis Cluster; the proxy discovers the remaining nodes. Replaces `primaries`: each lock is stored in
-# several hash slots, and each slot's master casts one vote.
+# Seed nodes of a Redis Cluster, whose hash slots replace `primaries`.
 cluster: [] # addresses, at most 16 of them
 
-# Number of evenly spaced hash slots of the Redis Cluster that store each lock, with one vote per slot. Use an odd
-# number, and no more than the cluster has shards.
+# Number of evenly spaced hash slots that vote. Use an odd number, and at most one per shard.
 cluster_members: 3 # slots, 1 to 9
 
-# The hash slots (0 to 16383) that store each lock, with one vote per slot. If empty, the proxy picks cluster_members
-# evenly spaced slots.
+# The hash slots (0 to 16383) that vote, instead of evenly spaced ones.
 cluster_slots: [] # slots, at most 9 of them
 
-# Maps addresses that the cluster announces for its nodes to those at which the proxy reaches them.
+# Maps the nodes' announced addresses to reachable ones.
 cluster_address_map: null # a mapping from host:port to host:port
 
-# The server to which the proxy relays every command that it does not handle itself, such as GET and SET. With null, the
-# proxy serves only locks.
+# The server for ordinary commands, such as GET and SET. With null, the proxy serves only locks.
 upstream: null # an address, a mapping, a list of them, or a Sentinel service
 
-# What happens to a command while the upstream is unreachable. `close` disconnects the client, as a failed server would;
-# `error` returns UPSTREAMDOWN; `ping` does too, but answers PING.
+# While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` does
+# too, but answers PING.
 upstream_down: close # close or error or ping
 
-# Timeout for connecting to the upstream. Once connected, the proxy waits for a reply as long as the client does.
+# Timeout for connecting to the upstream. Replies have none.
 upstream_connect_timeout_ms: 10000 # milliseconds, 1 to 600000
 
-# Multiplexes all clients' stateless, non-blocking commands over a few upstream connections. Other commands use a
-# dedicated connection.
+# Multiplexes stateless, non-blocking commands over a few upstream connections.
 upstream_sharing: false # true or false
 
-# Key patterns, such as `lock:*`. An application's SET NX lock on a matching key is acquired on a quorum of the
-# primaries, not on the upstream.
+# Patterns, such as `lock:*`, of applications' own locks that the proxy serves from the primaries.
 adopt: [] # patterns, at most 256 of them
 
-# Declares, by SHA-1, what a Lua script does to a lock whose key matches `adopt`. Needed when the proxy cannot work that
-# out from the script's source.
+# Declares, by SHA-1, what a script does to an adopted lock, if the proxy cannot evaluate it.
 adopt_scripts: [] # scripts, at most 256 of them
 
 # Whether a different value may replace the holder's on an adopted lock, as on Redis. If false, SET XX returns null
 # instead, and other overwrites are rejected.
 adopt_overwrite: true # true or false
 
-# The name of this set of primaries; must be the same on every proxy. Proxies store the name on each primary, and a
-# primary that stores a different name does not vote.
+# The name of this set, the same on every proxy. A primary that stores another name does not vote.
 set_name: "main" # 1 to 64 letters, digits, `_`, `.` and `-`
 
 # Number of primaries that must agree. With null, a majority.
@@ -108,20 +99,19 @@ key_prefix: "" # text, at most 256 bytes
 # Maximum WAIT time that a client may request.
 max_wait_ms: 3600000 # milliseconds, 0 to 86400000
 
-# Maximum number of attempts to acquire a lock when competing clients each get only a minority of the primaries.
+# Maximum number of attempts to acquire a lock after split votes.
 attempts: 3 # attempts, 1 to 100
 
 # Maximum random backoff before the second attempt. It doubles with each further attempt.
 retry_delay_ms: 25 # milliseconds, 1 to 10000
 
-# Allowance for clock drift. This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.
+# This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.
 clock_drift_factor: 0.01 # fraction of the ttl, 0 to 0.5
 
 # How long an attempt waits for a primary's reply. Capped at the lock's ttl, and at 5 s.
 node_timeout_ms: 500 # milliseconds, 1 to 60000
 
-# A primary that has answered no request for this long counts as down. Its connection is replaced if a new one is
-# answered first. Must be greater than node_timeout_ms.
+# A primary that has answered nothing for this long counts as down. Must be greater than node_timeout_ms.
 silence_timeout_ms: 1000 # milliseconds, 2 to 600000
 
 # Timeout for connecting to a primary. After a timeout, the next attempt also allows for the measured latency.
@@ -130,8 +120,7 @@ connect_timeout_ms: 1000 # milliseconds, 1 to 60000
 # Interval between health checks of each primary.
 probe_interval_ms: 1000 # milliseconds, 100 to 60000
 
-# Number of connections to each primary; a lock's name selects the connection. 0 means one, or four for a multi-threaded
-# server.
+# Connections to each primary. 0 means one, or four for a multi-threaded server.
 links_per_primary: 0 # connections, 0 to 16
 
 # How long the primaries keep the fencing counter of an unused key. Must be at least max_ttl_ms.
@@ -144,27 +133,24 @@ quarantine: auto # auto or off
 # proxy disables refills for the whole set.
 refill: auto # auto or on or off
 
-# How long a refill waits for attempts in flight. Raise it if a Redlock library uses the same primaries, and its
-# attempts may take longer.
+# How long a refill waits for attempts in flight. Raise it for a slower Redlock library on the same primaries.
 refill_wait_ms: 500 # milliseconds, 500 to 60000
 
 # Whether holders keep their locks when a majority of the primaries loses its data.
 reclaim: true # true or false
 
-# Whether a majority of primaries that restarts with all its data grants locks again within seconds, instead of after
-# max_ttl_ms. Needs a synced log, or a snapshot at shutdown and at no other time.
+# Whether a majority that restarts with all its data grants locks again within seconds. Needs a synced log, or a
+# snapshot only at shutdown.
 trust_disk: false # true or false
 
-# What it means that a primary has evicted keys. `quarantine` treats it as a data loss. With `ignore` the primary goes
-# on voting, and an evicted lock can get a second holder.
+# `quarantine` treats an eviction as a data loss. With `ignore`, an evicted lock can get a second holder.
 evictions: quarantine # quarantine or ignore
 
-# Sets when voting starts on primaries that no proxy has used before. `wait` delays voting by max_ttl_ms, in case the
-# primaries have just lost their locks; `at_once` does not delay voting.
+# `wait` delays the first vote of unused primaries by max_ttl_ms, in case they have just lost their locks.
 new_set: wait # wait or at_once
 
-# How long a proxy trusts its list of members after a quorum last confirmed the list. Adding or removing a
-# primary waits this long. Safe only if all proxies use the same value.
+# How long a proxy trusts the members that a quorum last confirmed. A change of members waits this long. Must be the
+# same on every proxy.
 members_memory_ms: 600000 # milliseconds, 1000 to 600000
 
 # How long a graceful shutdown waits for commands in flight.
@@ -173,11 +159,11 @@ shutdown_grace_ms: 10000 # milliseconds, 0 to 600000
 # Number of threads that serve clients. 0 means one for every two cores.
 worker_threads: 0 # threads, 0 to 256
 
-# Whether clients may forcibly release other clients' locks with RBREAK. Each use is logged.
+# Whether RBREAK may release other clients' locks.
 rbreak: true # true or false
 
-# The users as whom clients authenticate, each with a name, a password, and the lock names that it may lock, inspect and
-# break. If empty, every client has every right.
+# The users, each with a name, a password, and the locks that it may take, inspect and break. If empty, every client
+# has every right.
 users: [] # users, at most 256 of them
 
 auth:
@@ -207,9 +193,8 @@ tcp:
   keepalive_interval_ms: 5000 # milliseconds, 1000 to 32767000
   # Number of unanswered keep-alive probes after which the connection is closed.
   keepalive_probes: 3 # probes, 1 to 20
-  # TCP_USER_TIMEOUT for connections to servers and to holders of SESSION locks: how long sent data may remain
-  # unacknowledged. The value may not exceed the total keep-alive time (idle + interval * probes); null means that
-  # total.
+  # How long data sent to servers and to holders of SESSION locks may remain unacknowledged. At most the total
+  # keep-alive time (idle + interval * probes), which null means.
   user_timeout_ms: null # milliseconds, 0 (system default) or 1000 to 86400000
 
 limits:
@@ -217,23 +202,22 @@ limits:
   connections: 10000 # clients, 1 to 1000000
   # Maximum size of a request that the proxy handles itself.
   request_bytes: 1048576 # bytes, 16384 to 536870912
-  # Maximum number of arguments, including the command name, of a request that the proxy handles itself.
+  # Maximum number of words of a request that the proxy handles itself.
   request_elements: 1024 # elements, 16 to 1048576
   # Maximum size of an argument that is relayed to the upstream.
   relayed_bulk_bytes: 536870912 # bytes, 16384 to 536870912
   # Maximum length of a lock's name.
   key_bytes: 4096 # bytes, 1 to 65536
-  # Maximum number of lock commands in flight per client. At the limit, the proxy stops reading from the client.
+  # Number of lock commands in flight at which the proxy stops reading from a client.
   pipeline_depth: 1024 # commands, 1 to 65536
   # Buffer size per client and direction. While the buffer is full, the proxy stops reading from the sender.
   buffer_bytes: 65536 # bytes, 4096 to 16777216
   # A client with more unread replies than this is disconnected. Must be at least buffer_bytes.
   output_buffer_bytes: 8388608 # bytes, 4096 to 1073741824
-  # With upstream_sharing: maximum size of the unread replies of all clients together. Above this limit, the client with
-  # the most unread bytes is disconnected.
+  # With upstream_sharing: maximum size of all clients' unread replies. Beyond it, the client with the most is
+  # disconnected.
   unread_bytes: 536870912 # bytes, 4194304 to 4000000000
-  # With upstream_sharing: maximum size of the replies that are buffered for one slow client so that it does not block
-  # the others.
+  # With upstream_sharing: maximum size of one client's unread replies.
   unread_bytes_per_connection: 268435456 # bytes, 4194304 to 4000000000
   # A client that sends nothing for this long is disconnected.
   idle_timeout_ms: 0 # milliseconds, 0 (off) or 1000 to 604800000
@@ -243,26 +227,23 @@ limits:
   unauthenticated_bulk_bytes: 16384 # bytes, 512 to 1048576
   # Maximum nesting depth of a reply from a primary or the upstream.
   reply_nesting: 128 # levels, 8 to 1024
-  # Maximum number of clients that wait for locks. Further WAIT requests get an error.
+  # Maximum number of clients that wait for locks.
   waiters: 100000 # clients, 1 to 10000000
   # Maximum number of clients that wait for the same lock.
   waiters_per_key: 10000 # clients, 1 to 10000000
-  # Maximum number of SESSION locks. Further requests get an error.
+  # Maximum number of SESSION locks.
   session_locks: 1000000 # locks, 1 to 10000000
   # Maximum number of SESSION locks per connection.
   session_locks_per_connection: 1024 # locks, 1 to 1000000
-  # Maximum number of operations that are queued or in flight per primary, which bounds memory use. Further operations
-  # fail immediately.
+  # Maximum number of operations that are queued or in flight per primary.
   operations_per_primary: 65536 # operations, 64 to 16777216
 
 admin:
-  # Address of the HTTP server for metrics, health checks and the status page. It has no authentication. With null, it
-  # is disabled.
+  # Address of the HTTP server for metrics, health checks and the status page. It has no authentication.
   listen: null # a port (on loopback), host:port or unix:/path
 
 metrics:
-  # Patterns of lock names, such as `job:*`. Each gets its own metrics of hold time, wait time and expired locks. A lock
-  # counts under the first pattern that it matches.
+  # Patterns of lock names, such as `job:*`, with metrics of their own.
   lock_patterns: [] # patterns, at most 32 of them
 
 log:

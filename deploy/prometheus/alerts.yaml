@@ -84,7 +84,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The primaries are overloaded, and {{ $labels.instance }} rejects lock requests"
-          description: "Held locks are safe. See docs/operations.md#busy to find the bottleneck."
+          description: "Held locks are safe. See docs/troubleshooting.md#busy to find the bottleneck."
 
       # Within one data centre a lock takes a millisecond or two.
       - alert: RedlockProxySlow

@@ -250,50 +250,39 @@ macro_rules! keys {
 
 keys! {
     LISTEN: Special = "listen", "addresses", Special(Kind::Listen(limits::LISTENERS, limits::LISTEN_DEFAULT)),
-        "Addresses on which to accept clients: host:port, [ipv6]:port, unix:/path, or a mapping with options.";
+        "Where to accept clients: host:port, [ipv6]:port, unix:/path, or a mapping with options.";
     REUSE_PORT: Boolean = "reuse_port", "", Boolean(false),
-        "Sets SO_REUSEPORT, so that a new proxy can listen on the same addresses before the old one exits. Both must \
-         enable it.";
+        "Lets a new proxy listen on the same addresses before the old one exits. Both must enable it.";
     PRIMARIES: Special = "primaries", "addresses", Special(Kind::Primaries(limits::PRIMARIES)),
-        "The independent servers that vote on locks. Use an odd number, and the same list on every proxy. Required \
-         for locks unless `cluster` is set; a proxy with only `upstream` just relays.";
+        "The independent servers that vote on locks. Use an odd number. Not needed with `cluster`, or to only relay.";
     CLUSTER: Special = "cluster", "addresses", Special(Kind::Words(limits::CLUSTER_SEEDS)),
-        "Some nodes of a Redis Cluster; the proxy discovers the remaining nodes. Replaces `primaries`: each lock is \
-         stored in several hash slots, and each slot's master casts one vote.";
+        "Seed nodes of a Redis Cluster, whose hash slots replace `primaries`.";
     CLUSTER_MEMBERS: Integer = "cluster_members", "slots", Integer::within(limits::CLUSTER_MEMBERS, limits::CLUSTER_MEMBERS_DEFAULT),
-        "Number of evenly spaced hash slots of the Redis Cluster that store each lock, with one vote per slot. Use an \
-         odd number, and no more than the cluster has shards.";
+        "Number of evenly spaced hash slots that vote. Use an odd number, and at most one per shard.";
     CLUSTER_SLOTS: Special = "cluster_slots", "slots", Special(Kind::Words(limits::PRIMARIES)),
-        "The hash slots (0 to 16383) that store each lock, with one vote per slot. If empty, the proxy picks \
-         cluster_members evenly spaced slots.";
+        "The hash slots (0 to 16383) that vote, instead of evenly spaced ones.";
     CLUSTER_ADDRESS_MAP: Special = "cluster_address_map", "", Special(Kind::AddressMap),
-        "Maps addresses that the cluster announces for its nodes to those at which the proxy reaches them.";
+        "Maps the nodes' announced addresses to reachable ones.";
     UPSTREAM: Special = "upstream", "", Special(Kind::Upstream),
-        "The server to which the proxy relays every command that it does not handle itself, such as GET and SET. With \
-         null, the proxy serves only locks.";
+        "The server for ordinary commands, such as GET and SET. With null, the proxy serves only locks.";
     UPSTREAM_DOWN: Choice<UpstreamDown, 3> = "upstream_down", "",
         Choice { words: &["close", "error", "ping"], meanings: [UpstreamDown::Close, UpstreamDown::Error, UpstreamDown::Ping] },
-        "What happens to a command while the upstream is unreachable. `close` disconnects the client, as a failed \
-         server would; `error` returns UPSTREAMDOWN; `ping` does too, but answers PING.";
+        "While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` \
+         does too, but answers PING.";
     UPSTREAM_CONNECT_TIMEOUT_MS: Integer = "upstream_connect_timeout_ms", "milliseconds",
         Integer::within(limits::UPSTREAM_CONNECT_TIMEOUT_MS, limits::UPSTREAM_CONNECT_TIMEOUT_MS_DEFAULT),
-        "Timeout for connecting to the upstream. Once connected, the proxy waits for a reply as long as the client \
-         does.";
+        "Timeout for connecting to the upstream. Replies have none.";
     UPSTREAM_SHARING: Boolean = "upstream_sharing", "", Boolean(false),
-        "Multiplexes all clients' stateless, non-blocking commands over a few upstream connections. Other commands \
-         use a dedicated connection.";
+        "Multiplexes stateless, non-blocking commands over a few upstream connections.";
     ADOPT: Texts = "adopt", "patterns", Texts(limits::ADOPTED_PATTERNS),
-        "Key patterns, such as `lock:*`. An application's SET NX lock on a matching key is acquired on a quorum of \
-         the primaries, not on the upstream.";
+        "Patterns, such as `lock:*`, of applications' own locks that the proxy serves from the primaries.";
     ADOPT_SCRIPTS: Texts = "adopt_scripts", "scripts", Texts(limits::ADOPTED_PATTERNS),
-        "Declares, by SHA-1, what a Lua script does to a lock whose key matches `adopt`. Needed when the proxy cannot \
-         work that out from the script's source.";
+        "Declares, by SHA-1, what a script does to an adopted lock, if the proxy cannot evaluate it.";
     ADOPT_OVERWRITE: Boolean = "adopt_overwrite", "", Boolean(true),
         "Whether a different value may replace the holder's on an adopted lock, as on Redis. If false, SET XX returns \
          null instead, and other overwrites are rejected.";
     SET_NAME: Special = "set_name", "", Special(Kind::SetName(limits::SET_NAME_DEFAULT)),
-        "The name of this set of primaries; must be the same on every proxy. Proxies store the name on each primary, \
-         and a primary that stores a different name does not vote.";
+        "The name of this set, the same on every proxy. A primary that stores another name does not vote.";
     QUORUM: Special = "quorum", "primaries", Special(Kind::Quorum),
         "Number of primaries that must agree. With null, a majority.";
     KEY_PREFIX: Special = "key_prefix", "", Special(Kind::Text(limits::KEY_PREFIX_BYTES)),
@@ -304,19 +293,17 @@ keys! {
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),
-        "Maximum number of attempts to acquire a lock when competing clients each get only a minority of the \
-         primaries.";
+        "Maximum number of attempts to acquire a lock after split votes.";
     RETRY_DELAY_MS: Integer = "retry_delay_ms", "milliseconds", Integer::within(limits::RETRY_DELAY_MS, limits::RETRY_DELAY_MS_DEFAULT),
         "Maximum random backoff before the second attempt. It doubles with each further attempt.";
     CLOCK_DRIFT_FACTOR: Special = "clock_drift_factor", "fraction of the ttl",
         Special(Kind::Share { range: limits::CLOCK_DRIFT_PPM, default: limits::CLOCK_DRIFT_PPM_DEFAULT }),
-        "Allowance for clock drift. This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.";
+        "This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.";
     NODE_TIMEOUT_MS: Integer = "node_timeout_ms", "milliseconds", Integer::within(limits::NODE_TIMEOUT_MS, limits::NODE_TIMEOUT_MS_DEFAULT),
         "How long an attempt waits for a primary's reply. Capped at the lock's ttl, and at 5 s.";
     SILENCE_TIMEOUT_MS: Integer = "silence_timeout_ms", "milliseconds",
         Integer::within(limits::SILENCE_TIMEOUT_MS, limits::SILENCE_TIMEOUT_MS_DEFAULT),
-        "A primary that has answered no request for this long counts as down. Its connection is replaced if a new one \
-         is answered first. Must be greater than node_timeout_ms.";
+        "A primary that has answered nothing for this long counts as down. Must be greater than node_timeout_ms.";
     CONNECT_TIMEOUT_MS: Integer = "connect_timeout_ms", "milliseconds",
         Integer::within(limits::CONNECT_TIMEOUT_MS, limits::CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to a primary. After a timeout, the next attempt also allows for the measured latency.";
@@ -325,8 +312,7 @@ keys! {
         "Interval between health checks of each primary.";
     LINKS_PER_PRIMARY: Integer = "links_per_primary", "connections",
         Integer::within(limits::LINKS_PER_PRIMARY, limits::LINKS_PER_PRIMARY_DEFAULT),
-        "Number of connections to each primary; a lock's name selects the connection. 0 means one, or four for a \
-         multi-threaded server.";
+        "Connections to each primary. 0 means one, or four for a multi-threaded server.";
     FENCE_RETENTION_MS: Integer = "fence_retention_ms", "milliseconds",
         Integer::within(limits::FENCE_RETENTION_MS, limits::FENCE_RETENTION_MS_DEFAULT),
         "How long the primaries keep the fencing counter of an unused key. Must be at least max_ttl_ms.";
@@ -339,35 +325,32 @@ keys! {
          one proxy disables refills for the whole set.";
     REFILL_WAIT_MS: Integer = "refill_wait_ms", "milliseconds",
         Integer::within(limits::REFILL_WAIT_MS, limits::REFILL_WAIT_MS_DEFAULT),
-        "How long a refill waits for attempts in flight. Raise it if a Redlock library uses the same primaries, and its \
-         attempts may take longer.";
+        "How long a refill waits for attempts in flight. Raise it for a slower Redlock library on the same primaries.";
     RECLAIM: Boolean = "reclaim", "", Boolean(true),
         "Whether holders keep their locks when a majority of the primaries loses its data.";
     TRUST_DISK: Boolean = "trust_disk", "", Boolean(false),
-        "Whether a majority of primaries that restarts with all its data grants locks again within seconds, instead of \
-         after max_ttl_ms. Needs a synced log, or a snapshot at shutdown and at no other time.";
+        "Whether a majority that restarts with all its data grants locks again within seconds. Needs a synced log, or \
+         a snapshot only at shutdown.";
     EVICTIONS: Choice<EvictionCheck> = "evictions", "",
         Choice { words: &["quarantine", "ignore"], meanings: [EvictionCheck::Quarantine, EvictionCheck::Ignore] },
-        "What it means that a primary has evicted keys. `quarantine` treats it as a data loss. With `ignore` the \
-         primary goes on voting, and an evicted lock can get a second holder.";
+        "`quarantine` treats an eviction as a data loss. With `ignore`, an evicted lock can get a second holder.";
     NEW_SET: Choice<NewSet> = "new_set", "",
         Choice { words: &["wait", "at_once"], meanings: [NewSet::Wait, NewSet::AtOnce] },
-        "Sets when voting starts on primaries that no proxy has used before. `wait` delays voting by max_ttl_ms, in \
-         case the primaries have just lost their locks; `at_once` does not delay voting.";
+        "`wait` delays the first vote of unused primaries by max_ttl_ms, in case they have just lost their locks.";
     MEMBERS_MEMORY_MS: Integer = "members_memory_ms", "milliseconds",
         Integer::within(limits::MEMBERS_MEMORY_MS, limits::MEMBERS_MEMORY_MS_DEFAULT),
-        "How long a proxy trusts its list of members after a quorum last confirmed the list. Adding or \
-         removing a primary waits this long. Safe only if all proxies use the same value.";
+        "How long a proxy trusts the members that a quorum last confirmed. A change of members waits this long. Must \
+         be the same on every proxy.";
     SHUTDOWN_GRACE_MS: Integer = "shutdown_grace_ms", "milliseconds",
         Integer::within(limits::SHUTDOWN_GRACE_MS, limits::SHUTDOWN_GRACE_MS_DEFAULT),
         "How long a graceful shutdown waits for commands in flight.";
     WORKER_THREADS: Integer = "worker_threads", "threads", Integer::within(limits::WORKER_THREADS, limits::WORKER_THREADS_DEFAULT),
         "Number of threads that serve clients. 0 means one for every two cores.";
     RBREAK: Boolean = "rbreak", "", Boolean(true),
-        "Whether clients may forcibly release other clients' locks with RBREAK. Each use is logged.";
+        "Whether RBREAK may release other clients' locks.";
     USERS: Special = "users", "users", Special(Kind::Words(limits::USERS)),
-        "The users as whom clients authenticate, each with a name, a password, and the lock names that it may lock, \
-         inspect and break. If empty, every client has every right.";
+        "The users, each with a name, a password, and the locks that it may take, inspect and break. If empty, every \
+         client has every right.";
     AUTH_PASSWORD: Special = "auth.password", "", Special(Kind::Secret),
         "The password that clients must send with AUTH. Null or empty disables authentication, unless `users` is \
          set. Cannot be combined with password_file.";
@@ -397,9 +380,8 @@ keys! {
         "Number of unanswered keep-alive probes after which the connection is closed.";
     TCP_USER_TIMEOUT_MS: Special = "tcp.user_timeout_ms", "milliseconds",
         Special(Kind::Derived(limits::USER_TIMEOUT_MS, "system default")),
-        "TCP_USER_TIMEOUT for connections to servers and to holders of SESSION locks: how long sent data may remain \
-         unacknowledged. The value may not exceed the total keep-alive time (idle + interval * probes); null means \
-         that total.";
+        "How long data sent to servers and to holders of SESSION locks may remain unacknowledged. At most the total \
+         keep-alive time (idle + interval * probes), which null means.";
     LIMITS_CONNECTIONS: Integer = "limits.connections", "clients", Integer::within(limits::CONNECTIONS, limits::CONNECTIONS_DEFAULT),
         "Maximum number of concurrent clients. Lowered if the file descriptor limit is too small for it.";
     LIMITS_REQUEST_BYTES: Integer = "limits.request_bytes", "bytes",
@@ -407,7 +389,7 @@ keys! {
         "Maximum size of a request that the proxy handles itself.";
     LIMITS_REQUEST_ELEMENTS: Integer = "limits.request_elements", "elements",
         Integer::within(limits::REQUEST_ELEMENTS, limits::REQUEST_ELEMENTS_DEFAULT),
-        "Maximum number of arguments, including the command name, of a request that the proxy handles itself.";
+        "Maximum number of words of a request that the proxy handles itself.";
     LIMITS_RELAYED_BULK_BYTES: Integer = "limits.relayed_bulk_bytes", "bytes",
         Integer::within(limits::RELAYED_BULK_BYTES, limits::RELAYED_BULK_BYTES_DEFAULT),
         "Maximum size of an argument that is relayed to the upstream.";
@@ -415,19 +397,18 @@ keys! {
         "Maximum length of a lock's name.";
     LIMITS_PIPELINE_DEPTH: Integer = "limits.pipeline_depth", "commands",
         Integer::within(limits::PIPELINE_DEPTH, limits::PIPELINE_DEPTH_DEFAULT),
-        "Maximum number of lock commands in flight per client. At the limit, the proxy stops reading from the client.";
+        "Number of lock commands in flight at which the proxy stops reading from a client.";
     LIMITS_BUFFER_BYTES: Integer = "limits.buffer_bytes", "bytes", Integer::within(limits::BUFFER_BYTES, limits::BUFFER_BYTES_DEFAULT),
         "Buffer size per client and direction. While the buffer is full, the proxy stops reading from the sender.";
     LIMITS_OUTPUT_BUFFER_BYTES: Integer = "limits.output_buffer_bytes", "bytes",
         Integer::within(limits::OUTPUT_BUFFER_BYTES, limits::OUTPUT_BUFFER_BYTES_DEFAULT),
         "A client with more unread replies than this is disconnected. Must be at least buffer_bytes.";
     LIMITS_UNREAD_BYTES: Integer = "limits.unread_bytes", "bytes", Integer::within(limits::UNREAD_BYTES, limits::UNREAD_BYTES_DEFAULT),
-        "With upstream_sharing: maximum size of the unread replies of all clients together. Above this limit, the \
-         client with the most unread bytes is disconnected.";
+        "With upstream_sharing: maximum size of all clients' unread replies. Beyond it, the client with the most is \
+         disconnected.";
     LIMITS_UNREAD_BYTES_PER_CONNECTION: Integer = "limits.unread_bytes_per_connection", "bytes",
         Integer::within(limits::UNREAD_BYTES, limits::UNREAD_BYTES_PER_CONNECTION_DEFAULT),
-        "With upstream_sharing: maximum size of the replies that are buffered for one slow client so that it does not \
-         block the others.";
+        "With upstream_sharing: maximum size of one client's unread replies.";
     LIMITS_IDLE_TIMEOUT_MS: Integer = "limits.idle_timeout_ms", "milliseconds",
         Integer::or_off(limits::IDLE_TIMEOUT_MS, limits::IDLE_TIMEOUT_MS_DEFAULT),
         "A client that sends nothing for this long is disconnected.";
@@ -441,26 +422,23 @@ keys! {
         Integer::within(limits::REPLY_NESTING, limits::REPLY_NESTING_DEFAULT),
         "Maximum nesting depth of a reply from a primary or the upstream.";
     LIMITS_WAITERS: Integer = "limits.waiters", "clients", Integer::within(limits::WAITERS, limits::WAITERS_DEFAULT),
-        "Maximum number of clients that wait for locks. Further WAIT requests get an error.";
+        "Maximum number of clients that wait for locks.";
     LIMITS_WAITERS_PER_KEY: Integer = "limits.waiters_per_key", "clients",
         Integer::within(limits::WAITERS_PER_KEY, limits::WAITERS_PER_KEY_DEFAULT),
         "Maximum number of clients that wait for the same lock.";
     LIMITS_SESSION_LOCKS: Integer = "limits.session_locks", "locks",
         Integer::within(limits::SESSION_LOCKS, limits::SESSION_LOCKS_DEFAULT),
-        "Maximum number of SESSION locks. Further requests get an error.";
+        "Maximum number of SESSION locks.";
     LIMITS_SESSION_LOCKS_PER_CONNECTION: Integer = "limits.session_locks_per_connection", "locks",
         Integer::within(limits::SESSION_LOCKS_PER_CONNECTION, limits::SESSION_LOCKS_PER_CONNECTION_DEFAULT),
         "Maximum number of SESSION locks per connection.";
     LIMITS_OPERATIONS_PER_PRIMARY: Integer = "limits.operations_per_primary", "operations",
         Integer::within(limits::OPERATIONS_PER_PRIMARY, limits::OPERATIONS_PER_PRIMARY_DEFAULT),
-        "Maximum number of operations that are queued or in flight per primary, which bounds memory use. Further \
-         operations fail immediately.";
+        "Maximum number of operations that are queued or in flight per primary.";
     ADMIN_LISTEN: Special = "admin.listen", "", Special(Kind::Address),
-        "Address of the HTTP server for metrics, health checks and the status page. It has no authentication. With \
-         null, it is disabled.";
+        "Address of the HTTP server for metrics, health checks and the status page. It has no authentication.";
     METRICS_LOCK_PATTERNS: Texts = "metrics.lock_patterns", "patterns", Texts(limits::LOCK_PATTERNS),
-        "Patterns of lock names, such as `job:*`. Each gets its own metrics of hold time, wait time and expired locks. \
-         A lock counts under the first pattern that it matches.";
+        "Patterns of lock names, such as `job:*`, with metrics of their own.";
     LOG_LEVEL: Special = "log.level", "", Special(Kind::Filter(limits::LOG_LEVEL_DEFAULT)),
         "Log level or tracing filter. Logs go to stderr.";
     LOG_FORMAT: Choice<LogFormat> = "log.format", "",

@@ -150,6 +150,7 @@ followed! {
     the_page_of_examples_can_be_followed = "examples/README.md",
     the_page_for_applications_can_be_followed = "docs/applications.md",
     the_page_of_benchmarks_can_be_followed = "docs/benchmarks.md",
+    the_page_for_choosing_can_be_followed = "docs/choosing.md",
     the_page_of_clients_can_be_followed = "docs/clients.md",
     the_page_of_commands_can_be_followed = "docs/commands.md",
     the_page_of_concepts_can_be_followed = "docs/concepts.md",
@@ -165,6 +166,7 @@ followed! {
     the_page_of_the_protocol_can_be_followed = "docs/protocol.md",
     the_page_of_recipes_can_be_followed = "docs/recipes.md",
     the_page_of_run_can_be_followed = "docs/run.md",
+    the_page_for_troubleshooting_can_be_followed = "docs/troubleshooting.md",
     the_page_of_upgrading_can_be_followed = "docs/upgrading.md",
     the_page_of_users_can_be_followed = "docs/users.md",
 }

@@ -27,7 +27,10 @@ fn keys() -> String {
     let cell = |text: &str| text.replace('|', "\\|");
     for key in KEYS {
         let default = key.default().map_or("required".to_owned(), |default| format!("`{default}`"));
-        let _ = writeln!(table, "| `{}` | {default} | {} | {} |", key.path, cell(&key.range()), cell(key.doc));
+        // These units are in the key's name.
+        let range = key.range();
+        let range = range.trim_start_matches("milliseconds, ").trim_start_matches("bytes, ");
+        let _ = writeln!(table, "| `{}` | {default} | {} | {} |", key.path, cell(range), cell(key.doc));
     }
     table
 }
@@ -166,11 +169,13 @@ fn next_quarantine_reason(reason: QuarantineReason, policy: EvictionPolicy) -> O
 
 #[test]
 fn every_reason_of_noquorum_has_its_row() {
-    let page = Page::read("docs/operations.md");
+    let page = Page::read("docs/troubleshooting.md");
     let first = NoVoteReason::TimedOut(Duration::from_millis(100));
     for reason in std::iter::successors(Some(first), next_reason) {
         let text = reason.to_string().replace("100", "N");
-        assert!(page.text.contains(&format!("\n| `{text}`")), "{text}");
+        let quoted = format!("`{}`", text.trim_start_matches("quarantined for N ms: "));
+        let mut first_cells = page.text.lines().filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
+        assert!(first_cells.any(|cell| cell.contains(&quoted)), "{text}");
     }
 }
 
