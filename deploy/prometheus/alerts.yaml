@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} have lost locks that they were still using"
 
-      # The next three rules need `metrics.lock_patterns`. A lock that is released through another proxy looks expired to
+      # The next three rules need `metrics.lock_patterns`. A lock released through another proxy looks expired to
       # the proxy that granted it, and is an unmatched release on the other, so the sums cover all proxies.
       - alert: RedlockProxyLocksExpire
         expr: |
@@ -130,7 +130,7 @@ groups:
           summary: "The median wait for locks that match {{ $labels.pattern }} is {{ $value | humanizeDuration }}"
           description: "The status page shows who holds the locks that clients wait for."
 
-      # Set the limit to suit your longest job, and exclude patterns of locks that are meant to stay, such as a leader's.
+      # Suit the limit to your longest job, and exclude patterns of locks that are meant to stay, such as a leader's.
       - alert: RedlockProxyLongHold
         expr: max by (pattern) (redlock_proxy_pattern_longest_hold_seconds) > 6 * 3600
         for: 5m
