@@ -168,6 +168,8 @@ pub const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 pub const BIND_RETRY: Duration = Duration::from_millis(20);
 /// Approximate number of bytes of a client's replies that are encoded for one write.
 pub const OUTPUT_CHUNK_BYTES: usize = 64 * 1024;
+/// Length of the longest pipeline of lock commands whose memory an idle connection keeps.
+pub const RETAINED_COMMANDS: usize = 128;
 /// Maximum number of entries in a client's queue of expected upstream replies; at the limit, no further request is
 /// sent. Consecutive replies that need no special handling share one entry.
 pub const EXPECTED_RUNS: usize = 65_536;

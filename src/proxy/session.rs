@@ -53,7 +53,7 @@ use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
 use crate::coordinator::ClientPresence;
 use crate::counters::ErrorKind as ErrorCounter;
-use crate::limits::{OUTPUT_CHUNK_BYTES, REQUESTS_PER_YIELD};
+use crate::limits::{OUTPUT_CHUNK_BYTES, REQUESTS_PER_YIELD, RETAINED_COMMANDS};
 use crate::local::{Connection, LocalAnswer};
 use crate::lock::Moment;
 use crate::net::{Peer, Socket};
@@ -845,6 +845,11 @@ impl Session {
     fn release_buffers(&mut self) {
         let mut due = self.idle.due;
         self.client.release_buffers();
+        if self.replies.capacity() > RETAINED_COMMANDS && self.in_flight == 0 && self.replies.is_empty() {
+            self.replies.shrink_to_fit();
+            self.key_queues.shrink_to_fit();
+            self.startable.shrink_to_fit();
+        }
         if let Some(relay) = &mut self.relay {
             relay.release_buffers();
             due = earlier(due, relay.due());

@@ -650,6 +650,12 @@ impl<C> KeyQueues<C> {
         }
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.busy.shrink_to_fit();
+        self.waiting.shrink_to_fit();
+        self.blocked.shrink_to_fit();
+    }
+
     /// Returns the keys that the connection's commands use or are queued for.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Resource> {
         self.alone.iter().chain(self.busy.keys())

@@ -292,6 +292,17 @@ impl<T: Timed> ReplyQueue<T> {
         }
     }
 
+    /// Returns for how many lock commands memory is allocated.
+    pub(super) fn capacity(&self) -> usize {
+        self.queue.capacity()
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.queue.shrink_to_fit();
+        self.encoded.shrink_to_fit();
+        self.output = BytesMut::from(&self.output[..]);
+    }
+
     /// Whether no reply is pending.
     pub(super) fn is_empty(&self) -> bool {
         let is_end = |slot: &ReplySlot<T>| matches!(slot.settled, Some(Settled::Nothing));

@@ -10,6 +10,10 @@ use crate::run::RunOptions;
 
 const LOCKS: usize = 1_000_000;
 const PER_CONNECTION: usize = 1_000;
+const TTL: Duration = Duration::from_secs(30);
+const BYTES_PER_LOCK: u64 = 500;
+/// How soon the restarted primary must vote again.
+const VOTES_WITHIN: Duration = Duration::from_secs(15);
 
 /// Returns the report, and whether the run has passed.
 pub(crate) async fn run(options: &RunOptions) -> (String, bool) {
@@ -23,12 +27,13 @@ async fn hold_a_million(options: &RunOptions) -> (String, bool) {
     let began = Instant::now();
     let mut crowd = Crowd::default();
     while crowd.held < LOCKS && began.elapsed() < Duration::from_secs(120) {
-        crowd.ask(&proxy, "30000").await;
+        crowd.ask(&proxy, &TTL.as_millis().to_string()).await;
     }
     let took = began.elapsed();
     let half = Duration::from_secs(30 * options.minutes);
     sleep(half).await;
-    let memory = proxy.footprint().resident_bytes >> 20;
+    let bytes_per_lock = || proxy.footprint().resident_bytes / crowd.held as u64;
+    let memory = bytes_per_lock();
 
     fleet[0].restart().await;
     let restarted = Instant::now();
@@ -38,19 +43,21 @@ async fn hold_a_million(options: &RunOptions) -> (String, bool) {
         sleep(Duration::from_millis(100)).await;
     }
     let absent = restarted.elapsed();
-    sleep(half.saturating_sub(absent)).await;
+    sleep(TTL.saturating_sub(absent)).await;
     let restored = fleet[0].command(&["DBSIZE"]).await.integer();
+    sleep(half.saturating_sub(restarted.elapsed())).await;
+    let memory_afterwards = bytes_per_lock();
     let lost = proxy.counter("session_lost").await;
     let text = format!(
         "{} session locks with a ttl of 30 s were taken in {took:.0?} and held for {} minutes: {lost} lost, {} renewals late.\n\
-         A primary restarted empty halfway, voted again after {absent:.0?}, and had {restored} keys in the end.\n\
-         The proxy used {memory} MiB before the restart, and {} MiB in the end.",
+         A primary restarted empty halfway, voted again after {absent:.0?}, and had {restored} keys by then or after one ttl.\n\
+         The proxy used {memory} bytes for each lock before the restart, and {memory_afterwards} in the end.",
         crowd.held,
         options.minutes,
         proxy.counter("session_renewals_late").await,
-        proxy.footprint().resident_bytes >> 20,
     );
-    (text, crowd.held == LOCKS && lost == 0 && restored.unsigned_abs() >= LOCKS as u64)
+    let has_recovered = absent <= VOTES_WITHIN && restored.unsigned_abs() >= LOCKS as u64;
+    (text, crowd.held == LOCKS && lost == 0 && has_recovered && memory.max(memory_afterwards) <= BYTES_PER_LOCK)
 }
 
 async fn ask_for_too_many(options: &RunOptions) -> (String, bool) {
