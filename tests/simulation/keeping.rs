@@ -73,6 +73,18 @@ fn locks_that_could_not_be_renewed_are_refused() {
 }
 
 #[test]
+fn admitted_locks_are_kept_at_half_the_speed() {
+    // An even ramp gives the least warning. The load then comes in waves, so the moment matters.
+    for halved_ms in (8_500..12_000).step_by(1_000) {
+        let groups = vec![Group { kind: Kind::Session, count: 3_000, ttl_ms: 3_000, taken_ms: 0..8_000 }];
+        let faults = vec![(0, halved_ms..99_000, Fault::AllThrottled(500))];
+        let history = History { commands_per_second: Some(1_000), ..History::new(groups, faults, halved_ms + 6_000) };
+        let outcome = History { is_raced: false, ..history }.run(None);
+        assert!(outcome.lost == 0 && outcome.held > 500, "halved after {halved_ms} ms: {outcome:?}");
+    }
+}
+
+#[test]
 fn distance_does_not_limit_the_number_of_locks() {
     let groups = vec![Group { kind: Kind::Session, count: 6_000, ttl_ms: 1_000, taken_ms: 0..5_000 }];
     let history = History { zone_us: 25_000, is_raced: false, ..History::new(groups, vec![], 6_500) };

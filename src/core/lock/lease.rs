@@ -200,9 +200,10 @@ impl Lease {
         is_lost
     }
 
-    /// Doubles the interval before the next renewal, which halves the load at the cost of the margin for failures.
+    /// Delays the next renewal by half an interval, which leaves capacity for other commands. A whole interval would
+    /// leave too little validity for renewals at half the speed.
     pub fn postpone(&mut self) {
-        self.due = self.due.after(renewal::interval(self.ttl.as_duration()));
+        self.due = self.due.after(renewal::interval(self.ttl.as_duration()) / 2);
     }
 
     /// Returns the ttl that renewals request.
