@@ -96,6 +96,8 @@ pub const REFILL_READERS_PER_READ: usize = 1_000;
 pub const REFILL_CONNECTIONS: usize = 4;
 /// Average interval between a refill's requests. Sixteen requests copy 200 locks, so 100,000 locks are allowed 3.5 s.
 pub const REFILL_REQUEST_INTERVAL: Duration = Duration::from_micros(440);
+/// A refill of more locks than this is allowed no more time, so its requests follow each other more closely.
+pub const REFILL_PACED_LOCKS: u32 = 100_000;
 /// Maximum lag behind its request schedule that a refill tries to catch up on. Whatever stalled it has also stalled
 /// lock operations, which have priority.
 pub const REFILL_MAX_LAG: Duration = REFILL_REQUEST_INTERVAL.saturating_mul(8);

@@ -22,8 +22,8 @@ use super::{
 use crate::clock::Clock;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
-    HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_POLL,
-    REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH, REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
+    HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_PACED_LOCKS,
+    REFILL_POLL, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH, REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
 use crate::lock::{NodeId, NodeSet};
 use crate::net::naming_command;
@@ -196,7 +196,8 @@ impl RefillWire {
     /// commands' replies, each limited to `longest` bytes.
     async fn pipeline(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
         let _permit = self.in_flight[node.index()].requests.acquire().await;
-        let _turn = self.pacer.wait().await;
+        let locks = self.status().and_then(|status| status.progress()).map_or(0, |progress| progress.locks);
+        let _turn = self.pacer.wait(locks).await;
         let exchange = async {
             let Some(mut connection) = self.connection(node).await? else {
                 let (query, outcome) = Query::new(commands, count);
@@ -727,7 +728,7 @@ fn is_barred(status: Option<&RefillStatus>) -> bool {
 #[derive(Debug)]
 struct Pacer {
     turn: tokio::sync::Mutex<()>,
-    /// When the latest request was scheduled to start. The next one is scheduled a fixed interval later.
+    /// When the latest request was scheduled to start.
     due: Mutex<Instant>,
 }
 
@@ -738,12 +739,14 @@ impl Pacer {
 
     /// Waits until the previous of the paced requests has finished or this one's scheduled start has come. In the first
     /// case it returns a guard, for which the next request waits; in the second it returns `None`, and requests
-    /// overlap.
-    async fn wait(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    /// overlap. `locks` is the size of the refill.
+    async fn wait(&self, locks: u64) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let locks = u32::try_from(locks).unwrap_or(u32::MAX).max(REFILL_PACED_LOCKS);
+        let interval = REFILL_REQUEST_INTERVAL * REFILL_PACED_LOCKS / locks;
         let now = Instant::now();
         let due = {
             let mut due = locked(&self.due);
-            *due = (*due + REFILL_REQUEST_INTERVAL).max(now.checked_sub(REFILL_MAX_LAG).unwrap_or(now));
+            *due = (*due + interval).max(now.checked_sub(REFILL_MAX_LAG).unwrap_or(now));
             *due
         };
         if due <= now { None } else { timeout_at(due, self.turn.lock()).await.ok() }

@@ -4,19 +4,30 @@ use super::*;
 async fn requests_take_turns_until_they_fall_behind() {
     let pacer = Pacer::new();
     for _ in 0..100 {
-        assert!(pacer.wait().await.is_some());
+        assert!(pacer.wait(0).await.is_some());
     }
-    let (began, slow) = (Instant::now(), pacer.wait().await);
-    assert!(slow.is_some() && pacer.wait().await.is_none());
+    let (began, slow) = (Instant::now(), pacer.wait(0).await);
+    assert!(slow.is_some() && pacer.wait(0).await.is_none());
     assert!(began.elapsed() >= REFILL_REQUEST_INTERVAL * 100, "requests are delayed until their scheduled start");
 
     tokio::time::sleep(Duration::from_secs(60)).await;
     drop(slow);
     let mut at_once = 0;
-    while pacer.wait().await.is_none() {
+    while pacer.wait(0).await.is_none() {
         at_once += 1;
     }
     assert_eq!(REFILL_REQUEST_INTERVAL * (at_once - 1), REFILL_MAX_LAG, "catching up after a pause is bounded");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_larger_refill_gets_no_more_time() {
+    for factor in [1, 10] {
+        let (pacer, began) = (Pacer::new(), Instant::now());
+        for _ in 0..1_000 * factor {
+            drop(pacer.wait(u64::from(REFILL_PACED_LOCKS * factor)).await);
+        }
+        assert_eq!(*locked(&pacer.due) - began, REFILL_REQUEST_INTERVAL * 1_000);
+    }
 }
 
 #[test]
