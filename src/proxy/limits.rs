@@ -61,6 +61,9 @@ pub const SHARED_CLIENTS: usize = 32;
 /// A request or reply larger than this, in bytes, would delay the other clients of a shared connection, so its client
 /// gets a dedicated one.
 pub const SHARED_LARGE_BYTES: usize = 64 * 1024;
+/// The rest of a pipeline waits until this many of its requests are answered. Only their replies show whether it would
+/// delay the other clients of a shared connection.
+pub const SHARED_PROBE_REQUESTS: usize = 32;
 /// Maximum number of bytes queued for sending on a shared connection. Beyond it, clients get back-pressure.
 pub const SHARED_QUEUE_BYTES: usize = 1024 * 1024;
 /// Number of unread reply bytes at which a client of a shared upstream connection counts as too slow. The other clients

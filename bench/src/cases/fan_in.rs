@@ -53,11 +53,20 @@ pub fn beside_a_slow_reader(front: &Front, plan: &Plan) -> Section {
     const ALONE: &str = "proxy, sharing";
     front.wait(front.upstream.command(&[b"SET", LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
     let described = |by| Series::new("slow reader", by, OTHERS);
-    let entrants = vec![(described(ALONE), false), (described("proxy, one reads slowly").against(ALONE, OTHERS), true)];
-    let series = plan.take_turns(entrants, |has_slow_reader| {
+    let entrants = vec![
+        (described(ALONE), None),
+        (described("proxy, one reads slowly").against(ALONE, OTHERS), Some(front.address(Route::Sharing))),
+        // The control: the server stalls while it builds the replies, whoever asks for them.
+        (
+            described("proxy, one reads slowly from the server").against(ALONE, OTHERS),
+            Some(front.address(Route::Server)),
+        ),
+    ];
+    let series = plan.take_turns(entrants, |slow_reader| {
         let (address, load) = (front.address(Route::Sharing), plan.load(Pace::Closed));
-        let (mut lines, mut sets) = (Lines::connect(vec![address.clone(); OTHERS]), Relayed::new(OTHERS, Command::Set));
-        let slow = has_slow_reader.then(|| NoisyNeighbour::start(move |stopped| read_slowly(&address, stopped)));
+        let (mut lines, mut sets) = (Lines::connect(vec![address; OTHERS]), Relayed::new(OTHERS, Command::Set));
+        let slow =
+            slow_reader.clone().map(|address| NoisyNeighbour::start(move |stopped| read_slowly(&address, stopped)));
         let (measured, processor) = crate::stand::measure(&mut sets, &mut lines, &load, || front.used(Route::Sharing));
         slow.into_iter().for_each(NoisyNeighbour::stop);
         Run::new(&measured, &measured.latencies, processor)
@@ -65,7 +74,7 @@ pub fn beside_a_slow_reader(front: &Front, plan: &Plan) -> Section {
     Section::of("SET over shared connections, beside a slow reader".to_owned(), "none", series)
 }
 
-/// Acts as a slow client of the proxy at `address`: requests 30 MB at once, and reads the replies at 100 kB per second
+/// Acts as a slow client of `address`: requests 30 MB at once, and reads the replies at 100 kB per second
 /// until `stopped` signals.
 fn read_slowly(address: &str, stopped: &Receiver<()>) {
     let mut request = Vec::new();

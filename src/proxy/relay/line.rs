@@ -23,7 +23,9 @@ use super::sharing::moves::MoveOrdering;
 use super::sharing::reserve::Login;
 use super::{Attachment, ConnectOptions, ConnectionShare, Credentials, OpenError, Opened, Upstreams};
 use crate::command::{Durability, Effect, LeftState, Relayed, Topic};
-use crate::limits::{DEDICATED_IDLE_TIMEOUT, HANDSHAKE_BYTES, HANDSHAKE_IDLE_TIMEOUT, SHARED_LARGE_BYTES};
+use crate::limits::{
+    DEDICATED_IDLE_TIMEOUT, HANDSHAKE_BYTES, HANDSHAKE_IDLE_TIMEOUT, SHARED_LARGE_BYTES, SHARED_PROBE_REQUESTS,
+};
 use crate::net::{Socket, Transport};
 use crate::protocol::{Extent, Head};
 
@@ -205,6 +207,8 @@ struct Sharing {
     named: Option<(u64, Instant)>,
     /// When to check whether an idle client still needs its dedicated connection.
     idle_check_at: Option<Instant>,
+    /// The number of requests in the client's current pipeline.
+    pipelined: usize,
     knows_client_id: bool,
     login: Option<Arc<Login>>,
     ordering: MoveOrdering,
@@ -272,7 +276,7 @@ impl Lines {
         next: impl FnOnce() -> NextRequest<'a>,
     ) -> LinePlan {
         match &self.sharing {
-            None => LinePlan { choice: LineChoice::Pass, need: LineNeed::Dedicated, is_move: false },
+            None => LinePlan { choice: LineChoice::Pass, need: LineNeed::Dedicated, is_move: false, pipelined: 0 },
             Some(sharing) => sharing.choose(upstreams, line, &next()),
         }
     }
@@ -315,7 +319,7 @@ impl Lines {
     #[inline]
     pub fn commit(&mut self, upstreams: &Upstreams, plan: LinePlan, command: Option<Relayed>) {
         let Some(sharing) = &mut self.sharing else { return };
-        sharing.need = plan.need;
+        (sharing.need, sharing.pipelined) = (plan.need, plan.pipelined);
         if plan.need == LineNeed::Shared {
             return;
         }
@@ -448,6 +452,8 @@ pub struct LinePlan {
     /// Whether the request needs a dedicated upstream connection that is not open yet, so that later requests of other
     /// clients should wait for it.
     is_move: bool,
+    /// The request's position in its pipeline, from 1.
+    pipelined: usize,
 }
 
 impl Sharing {
@@ -468,6 +474,7 @@ impl Sharing {
         };
         let is_answered = matches!(backlog, ReplyBacklog::Pinned | ReplyBacklog::Empty);
         let change = if is_answered { LineChoice::Change } else { LineChoice::Wait };
+        let follows_probe = self.pipelined == SHARED_PROBE_REQUESTS;
         let choice = match line {
             _ if extent == Extent::Partial => LineChoice::ReadMore,
             _ if !has_dedicated && command.is_some_and(|command| command.effect == Effect::Quit) => LineChoice::Quit,
@@ -483,6 +490,7 @@ impl Sharing {
                 LineChoice::Pass
             }
             Some(Line::Shared(share)) if share.is_large() || share.is_over() => change,
+            Some(Line::Shared(_)) if follows_probe && !is_answered => LineChoice::Wait,
             Some(Line::Dedicated(_)) if !has_dedicated && need != LineNeed::Bare => change,
             Some(Line::Dedicated(_))
                 if need == LineNeed::Shared && backlog == ReplyBacklog::Empty && !self.keeps_dedicated(upstreams) =>
@@ -504,7 +512,8 @@ impl Sharing {
             && !has_dedicated
             && !matches!(choice, LineChoice::Quit | LineChoice::ReadMore)
             && (need == LineNeed::Dedicated || matches!(line, Some(Line::Shared(_))));
-        LinePlan { choice, need, is_move }
+        let pipelined = if is_answered && !follows_probe { 1 } else { self.pipelined + 1 };
+        LinePlan { choice, need, is_move, pipelined }
     }
 
     fn keeps_dedicated(&self, upstreams: &Upstreams) -> bool {

@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use redlock_proxy::limits::MOVE_TIMEOUT;
+use redlock_proxy::limits::{MOVE_TIMEOUT, SHARED_PROBE_REQUESTS};
+use support::resp::encode_command;
 use support::servers::{kill_other_clients, shared};
 use support::{
     ByteClient, Direction, Fault, Feature, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key,
@@ -266,6 +267,30 @@ async fn lost_connection_closes_only_clients_with_pending_replies() {
     for client in &mut clients {
         assert_eq!(client.call(&["GET", "a"]).await, Value::bulk("1"));
     }
+}
+
+#[tokio::test]
+async fn others_do_not_queue_behind_a_long_pipeline() {
+    let kind = Kind::any();
+    let upstream = Server::start(kind, ServerOptions::default()).await;
+    let relay = Relay::start(upstream.address());
+    let options = options(shared(kind, 3).await.addresses(), &relay.address()).set("upstream_sharing", true);
+    let proxy = Proxy::start(PROXY, options).await;
+    let (mut long, mut other) = (proxy.connect().await, proxy.connect().await);
+    for client in [&mut long, &mut other] {
+        client.call(&["SET", "a", "1"]).await;
+    }
+
+    relay.set(Direction::ToClient, Fault::Hold);
+    long.send_raw(encode_command(&["INCR", "count"]).repeat(300)).await;
+    let count = async || upstream.get("count").await.map_or(0, |count| count.parse().expect("a number"));
+    eventually(async || count().await >= SHARED_PROBE_REQUESTS, "the pipeline to begin").await;
+    other.send(&["SET", "arrived", "1"]).await;
+    eventually(async || upstream.exists("arrived").await, "the other request to be carried out").await;
+    assert_eq!(count().await, SHARED_PROBE_REQUESTS);
+
+    relay.heal();
+    assert_eq!(long.read_replies(300).await, (1..=300).map(Value::Integer).collect::<Vec<_>>());
 }
 
 /// The proxy must not reuse a pooled upstream connection that the server has closed. Servers close connections that
