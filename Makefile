@@ -113,7 +113,7 @@ torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valk
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \
 	  $(SEED:%=--seed %) $(SERVER:%=--server %) $(ONLY:%=--only %) $(FORMER:%=--former-proxy %) \
-	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(SET:%=--set %)
+	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(SET:%=--set %)
 
 .PHONY: bench
 bench: ## benchmark locks and the relay against baselines, Redlock libraries and etcd (30 min); QUICK=1 is a smoke test (3 min)

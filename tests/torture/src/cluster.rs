@@ -29,10 +29,8 @@ pub(crate) const PROXIES: usize = 2;
 /// The index of the proxy that an injected network partition isolates together with one of the cluster's masters.
 pub(crate) const ISOLATED_PROXY: usize = 1;
 /// The proxy settings for a run on a Redis Cluster, which the command line can override. `refill=on` makes the test add
-/// locks of 20 s, which survive several faults only if each primary that loses data is refilled. The timeouts are the
-/// proxy's defaults, so that a busy machine does not cause NOQUORUM.
-pub(crate) const SETTINGS: [(&str, &str); 4] =
-    [("refill", "on"), ("node_timeout_ms", "500"), ("silence_timeout_ms", "1000"), ("connect_timeout_ms", "1000")];
+/// locks of 20 s, which survive several faults only if each primary that loses data is refilled.
+pub(crate) const SETTINGS: [(&str, &str); 1] = [("refill", "on")];
 
 /// How long a primary (one hash slot of the cluster) may take to vote again after the cluster has become stable.
 const VOTES_WITHIN: Duration = Duration::from_secs(60);

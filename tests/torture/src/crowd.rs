@@ -1,34 +1,35 @@
-//! One proxy holds a million session locks through a restart of a primary, and refuses locks that it could not keep.
+//! One proxy holds many session locks through restarts of its primaries, and refuses locks that it could not keep.
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use support::resp::encode_command;
-use support::{ByteClient, Fleet, Proxy, ProxyOptions, Value};
+use support::{ByteClient, Fleet, Proxy, ProxyOptions, Server, Value};
 use tokio::time::sleep;
 
 use crate::run::RunOptions;
 
-const LOCKS: usize = 1_000_000;
+/// How many locks must survive repairs, and the loss of all data.
+const RECLAIMED: usize = 100_000;
 const PER_CONNECTION: usize = 1_000;
 const TTL: Duration = Duration::from_secs(30);
 const BYTES_PER_LOCK: u64 = 500;
 /// How soon the restarted primary must vote again.
 const VOTES_WITHIN: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(100);
 
 /// Returns the report, and whether the run has passed.
-pub(crate) async fn run(options: &RunOptions) -> (String, bool) {
-    let (million, is_kept) = hold_a_million(options).await;
+pub(crate) async fn run(options: &RunOptions, locks: usize) -> (String, bool) {
+    let (refill, is_refilled) = restart_one(options, locks).await;
+    let (reclaim, is_kept) = repair_and_restart_all(options).await;
     let (excess, is_refused) = ask_for_too_many(options).await;
-    (format!("\n{million}\n\n{excess}\n"), is_kept && is_refused)
+    (format!("\n{refill}\n\n{reclaim}\n\n{excess}\n"), is_refilled && is_kept && is_refused)
 }
 
-async fn hold_a_million(options: &RunOptions) -> (String, bool) {
+async fn restart_one(options: &RunOptions, locks: usize) -> (String, bool) {
     let (mut fleet, proxy) = start(options).await;
     let began = Instant::now();
-    let mut crowd = Crowd::default();
-    while crowd.held < LOCKS && began.elapsed() < Duration::from_secs(120) {
-        crowd.ask(&proxy, &TTL.as_millis().to_string()).await;
-    }
+    let crowd = Crowd::gather(&proxy, locks).await;
     let took = began.elapsed();
     let half = Duration::from_secs(30 * options.minutes);
     sleep(half).await;
@@ -40,7 +41,7 @@ async fn hold_a_million(options: &RunOptions) -> (String, bool) {
     while restarted.elapsed() < half
         && (proxy.counter("quarantines").await == 0 || proxy.counter("primaries_voting").await < 3)
     {
-        sleep(Duration::from_millis(100)).await;
+        sleep(POLL).await;
     }
     let absent = restarted.elapsed();
     sleep(TTL.saturating_sub(absent)).await;
@@ -56,8 +57,34 @@ async fn hold_a_million(options: &RunOptions) -> (String, bool) {
         options.minutes,
         proxy.counter("session_renewals_late").await,
     );
-    let has_recovered = absent <= VOTES_WITHIN && restored.unsigned_abs() >= LOCKS as u64;
-    (text, crowd.held == LOCKS && lost == 0 && has_recovered && memory.max(memory_afterwards) <= BYTES_PER_LOCK)
+    let has_recovered = absent <= VOTES_WITHIN && restored.unsigned_abs() >= locks as u64;
+    (text, crowd.held == locks && lost == 0 && has_recovered && memory.max(memory_afterwards) <= BYTES_PER_LOCK)
+}
+
+async fn repair_and_restart_all(options: &RunOptions) -> (String, bool) {
+    let (mut fleet, proxy) = start(options).await;
+    fleet[2].pause();
+    while proxy.counter("primaries_voting").await == 3 {
+        sleep(POLL).await;
+    }
+    let crowd = Crowd::gather(&proxy, RECLAIMED).await;
+    fleet[2].resume();
+    sleep(TTL).await;
+    // Only a repaired lock has a quorum without this primary.
+    fleet[0].kill();
+    sleep(TTL).await;
+    let unrepaired = proxy.counter("session_lost").await;
+
+    fleet.iter_mut().for_each(Server::kill);
+    join_all(fleet.iter_mut().map(Server::restart)).await;
+    sleep(TTL).await;
+    let unreclaimed = proxy.counter("session_lost").await - unrepaired;
+    let text = format!(
+        "{} such locks were taken while a primary was frozen. One ttl after its return another died: {unrepaired} lost.\n\
+         Then all three restarted empty: {unreclaimed} lost.",
+        crowd.held,
+    );
+    (text, crowd.held == RECLAIMED && unrepaired + unreclaimed == 0)
 }
 
 async fn ask_for_too_many(options: &RunOptions) -> (String, bool) {
@@ -65,7 +92,7 @@ async fn ask_for_too_many(options: &RunOptions) -> (String, bool) {
     let mut crowd = Crowd::default();
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(30) {
-        crowd.ask(&proxy, "3000").await;
+        crowd.ask(&proxy, PER_CONNECTION, Duration::from_secs(3)).await;
     }
     sleep(Duration::from_secs(10)).await;
     let Crowd { asked, held, .. } = crowd;
@@ -91,11 +118,20 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Requests locks on a new connection.
-    async fn ask(&mut self, proxy: &Proxy, ttl: &str) {
-        let mut client = proxy.connect().await;
-        let count = PER_CONNECTION.min(LOCKS - self.held);
-        let request = |number| encode_command(&["RLOCK", &format!("device:{number}"), ttl, "SESSION"]);
+    /// Takes `locks` locks, evenly over one renewal interval if the proxy keeps up.
+    async fn gather(proxy: &Proxy, locks: usize) -> Self {
+        let (mut crowd, began) = (Self::default(), Instant::now());
+        while crowd.held < locks && began.elapsed() < Duration::from_secs(120) {
+            sleep((TTL / 3).mul_f64(crowd.held as f64 / locks as f64).saturating_sub(began.elapsed())).await;
+            crowd.ask(proxy, PER_CONNECTION.min(locks - crowd.held), TTL).await;
+        }
+        crowd
+    }
+
+    /// Requests `count` locks on a new connection.
+    async fn ask(&mut self, proxy: &Proxy, count: usize, ttl: Duration) {
+        let (mut client, ttl) = (proxy.connect().await, ttl.as_millis().to_string());
+        let request = |number| encode_command(&["RLOCK", &format!("device:{number}"), &ttl, "SESSION"]);
         client.send_raw((self.asked..self.asked + count).flat_map(request).collect::<Vec<u8>>()).await;
         let granted = client.read_replies(count).await.iter().filter(|reply| matches!(reply, Value::Array(_))).count();
         self.asked += count;

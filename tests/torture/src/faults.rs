@@ -210,10 +210,10 @@ async fn fault_links(rig: &Rig, fault: &PlannedFault) {
     for relay in &relays {
         match fault.kind {
             Kind::Slow => relay.set_both(Fault::Delay { latency: ms(amount % 15), jitter: ms(1 + amount % 20) }),
-            Kind::OneWaySlow => relay.set(way, Fault::Delay { latency: ms(60 + amount % 400), jitter: ms(50) }),
+            Kind::OneWaySlow => relay.set(way, Fault::Delay { latency: ms(60 + amount % 900), jitter: ms(50) }),
             // Slower than the proxy's node timeout, but fast enough to avoid its silence timeout.
             Kind::SlowForMinutes => {
-                relay.set(Direction::ToClient, Fault::Delay { latency: ms(100 + amount % 200), jitter: ms(50) });
+                relay.set(Direction::ToClient, Fault::Delay { latency: ms(550 + amount % 200), jitter: ms(50) });
             }
             Kind::CommandsLost => relay.set(Direction::ToServer, Fault::BlackHole),
             Kind::RepliesLost => relay.set(Direction::ToClient, Fault::BlackHole),

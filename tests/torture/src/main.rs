@@ -82,6 +82,9 @@ struct Arguments {
     /// With --only sentinel: the number of failovers, which replaces --minutes
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     failovers: u64,
+    /// With --only crowd: the number of session locks
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
+    locks: u32,
     /// A setting of the proxies; with quarantine=off, locks are held twice, and that must be found
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
@@ -123,7 +126,7 @@ enum Only {
     TrustDisk,
     /// Six short scenes in which nothing excuses a long pause
     Pauses,
-    /// A million session locks on one proxy, and then more than it can keep
+    /// Many session locks on one proxy through restarts, and then more than it can keep
     Crowd,
 }
 
@@ -173,7 +176,9 @@ fn main() -> ExitCode {
     let only = only + &topology.map(|topology| format!(" TOPOLOGY={}", topology.get_name())).unwrap_or_default();
     let minutes = arguments.minutes;
     let settings: Vec<String> = arguments.settings.iter().map(|(key, value)| format!(" SET={key}={value}")).collect();
-    let repeat = format!("make torture MINUTES={minutes} SEED={seed} SERVER={name}{only}{}", settings.concat());
+    let size =
+        if matches!(arguments.only, Some(Only::Crowd)) { format!(" LOCKS={}", arguments.locks) } else { String::new() };
+    let repeat = format!("make torture MINUTES={minutes} SEED={seed} SERVER={name}{only}{size}{}", settings.concat());
     println!("{repeat}");
     let setting = Setting {
         seed,
@@ -189,7 +194,7 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
     let former_proxy = arguments.former_proxy;
     let run_options = RunOptions { minutes, seed, kind, proxy, former_proxy, fault_mix, settings: arguments.settings };
-    let run = run_and_report(arguments.only, arguments.topology, &run_options, &mut report);
+    let run = run_and_report(arguments.only, arguments.topology, arguments.locks, &run_options, &mut report);
     let (text, has_passed) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
@@ -205,6 +210,7 @@ fn main() -> ExitCode {
 async fn run_and_report(
     only: Option<Only>,
     topology: keeping::Topology,
+    locks: u32,
     options: &RunOptions,
     report: &mut Report,
 ) -> (String, bool) {
@@ -214,7 +220,7 @@ async fn run_and_report(
         Some(Only::ReclaimLying) => reclaim::run(options, true).await,
         Some(Only::TrustDisk) => reclaim::disks::run(options).await,
         Some(Only::Pauses) => Box::pin(scenes::run(options)).await,
-        Some(Only::Crowd) => crowd::run(options).await,
+        Some(Only::Crowd) => crowd::run(options, locks as usize).await,
         _ => {
             Box::pin(run::run(options, report)).await;
             return (report.markdown(), report.violations.is_empty());

@@ -225,7 +225,8 @@ impl Kind {
             Kind::ClockBack | Kind::Replaced => 500..2_500,
             Kind::HeldBack | Kind::ProxyPaused | Kind::Stopped => 100..2_500,
             Kind::Inspectors => 500..5_000,
-            _ => 100..1_200,
+            // Up to twice the silence timeout.
+            _ => 100..2_000,
         }
     }
 }

@@ -20,11 +20,10 @@ use crate::record::Record;
 use crate::run::RunOptions;
 use crate::sentinels::{self, Sentinels};
 
-/// The proxies' `node_timeout_ms`: how long they wait for one primary's reply, in milliseconds.
-const NODE_TIMEOUT: u64 = 80;
-/// The proxies' interval for probing an idle connection to a primary, in milliseconds.
-const PROBE_INTERVAL: u64 = 200;
-const SILENCE_TIMEOUT: u64 = 500;
+// The proxy's defaults, in milliseconds.
+const NODE_TIMEOUT: u64 = 500;
+const PROBE_INTERVAL: u64 = 1_000;
+const SILENCE_TIMEOUT: u64 = 1_000;
 /// The proxies' shutdown grace period.
 const GRACE: u64 = 3_000;
 
@@ -349,22 +348,14 @@ fn server_options(clocks: Option<&Clocks>, index: usize) -> ServerOptions {
     }
 }
 
-/// Returns proxy options with short timeouts and a short maximum ttl, overridden by `settings`. Sets `new_set=wait`,
+/// Returns proxy options with a short maximum ttl, overridden by `settings`. Sets `new_set=wait`,
 /// because primaries that look unused may in fact have lost all their data.
 fn options<'a>(links: impl IntoIterator<Item = &'a Relay>, settings: &[(String, String)]) -> ProxyOptions {
-    let impatient = [
-        ("max_ttl_ms", max_ttl_ms(settings)),
-        ("node_timeout_ms", NODE_TIMEOUT),
-        ("silence_timeout_ms", SILENCE_TIMEOUT),
-        ("connect_timeout_ms", 300),
-        ("probe_interval_ms", PROBE_INTERVAL),
-        ("shutdown_grace_ms", GRACE),
-    ];
     // Use one malloc arena and trim it eagerly. Otherwise free memory cached per thread would look like a leak.
     let options = ProxyOptions::new(links.into_iter().map(Relay::address))
         .environment("MALLOC_ARENA_MAX", "1")
         .environment("MALLOC_TRIM_THRESHOLD_", "65536")
-        .set_all(&impatient)
+        .set_all(&[("max_ttl_ms", max_ttl_ms(settings)), ("shutdown_grace_ms", GRACE)])
         .set("new_set", "wait");
     settings.iter().fold(options, |options, (key, value)| options.set(key, value))
 }
