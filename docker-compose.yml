@@ -48,7 +48,7 @@ services:
 
   proxy:
     build: .
-    image: redlock-proxy:0.5.0
+    image: redlock-proxy:0.6.0
     # Loopback only: there is no password by default (see below), and a port that Docker publishes on all interfaces
     # bypasses the host's firewall.
     ports:
