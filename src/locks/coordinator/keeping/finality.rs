@@ -14,15 +14,25 @@ use crate::primary::{Count, SingleRound, operation};
 /// Collects the primaries whose vote passes a test.
 struct Confirmations<F> {
     nodes: NodeSet,
+    answered: NodeSet,
     confirms: F,
+}
+
+impl<F> Confirmations<F> {
+    fn new(confirms: F) -> Self {
+        Self { nodes: NodeSet::EMPTY, answered: NodeSet::EMPTY, confirms }
+    }
 }
 
 impl<F: Fn(NodeId, RepairVote) -> bool + Send + 'static> Count for Confirmations<F> {
     type Vote = RepairVote;
 
     fn count(&mut self, node: NodeId, vote: RepairVote, quorum: Quorum) -> bool {
-        if vote != RepairVote::Unknown && (self.confirms)(node, vote) {
-            self.nodes.insert(node);
+        if vote != RepairVote::Unknown {
+            self.answered.insert(node);
+            if (self.confirms)(node, vote) {
+                self.nodes.insert(node);
+            }
         }
         self.nodes.len() >= quorum.needed()
     }
@@ -64,14 +74,17 @@ impl Coordinator {
     ) -> Arc<SingleRound<Confirmations<F>>> {
         let operation =
             |ticket| operation::Repair { resource: resource.clone(), token: token.clone(), step, id: 0, ticket };
-        self.submit_to_all(|_| Confirmations { nodes: NodeSet::EMPTY, confirms }, timeout, operation)
+        self.submit_to_all(|_| Confirmations::new(confirms), timeout, operation)
     }
 
     async fn confirmed<F>(&self, round: &SingleRound<Confirmations<F>>) -> Result<(), NoQuorum>
     where
         Confirmations<F>: Count,
     {
-        let nodes = round.answer(|votes| votes.nodes).await;
-        if nodes.len() >= round.quorum.needed() { Ok(()) } else { Err(self.explain((nodes, round.reasons()))) }
+        let (nodes, answered) = round.answer(|votes| (votes.nodes, votes.answered)).await;
+        if nodes.len() >= round.quorum.needed() { Ok(()) } else { Err(self.explain((answered, round.reasons()))) }
     }
 }
+
+#[cfg(test)]
+mod tests;
