@@ -12,6 +12,8 @@ use tokio::time::sleep;
 
 const RENEW: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The longest delay with which the proxy counts a vote.
+const LATEST_REPLY: Duration = Duration::from_secs(5);
 /// How long before the end of the validity `run` terminates its job: its `--grace`, and its own margin.
 const RUN_LEAD: Duration = Duration::from_millis(100 + 200);
 
@@ -123,10 +125,12 @@ impl Holder {
 
     /// `deadline` came `lead` before the end of the last validity.
     fn lost(&self, deadline: Duration, lead: Duration, reply: String) -> Fate {
-        let patience = if matches!(self.way, Way::Rextend | Way::Adopted) {
-            Duration::from_millis(250)
-        } else {
-            Duration::from_secs(5)
+        let patience = match self.way {
+            Way::Rextend | Way::Adopted => Duration::from_millis(250),
+            // A reply has the validity that is left, and `run` counts it from its request. So a delay shortens the
+            // validity once, and two renewals must fit into the rest.
+            Way::Run => (self.validity().saturating_sub(lead + RETRY_DELAY) / 3).min(LATEST_REPLY),
+            Way::Session | Way::RextendWithin => LATEST_REPLY,
         };
         let confirmed = (deadline + lead).saturating_sub(self.validity());
         Fate::Lost(Loss { confirmed, deadline, ttl: self.ttl, patience }, reply)
