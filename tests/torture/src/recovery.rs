@@ -154,21 +154,24 @@ pub(crate) async fn clocks_agree(rig: &Rig, record: &Record) {
 }
 
 /// Detects leaks by comparing each proxy's resource use with that when it was first idle.
+///
+/// Memory is compared only between phases of one kind. A slow phase has thousands of operations in flight, and glibc
+/// keeps the pages that they have freed.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    first: BTreeMap<u32, Footprint>,
+    first: BTreeMap<(u32, bool), Footprint>,
     least_descriptors: Option<usize>,
 }
 
 impl Growth {
     /// Compares the resource usage of each idle proxy, given with its process ID, with its first measurement. Returns a
     /// description of each excessive growth.
-    pub(crate) fn check(&mut self, footprints: &[(u32, Footprint)]) -> Vec<String> {
+    pub(crate) fn check(&mut self, footprints: &[(u32, Footprint)], was_slow: bool) -> Vec<String> {
         let least = footprints.iter().map(|(_, footprint)| footprint.descriptors).min();
         let least = *self.least_descriptors.get_or_insert(least.unwrap_or_default());
         let mut grown = Vec::new();
         for (id, footprint) in footprints {
-            let first = self.first.entry(*id).or_insert(*footprint);
+            let first = self.first.entry((*id, was_slow)).or_insert(*footprint);
             if footprint.resident_bytes > first.resident_bytes + MEMORY_SLACK {
                 let (from, to) = (first.resident_bytes, footprint.resident_bytes);
                 grown.push(format!("process {id}, idle again, has grown from {from} to {to} bytes"));

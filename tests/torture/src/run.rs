@@ -109,7 +109,7 @@ async fn phases(run_options: &RunOptions, began: Instant, rig: &Arc<Rig>, record
     while report.phases < PHASES_AT_LEAST || began.elapsed() + run_options.lengths(report.phases as u64).0 < asked {
         run_phase(run_options, rig, record, report).await;
         let footprints = rig.footprints().await;
-        for grown in growth.check(&footprints) {
+        for grown in growth.check(&footprints, run_options.fault_mix.is_slow(report.phases as u64)) {
             record.report_violation(grown);
         }
         let witness = footprints[LONG_LIVED_PROXY].1;
