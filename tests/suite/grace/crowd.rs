@@ -88,7 +88,13 @@ async fn survives(name: &str, options: ProxyOptions, fault: impl Future) {
     let mut has_seen_grace = false;
     for number in (0..SESSIONS + JOBS).rev().cycle() {
         let reply = rival.call(&["RLOCK", &key(number), "30000"]).await;
-        assert!(!matches!(reply, Value::Array(_)), "{name}: a rival has lock {number}");
+        assert!(
+            !matches!(reply, Value::Array(_)),
+            "{name}: a rival has lock {number} after {:?}, and {} were reported lost\n{}",
+            began.elapsed(),
+            proxy.counter("session_lost").await,
+            proxy.log(),
+        );
         has_seen_grace |= format!("{reply:?}").contains("1010 held locks have been reclaimed");
         if has_seen_grace && proxy.counter("primaries_voting").await + other.counter("primaries_voting").await == 6 {
             break;
