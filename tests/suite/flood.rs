@@ -184,7 +184,8 @@ fn narrow(relays: &[Relay]) {
 #[tokio::test]
 async fn locks_are_still_granted_under_overload() {
     const CLIENTS: u64 = 200;
-    let rig = Rig::relayed(Kind::any(), 3, &[("node_timeout_ms", 500)]).await;
+    // Each link has the narrow bandwidth to itself.
+    let rig = Rig::relayed(Kind::any(), 3, &[("node_timeout_ms", 500), ("links_per_primary", 1)]).await;
     narrow(&rig.relays);
     // The numbers of grants and of refusals.
     let counts = Arc::new([const { AtomicU64::new(0) }; 2]);

@@ -125,7 +125,8 @@ async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     // The first line is a comment, except on Dragonfly.
     let fill = "--!df flags=allow-undeclared-keys\n\
-                for i = 1, 100000 do redis.call('set', 'many:' .. i, 'holder-' .. i, 'px', 600000) end";
+                local call = redis.acall or redis.call\n\
+                for i = 1, 100000 do call('set', 'many:' .. i, 'holder-' .. i, 'px', 600000) end";
     for server in rig.fleet.iter() {
         assert!(!server.command(&["EVAL", fill, "0"]).await.is_error());
     }

@@ -92,6 +92,10 @@ impl Stage {
         }
         let is_back = async || state(&self.rival, 1).await == quarantine.state();
         eventually(is_back, format_args!("it to answer after {forgetting:?}")).await;
+        // A server with threads has several links, which reconnect one by one.
+        let is_reached =
+            async || !format!("{:?}", self.rival.command(&["RINSPECT", &self.key]).await).contains("unknown");
+        eventually(is_reached, "the key's link to be connected").await;
     }
 }
 

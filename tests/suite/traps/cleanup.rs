@@ -183,6 +183,10 @@ async fn a_client_leaves(leave: fn(ByteClient)) {
         let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000)];
         let rig = Rig::relayed(kind, 3, &settings).await;
         let keys: Vec<String> = (0..PIPELINED).map(|_| unique_key("trap28")).collect();
+        // A link sends little until it has had a reply, and a server with threads has several.
+        for key in &keys {
+            rig.proxy.command(&["RINSPECT", key]).await;
+        }
         rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
         let mut client = rig.proxy.connect().await;
         for key in &keys {
