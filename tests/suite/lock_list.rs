@@ -126,9 +126,12 @@ async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     // The first line is a comment, except on Dragonfly.
     let fill = "--!df flags=allow-undeclared-keys\n\
                 local call = redis.acall or redis.call\n\
-                for i = 1, 100000 do call('set', 'many:' .. i, 'holder-' .. i, 'px', 600000) end";
+                for i = ARGV[1] + 1, ARGV[1] + 5000 do call('set', 'many:' .. i, 'holder-' .. i, 'px', 600000) end";
     for server in rig.fleet.iter() {
-        assert!(!server.command(&["EVAL", fill, "0"]).await.is_error());
+        // In parts, because a Dragonfly with several threads needs seconds for all of them.
+        for written in (0..100_000).step_by(5_000) {
+            assert!(!server.command(&["EVAL", fill, "0", &written.to_string()]).await.is_error());
+        }
     }
     let before = rig.proxy.footprint().resident_bytes;
     let bystander = Bystander::beside(&rig.proxy).await;
