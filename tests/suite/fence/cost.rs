@@ -1,9 +1,9 @@
 //! The cost of a fencing number: one more command in the same round trip, and a second round only if a counter is
 //! ahead.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use support::{ByteClient, Fleet, Kind, Server, Value, shared, unique_key};
+use support::{ByteClient, Fleet, Kind, Server, Value, eventually, shared, unique_key};
 
 use super::{Fenced, counter, hours_ahead, lock_and_release, release, second_rounds, set_counters, take};
 use crate::common::{LONGEST_TTL, Rig, every_primary_holds, no_primary_holds, patient, settled, start};
@@ -17,6 +17,12 @@ impl Monitor {
         for server in fleet.iter() {
             let mut client = server.connect().await;
             assert_eq!(client.call(&["MONITOR"]).await, Value::ok());
+            // Dragonfly replies before it starts to monitor.
+            let has_started = async || {
+                server.command(&["ECHO", "started"]).await;
+                !client.is_quiet_for(Duration::from_millis(10)).await
+            };
+            eventually(has_started, "MONITOR to show a command").await;
             monitors.push(Self(client));
         }
         monitors
