@@ -75,8 +75,11 @@ async fn a_primary_of_another_set_does_not_vote_and_is_left_as_it_is() {
                 why.iter().any(|(_, reason)| *reason == format!("of another set: {name}"))
             };
             eventually(names_the_set, "NOQUORUM to name the other set").await;
-            let told = format!("{:?}", proxy.command(&["RPRIMARIES"]).await);
-            assert!(told.contains("foreign") && told.contains(&format!("of another set: {name}")), "{told}");
+            let shows_the_set = async || {
+                let told = format!("{:?}", proxy.command(&["RPRIMARIES"]).await);
+                told.contains("foreign") && told.contains(&format!("of another set: {name}"))
+            };
+            eventually(shows_the_set, "RPRIMARIES to name the other set").await;
             assert_eq!(fleet[0].get(MARKER).await.as_deref(), Some(others.as_str()));
             for server in &fleet[..2] {
                 assert_eq!(server.command(&["SET", MARKER, &own_marker]).await, Value::ok());

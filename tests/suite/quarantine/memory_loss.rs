@@ -1,6 +1,6 @@
 //! A lock is held on two of three primaries, and one of the two loses its data.
 
-use support::{Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, eventually, unique_key};
+use support::{Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::{MARKER, Quarantine, markers, state};
 use crate::common::{LONGEST_TTL, Lock, granted, primary_field, reasons, start};
@@ -171,7 +171,13 @@ async fn set_restarted_under_a_running_proxy_is_quarantined() {
                 back == 3
             };
             eventually(again, "all to be connected again").await;
-            let reply = proxy.command(&["RLOCK", &key, LONGEST_TTL]).await;
+            // A primary with several threads has several links, and the key's own may be the last to reconnect.
+            let mut reply = Value::ok();
+            let is_connected = async || {
+                reply = proxy.command(&["RLOCK", &key, LONGEST_TTL]).await;
+                !(reply.is_error_with("NOQUORUM") && reply.text().contains(" connect"))
+            };
+            eventually(is_connected, "the key's links to be connected again").await;
             if quarantine == Quarantine::Off {
                 assert!(Lock::of(&reply).is_some(), "{reply:?}");
                 continue;
