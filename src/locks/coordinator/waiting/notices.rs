@@ -71,6 +71,11 @@ impl Coordinator {
     pub fn waiters(&self, resource: &Resource) -> usize {
         self.queues.waiters_for(resource)
     }
+
+    /// Returns the number of waiters for this lock at all proxies, as far as their notices show.
+    pub fn all_waiters(&self, resource: &Resource) -> usize {
+        self.waiters(resource) + usize::from(self.queues.has_remote_waiters(resource, self.clock.now()))
+    }
 }
 
 /// A guard that tells other proxies to grant no new shared locks, because shared holders are blocking a client that
