@@ -95,6 +95,20 @@ pub const NODE_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;
 pub const RENEWAL_GAP: Duration = Duration::from_millis(100);
 /// The time over which the load of renewals is averaged.
 pub const RENEWAL_LOAD_WINDOW: Duration = Duration::from_secs(1);
+/// How often the proxy with a lock's first waiter repeats its notice.
+pub const QUEUE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the proxies further back repeat theirs.
+pub const QUEUE_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// For how long after another proxy has had waiters for a lock its releases are still published.
+pub const REMOTE_WAITER_TTL: Duration = Duration::from_secs(5);
+/// How long a disconnected client's position in a wait queue is kept. Client libraries time out a read and retry.
+pub const QUEUE_POSITION_TTL: Duration = Duration::from_secs(10);
+/// Number of its first waiters that a proxy lists in a notice.
+pub const WAITERS_LISTED: usize = 16;
+/// Maximum number of other proxies that are tracked for one lock.
+pub const ROSTER_PEERS: usize = 4_096;
+/// Maximum number of positions that are kept for one lock.
+pub const ROSTER_POSITIONS: usize = 100_000;
 
 /// Number of hex digits of a token's SHA-256 digest that are shown to identify a lock's holder.
 pub const HOLDER_DIGITS: usize = 12;

@@ -6,9 +6,8 @@
 //! is withdrawn from every primary that may hold its token. A `Drop` implementation does that, so no code path can skip
 //! it.
 //!
-//! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join
-//! `wait_queues`, where only the head of each queue makes attempts (`waiting`). `notices` implements the messages that
-//! proxies exchange about their queues. `renewals` and `repair` keep held locks alive.
+//! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join its
+//! queue, which spans all proxies, and only its head makes attempts (`waiting`). `keeping` keeps held locks alive.
 
 mod acquire;
 mod admission;
@@ -28,7 +27,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::acquire::permits::PermitHints;
+use self::acquire::hints::Hints;
 pub use self::acquire::round::ValidityWindow;
 pub use self::acquire::{Acquired, Grant};
 use self::admission::Admission;
@@ -54,7 +53,7 @@ use self::waiting::queues::WaitQueues;
 use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
-use crate::limits::QUEUES_SCANNED;
+use crate::limits::{ATTEMPTS_DEFAULT, QUEUES_SCANNED};
 use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
 use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
 use crate::settings::{LockLimits, SessionConfig};
@@ -89,7 +88,7 @@ pub struct Coordinator {
     history: History,
     /// Whether `stats` or `history` has any pattern.
     is_observed: AtomicBool,
-    permit_hints: PermitHints,
+    hints: Arc<Hints>,
 }
 
 impl Coordinator {
@@ -106,19 +105,18 @@ impl Coordinator {
             nodes.is_empty() || nodes.len() == rules.quorum.total(),
             "one node for each primary that the quorum counts"
         );
-        let queues = WaitQueues::new(rules.queues, rules.quorum, clock, Arc::clone(&counters));
         let admission = Admission::new(&nodes, Arc::clone(&counters));
         let (session_limits, permit_scans) =
             (SessionLimits::new(&rules.sessions), tokio::sync::Mutex::new(Instant::now()));
-        Arc::new(Self {
+        Arc::new_cyclic(|coordinator| Self {
             nodes: nodes.into(),
             rules,
             max_ttl_ms: rules.max_ttl.as_millis().into(),
             longest_ms: rules.longest(rules.max_ttl).into(),
             clock,
             entropy,
+            queues: WaitQueues::new(coordinator.clone(), &rules, clock, Arc::clone(&counters)),
             counters,
-            queues,
             adopted_queues: KeyQueues::default(),
             admission,
             leases: Leases::default(),
@@ -132,7 +130,7 @@ impl Coordinator {
             stats: OnceLock::new(),
             history: History::new(rules.sender),
             is_observed: AtomicBool::new(false),
-            permit_hints: PermitHints::new(),
+            hints: Arc::default(),
         })
     }
 
@@ -170,6 +168,11 @@ impl Coordinator {
 
     fn attempt_timeout(&self, ttl: Ttl) -> Duration {
         ttl.attempt_timeout(self.rules.node_timeout, self.rules.drift)
+    }
+
+    /// Returns how long the request's rounds wait for a vote. With WAIT, late votes count.
+    fn vote_timeout(&self, request: &AcquireRequest) -> Duration {
+        request.ttl.attempt_timeout(self.rules.node_timeout.max(request.wait), self.rules.drift)
     }
 
     fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
@@ -225,6 +228,11 @@ pub struct Rules {
 }
 
 impl Rules {
+    /// Whether a split vote is refused after `attempts`, instead of being settled.
+    fn limits_attempts(&self) -> bool {
+        u64::from(self.attempts) != ATTEMPTS_DEFAULT
+    }
+
     fn bounds(&self) -> SafetyBounds {
         SafetyBounds { node_timeout: self.node_timeout, drift: self.drift }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::clock::system_nanos;
 use crate::limits::{ENTROPY_POOL_BYTES, ENTROPY_POOL_NANOS, TOKEN_RANDOM_BYTES};
+use crate::lock::Token;
 
 /// A source of random bytes. Tokens are only as unique and unguessable as this source.
 pub trait Entropy: Send + Sync + fmt::Debug {
@@ -12,8 +13,14 @@ pub trait Entropy: Send + Sync + fmt::Debug {
 
     /// The bytes of a new token: 128 random bits, then their [checksum](token_checksum).
     fn token_bytes(&self) -> [u8; TOKEN_RANDOM_BYTES] {
+        self.token_bytes_for(1)
+    }
+
+    /// The bytes of a new token that [shows](Token::mark_keys) the number of its keys.
+    fn token_bytes_for(&self, keys: usize) -> [u8; TOKEN_RANDOM_BYTES] {
         let mut bytes = [0; TOKEN_RANDOM_BYTES];
         self.fill(&mut bytes);
+        Token::mark_keys(&mut bytes, keys);
         let checksum = token_checksum(&bytes);
         bytes[TOKEN_RANDOM_BYTES - checksum.len()..].copy_from_slice(&checksum);
         bytes

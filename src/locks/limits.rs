@@ -55,7 +55,7 @@ pub const OWNER_TURN_BACKOFF: Duration = Duration::from_millis(2);
 /// Pause after each chunk of a scan through all permits of a semaphore. Another client's lock operation then waits for
 /// one chunk at most, and even continuous scans leave the primaries and the proxy free most of the time.
 pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);
-/// Maximum number of semaphores that are remembered as mostly free, so that a permit is tried without a read.
+/// Number of slots for hints of each kind, such as that a semaphore is mostly free.
 pub const PERMIT_HINTS: usize = 4_096;
 /// Maximum number of holders of a shared lock that a primary lists, those with the latest expiry. The others are only
 /// counted.
@@ -179,10 +179,10 @@ pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);
 pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Maximum backoff between two attempts of the head of a wait queue.
 pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(1);
-/// How long a proxy remembers that another proxy waits for a lock. That proxy repeats its notice with each attempt.
-pub const REMOTE_WAITER_TTL: Duration = Duration::from_secs(5);
-/// How long a disconnected client's position in a wait queue is kept. Client libraries time out a read and retry.
-pub const QUEUE_POSITION_TTL: Duration = Duration::from_secs(10);
+/// How long rivals may keep a request without WAIT undecided.
+pub const RACE_MAX_DURATION: Duration = Duration::from_secs(5);
+/// The default of `attempts`, which stands for no limit: a race is settled, however many attempts that takes.
+pub const ATTEMPTS_DEFAULT: u64 = 3;
 
 /// The shortest pause between periodic rehearsals of a restart.
 pub const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
@@ -194,9 +194,6 @@ pub const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(60);
 pub const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The first and the longest wait for a script on a server whose scripts hang.
 pub const SCRIPT_HANG_WAITS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(3_600)];
-/// Minimum interval between two notices in which a proxy tells the others that it has waiters for the same lock,
-/// however often its waiters are woken.
-pub const QUEUE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a listing of locks waits for the primaries to have capacity for its next read.
 pub const ADMISSION_LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -221,8 +218,7 @@ pub const REMOTE_WAITER_LOCKS: usize = 65_536;
 /// For one lock, the maximum number of other proxies that this proxy remembers as having a client that waits for
 /// exclusive access and is blocked by shared holders.
 pub const REMOTE_WRITERS: usize = 64;
-/// For fairness between proxies: once this proxy's waiters have won a lock this many times in a row while another proxy
-/// was waiting, they pause so that the other proxy can win it.
+/// After this many grants in a row, a queue may pause for waiters that take no part in it.
 pub const CONSECUTIVE_GRANTS: u32 = 16;
 
 /// Initial backoff before the proxy reconnects to a primary. It doubles after each failure, with jitter.

@@ -510,6 +510,14 @@ impl LockNode for Primary {
         &self.address
     }
 
+    fn name(&self) -> &str {
+        self.locator.address.name().unwrap_or(&self.address)
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        (self.state() == PrimaryState::Up).then(|| self.inboxes[0].status.round_trip())
+    }
+
     fn submit(&self, operation: Operation, timeout: Duration) {
         if let Some(members) = self.members.as_ref().filter(|members| members.may_refuse_attempts()) {
             return self.submit_unless_refused(members, operation, timeout);
@@ -619,6 +627,16 @@ impl LockNode for Primary {
 pub trait LockNode: Send + Sync + 'static {
     /// The primary's address, as shown in error messages.
     fn address(&self) -> &str;
+
+    /// The name by which all proxies know this member.
+    fn name(&self) -> &str {
+        self.address()
+    }
+
+    /// The usual round trip; `None` while the primary does not vote.
+    fn round_trip(&self) -> Option<Duration> {
+        None
+    }
 
     /// Queues `operation` without blocking. Its vote is cast within `timeout`. Operations on the same resource take
     /// effect in submission order.

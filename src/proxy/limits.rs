@@ -261,7 +261,6 @@ pub const RUN_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const MAX_WAIT_MS: RangeInclusive<u64> = 0..=86_400_000;
 pub const MAX_WAIT_MS_DEFAULT: u64 = 3_600_000;
 pub const ATTEMPTS: RangeInclusive<u64> = 1..=100;
-pub const ATTEMPTS_DEFAULT: u64 = 3;
 pub const RETRY_DELAY_MS: RangeInclusive<u64> = 1..=10_000;
 pub const RETRY_DELAY_MS_DEFAULT: u64 = 25;
 pub const UPSTREAM_CONNECT_TIMEOUT_MS: RangeInclusive<u64> = 1..=600_000;

@@ -74,6 +74,14 @@ impl LockNode for Node {
         self.production.address()
     }
 
+    fn name(&self) -> &str {
+        self.production.name()
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        self.production.round_trip()
+    }
+
     fn free_capacity(&self) -> Option<usize> {
         self.production.free_capacity()
     }

@@ -306,6 +306,18 @@ impl AcquireTally {
         self.classes().any(|class| *class == VoteClass::Held(Holder::Shared))
     }
 
+    /// Returns this primary's vote, or `None` while it is pending.
+    pub fn vote(&self, node: NodeId) -> Option<AcquireVote> {
+        Some(match &self.classes[node.index()] {
+            VoteClass::Granted => AcquireVote::Granted,
+            VoteClass::Own(value) => AcquireVote::Held(Holder::Value(value.clone())),
+            VoteClass::Held(holder) => AcquireVote::Held(holder.clone()),
+            VoteClass::Silent => AcquireVote::Silent,
+            VoteClass::Unsent => AcquireVote::Unsent,
+            VoteClass::Pending => return None,
+        })
+    }
+
     /// Returns the name of this primary's current vote, for logs.
     pub fn vote_name(&self, node: NodeId) -> &'static str {
         match self.classes[node.index()] {

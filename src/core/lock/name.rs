@@ -234,6 +234,27 @@ impl Token {
         without_suffix(record).last_chunk::<TOKEN_HEX_DIGITS>().map_or(record, |digits| &digits[..GRANT_DIGITS])
     }
 
+    /// Writes the number of an attempt's keys into the `random` bytes of its token. With several keys, the digits start
+    /// with `ff` and that number, or 0 if it exceeds 15. With one, they never start with `ff`.
+    pub fn mark_keys(random: &mut [u8; TOKEN_RANDOM_BYTES], keys: usize) {
+        if keys == 1 {
+            random[0] = random[0].min(0xfe);
+        } else {
+            random[0] = 0xff;
+            random[1] = random[1] & 15 | u8::try_from(keys << 4).unwrap_or(0);
+        }
+    }
+
+    /// Returns the [number of keys](Self::mark_keys) that the attempt which wrote `record` needs, or `usize::MAX` if
+    /// they are many. Another program's token may seem to need several, which only delays a refusal.
+    pub fn keys_of(record: &[u8]) -> usize {
+        match record.last_chunk::<TOKEN_HEX_DIGITS>() {
+            Some([b'f', b'f', b'0', ..]) => usize::MAX,
+            Some([b'f', b'f', digit, ..]) => char::from(*digit).to_digit(16).map_or(1, |keys| keys as usize),
+            _ => 1,
+        }
+    }
+
     /// Returns the client's value if `record` belongs to an adopted lock. See [`Owner::of_value`].
     pub fn value_in(record: &[u8]) -> Option<&[u8]> {
         split_signed(record, is_value_digits)

@@ -71,6 +71,10 @@ impl Permits {
     /// The maximum number of permits.
     pub const MAX: Self = Self(NonZeroU16::new(PERMITS).expect("not zero"));
 
+    pub fn count(self) -> usize {
+        self.0.get().into()
+    }
+
     /// Returns the number of the permit that `random` selects.
     pub fn any(self, random: u64) -> u16 {
         u16::try_from(random % u64::from(self.0.get())).unwrap_or(0)
@@ -124,12 +128,22 @@ impl PermitsSeen {
             let index = usize::try_from(random % candidates.len() as u64).unwrap_or(0);
             return candidates.get(index).map_or(PermitChoice::Held, |(number, _)| PermitChoice::Try(*number));
         }
-        let is_split = |number: u16| {
-            let mut holders = self.holders(number);
+        if self.contested(tried).is_some() { PermitChoice::Split } else { PermitChoice::Held }
+    }
+
+    /// Returns a permit that is not in `tried`, and on whose holder the replies disagree.
+    pub fn contested(&self, tried: &[u16]) -> Option<u16> {
+        let is_split = |number: &u16| {
+            let mut holders = self.holders(*number);
             let first = holders.next();
             holders.any(|holder| Some(holder) != first)
         };
-        if untried().any(is_split) { PermitChoice::Split } else { PermitChoice::Held }
+        self.numbers().filter(is_split).find(|number| !tried.contains(number))
+    }
+
+    /// Returns the number of permits that are free on a quorum.
+    pub fn free(&self, quorum: Quorum) -> usize {
+        self.numbers().filter(|number| self.holders(*number).filter(Option::is_none).count() >= quorum.needed()).count()
     }
 
     /// Returns whether at least half of the permits that were read will still be free after one more is acquired. A

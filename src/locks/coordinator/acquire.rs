@@ -4,26 +4,30 @@
 //! The first round that fails decides the attempt, and dropping the attempt withdraws all of its records. No lock is
 //! held while waiting for another, so two commands with overlapping keys cannot deadlock.
 
+pub(super) mod contest;
+pub(super) mod hints;
 pub(super) mod permits;
 pub(super) mod round;
 
 use std::fmt;
 use std::future::poll_fn;
 use std::iter::once;
+use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
+use self::contest::{Contest, Rounds, record_id};
 use super::acquire::round::{AcquireRound, Work};
 use super::admission::count_failure;
 use super::keeping::leases::BoundLock;
 use super::keeping::repair::Repairable;
 use super::retry::MembershipBackoff;
 use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
-use crate::backoff::Backoff;
 use crate::clock;
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{Binding, ValidityWindow};
@@ -46,8 +50,7 @@ pub(super) struct AttemptOptions {
 #[derive(Debug)]
 pub enum Acquired<G = Grant> {
     Granted(G),
-    /// The lock was refused: another client holds it, or in every attempt competing clients split the votes so that
-    /// none had a quorum.
+    /// The lock was refused: it is held, an earlier waiter is queued for it, or lasting records block it.
     Refused,
     NoQuorum(NoQuorum),
     /// The request could not join the wait queue, because the limit on waiting requests has been reached.
@@ -61,53 +64,55 @@ pub enum Acquired<G = Grant> {
 }
 
 impl Coordinator {
-    /// Acquires the lock: with WAIT by waiting in its queue, and otherwise with at most the configured number of
-    /// `attempts`. A client that has disconnected gets one attempt, and may not take over a lock that its owner already
-    /// holds.
+    /// Acquires the lock: with WAIT by waiting in its queue, and otherwise by settling any race for it. A client that has
+    /// disconnected gets one attempt, and may not take over a lock that its owner already holds.
     pub async fn acquire(self: Arc<Self>, request: AcquireRequest, client: Arc<ClientPresence>) -> Acquired {
         // Both queue paths are boxed to keep this future small: usually there are no waiters.
         if !request.wait.is_zero() {
             return Box::pin(self.acquire_in_queue(request, client)).await;
         }
-        if self.queues.has_queues()
-            && let Some(decided) = Box::pin(self.answer_from_queue(&request, &client)).await
-        {
-            return self.counted(&request, decided, &client);
+        let mut reserved = 0;
+        if self.queues.knows_waiters() {
+            match Box::pin(self.yield_to_waiters(&request, &client)).await {
+                ControlFlow::Continue(permits) => reserved = permits,
+                ControlFlow::Break(decided) => return self.counted(&request, decided, &client),
+            }
         }
-        if request.kind.is_shared() && self.queues.has_blocked_remote_writer(&request.resources) {
-            return self.counted(&request, Decided::Held, &client);
-        }
-        let (mut backoff, mut membership_backoff) =
-            (Backoff::new(self.rules.retry_delay), MembershipBackoff::default());
-        let (mut number, mut previous) = (1, None::<Box<Decided>>);
+        let mut membership_backoff = MembershipBackoff::default();
+        let (mut contest, mut previous) = (None::<Box<Contest>>, None::<Box<Decided>>);
         loop {
             if let Err(reason) = self.enter(&client, &request.resources).await {
-                return self.counted(&request, Decided::Unsettled(AcquireVerdict::NoQuorum, reason), &client);
+                return self.counted(&request, Decided::no_quorum(reason), &client);
             }
             // The client may have left while the retry waited for admission.
             if let Some(previous) = previous.take_if(|_| client.has_left()) {
                 return self.counted(&request, *previous, &client);
             }
-            let is_first = number == 1;
+            let is_first = contest.is_none();
             let decided = match request.kind.permits() {
+                None if previous.is_none() && self.reads_first(&request) && Box::pin(self.is_taken(&request)).await => {
+                    Decided::Held
+                }
                 None => {
                     self.decide(self.start_attempt(&request, AttemptOptions { is_first, wants_ttl: false }), &client)
                         .await
                 }
-                Some(permits) => Box::pin(self.acquire_permit(&request, permits, is_first, &client)).await,
+                Some(permits) => Box::pin(self.acquire_permit(&request, (permits, reserved), is_first, &client)).await,
             };
             let should_retry = match &decided {
                 _ if client.has_left() => false,
                 Decided::Unsettled(_, reason) => {
                     reason.is_transient() && Box::pin(membership_backoff.pause()).await && !client.has_left()
                 }
-                Decided::Split if number < self.rules.attempts => {
-                    Box::pin(sleep(backoff.next_with_full_jitter(self.entropy.jitter()))).await;
-                    (number, membership_backoff) = (number + 1, MembershipBackoff::default());
-                    self.counters.rlock_split_retries.add(u64::from(!client.has_left()));
-                    !client.has_left()
+                Decided::Split(rounds) => {
+                    let contest = contest.get_or_insert_with(|| Box::new(Contest::new(rounds[0].window.started)));
+                    if let Some(settled) = Box::pin(self.settle(contest, &request, rounds, &client)).await {
+                        return self.counted(&request, settled, &client);
+                    }
+                    membership_backoff = MembershipBackoff::default();
+                    true
                 }
-                Decided::Granted(_) | Decided::Held | Decided::Split => false,
+                Decided::Granted(_) | Decided::Held => false,
             };
             if !should_retry {
                 return self.counted(&request, decided, &client);
@@ -121,7 +126,7 @@ impl Coordinator {
         clock::read_once(|| {
             let (ttl, number) = (request.ttl, request.kind.is_fenced().then(|| self.fence_clock()));
             let attempt = self.new_attempt(request, number, options);
-            let timeout = self.attempt_timeout(ttl);
+            let timeout = attempt.timeout;
             let wants_ttl = options.wants_ttl;
             for KeyAttempt { resource, round, .. } in attempt.keys() {
                 for (id, node) in self.nodes(round.quorum) {
@@ -148,15 +153,12 @@ impl Coordinator {
         let attempt =
             self.new_attempt(request, request.kind.is_fenced().then(|| self.fence_clock()), AttemptOptions::default());
         for KeyAttempt { resource, round, .. } in attempt.keys() {
-            for (id, _) in self.nodes(round.quorum) {
-                self.submit(
-                    id,
-                    operation::Inspect { resource: resource.clone(), ticket: round.inspect_ticket(id) },
-                    request.ttl,
-                );
+            for (id, node) in self.nodes(round.quorum) {
+                let read = operation::Inspect { resource: resource.clone(), ticket: round.inspect_ticket(id) };
+                node.submit(read.into(), attempt.timeout);
             }
         }
-        self.decide(attempt, client).await
+        self.decide_late(attempt, client).await
     }
 
     /// Creates an attempt with a new token, without sending anything. The lock's validity is counted from now. `number`
@@ -167,7 +169,7 @@ impl Coordinator {
         number: Option<FenceNumber>,
         options: AttemptOptions,
     ) -> Attempt {
-        let (owner, random) = (request.owner.as_ref(), self.entropy.token_bytes());
+        let (owner, random) = (request.owner.as_ref(), self.entropy.token_bytes_for(request.resources.len()));
         let token =
             if request.kind.is_shared() { Token::sign_shared(owner, random) } else { Token::sign(owner, random) };
         self.attempt_with(token, request, number, options)
@@ -198,6 +200,7 @@ impl Coordinator {
             kept: false,
             first: options.is_first,
             waited_ms: 0,
+            timeout: self.vote_timeout(request),
         }
     }
 
@@ -211,16 +214,30 @@ impl Coordinator {
                 if attempt.keys().any(|key| key.round.took_over())
                     && let Err(reason) = Box::pin(self.revoke_repairs(&attempt)).await
                 {
-                    return Decided::Unsettled(AcquireVerdict::NoQuorum, reason);
+                    return Decided::no_quorum(reason);
                 }
                 return Decided::Granted(attempt);
             }
-            AcquireVerdict::Held => Decided::Held,
-            AcquireVerdict::Split => Decided::Split,
+            AcquireVerdict::Held | AcquireVerdict::Split => self.refusal(&attempt, &key.round, verdict),
             _ => Decided::Unsettled(verdict, Box::pin(self.failure_reason(&key.round, verdict)).await),
         };
         self.log_attempt([key], &attempt.token, verdict);
         decided
+    }
+
+    /// Like [`decide`](Self::decide), for an attempt whose late votes may count. They are awaited only while no quorum
+    /// has answered, so that a silent minority delays it no longer than any other attempt.
+    pub(super) async fn decide_late(&self, attempt: Attempt, client: &ClientPresence) -> Decided {
+        let interval = self.rules.node_timeout;
+        let rounds = (attempt.timeout > interval).then(|| attempt.rounds());
+        let mut deciding = pin!(self.decide(attempt, client));
+        let Some(rounds) = rounds else { return deciding.await };
+        loop {
+            match timeout(interval, &mut deciding).await {
+                Ok(decided) => return decided,
+                Err(_) => rounds.iter().for_each(|round| round.time_out_minority(interval)),
+            }
+        }
     }
 
     /// Waits for the attempt's verdict, and returns it with the key that decided it. Meanwhile sends any further
@@ -251,14 +268,14 @@ impl Coordinator {
                         }
                     }
                     for (key, found) in attempt.keys().zip(found) {
-                        self.take_over_records(key, &attempt.token, found);
+                        self.take_over_records(attempt, key, found);
                     }
                 }
                 Work::Raise(number, nodes) => {
                     if !std::mem::replace(&mut has_retried_raise, true) {
                         self.counters.fences_second_round.increment();
                     }
-                    self.retry_raise(key, &attempt.token, number, nodes);
+                    self.retry_raise(attempt, key, number, nodes);
                 }
             }
         }
@@ -274,13 +291,19 @@ impl Coordinator {
         AcquireVerdict::Granted
     }
 
-    fn take_over_records(&self, key: &KeyAttempt, token: &Token, found: Vec<(NodeId, Bytes)>) {
+    fn take_over_records(
+        &self,
+        Attempt { token, timeout, .. }: &Attempt,
+        key: &KeyAttempt,
+        found: Vec<(NodeId, Bytes)>,
+    ) {
         let (ttl, nodes) = (key.round.window.ttl, found.iter().map(|(id, _)| *id).collect());
         let number = key.round.number_for_take_over(nodes, || self.fence_clock());
         for (id, found) in found {
             let (resource, token, ticket) = (key.resource.clone(), token.clone(), key.round.take_over_ticket(id));
             let raise = number.map(|number| self.raise(number, key.round.raise_ticket(id)));
-            self.submit(id, operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket }, ttl);
+            let take_over = operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket };
+            self.nodes[id.index()].submit(take_over.into(), *timeout);
         }
     }
 
@@ -290,9 +313,13 @@ impl Coordinator {
     /// A clock is unknown only if its primary was never connected. If none ever was, the lock cannot be acquired
     /// anyway, so falling back to the smallest number is harmless.
     fn fence_clock(&self) -> FenceNumber {
+        self.median_clock().and_then(FenceNumber::new).unwrap_or(FenceNumber::SMALLEST)
+    }
+
+    /// Returns the lower median of the primaries' clocks, as Unix time in microseconds.
+    pub(super) fn median_clock(&self) -> Option<u64> {
         let now = self.clock.now();
-        let clocks = self.nodes.iter().filter_map(|node| node.wall_clock(now));
-        WallClock::lower_median(clocks).and_then(FenceNumber::new).unwrap_or(FenceNumber::SMALLEST)
+        WallClock::lower_median(self.nodes.iter().filter_map(|node| node.wall_clock(now)))
     }
 
     #[expect(clippy::unnecessary_box_returns, reason = "operations carry it boxed, since most have none")]
@@ -302,14 +329,17 @@ impl Coordinator {
 
     /// Asks `nodes`, which granted the lock, to raise its fencing counter to `number`, after no quorum accepted a lower
     /// number.
-    fn retry_raise(&self, key: &KeyAttempt, token: &Token, number: FenceNumber, nodes: NodeSet) {
+    fn retry_raise(
+        &self,
+        Attempt { token, timeout, .. }: &Attempt,
+        key: &KeyAttempt,
+        number: FenceNumber,
+        nodes: NodeSet,
+    ) {
         for id in nodes.iter() {
             let raise = self.raise(number, key.round.raise_retry_ticket(id, number));
-            self.submit(
-                id,
-                operation::Raise { resource: key.resource.clone(), token: token.clone(), raise },
-                key.round.window.ttl,
-            );
+            let raise = operation::Raise { resource: key.resource.clone(), token: token.clone(), raise };
+            self.nodes[id.index()].submit(raise.into(), *timeout);
         }
     }
 
@@ -327,14 +357,17 @@ impl Coordinator {
         if matches!(decided, Decided::Granted(_))
             && let Some(max_ttl) = self.exceeded_max_ttl(request)
         {
-            decided = Decided::Unsettled(AcquireVerdict::NoQuorum, NoQuorum::ttl_above(max_ttl));
+            decided = Decided::no_quorum(NoQuorum::ttl_above(max_ttl));
         }
         let (counters, several) = (&*self.counters, request.is_multi_key());
         if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
             attempt.keys().for_each(|key| self.follow_up(key, &attempt.token));
         }
         match &decided {
-            Decided::Granted(_) if several => counters.rmlock_granted.increment(),
+            Decided::Granted(attempt) if several => {
+                self.hints.lasting.insert(record_id(attempt.token.as_bytes()));
+                counters.rmlock_granted.increment();
+            }
             Decided::Granted(Attempt { key, .. }) => {
                 let kinds = [
                     (true, &counters.rlock_granted),
@@ -345,8 +378,8 @@ impl Coordinator {
                 ];
                 kinds.iter().filter(|(is_one, _)| *is_one).for_each(|(_, counter)| counter.increment());
             }
-            Decided::Held | Decided::Split if several => counters.rmlock_refused.increment(),
-            Decided::Held | Decided::Split => counters.rlock_refused.increment(),
+            Decided::Held | Decided::Split(_) if several => counters.rmlock_refused.increment(),
+            Decided::Held | Decided::Split(_) => counters.rlock_refused.increment(),
             Decided::Unsettled(_, reason) if several => count_failure(counters, reason, &counters.rmlock_noquorum),
             Decided::Unsettled(AcquireVerdict::TooLate, _) => counters.rlock_too_late.increment(),
             Decided::Unsettled(AcquireVerdict::Abandoned, _) => counters.rlock_abandoned.increment(),
@@ -357,7 +390,7 @@ impl Coordinator {
         }
         match decided {
             Decided::Granted(attempt) => Acquired::Granted(Grant(attempt)),
-            Decided::Held | Decided::Split => Acquired::Refused,
+            Decided::Held | Decided::Split(_) => Acquired::Refused,
             Decided::Unsettled(_, reason) => Acquired::NoQuorum(reason),
         }
     }
@@ -368,10 +401,17 @@ impl Coordinator {
 pub(crate) enum Decided {
     Granted(Attempt),
     Held,
-    Split,
+    /// Rivals are in the way, but none is known to hold the lock.
+    Split(Rounds),
     /// The lock was neither granted nor refused: there was no quorum, the votes came too late, or the client
     /// disconnected. The verdict says which, and the second field is the error for the client.
     Unsettled(AcquireVerdict, NoQuorum),
+}
+
+impl Decided {
+    pub(crate) fn no_quorum(reason: NoQuorum) -> Self {
+        Self::Unsettled(AcquireVerdict::NoQuorum, reason)
+    }
 }
 
 /// One attempt to acquire locks, acting as a guard for its records on the primaries. Unless the lock is handed to the
@@ -388,6 +428,8 @@ pub(crate) struct Attempt {
     first: bool,
     /// How long the request has waited in a queue.
     pub(super) waited_ms: u32,
+    /// How long each of its requests waits for a vote.
+    timeout: Duration,
 }
 
 /// The state of an attempt for one of its keys.
@@ -401,6 +443,10 @@ pub(crate) struct KeyAttempt {
 impl Attempt {
     pub(super) fn keys(&self) -> impl Iterator<Item = &KeyAttempt> {
         once(&self.key).chain(&self.more_keys)
+    }
+
+    fn rounds(&self) -> Rounds {
+        self.keys().map(|key| Arc::clone(&key.round)).collect()
     }
 
     /// Returns what the attempt must do next and for which key: finish, take over, or retry with a higher fencing

@@ -249,7 +249,7 @@ impl Coordinator {
 
     /// Returns the error for a request that timed out waiting for admission: either the primaries are busy, or too few
     /// are responding to form a quorum.
-    fn timeout_error(&self) -> NoQuorum {
+    pub(super) fn timeout_error(&self) -> NoQuorum {
         let (quorum, timeout) = (self.quorum(), self.rules.node_timeout);
         // Shorter than the whole wait: the requests that use up the capacity may have been written after it began.
         let silence = timeout * 3 / 4;

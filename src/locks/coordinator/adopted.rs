@@ -33,10 +33,13 @@ use self::key_queue::KeyGuard;
 pub(super) use self::key_queue::KeyQueues;
 use self::proposal::{Proposal, Proposed};
 use self::take::TakeOutcome;
+use super::acquire::Decided;
+use super::acquire::contest::{Contest, Rounds};
+use super::acquire::hints::hash_keys;
 use super::inspect::Records;
 use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
-use super::{ClientPresence, Coordinator, NoQuorum};
+use super::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::backoff::Backoff;
 use crate::coordinator::release::WakeWaiters;
@@ -113,6 +116,7 @@ impl Coordinator {
             guard: None,
             refusal: None,
             registered: None,
+            contest: None,
             has_attempted: false,
             releases: false,
         };
@@ -168,6 +172,8 @@ struct Execution<'a> {
     /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
     /// detected. Holds the registration, and the primaries that stored it.
     registered: Option<(Registration, NodeSet)>,
+    /// The race for the key, after a split vote.
+    contest: Option<Box<Contest>>,
     has_attempted: bool,
     /// Whether the command releases the lock, in which case it is retried even after its client has disconnected.
     releases: bool,
@@ -270,6 +276,7 @@ impl Execution<'_> {
     async fn try_on_free(&mut self) -> Tried {
         let (coordinator, resource) = (self.coordinator, &self.code.resource);
         self.guard = None;
+        coordinator.hints.read_first.remove(hash_keys([resource]));
         // Nothing is left to release, so a client that has left is no longer worth a retry.
         self.releases = false;
         if let Some(watch) = self.code.watch.as_ref().filter(|watch| self.code.name == "watch" && watch.is_new()) {
@@ -299,18 +306,38 @@ impl Execution<'_> {
 
     /// Tries to acquire the lock if `evaluated`, the result of running the command against a free key, sets the key.
     /// Otherwise returns that result as it is. Returns `Ok(None)` if the key must be read again.
-    async fn take(&mut self, evaluated: Evaluated) -> Tried {
-        let KeyChange::Take(value, asked_ms) = &evaluated.change else { return Ok(unchanged(evaluated)) };
-        let mut request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
-        request.start_by = self.start_by(evaluated.count_change)?;
-        let is_first = !std::mem::replace(&mut self.has_attempted, true);
-        match self.coordinator.take_adopted(&request, is_first, self.client).await? {
-            TakeOutcome::Granted(lock) => Ok(Some(Served { evaluated, lock })),
-            TakeOutcome::Held if self.refusal.is_some() => {
-                self.count_refusal();
-                Ok(self.refusal.take().and_then(unchanged))
+    async fn take(&mut self, mut evaluated: Evaluated) -> Tried {
+        loop {
+            let KeyChange::Take(value, asked_ms) = &evaluated.change else { return Ok(unchanged(evaluated)) };
+            let mut request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
+            request.start_by = self.start_by(evaluated.count_change)?;
+            let is_first = !std::mem::replace(&mut self.has_attempted, true);
+            if is_first && self.coordinator.reads_first(&request.acquire) && !self.client.has_left() {
+                self.coordinator.admit_read(self.client, &self.code.resource).await.map_err(Unserved::NotRun)?;
+                return Ok(None);
             }
-            TakeOutcome::Held | TakeOutcome::Lost => Ok(None),
+            match self.coordinator.take_adopted(&request, is_first, self.client).await? {
+                TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
+                TakeOutcome::Held if self.refusal.is_some() => {
+                    self.count_refusal();
+                    return Ok(self.refusal.take().and_then(unchanged));
+                }
+                TakeOutcome::Split(rounds) if Box::pin(self.settle(&request.acquire, &rounds)).await? => {}
+                TakeOutcome::Held | TakeOutcome::Lost | TakeOutcome::Split(_) => return Ok(None),
+            }
+            // The code may depend on the time.
+            evaluated = self.evaluate(None)?;
+        }
+    }
+
+    /// Waits after a split vote, and returns whether to attempt again. Otherwise a read decides the reply, which may
+    /// depend on the holder's value.
+    async fn settle(&mut self, request: &AcquireRequest, rounds: &Rounds) -> Result<bool, Unserved> {
+        let contest = self.contest.get_or_insert_with(|| Box::new(Contest::new(rounds[0].window.started)));
+        match self.coordinator.settle(contest, request, rounds, self.client).await {
+            None => Ok(!self.coordinator.rules.limits_attempts() || !self.coordinator.is_past(Some(self.deadline))),
+            Some(Decided::Unsettled(_, reason)) => Err(Unserved::NotRun(reason)),
+            Some(_) => Ok(false),
         }
     }
 

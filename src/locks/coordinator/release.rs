@@ -162,7 +162,7 @@ impl Coordinator {
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
         let until = now.after(self.longest());
-        let notice = self.release_notice(resource, now);
+        let notice = self.release_notice(resource);
         let has_grace = self.has_grace();
         for (id, node) in self.nodes(quorum) {
             let mut ticket = Some(round.ticket(id));
@@ -233,7 +233,7 @@ impl Coordinator {
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
         let until = now.after(self.longest());
-        let notice = if wake == WakeWaiters::Yes { self.release_notice(resource, now) } else { None };
+        let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
         for id in targets {
             let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
             let release = operation::Release { resource, token, until, notice, successor: None, ticket: None };

@@ -11,6 +11,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
@@ -21,8 +22,10 @@ use super::link::{RECONNECT_BACKOFF, Settings};
 use super::members::OtherKind;
 use super::operation::CHANNEL;
 use super::reason::{classify, needs_shard_channel};
+use super::status::Status;
 use super::{NoVoteReason, Notice, Primaries};
 use crate::entropy::{Entropy, SystemEntropy};
+use crate::limits::HANDSHAKE_ROUND_TRIPS;
 use crate::lock::NodeId;
 use crate::protocol::{Answer, encode_request};
 use crate::settings::PrimariesConfig;
@@ -45,6 +48,8 @@ pub trait NoticeReceiver: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct NoticeListeners {
     _tasks: JoinSet<()>,
+    /// Each task holds a receiver until its first attempt to subscribe has ended.
+    starting: watch::Sender<()>,
 }
 
 impl NoticeListeners {
@@ -56,16 +61,23 @@ impl NoticeListeners {
     ) -> Self {
         let key_bytes = config.into().key_bytes;
         let mut tasks = JoinSet::new();
-        for settings in primaries.servers.iter() {
+        let starting = watch::Sender::new(());
+        for (settings, primary) in primaries.servers.iter().zip(&primaries.all) {
             let listener = NoticeListener {
                 settings: settings.clone(),
                 channel: [&settings.keys.prefix[..], CHANNEL].concat(),
                 key_bytes,
+                link: Arc::clone(&primary.inboxes[0].status),
                 receiver: Arc::clone(receiver) as Arc<dyn NoticeReceiver>,
             };
-            tasks.spawn(listener.run());
+            tasks.spawn(listener.run(Some(starting.subscribe())));
         }
-        Self { _tasks: tasks }
+        Self { _tasks: tasks, starting }
+    }
+
+    /// Waits until every task has tried to subscribe once.
+    pub async fn settled(&self) {
+        self.starting.closed().await;
     }
 }
 
@@ -74,12 +86,14 @@ struct NoticeListener {
     settings: Settings,
     channel: Vec<u8>,
     key_bytes: usize,
+    /// Its round trip extends the timeouts, so that a slow primary still delivers notices.
+    link: Arc<Status>,
     receiver: Arc<dyn NoticeReceiver>,
 }
 
 impl NoticeListener {
     /// Subscribes and listens forever, reconnecting with exponential backoff.
-    async fn run(self) {
+    async fn run(self, mut starting: Option<watch::Receiver<()>>) {
         let mut backoff = RECONNECT_BACKOFF;
         let mut is_logged = false;
         loop {
@@ -90,12 +104,14 @@ impl NoticeListener {
                     backoff = RECONNECT_BACKOFF;
                     is_logged = false;
                     self.receiver.on_subscribed(self.settings.node);
+                    starting.take();
                     let Err(reason) = self.listen(wire, command).await;
                     self.receiver.on_unsubscribed(self.settings.node);
                     reason
                 }
                 Err(reason) => reason,
             };
+            starting.take();
             self.log(&reason, &mut is_logged);
             // Jitter keeps proxies that lost the primary at the same time from reconnecting in step.
             location.back_off(backoff.next_with_equal_jitter(SystemEntropy.jitter())).await;
@@ -131,7 +147,7 @@ impl NoticeListener {
                 _ => Ok((wire, &b"SUBSCRIBE"[..])),
             }
         };
-        let limit = self.settings.connect_timeout;
+        let limit = self.settings.connect_timeout + self.link.round_trip() * HANDSHAKE_ROUND_TRIPS;
         timeout(limit, subscribe).await.map_err(|_| NoVoteReason::TimedOut(limit))?
     }
 
@@ -142,7 +158,8 @@ impl NoticeListener {
                 answer
             } else {
                 encode_request(&[command, &self.channel], &mut wire.output);
-                timeout(silence_timeout, wire.next()).await.map_err(|_| NoVoteReason::TimedOut(silence_timeout))?
+                let limit = silence_timeout + self.link.round_trip();
+                timeout(limit, wire.next()).await.map_err(|_| NoVoteReason::TimedOut(limit))?
             };
             match answer? {
                 // A confirmation ends with a number instead.

@@ -1,8 +1,8 @@
 //! RLOCK … PERMITS: a counting semaphore.
 //!
 //! An attempt first reads which permits are free, and then acquires one like any other lock. Clients choose at random
-//! so that concurrent attempts rarely collide. After a collision, the client tries another permit. If the last read
-//! showed the semaphore mostly free, the attempt skips the read and tries a random permit first (`hints`).
+//! so that concurrent attempts rarely collide. A client that loses a permit reads again, and tries another. If the last
+//! read showed the semaphore mostly free, the attempt skips the read and tries a random permit first (`hints`).
 //!
 //! An owner that retries gets the permit that it already holds. Two concurrent attempts of one owner through different
 //! proxies could each find a different free permit, so an owner's attempts are serialized: each holds an internal lock,
@@ -10,8 +10,6 @@
 //!
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
-
-mod hints;
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -21,7 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
-pub(in crate::coordinator) use self::hints::PermitHints;
+use super::contest::Contest;
+use super::hints::hash_keys;
 use super::{Attempt, Decided};
 use crate::backoff::Backoff;
 use crate::coordinator::acquire::AttemptOptions;
@@ -29,8 +28,8 @@ use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Resources};
 use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_SCAN_PAUSE};
 use crate::lock::{
-    AcquireVerdict, DeleteReason, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote,
-    Quorum, Resource, Ttl,
+    DeleteReason, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote, Quorum, Resource,
+    Ttl,
 };
 use crate::primary::{Count, Voters, operation};
 
@@ -70,11 +69,12 @@ impl Count for PermitsRead {
 
 impl Coordinator {
     /// Acquires one permit of a semaphore, trying free permits until one is granted or none is left. `is_first` is true
-    /// if no other attempt or wait preceded this call.
+    /// if no other attempt or wait preceded this call. `permits` has the semaphore's size, and how many free permits
+    /// are reserved for earlier waiters.
     pub(crate) async fn acquire_permit(
         self: &Arc<Self>,
         request: &AcquireRequest,
-        permits: Permits,
+        permits: (Permits, usize),
         is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
@@ -95,85 +95,117 @@ impl Coordinator {
     async fn scan_and_acquire_permit(
         self: &Arc<Self>,
         request: &AcquireRequest,
-        permits: Permits,
+        (permits, reserved): (Permits, usize),
         mut is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
-        let hint = self.permit_hints.of(request.resource());
+        let (mostly_free, semaphore) = (&self.hints.mostly_free, hash_keys([request.resource()]));
         // An owner must read, because it may already hold a permit.
-        if request.owner.is_none() && hint.is_mostly_free() {
+        if request.owner.is_none() && reserved == 0 && mostly_free.contains(semaphore) {
             let guess = permit_request(request, permits.any(self.entropy.jitter()));
             let attempt = self.start_attempt(&guess, AttemptOptions { is_first, wants_ttl: false });
-            let decided = self.decide(attempt, client).await;
-            if matches!(decided, Decided::Granted(_)) {
-                return decided;
+            match self.decide_late(attempt, client).await {
+                Decided::Held | Decided::Split(_) if client.has_left() => return Decided::Held,
+                Decided::Held | Decided::Split(_) => is_first = false,
+                decided => return decided,
             }
-            hint.set(false);
-            if matches!(decided, Decided::Unsettled(..)) || client.has_left() {
-                return decided;
-            }
-            is_first = false;
         }
-        let timeout = self.attempt_timeout(request.ttl);
-        let (mut seen, mut is_split) = (PermitsSeen::default(), false);
+        let (began, mut tried) = (self.clock.now(), Vec::new());
+        while tried.len() < permits.count() {
+            let (number, seen) = match self.choose_permit(request, (permits, reserved), &tried).await {
+                Ok(Some(_)) if !tried.is_empty() && client.has_left() => break,
+                Ok(Some(chosen)) => chosen,
+                Ok(None) => break,
+                Err(reason) => return Decided::no_quorum(reason),
+            };
+            let (permit, is_first) = (permit_request(request, number), std::mem::take(&mut is_first));
+            let decided = self.contend_for_permit(&permit, Contest::new(began), is_first, client).await;
+            if matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free() {
+                mostly_free.insert(semaphore);
+            } else {
+                mostly_free.remove(semaphore);
+            }
+            if !matches!(decided, Decided::Held) {
+                return decided;
+            }
+            tried.push(number);
+        }
+        mostly_free.remove(semaphore);
+        Decided::Held
+    }
+
+    /// Reads the permits until it finds one that is worth an attempt, and is not in `tried`.
+    async fn choose_permit(
+        &self,
+        request: &AcquireRequest,
+        (permits, reserved): (Permits, usize),
+        tried: &[u16],
+    ) -> Result<Option<(u16, PermitsSeen)>, NoQuorum> {
+        // Without every reply, a permit that a bare majority holds looks as if it might be free.
+        let (until, timeout) = match tried {
+            [] => (ReadUntil::Quorum, self.vote_timeout(request)),
+            _ => (ReadUntil::Settled(Voters::Sound), self.attempt_timeout(request.ttl).max(2 * self.round_trip())),
+        };
+        let (quorum, mut seen, mut free) = (self.quorum(), PermitsSeen::default(), 0);
         let mut parts = permits.parts(self.entropy.jitter()).peekable();
         while let Some(numbers) = parts.next() {
-            match self.read_permits(request.resource(), numbers, timeout, ReadUntil::Quorum).await {
-                Ok(part) => seen.add(part),
-                Err(reason) => return Decided::Unsettled(AcquireVerdict::NoQuorum, reason),
-            }
+            seen.add(self.read_permits(request.resource(), numbers, timeout, until).await?);
             if request.successor().is_some() && parts.peek().is_some() {
                 // Read all ranges first: the owner may already hold a permit in a later one.
                 continue;
             }
-            let seen = std::mem::take(&mut seen);
-            let decided = self.acquire_any_permit(request, &seen, is_first, client).await;
-            hint.set(matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free());
-            match decided {
-                Decided::Held => {}
-                Decided::Split => is_split = true,
-                decided => return decided,
+            let (seen, mut skipped) = (std::mem::take(&mut seen), tried.to_vec());
+            if let Some(own) = request.successor().and_then(|owner| seen.own(owner)).filter(|own| !tried.contains(own))
+            {
+                return Ok(Some((own, seen)));
             }
-            if client.has_left() {
-                return Decided::Held;
+            if reserved > 0 {
+                free += seen.free(quorum);
+                if free <= reserved {
+                    continue;
+                }
             }
-            is_first = false;
+            if !tried.is_empty() {
+                skipped.extend(seen.held(quorum).into_iter().map(|(number, _)| number));
+            }
+            match seen.choose(None, &skipped, self.entropy.jitter()) {
+                PermitChoice::Try(number) => return Ok(Some((number, seen))),
+                PermitChoice::Split => return Ok(seen.contested(&skipped).map(|number| (number, seen))),
+                PermitChoice::Held => {}
+            }
         }
-        if is_split { Decided::Split } else { Decided::Held }
+        Ok(None)
     }
 
-    /// Tries the permits that `seen` shows to be available, one at a time, until one is granted. `is_first` is true if
-    /// no other attempt or wait preceded this call.
-    async fn acquire_any_permit(
+    /// Attempts one permit until the race for it is settled.
+    async fn contend_for_permit(
         self: &Arc<Self>,
-        request: &AcquireRequest,
-        seen: &PermitsSeen,
-        is_first: bool,
+        permit: &AcquireRequest,
+        mut contest: Contest,
+        mut is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
-        let mut tried = Vec::new();
-        let mut is_split = false;
+        if self.reads_first(permit) && (Box::pin(self.is_taken(permit)).await || !is_first && client.has_left()) {
+            return Decided::Held;
+        }
         loop {
-            match seen.choose(request.owner.as_ref(), &tried, self.entropy.jitter()) {
-                PermitChoice::Try(number) => {
-                    let attempt = self.start_attempt(
-                        &permit_request(request, number),
-                        AttemptOptions { is_first: is_first && tried.is_empty(), wants_ttl: false },
-                    );
-                    match self.decide(attempt, client).await {
-                        Decided::Held => {}
-                        Decided::Split => is_split = true,
-                        decided => return decided,
-                    }
-                    if client.has_left() {
-                        return Decided::Held;
-                    }
-                    tried.push(number);
-                }
-                PermitChoice::Split => return Decided::Split,
-                PermitChoice::Held => return if is_split { Decided::Split } else { Decided::Held },
+            let options = AttemptOptions { is_first: std::mem::take(&mut is_first), wants_ttl: false };
+            let decided = self.decide_late(self.start_attempt(permit, options), client).await;
+            let Decided::Split(rounds) = &decided else { return decided };
+            if let Some(settled) = Box::pin(self.settle(&mut contest, permit, rounds, client)).await {
+                return settled;
             }
         }
+    }
+
+    /// Returns the number of permits that no holder is known to have on a quorum.
+    pub(crate) async fn unheld_permits(&self, resource: &Resource, permits: Permits) -> Result<usize, NoQuorum> {
+        let mut unheld = permits.count();
+        for numbers in permits.parts(0) {
+            let read = self.read_permits(resource, numbers, self.rules.node_timeout, ReadUntil::Settled(Voters::Sound));
+            unheld -= read.await?.held(self.quorum()).len();
+        }
+        Ok(unheld)
     }
 
     /// Acquires the internal lock that serializes one owner's attempts on a semaphore across all proxies, so that the
@@ -191,12 +223,13 @@ impl Coordinator {
         // The turn must outlast several rounds, each of which may wait `node_timeout_ms` for a primary.
         let ttl = Ttl::from_millis(node_timeout_ms.saturating_mul(NODE_TIMEOUT_TTL_FRACTION));
         let ttl = ttl.map_or(request.ttl, |ttl| ttl.min(request.ttl));
-        let turn = AcquireRequest::plain(request.resource().turn_of(owner), ttl);
+        let turn =
+            AcquireRequest { wait: request.wait, ..AcquireRequest::plain(request.resource().turn_of(owner), ttl) };
         let (mut backoff, began) = (Backoff::new(OWNER_TURN_BACKOFF), self.clock.now());
         loop {
-            match self.decide(self.start_attempt(&turn, AttemptOptions::default()), client).await {
+            match self.decide_late(self.start_attempt(&turn, AttemptOptions::default()), client).await {
                 Decided::Granted(attempt) => return Ok(Some(attempt)),
-                Decided::Held | Decided::Split => {}
+                Decided::Held | Decided::Split(_) => {}
                 unsettled @ Decided::Unsettled(..) => return Err(unsettled),
             }
             if client.has_left() || self.clock.now().since(began) > self.rules.node_timeout * 2 {
@@ -224,11 +257,11 @@ impl Coordinator {
     ) -> Pin<Box<dyn Future<Output = Decided> + Send + 'a>> {
         Box::pin(async move {
             let Some(owner) = &request.owner else { return Decided::Held };
-            let (mut seen, timeout) = (PermitsSeen::default(), self.attempt_timeout(request.ttl));
+            let (mut seen, timeout) = (PermitsSeen::default(), self.vote_timeout(request));
             for numbers in permits.parts(0) {
                 match self.read_permits(request.resource(), numbers, timeout, ReadUntil::Quorum).await {
                     Ok(part) => seen.add(part),
-                    Err(reason) => return Decided::Unsettled(AcquireVerdict::NoQuorum, reason),
+                    Err(reason) => return Decided::no_quorum(reason),
                 }
             }
             match seen.own(owner) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::hints::Hints;
 use crate::clock::Clock;
 use crate::coordinator::keeping::repair::{Origin, Repairable};
 use crate::limits::ROUND_MAX_DURATION;
@@ -79,6 +80,8 @@ struct AcquireState {
     verdict: Option<AcquireVerdict>,
     /// Primaries to which a request was sent.
     sent: NodeSet,
+    /// Primaries whose request was dropped because the attempt had already failed.
+    skipped: NodeSet,
     /// The primaries that may have been sent a take-over.
     take_overs_sent: NodeSet,
     /// Whether the attempt has failed or its records are being deleted, so that no further requests may be sent for it.
@@ -90,6 +93,8 @@ struct AcquireState {
     forecast: Option<Box<Forecast>>,
     /// The lock, if it was handed over before all votes were in.
     granted: Option<Repairable>,
+    /// The hint to set if this refused attempt turns out to have stored its token.
+    hint: Option<(Arc<Hints>, u64)>,
 }
 
 impl AcquireRound {
@@ -115,11 +120,13 @@ impl AcquireRound {
                 fenced: None,
                 verdict: None,
                 sent: NodeSet::EMPTY,
+                skipped: NodeSet::EMPTY,
                 take_overs_sent: NodeSet::EMPTY,
                 closed: false,
                 reasons: None,
                 forecast: has_forecast.then(|| Box::new(Forecast::UNKNOWN)),
                 granted: None,
+                hint: None,
             }),
         })
     }
@@ -224,6 +231,28 @@ impl AcquireRound {
         self.state.with(|state| state.core.saw_readers())
     }
 
+    /// Returns this primary's vote, or `None` if it is pending, or was no longer needed.
+    pub(crate) fn vote(&self, node: NodeId) -> Option<AcquireVote> {
+        self.state.with(|state| state.core.vote(node).filter(|_| !state.skipped.contains(node)))
+    }
+
+    /// Makes further requests for `keys` [read first](Hints::read_first) if any primary grants this refused attempt.
+    pub(crate) fn hint_if_stored(&self, hints: &Arc<Hints>, keys: u64) {
+        self.state.with(|state| {
+            state.hint = Some((Arc::clone(hints), keys));
+            state.poll_hint();
+        });
+    }
+
+    /// Counts the pending votes as timed out `after` this long, if a quorum has answered.
+    pub(crate) fn time_out_minority(&self, after: Duration) {
+        let (answered, pending) =
+            self.state.with(|state| (state.core.answered(), state.core.outstanding().without(state.core.taken_over())));
+        for node in pending.iter().filter(|_| answered.len() >= self.quorum.needed()) {
+            self.count(node, Some(NoVoteReason::TimedOut(after)), |core| core.handle_vote(node, AcquireVote::Silent));
+        }
+    }
+
     /// Returns the name of this primary's current vote, for logs.
     pub(crate) fn vote_name(&self, node: NodeId) -> &'static str {
         self.state.with(|state| state.core.vote_name(node))
@@ -282,6 +311,13 @@ impl AcquireRound {
 }
 
 impl AcquireState {
+    #[inline]
+    fn poll_hint(&mut self) {
+        if let Some((hints, keys)) = self.hint.take_if(|_| !self.core.granted().is_empty()) {
+            hints.read_first.insert(keys);
+        }
+    }
+
     /// Returns the start of a repair, once all primaries have voted on a granted lock and one of them lacks it.
     #[inline]
     fn poll_repair(&mut self, round: &AcquireRound) -> Option<FollowUp> {
@@ -357,6 +393,7 @@ impl AcquireRound {
             vote(&mut state.core);
             state.record_reason(node, reason);
             if state.verdict.is_some() {
+                state.poll_hint();
                 return (state.core.is_complete(), state.poll_repair(self));
             }
             state.poll(self);
@@ -394,6 +431,8 @@ impl AcquireRound {
         self.state.with(|state| {
             if !state.closed {
                 state.sent.insert(node);
+            } else if !state.sent.contains(node) {
+                state.skipped.insert(node);
             }
             !state.closed
         })

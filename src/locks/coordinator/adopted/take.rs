@@ -8,6 +8,7 @@
 //! the key with a record that no client can confirm as a grant, checks the watch, and then replaces the reservation by
 //! its own record.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use super::expiry::{AdoptedLock, Expiry};
 use super::proposal::Basis;
 use super::watch::Notified;
 use crate::adopt::{LockCode, Registration};
+use crate::coordinator::acquire::contest::Rounds;
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum, ValidityWindow};
@@ -29,7 +31,7 @@ use crate::protocol::CommandError;
 
 /// A request to acquire an adopted lock, whose value and ttl have been validated.
 pub(super) struct TakeRequest {
-    acquire: AcquireRequest,
+    pub(super) acquire: AcquireRequest,
     expiry: Expiry,
     /// The client's WATCH of the key, or `None` if it has none. The request fails if the key has been locked since that
     /// WATCH.
@@ -55,6 +57,8 @@ pub(super) enum TakeOutcome {
     Held,
     /// The attempt had no effect, and did not show whether the key is held.
     Lost,
+    /// Likewise, because rivals split the votes.
+    Split(Rounds),
 }
 
 impl Coordinator {
@@ -74,8 +78,8 @@ impl Coordinator {
         })
     }
 
-    /// Makes one attempt to acquire an adopted lock. If RLOCK clients are waiting for the key, nothing is sent: the
-    /// outcome of their last attempt is returned, so that they are not overtaken. `is_first` is false for a retry.
+    /// Makes one attempt to acquire an adopted lock. It does not overtake RLOCK clients that wait for the key.
+    /// `is_first` is false for a retry.
     pub(super) async fn take_adopted(
         self: &Arc<Self>,
         request: &TakeRequest,
@@ -112,8 +116,9 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Result<TakeOutcome, Unserved> {
         let options = AttemptOptions { is_first, wants_ttl: false };
-        let Some((mut attempt, record, counters)) = self.reserve_key(request, options, client).await? else {
-            return Ok(TakeOutcome::Lost);
+        let (mut attempt, record, counters) = match self.reserve_key(request, options, client).await? {
+            Ok(reserved) => reserved,
+            Err(outcome) => return Ok(outcome),
         };
         // Deleting the reservation would delete the grant in any state. From here on it is withdrawn like any take.
         attempt.token = record.token();
@@ -132,7 +137,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Result<bool, Unserved> {
         let options = AttemptOptions { is_first: true, wants_ttl: false };
-        let Some((mut attempt, _, counters)) = self.reserve_key(request, options, client).await? else {
+        let Ok((mut attempt, _, counters)) = self.reserve_key(request, options, client).await? else {
             return Ok(false);
         };
         let resource = request.acquire.resource();
@@ -145,17 +150,17 @@ impl Coordinator {
     }
 
     /// Reserves the key with a placeholder record, and fails if it has been locked since the request's WATCH. Returns
-    /// the attempt, the record that may replace the placeholder, and the key's WATCH counters, or `None` if the key
+    /// the attempt, the record that may replace the placeholder, and the key's WATCH counters, or why the key
     /// could not be reserved.
     async fn reserve_key(
         self: &Arc<Self>,
         request: &TakeRequest,
         options: AttemptOptions,
         client: &ClientPresence,
-    ) -> Result<Option<(Attempt, AdoptedRecord, WatchTally)>, Unserved> {
+    ) -> Result<Result<(Attempt, AdoptedRecord, WatchTally), TakeOutcome>, Unserved> {
         let acquire = &request.acquire;
         let token = Token::sign(acquire.owner.as_ref(), self.entropy.token_bytes());
-        let Some(record) = AdoptedRecord::of_token(&token) else { return Ok(None) };
+        let Some(record) = AdoptedRecord::of_token(&token) else { return Ok(Err(TakeOutcome::Lost)) };
         let start = || {
             let attempt = self.attempt_with(record.reservation().token(), acquire, None, options);
             let (round, ttl) = (&attempt.key.round, acquire.ttl);
@@ -171,12 +176,15 @@ impl Coordinator {
             attempt
         };
         let decided = self.attempt_adopted(request, options.is_first, start, client).await;
-        let Ok(attempt) = self.granted(acquire, decided, client)? else { return Ok(None) };
+        let attempt = match self.granted(acquire, decided, client)? {
+            Ok(attempt) => attempt,
+            Err(outcome) => return Ok(Err(outcome)),
+        };
         let counters = self.read_counters(acquire.resource()).await?;
         if let Some(watcher) = request.watcher {
             self.check_registration(watcher, &counters)?;
         }
-        Ok(Some((attempt, record, counters)))
+        Ok(Ok((attempt, record, counters)))
     }
 
     /// Counts the result of an attempt to acquire an adopted lock. Returns `Ok(Ok(attempt))` if the lock was granted,
@@ -189,12 +197,13 @@ impl Coordinator {
     ) -> Result<Result<Attempt, TakeOutcome>, Unserved> {
         let (unsettled, failure): (_, fn(NoQuorum) -> Unserved) = match attempted {
             Attempted::Decided(Decided::Granted(attempt)) => return Ok(Ok(attempt)),
-            Attempted::Decided(Decided::Held | Decided::Split) => return Ok(Err(TakeOutcome::Held)),
+            Attempted::Decided(Decided::Held) => return Ok(Err(TakeOutcome::Held)),
+            Attempted::Decided(Decided::Split(rounds)) => return Ok(Err(TakeOutcome::Split(rounds))),
             Attempted::Void => {
                 self.counters.rlock_split_retries.increment();
                 return Ok(Err(TakeOutcome::Lost));
             }
-            Attempted::NotRun(reason) => (Decided::Unsettled(AcquireVerdict::NoQuorum, reason), Unserved::NotRun),
+            Attempted::NotRun(reason) => (Decided::no_quorum(reason), Unserved::NotRun),
             Attempted::Decided(unsettled) => (unsettled, Unserved::NoQuorum),
         };
         match self.counted(request, unsettled, client) {
@@ -236,8 +245,8 @@ impl Coordinator {
         start: impl FnOnce() -> Attempt,
         client: &ClientPresence,
     ) -> Attempted {
-        if self.queues.has_queues()
-            && let Some(decided) = Box::pin(self.answer_from_queue(request, client)).await
+        if self.queues.knows_waiters()
+            && let ControlFlow::Break(decided) = Box::pin(self.yield_to_waiters(request, client)).await
         {
             return Attempted::Decided(decided);
         }
@@ -256,7 +265,7 @@ impl Coordinator {
             AcquireVerdict::Held if key.round.holder().is_some_and(|record| AdoptedRecord::marks_release(&record)) => {
                 return Attempted::Void;
             }
-            AcquireVerdict::Held => return Attempted::Decided(Decided::Held),
+            AcquireVerdict::Held => return Attempted::Decided(self.refusal(&attempt, &key.round, verdict)),
             AcquireVerdict::Split => self.explain(key.round.report()),
             _ => Box::pin(self.failure_reason(&key.round, verdict)).await,
         };
@@ -264,10 +273,11 @@ impl Coordinator {
         if !may_retry && may_hold(&attempt).len() < key.round.quorum.needed() {
             return Attempted::NotRun(reason);
         }
+        let split = (verdict == AcquireVerdict::Split).then(|| self.refusal(&attempt, &key.round, verdict));
         if may_retry && Box::pin(self.withdraw_unconfirmed(attempt, reason.is_transient())).await {
-            return Attempted::Void;
+            return split.map_or(Attempted::Void, Attempted::Decided);
         }
-        Attempted::Decided(Decided::Unsettled(AcquireVerdict::NoQuorum, reason))
+        Attempted::Decided(Decided::no_quorum(reason))
     }
 
     /// Deletes the records of a failed attempt to acquire an adopted lock. Returns true if the attempt certainly had no

@@ -74,7 +74,7 @@ impl Coordinator {
                 stats.inspect(|stats| stats.on_grant(request, attempt));
                 self.log_grant(request, attempt, client);
             }
-            (Decided::Held | Decided::Split, Some(stats)) => stats.on_refusal(&request.resources),
+            (Decided::Held | Decided::Split(_), Some(stats)) => stats.on_refusal(&request.resources),
             _ => {}
         }
     }

@@ -74,6 +74,12 @@ impl NoQuorum {
         Self { line: line.to_owned(), is_transient: false, is_busy: true }
     }
 
+    /// Returns the error for a request that rivals have kept undecided.
+    pub(crate) fn contended() -> Self {
+        let line = "NOQUORUM contended: other clients' attempts kept splitting the votes, and none has won; ask again";
+        Self { line: line.to_owned(), is_transient: false, is_busy: false }
+    }
+
     /// Returns the error for a request whose ttl turned out to exceed the set's limit.
     pub(crate) fn ttl_above(max_ttl: Ttl) -> Self {
         let line = format!("NOQUORUM the set's max_ttl_ms is now {}; ask for a shorter ttl", max_ttl.as_millis());

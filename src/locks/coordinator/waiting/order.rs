@@ -1,9 +1,9 @@
 //! The FIFO order of the waiters for each lock.
 //!
 //! Each lock with waiters has a queue. A waiter joins the queues of all its locks atomically, and may make an attempt
-//! when it is the head of all of them. Positions come from one sequence for all queues, so two waiters cannot deadlock.
+//! when it is the head of all of them. Its arrival time is the same in all queues, so two waiters cannot deadlock.
 //!
-//! A client that retries may get its previous position back ([`SavedPositions`]) and displace the head. An attempt in
+//! A client that retries may get its previous position back and displace the head. An attempt in
 //! flight finishes first, so there is never more than one attempt per lock.
 //!
 //! A queue stores the outcome of its last attempt, which is used to answer requests without WAIT. It also records
@@ -12,17 +12,14 @@
 //! The module is pure: methods take events, and return the handles of the waiters to notify.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 use std::fmt;
-use std::hash::Hash;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::coordinator::{NoQuorum, QueueSummary, Resources};
-use crate::limits::QUEUE_POSITION_TTL;
-use crate::lock::{LockKind, Moment, NodeId, NodeSet, Owner, Resource, Token};
+use crate::limits::WAITERS_LISTED;
+use crate::lock::{Arrival, Departure, Listed, Moment, NodeId, NodeSet, OwnQueue, OwnerHash, Resource, Token};
 
 /// Limits on the number of waiters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,10 +33,10 @@ pub struct QueueLimits {
 /// Identifies a waiter and orders it: smaller IDs are served first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct WaiterId {
-    pub(crate) position: u64,
-    /// The request's sequence number in order of arrival. It breaks ties when two requests of one `OWNER` share a queue
-    /// position.
-    arrival: u64,
+    /// The arrival time by which it is served. For a retry, that is the one of its owner's previous request.
+    pub(crate) position: Arrival,
+    /// The request's own arrival time, which is unique on this proxy.
+    pub(crate) arrival: Arrival,
 }
 
 /// The limit on waiters has been reached.
@@ -136,9 +133,8 @@ pub(crate) struct QueueOrder<W> {
     by_resource: HashMap<Resource, Queue>,
     /// All waiters, ordered by position.
     waiters: BTreeMap<WaiterId, QueueEntry<W>>,
-    kept: SavedPositions,
+    by_owner: BTreeSet<(OwnerHash, WaiterId)>,
     limits: QueueLimits,
-    next: u64,
 }
 
 #[derive(Debug, Default)]
@@ -154,7 +150,8 @@ struct Queue {
     /// The primaries through which another proxy has reported a release of the lock, since the waiters' last attempt
     /// began.
     released_on: NodeSet,
-    announced_at: Option<Moment>,
+    /// Whether other proxies are told of it. A request that gets a free lock is not worth a notice.
+    is_announced: bool,
     /// The lock's holder, for the status page. Boxed, because the map of queues has many spare slots.
     holder: Option<Box<SeenHolder>>,
 }
@@ -164,16 +161,15 @@ struct QueueEntry<W> {
     resources: Resources,
     /// Whether the waiter wants a shared lock.
     shares: bool,
-    /// The key (`OWNER` name and locks) under which the waiter's queue position is saved in case the client retries.
-    /// `None` if the request has no `OWNER`.
-    position_key: Option<Arc<PositionKey>>,
+    owner: Option<OwnerHash>,
+    /// The position to which the waiter must [move](QueueOrder::relocate).
+    moves_to: Option<Arrival>,
     handle: W,
 }
 
 impl<W: Clone> QueueOrder<W> {
     pub(crate) fn new(limits: QueueLimits) -> Self {
-        let kept = SavedPositions::new(limits.waiters);
-        Self { by_resource: HashMap::new(), waiters: BTreeMap::new(), kept, limits, next: 0 }
+        Self { by_resource: HashMap::new(), waiters: BTreeMap::new(), by_owner: BTreeSet::new(), limits }
     }
 
     /// Updates the limits. Existing waiters are not affected.
@@ -181,27 +177,24 @@ impl<W: Clone> QueueOrder<W> {
         self.limits = limits;
     }
 
-    /// Adds a waiter to the queue of each lock, at the back or at its owner's saved position. Returns its ID, and the
-    /// handles of the waiters that it displaced from the head of a queue.
+    /// Adds a waiter to the queue of each lock. Returns its ID, and the waiters that it displaced from the head of one.
+    ///
+    /// A retry gets the position that was `kept` for its owner. It also shares that of a request that is still queued,
+    /// which the client may have abandoned without the proxy noticing.
     pub(crate) fn join(
         &mut self,
         resources: Resources,
-        owner: Option<&Owner>,
-        kind: LockKind,
-        now: Moment,
+        Listed { arrival, is_shared: shares, owner }: Listed,
+        kept: Option<Arrival>,
         handle: W,
     ) -> Result<(WaiterId, Vec<W>), Full> {
         let is_full = |resource| self.waiters_for(resource) >= self.limits.waiters_per_key;
         if self.waiters.len() >= self.limits.waiters || resources.iter().any(is_full) {
             return Err(Full);
         }
-        let shares = kind.is_shared();
-        let arrival = self.next;
-        self.next += 1;
-        let position_key = owner.map(|owner| PositionKey::new(owner, &resources));
-        let position =
-            position_key.as_ref().map_or(arrival, |position_key| self.kept.enter(position_key, arrival, now));
-        let id = WaiterId { position, arrival };
+        let queued = owner.and_then(|owner| self.of_owner(owner).next()).map(|id| id.position);
+        let id = WaiterId { position: kept.into_iter().chain(queued).fold(arrival, Arrival::min), arrival };
+        self.by_owner.extend(owner.map(|owner| (owner, id)));
         let mut overtaken = BTreeSet::new();
         for resource in resources.iter() {
             // Looked up first: the name is copied only for a new queue.
@@ -213,7 +206,7 @@ impl<W: Clone> QueueOrder<W> {
             queue.waiters.insert(id);
             queue.exclusive += usize::from(!shares);
         }
-        self.waiters.insert(id, QueueEntry { resources, shares, position_key, handle });
+        self.waiters.insert(id, QueueEntry { resources, shares, owner, moves_to: None, handle });
         Ok((id, self.handles(&overtaken)))
     }
 
@@ -229,27 +222,57 @@ impl<W: Clone> QueueOrder<W> {
         heads.flat_map(|(_, previous)| self.resources(previous).iter().cloned().collect::<Vec<_>>()).collect()
     }
 
-    /// Removes a waiter from its queues without saving its position for a retry. `last` is the attempt with which it
-    /// acquired the lock, if any. Returns the waiters that may now make an attempt.
+    /// Corrects the positions of an owner's other requests, after one has left any proxy. A retry may have arrived
+    /// before that news. A position is valid for one grant. Returns the waiters that must move.
+    pub(crate) fn handle_departure(&mut self, Departure { owner, arrival, kept_for }: Departure) -> Vec<W> {
+        let mut moved = Vec::new();
+        let is_served = kept_for.is_zero();
+        let affected = self.of_owner(owner).take_while(|id| !is_served || id.position <= arrival.just_after());
+        for id in affected.take(if is_served { usize::MAX } else { 1 }).collect::<Vec<_>>() {
+            let position = if is_served { id.arrival } else { id.position.min(arrival) };
+            if let Some(entry) = self.waiters.get_mut(&id).filter(|_| position != id.position) {
+                entry.moves_to = Some(position);
+                moved.push(entry.handle.clone());
+            }
+        }
+        moved
+    }
+
+    pub(crate) fn must_move(&self, id: WaiterId) -> bool {
+        self.waiters.get(&id).is_some_and(|entry| entry.moves_to.is_some())
+    }
+
+    /// Moves a waiter that has no attempt in flight. Returns its new ID, and the waiters whose turn may have changed.
+    pub(crate) fn relocate(&mut self, from: WaiterId) -> (WaiterId, Vec<W>) {
+        let Some(mut entry) = self.waiters.remove(&from) else { return (from, Vec::new()) };
+        let id = WaiterId { position: entry.moves_to.take().unwrap_or(from.position), ..from };
+        if let Some(owner) = entry.owner {
+            self.by_owner.remove(&(owner, from));
+            self.by_owner.insert((owner, id));
+        }
+        let mut heads = BTreeSet::new();
+        for resource in entry.resources.iter() {
+            let Some(queue) = self.by_resource.get_mut(resource) else { continue };
+            queue.waiters.remove(&from);
+            heads.extend(queue.waiters.first());
+            queue.waiters.insert(id);
+        }
+        self.waiters.insert(id, entry);
+        (id, self.handles(&heads))
+    }
+
+    fn of_owner(&self, owner: OwnerHash) -> impl Iterator<Item = WaiterId> {
+        let first = WaiterId { position: Arrival(0), arrival: Arrival(0) };
+        self.by_owner.range((owner, first)..).take_while(move |(other, _)| *other == owner).map(|(_, id)| *id)
+    }
+
+    /// Removes a waiter from its queues. `last` is the attempt with which it acquired the lock, if any. Returns the
+    /// waiters that may now make an attempt.
     pub(crate) fn leave(&mut self, id: WaiterId, last: Option<&LastAttempt>) -> Vec<W> {
         let Some(entry) = self.waiters.remove(&id) else { return Vec::new() };
-        if let Some(position_key) = &entry.position_key {
-            self.kept.discard(position_key, id.position);
+        if let Some(owner) = entry.owner {
+            self.by_owner.remove(&(owner, id));
         }
-        self.remove_from_queues(id, &entry, last)
-    }
-
-    /// Removes a waiter that did not get the lock. If it has an owner, its position is saved for a short time in case
-    /// it retries. Returns the waiters that may now make an attempt.
-    pub(crate) fn leave_and_keep_position(&mut self, id: WaiterId, now: Moment) -> Vec<W> {
-        let Some(entry) = self.waiters.remove(&id) else { return Vec::new() };
-        if let Some(position_key) = &entry.position_key {
-            self.kept.keep(position_key, id.position, now);
-        }
-        self.remove_from_queues(id, &entry, None)
-    }
-
-    fn remove_from_queues(&mut self, id: WaiterId, entry: &QueueEntry<W>, last: Option<&LastAttempt>) -> Vec<W> {
         let mut next = BTreeSet::new();
         for resource in entry.resources.iter() {
             let Some(queue) = self.by_resource.get_mut(resource) else { continue };
@@ -342,9 +365,25 @@ impl<W: Clone> QueueOrder<W> {
     /// Records that the lock may have become free. Returns the head of its queue, to be woken, or `None` if no waiter
     /// may make an attempt now.
     pub(crate) fn wake(&mut self, resource: &Resource) -> Option<W> {
+        self.by_resource.get_mut(resource)?.woken = true;
+        self.ready_head(resource)
+    }
+
+    /// Records that another proxy's waiter has taken the lock since any release so far. Returns the head of its queue.
+    pub(crate) fn on_remote_grant(&mut self, resource: &Resource) -> Option<W> {
         let queue = self.by_resource.get_mut(resource)?;
-        queue.woken = true;
-        let first = *queue.waiters.first()?;
+        (queue.woken, queue.released_on) = (false, NodeSet::EMPTY);
+        self.ready_head(resource)
+    }
+
+    /// Returns the head of the lock's queue if it waits for no other lock.
+    pub(crate) fn simple_head(&self, resource: &Resource) -> Option<WaiterId> {
+        let first = *self.by_resource.get(resource)?.waiters.first()?;
+        (self.waiters.get(&first)?.resources.len() == 1).then_some(first)
+    }
+
+    fn ready_head(&self, resource: &Resource) -> Option<W> {
+        let first = *self.by_resource.get(resource)?.waiters.first()?;
         self.is_first(first).then(|| self.waiters.get(&first)).flatten().map(|waiter| waiter.handle.clone())
     }
 
@@ -388,19 +427,38 @@ impl<W: Clone> QueueOrder<W> {
         }
     }
 
-    /// Returns the waiter's locks for which other proxies should be told that this proxy is waiting: those for which
-    /// they have not been told within the last `pause`. Records that they are being told now.
-    pub(crate) fn announce(&mut self, id: WaiterId, now: Moment, pause: Duration) -> Vec<Resource> {
-        let Some(waiter) = self.waiters.get(&id) else { return Vec::new() };
-        let mut unannounced = Vec::new();
-        for resource in waiter.resources.iter() {
-            let Some(queue) = self.by_resource.get_mut(resource) else { continue };
-            if queue.announced_at.is_none_or(|announced_at| now >= announced_at.after(pause)) {
-                queue.announced_at = Some(now);
-                unannounced.push(resource.clone());
-            }
+    /// Marks the lock's queue as one to tell other proxies of. Returns whether that is new.
+    pub(crate) fn announce(&mut self, resource: &Resource) -> bool {
+        self.by_resource.get_mut(resource).is_some_and(|queue| !std::mem::replace(&mut queue.is_announced, true))
+    }
+
+    /// Returns the lock's queue as other proxies are to see it. They must not wait for a proxy that has no quorum.
+    pub(crate) fn own_queue(&self, resource: &Resource) -> OwnQueue {
+        let Some(queue) = self.by_resource.get(resource).filter(|queue| queue.is_announced) else {
+            return OwnQueue::default();
+        };
+        let lacks_quorum = matches!(queue.last, Some(LastAttempt { outcome: Outcome::NoQuorum(_), .. }));
+        let head = queue.waiters.first().filter(|_| !lacks_quorum).map(|id| self.listed(*id));
+        OwnQueue { head, count: queue.waiters.len() }
+    }
+
+    /// Returns the first waiters for a lock.
+    pub(crate) fn list(&self, resource: &Resource) -> Vec<Listed> {
+        let waiters = self.by_resource.get(resource).into_iter().flat_map(|queue| &queue.waiters);
+        waiters.take(WAITERS_LISTED).map(|id| self.listed(*id)).collect()
+    }
+
+    pub(crate) fn listed(&self, id: WaiterId) -> Listed {
+        let entry = self.waiters.get(&id);
+        Listed {
+            arrival: id.position,
+            is_shared: entry.is_some_and(|it| it.shares),
+            owner: entry.and_then(|it| it.owner),
         }
-        unannounced
+    }
+
+    pub(crate) fn ids(&self) -> Vec<WaiterId> {
+        self.waiters.keys().copied().collect()
     }
 
     /// The locks that the waiter waits for.
@@ -440,11 +498,6 @@ impl<W: Clone> QueueOrder<W> {
         resources.iter().any(|resource| self.by_resource.get(resource).is_some_and(|queue| queue.exclusive > 0))
     }
 
-    /// Returns the queue position that the next new waiter will get. Positions come from one sequence for all queues.
-    pub(crate) fn next_position(&self) -> u64 {
-        self.next
-    }
-
     /// Returns the number of waiters for this lock.
     pub(crate) fn waiters_for(&self, resource: &Resource) -> usize {
         self.by_resource.get(resource).map_or(0, |queue| queue.waiters.len())
@@ -462,100 +515,6 @@ impl<W: Clone> QueueOrder<W> {
 
     fn queues_of<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a Queue> {
         resources.iter().filter_map(|resource| self.by_resource.get(resource))
-    }
-}
-
-/// The key under which a waiter's queue position is saved for a retry: its owner name and the locks that it waits for.
-#[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct PositionKey {
-    owner: Owner,
-    resources: Resources,
-}
-
-impl PositionKey {
-    pub(crate) fn new(owner: &Owner, resources: &Resources) -> Arc<Self> {
-        Arc::new(Self { owner: owner.clone(), resources: resources.clone() })
-    }
-}
-
-/// Keeps the queue positions of clients that may retry.
-///
-/// Client libraries time out a read after a few seconds, close the connection and send the command again. A waiter with
-/// an `OWNER` name is recognized then, and gets its previous position. Only the position's number is kept, so an absent
-/// waiter blocks no other. Two requests of one owner for the same locks share one position, in order of arrival, since
-/// the client may have abandoned the earlier one without the proxy noticing.
-///
-/// A position is valid for one grant: an owner that was served starts at the back of the queue again.
-///
-/// The type reads no clock: the time is passed as an argument.
-#[derive(Debug)]
-pub(crate) struct SavedPositions {
-    by_key: HashMap<Arc<PositionKey>, SavedPosition>,
-    /// The positions saved for waiters that left, oldest first, each as its expiry time and its key. An entry stays
-    /// until its expiry even if the waiter returns.
-    expiry_queue: VecDeque<(Moment, Arc<PositionKey>)>,
-    /// Maximum number of queue positions that are saved for waiters that have left.
-    max: usize,
-}
-
-#[derive(Debug)]
-struct SavedPosition {
-    position: u64,
-    /// Number of requests that currently wait at this queue position. Retries by one `OWNER` for the same locks share a
-    /// position.
-    waiting: usize,
-    /// When this saved queue position expires, if no request is using it.
-    until: Moment,
-}
-
-impl SavedPositions {
-    pub(crate) fn new(max: usize) -> Self {
-        Self { by_key: HashMap::new(), expiry_queue: VecDeque::new(), max }
-    }
-
-    /// Registers a waiter, and returns the queue position saved under `position_key`, or `new` if there is none.
-    pub(crate) fn enter(&mut self, position_key: &Arc<PositionKey>, new: u64, now: Moment) -> u64 {
-        self.expire(now);
-        if let Some(kept) = self.by_key.get_mut(position_key) {
-            kept.waiting += 1;
-            return kept.position;
-        }
-        self.by_key.insert(Arc::clone(position_key), SavedPosition { position: new, waiting: 1, until: now });
-        new
-    }
-
-    /// Records that a waiter left without the lock, and saves its queue position for `QUEUE_POSITION_TTL` in case it
-    /// retries.
-    pub(crate) fn keep(&mut self, position_key: &Arc<PositionKey>, position: u64, now: Moment) {
-        self.expire(now);
-        let Some(kept) = self.by_key.get_mut(position_key).filter(|kept| kept.position == position) else { return };
-        kept.waiting -= 1;
-        if kept.waiting > 0 {
-            return;
-        }
-        if self.expiry_queue.len() < self.max {
-            kept.until = now.after(QUEUE_POSITION_TTL);
-            self.expiry_queue.push_back((kept.until, Arc::clone(position_key)));
-        } else {
-            self.by_key.remove(position_key);
-        }
-    }
-
-    /// Discards the saved queue position of a waiter that got the lock.
-    pub(crate) fn discard(&mut self, position_key: &Arc<PositionKey>, position: u64) {
-        if self.by_key.get(position_key).is_some_and(|kept| kept.position == position) {
-            self.by_key.remove(position_key);
-        }
-    }
-
-    fn expire(&mut self, now: Moment) {
-        while self.expiry_queue.front().is_some_and(|(until, _)| *until <= now)
-            && let Some((_, position_key)) = self.expiry_queue.pop_front()
-        {
-            if self.by_key.get(&position_key).is_some_and(|kept| kept.waiting == 0 && kept.until <= now) {
-                self.by_key.remove(&position_key);
-            }
-        }
     }
 }
 

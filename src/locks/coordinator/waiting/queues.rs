@@ -3,20 +3,25 @@
 //! One mutex guards all of it. It is held for a few lookups and never across an await, and waiters are notified after
 //! it is released. A proxy without waiters does not take it: two atomic counters provide a fast path.
 
+mod remote;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
+use xxhash_rust::xxh64::xxh64;
 
-use super::notices::{RemoteWaiters, yield_delay};
+use self::remote::Remote;
 use super::order::{Full, LastAttempt, Outcome, QueueOrder, QueueState, QueueView, SeenHolder, WaiterId};
+use super::outsiders::RemoteWaiters;
 use crate::clock::Clock;
-use crate::coordinator::{QueueLimits, QueueSummary, Resources};
+use crate::coordinator::acquire::hints::hash_keys;
+use crate::coordinator::{AcquireRequest, Coordinator, QueueLimits, QueueSummary, Resources, Rules};
 use crate::counters::Counters;
-use crate::lock::{LockKind, Moment, NodeId, NodeSet, Owner, Quorum, Resource};
-use crate::primary::{Notice, NoticeKind};
+use crate::limits::QUEUE_POSITION_TTL;
+use crate::lock::{ArrivalClock, Listed, LockKind, Moment, OwnerHash, Resource};
 
 /// The wait queues of this proxy, shared by all of its clients.
 #[derive(Debug)]
@@ -26,7 +31,6 @@ pub(crate) struct WaitQueues {
     queues: AtomicUsize,
     /// Number of locks known to have waiters on other proxies.
     others: AtomicUsize,
-    quorum: Quorum,
     clock: Clock,
     counters: Arc<Counters>,
 }
@@ -34,15 +38,14 @@ pub(crate) struct WaitQueues {
 #[derive(Debug)]
 struct AllQueues {
     queues: QueueOrder<Arc<Notify>>,
-    others: RemoteWaiters,
+    arrivals: ArrivalClock,
+    remote: Remote,
+    older: RemoteWaiters,
     /// For each lock, the requests without WAIT that will be answered with the outcome of its waiters' first attempt,
     /// once that has finished.
     pending_answers: HashMap<Resource, Vec<oneshot::Sender<Outcome>>>,
-    /// The primaries on which this proxy is subscribed to the notices of other proxies.
-    subscribed: NodeSet,
-    /// The duration of the most recent attempt by any waiter, used as an estimate of the round-trip time to the
-    /// primaries.
-    round_trip: Duration,
+    /// The tasks to notify when the mutex is released, since they may run immediately.
+    to_notify: Vec<Arc<Notify>>,
     /// Whether the queues are closed because the proxy is shutting down.
     closed: bool,
 }
@@ -66,17 +69,18 @@ pub(crate) enum QueueAnswer {
 }
 
 impl WaitQueues {
-    pub(crate) fn new(limits: QueueLimits, quorum: Quorum, clock: Clock, counters: Arc<Counters>) -> Self {
+    pub(crate) fn new(coordinator: Weak<Coordinator>, rules: &Rules, clock: Clock, counters: Arc<Counters>) -> Self {
         let state = AllQueues {
-            queues: QueueOrder::new(limits),
-            others: RemoteWaiters::new(),
+            queues: QueueOrder::new(rules.queues),
+            arrivals: ArrivalClock::default(),
+            remote: Remote::new(coordinator, rules),
+            older: RemoteWaiters::new(),
             pending_answers: HashMap::new(),
-            subscribed: NodeSet::EMPTY,
-            round_trip: Duration::ZERO,
+            to_notify: Vec::new(),
             closed: false,
         };
         let [queues, others] = [const { AtomicUsize::new(0) }; 2];
-        Self { state: Mutex::new(state), queues, others, quorum, clock, counters }
+        Self { state: Mutex::new(state), queues, others, clock, counters }
     }
 
     /// Updates the limits on waiters.
@@ -93,19 +97,29 @@ impl WaitQueues {
         self.queues.load(Ordering::Acquire) > 0
     }
 
-    /// Joins the queues for these locks: at the back, or at the owner's previous position if it left only recently.
-    pub(crate) fn join(
-        &self,
-        resources: Resources,
-        owner: Option<&Owner>,
-        kind: LockKind,
-    ) -> Result<QueuePosition<'_>, JoinError> {
-        let (notify, now) = (Arc::new(Notify::new()), self.clock.now());
-        let (id, overtaken) = self.change(|state| {
+    /// Returns whether any lock may have waiters, at any proxy.
+    pub(crate) fn knows_waiters(&self) -> bool {
+        self.has_queues() || self.has_others()
+    }
+
+    fn has_others(&self) -> bool {
+        self.others.load(Ordering::Relaxed) > 0
+    }
+
+    /// Joins the queues for the request's locks: at the back, or at the position that is kept for its owner. `median`
+    /// is the members' time.
+    pub(crate) fn join(&self, request: &AcquireRequest, median: Option<u64>) -> Result<QueuePosition<'_>, JoinError> {
+        let (notify, resources) = (Arc::new(Notify::new()), &request.resources);
+        let owner = request.owner.as_ref().filter(|owner| owner.takes_over());
+        let owner = owner.and_then(|owner| OwnerHash::new(xxh64(owner.as_bytes(), hash_keys(resources.iter()))));
+        let id = self.change(|state, now| {
             if state.closed {
                 return Err(JoinError::Closed);
             }
-            let joined = state.queues.join(resources, owner, kind, now, Arc::clone(&notify));
+            let waiter =
+                Listed { arrival: state.arrivals.tick(median, now), is_shared: request.kind.is_shared(), owner };
+            let kept = owner.and_then(|owner| state.remote.roster(request.resource())?.arrival_of(owner, now));
+            let joined = state.queues.join(resources.clone(), waiter, kept, Arc::clone(&notify));
             let (id, overtaken) = joined.map_err(|Full| JoinError::Full)?;
             if !overtaken.is_empty() && !state.pending_answers.is_empty() {
                 // The displaced head will not attempt its other locks for now, so answer the requests that await its
@@ -113,10 +127,11 @@ impl WaitQueues {
                 let resources = state.queues.overtaken_by(id);
                 state.report(&resources, None);
             }
-            Ok((id, overtaken))
+            state.to_notify.extend(overtaken);
+            state.sync(resources, now);
+            Ok(id)
         })?;
-        notify_all(overtaken);
-        Ok(QueuePosition { queues: self, id, notify, is_served: false })
+        Ok(QueuePosition { queues: self, id, notify, has_left: false })
     }
 
     /// Returns the outcome of the last attempt made by the waiters for these locks, or a channel for it if the first is
@@ -154,20 +169,6 @@ impl WaitQueues {
         self.has_queues() && self.lock().queues.has_exclusive(resources)
     }
 
-    /// Returns whether a client of another proxy waits for one of these locks exclusively and is blocked by shared
-    /// holders. It then has priority over a new request for a shared lock.
-    pub(crate) fn has_blocked_remote_writer(&self, resources: &[Resource]) -> bool {
-        self.has_writer_ahead(resources, QueueOrder::next_position)
-    }
-
-    fn has_writer_ahead(&self, resources: &[Resource], position: impl FnOnce(&QueueOrder<Arc<Notify>>) -> u64) -> bool {
-        self.others.load(Ordering::Relaxed) > 0 && {
-            let (state, now) = (self.lock(), self.clock.now());
-            let (position, enough) = (position(&state.queues), state.enough(self.quorum));
-            resources.iter().any(|resource| state.others.has_priority(resource, position, enough, now))
-        }
-    }
-
     /// Returns the number of waiters for this lock.
     pub(crate) fn waiters_for(&self, resource: &Resource) -> usize {
         if self.has_queues() { self.lock().queues.waiters_for(resource) } else { 0 }
@@ -183,75 +184,25 @@ impl WaitQueues {
         if self.has_queues() { self.lock().queues.longest(max, max_scanned) } else { Vec::new() }
     }
 
-    /// Whether another proxy waits for this lock.
-    pub(crate) fn has_remote_waiters(&self, resource: &Resource, now: Moment) -> bool {
-        self.others.load(Ordering::Relaxed) > 0 && self.change(|state| state.others.has_waiters_for(resource, now))
-    }
-
     /// Wakes the head of the lock's queue after a release through this proxy.
     pub(crate) fn released(&self, resource: &Resource) {
         if self.has_queues() {
-            let first = self.change(|state| state.queues.wake(resource));
-            notify_all(first);
+            self.change(|state, _| state.to_notify.extend(state.queues.wake(resource)));
         }
-    }
-
-    /// Handles another proxy's notice, received through the primary `node`.
-    pub(crate) fn on_remote_notice(&self, notice: Notice, node: NodeId, now: Moment) {
-        let Notice { kind, sender, resource } = notice;
-        match kind {
-            NoticeKind::Waiting => self.change(|state| state.others.note(resource, now)),
-            NoticeKind::KeptOut => self.change(|state| {
-                let position = state.queues.next_position();
-                let enough = state.enough(self.quorum);
-                state.others.record_blocked_writer(resource, (sender, node), position, enough, now);
-            }),
-            NoticeKind::LetIn => {
-                let first = self.change(|state| {
-                    state.others.remove_blocked_writer(&resource, (sender, node));
-                    state.queues.wake(&resource)
-                });
-                notify_all(first);
-            }
-            NoticeKind::Released => {
-                let first = self.change(|state| {
-                    state.others.reset_wins(&resource);
-                    let enough = state.enough(self.quorum);
-                    state.queues.on_remote_notice(&resource, node, enough)
-                });
-                notify_all(first);
-            }
-            // The release that goes with it has its own notice.
-            NoticeKind::Broken => {}
-        }
-    }
-
-    /// Records that this proxy has subscribed, on the primary `node`, to the messages of other proxies. Earlier
-    /// releases may have been missed, so the head of every queue is woken.
-    pub(crate) fn subscribed(&self, node: NodeId) {
-        let heads = self.change(|state| {
-            state.subscribed.insert(node);
-            state.queues.wake_all()
-        });
-        notify_all(heads);
-    }
-
-    /// Records that this proxy no longer receives the messages of other proxies through the primary `node`.
-    pub(crate) fn unsubscribed(&self, node: NodeId) {
-        self.change(|state| state.subscribed.remove(node));
     }
 
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().closed
     }
 
-    /// Closes the queues: wakes all waiters and rejects new ones.
-    pub(crate) fn close(&self) {
-        let all_waiters: Vec<_> = self.change(|state| {
+    /// Closes the queues: wakes all waiters and rejects new ones. Returns the locks that may have a notice to publish.
+    pub(crate) fn close(&self) -> Vec<Resource> {
+        self.change(|state, now| {
+            state.queues.ids().into_iter().for_each(|id| state.depart(id, QUEUE_POSITION_TTL, now));
             state.closed = true;
-            state.queues.all_waiters().cloned().collect()
-        });
-        notify_all(all_waiters);
+            state.to_notify.extend(state.queues.all_waiters().cloned());
+            state.flush(now)
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, AllQueues> {
@@ -259,25 +210,23 @@ impl WaitQueues {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change<R>(&self, change: impl FnOnce(&mut AllQueues) -> R) -> R {
-        let mut state = self.lock();
-        let result = change(&mut state);
+    fn change<R>(&self, change: impl FnOnce(&mut AllQueues, Moment) -> R) -> R {
+        let (mut state, now) = (self.lock(), self.clock.now());
+        state.sweep(now);
+        let result = change(&mut state, now);
         self.queues.store(state.queues.queues(), Ordering::Release);
-        self.others.store(state.others.len(), Ordering::Relaxed);
+        self.others.store(state.remote.len() + state.older.len(), Ordering::Relaxed);
         self.counters.lines.set(state.queues.queues() as u64);
         self.counters.waiters.set(state.queues.waiters() as u64);
         self.counters.waiters_peak.raise(state.queues.waiters() as u64);
+        let to_notify = std::mem::take(&mut state.to_notify);
+        drop(state);
+        to_notify.iter().for_each(|notify| notify.notify_one());
         result
     }
 }
 
 impl AllQueues {
-    /// Returns through how many primaries another proxy's notice must arrive before it takes effect: a quorum, or all
-    /// on which this proxy is subscribed if those are fewer.
-    fn enough(&self, quorum: Quorum) -> usize {
-        self.subscribed.len().min(quorum.needed())
-    }
-
     /// Answers the requests without WAIT that are awaiting the outcome of the waiters' attempt on these locks. Each
     /// gets the outcome stored in the lock's queue or, if that queue no longer exists, the outcome of `last`.
     fn report(&mut self, resources: &[Resource], last: Option<&LastAttempt>) {
@@ -300,11 +249,6 @@ impl AllQueues {
     }
 }
 
-/// Wakes waiters. Call this without holding the mutex, since they may run immediately.
-fn notify_all(waiters: impl IntoIterator<Item = Arc<Notify>>) {
-    waiters.into_iter().for_each(|notify| notify.notify_one());
-}
-
 /// A guard for one waiter's position in the wait queues of its locks. Dropping it removes the waiter and wakes the next
 /// one.
 #[derive(Debug)]
@@ -312,8 +256,7 @@ pub(crate) struct QueuePosition<'a> {
     queues: &'a WaitQueues,
     id: WaiterId,
     notify: Arc<Notify>,
-    /// Whether the waiter has got the lock, in which case its queue position is not saved for a retry.
-    is_served: bool,
+    has_left: bool,
 }
 
 /// A waiter's status in its queues.
@@ -322,6 +265,8 @@ pub(crate) enum Turn {
     /// The waiter may not make an attempt yet, because another waiter is ahead of it or has an attempt in flight.
     Queued,
     Head,
+    /// The waiter must [move](QueuePosition::relocate) first.
+    Moved,
     /// The queues are closed because the proxy is shutting down.
     Closed,
 }
@@ -331,6 +276,7 @@ impl QueuePosition<'_> {
         let state = self.queues.lock();
         match state.queues.is_first(self.id) {
             _ if state.closed => Turn::Closed,
+            _ if state.queues.must_move(self.id) => Turn::Moved,
             true => Turn::Head,
             false => Turn::Queued,
         }
@@ -350,29 +296,18 @@ impl QueuePosition<'_> {
         self.queues.lock().queues.resources(self.id)
     }
 
-    /// Returns the waiter's locks that were not announced to other proxies within the last `pause`, and marks them as
-    /// announced; see [`QueueOrder::announce`].
-    pub(crate) fn announce(&self, now: Moment, pause: Duration) -> Vec<Resource> {
-        self.queues.lock().queues.announce(self.id, now, pause)
-    }
-
-    /// Returns how long to pause so that another proxy's waiters can acquire the lock. Returns `None` unless local
-    /// waiters have won it `CONSECUTIVE_GRANTS` times in a row while another proxy was waiting.
-    pub(crate) fn yield_delay(&self, now: Moment, random: impl FnOnce() -> u64) -> Option<Duration> {
-        if self.queues.others.load(Ordering::Relaxed) == 0 {
-            return None;
-        }
-        let mut state = self.queues.lock();
-        let resources = state.queues.resources(self.id);
-        let due = resources.iter().filter(|resource| state.others.take_yield_if_due(resource, now)).count() > 0;
-        let round_trip = state.round_trip;
-        drop(state);
-        due.then(|| yield_delay(round_trip, random()))
-    }
-
-    /// Returns whether a writer on another proxy is blocked by readers, and has priority over this waiter.
-    pub(crate) fn has_blocked_remote_writer(&self) -> bool {
-        self.queues.has_writer_ahead(&self.resources(), |_| self.id.position)
+    /// Moves the waiter to its corrected position. Returns whether that is because its owner has been served.
+    pub(crate) fn relocate(&mut self) -> bool {
+        let from = self.id;
+        self.id = self.queues.change(|state, now| {
+            let (id, heads) = state.queues.relocate(from);
+            state.to_notify.extend(heads);
+            let resources = state.queues.resources(id);
+            state.report(&[&resources[..], &state.queues.overtaken_by(id)].concat(), None);
+            state.sync(&resources, now);
+            id
+        });
+        self.id > from
     }
 
     /// Marks this waiter's attempt as in flight. Returns false if it is no longer the head of its queues, because an
@@ -381,49 +316,45 @@ impl QueuePosition<'_> {
         self.queues.lock().queues.begin(self.id)
     }
 
-    /// Records a failed attempt, which lasted for `took`.
-    pub(crate) fn end(&self, last: &LastAttempt, took: Duration) {
-        let mut state = self.queues.lock();
-        state.round_trip = took;
-        let next = state.queues.end(self.id, last);
-        let resources = state.queues.resources(self.id);
-        state.report(&resources, None);
-        drop(state);
-        notify_all(next);
-    }
-
-    /// Removes a waiter from its queues because its `OWNER` turned out to hold the lock already. No attempt is recorded
-    /// for the queue, and the position is not saved for a retry.
-    pub(crate) fn served(mut self) {
-        self.is_served = true;
-    }
-
-    /// Leaves the queues after a successful attempt, which lasted for `took`.
-    pub(crate) fn won(self, last: &LastAttempt, took: Duration) {
-        let resources = self.resources();
-        let heads = self.queues.change(|state| {
-            state.round_trip = took;
-            resources.iter().for_each(|resource| state.others.won(resource));
-            let heads = state.queues.leave(self.id, Some(last));
-            state.report(&resources, Some(last));
-            heads
+    /// Records a failed attempt.
+    pub(crate) fn end(&self, last: &LastAttempt) {
+        self.queues.change(|state, now| {
+            state.to_notify.extend(state.queues.end(self.id, last));
+            let resources = state.queues.resources(self.id);
+            state.report(&resources, None);
+            state.end_turn(self.id, &resources, None);
+            state.sync(&resources, now);
         });
-        notify_all(heads);
+    }
+
+    /// Leaves the queues after a take-over, which is not recorded as their last attempt.
+    pub(crate) fn served(mut self) {
+        self.leave(None, Duration::ZERO);
+    }
+
+    /// Leaves the queues after a successful attempt on a lock of this `kind`.
+    pub(crate) fn won(mut self, last: &LastAttempt, kind: LockKind) {
+        self.leave(Some((last, kind)), Duration::ZERO);
+    }
+
+    fn leave(&mut self, won: Option<(&LastAttempt, LockKind)>, kept_for: Duration) {
+        self.has_left = true;
+        let (last, kind) = won.unzip();
+        self.queues.change(|state, now| {
+            let resources = state.queues.resources(self.id);
+            state.depart(self.id, kept_for, now);
+            state.to_notify.extend(state.queues.leave(self.id, last));
+            state.report(&resources, last);
+            state.end_turn(self.id, &resources, kind);
+            state.sync(&resources, now);
+        });
     }
 }
 
 impl Drop for QueuePosition<'_> {
     fn drop(&mut self) {
-        let resources = self.resources();
-        let heads = self.queues.change(|state| {
-            let heads = if self.is_served {
-                state.queues.leave(self.id, None)
-            } else {
-                state.queues.leave_and_keep_position(self.id, self.queues.clock.now())
-            };
-            state.report(&resources, None);
-            heads
-        });
-        notify_all(heads);
+        if !self.has_left {
+            self.leave(None, QUEUE_POSITION_TTL);
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use bytes::{Bytes, BytesMut};
 
 use super::{Cancelled, Completion, Encoder, Exchange, Replies};
-use crate::lock::Resource;
+use crate::lock::{QueueNotice, Resource};
 use crate::primary::NoVoteReason;
 use crate::primary::link::control::Dialect;
 
@@ -21,8 +21,10 @@ const VERSION: &str = "1";
 const SENDER_DIGITS: usize = 16;
 
 /// The lock event that a notice reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NoticeKind {
+    /// The sending proxy's queue for the lock. Proxies of 0.6 or older use `Waiting`, `KeptOut` and `LetIn` instead.
+    Queue(Box<QueueNotice>),
     /// A client of the sending proxy is waiting for the lock.
     Waiting,
     /// The message says that the lock was released: its key has been deleted on the primary that delivers the message.
@@ -38,6 +40,7 @@ pub enum NoticeKind {
 
 /// A Pub/Sub message by which proxies tell each other about a lock event. Its form is `1 <kind> <sender> <key>`,
 /// separated by single spaces. The key comes last and may contain any bytes. A notice never contains a token.
+/// The kind `queue` is followed by a colon and its content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     pub kind: NoticeKind,
@@ -49,6 +52,7 @@ pub struct Notice {
 impl Notice {
     pub fn encode(&self) -> Bytes {
         let kind = match self.kind {
+            NoticeKind::Queue(_) => "queue",
             NoticeKind::Waiting => "waiting",
             NoticeKind::Released => "released",
             NoticeKind::KeptOut => "kept-out",
@@ -57,7 +61,11 @@ impl Notice {
         };
         let mut payload = BytesMut::new();
         // Writing to memory cannot fail.
-        let _ = write!(payload, "{VERSION} {kind} {:0SENDER_DIGITS$x} ", self.sender);
+        let _ = write!(payload, "{VERSION} {kind}");
+        if let NoticeKind::Queue(queue) = &self.kind {
+            let _ = write!(payload, ":{queue}");
+        }
+        let _ = write!(payload, " {:0SENDER_DIGITS$x} ", self.sender);
         payload.extend_from_slice(self.resource.as_bytes());
         payload.freeze()
     }
@@ -75,7 +83,10 @@ impl Notice {
             b"kept-out" => NoticeKind::KeptOut,
             b"let-in" => NoticeKind::LetIn,
             b"broken" => NoticeKind::Broken,
-            _ => return None,
+            other => {
+                let content = std::str::from_utf8(other.strip_prefix(b"queue:")?).ok()?;
+                NoticeKind::Queue(Box::new(QueueNotice::parse(content)?))
+            }
         };
         let digits = std::str::from_utf8(words.next()?).ok()?;
         if digits.len() != SENDER_DIGITS || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {

@@ -1,7 +1,5 @@
 //! Tests of the wait queues, including a comparison with a reference model that scans a plain list of waiters.
 
-mod saved_positions;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -47,43 +45,41 @@ impl Numbered {
     /// Adds a waiter with the handle `number` at the back of the queues for `keys`, in which each character names a
     /// lock.
     fn enqueue(&mut self, keys: &str, number: u32) -> WaiterId {
-        self.join(resources(keys), None, LockKind::Exclusive, at(0), number).expect("within the limits").0
+        self.join(resources(keys), waiter(number.into(), 0), None, number).expect("within the limits").0
     }
 }
 
-fn owner(name: &'static str) -> Owner {
-    Owner::new(Bytes::from_static(name.as_bytes())).expect("a short name")
+/// An exclusive waiter. The owner 0 is none.
+fn waiter(arrival: u64, owner: u64) -> Listed {
+    Listed { arrival: Arrival(10 * arrival), is_shared: false, owner: OwnerHash::new(owner) }
 }
 
 #[test]
 fn returning_owner_precedes_later_waiters() {
     let mut queues = Numbered::new(LIMITS);
-    let me = owner("me");
-    let (first, _) = queues.join(resources("a"), Some(&me), LockKind::Exclusive, at(0), 1).expect("within the limits");
+    let (first, _) = queues.join(resources("a"), waiter(1, 1), None, 1).expect("within the limits");
     let next = queues.enqueue("a", 2);
     let last = queues.enqueue("a", 3);
-    assert_eq!(queues.leave_and_keep_position(first, at(10)), [2]);
+    assert_eq!(queues.leave(first, None), [2]);
     assert!(queues.is_first(next), "an absent waiter blocks no other");
     let (back, overtaken) =
-        queues.join(resources("a"), Some(&me), LockKind::Exclusive, at(20), 4).expect("within the limits");
+        queues.join(resources("a"), waiter(4, 1), Some(first.position), 4).expect("within the limits");
     assert_eq!(overtaken, [2]);
     assert!(queues.is_first(back) && !queues.begin(next));
     assert_eq!(queues.leave(back, Some(&refused(30, None))), [2]);
     // An owner that was served starts at the back.
-    let (again, overtaken) =
-        queues.join(resources("a"), Some(&me), LockKind::Exclusive, at(31), 5).expect("within the limits");
+    let (again, overtaken) = queues.join(resources("a"), waiter(5, 1), None, 5).expect("within the limits");
     assert!(overtaken.is_empty() && again > last);
 }
 
 #[test]
 fn returning_owner_waits_for_the_attempt_in_flight() {
     let mut queues = Numbered::new(LIMITS);
-    let me = owner("me");
-    let (first, _) = queues.join(resources("ab"), Some(&me), LockKind::Exclusive, at(0), 1).expect("within the limits");
+    let (first, _) = queues.join(resources("ab"), waiter(1, 1), None, 1).expect("within the limits");
     let next = queues.enqueue("a", 2);
-    queues.leave_and_keep_position(first, at(10));
+    queues.leave(first, None);
     assert!(queues.begin(next));
-    let (back, _) = queues.join(resources("ab"), Some(&me), LockKind::Exclusive, at(20), 3).expect("within the limits");
+    let (back, _) = queues.join(resources("ab"), waiter(3, 1), Some(first.position), 3).expect("within the limits");
     assert!(!queues.is_first(back) && !queues.begin(back));
     assert_eq!(queues.wake(&resource('a')), None, "the wake-up is kept for the next head");
     assert_eq!(queues.end(next, &refused(21, None)), [3]);
@@ -195,26 +191,36 @@ fn release_notice_needs_enough_distinct_primaries() {
 }
 
 #[test]
-fn announcement_is_repeated_only_after_the_pause() {
-    let second = Duration::from_secs(1);
+fn queue_is_listed_once_announced_and_only_with_a_quorum() {
+    let (mut queues, key) = (Numbered::new(LIMITS), resource('a'));
+    let first = queues.enqueue("a", 1);
+    assert_eq!(queues.own_queue(&key), OwnQueue::default());
+    assert!(queues.announce(&key) && !queues.announce(&key));
+    assert_eq!(queues.own_queue(&key), OwnQueue { head: Some(waiter(1, 0)), count: 1 });
+    queues.end(first, &no_quorum(0));
+    assert_eq!(queues.own_queue(&key), OwnQueue { head: None, count: 1 });
+}
+
+#[test]
+fn queued_retry_moves_up_and_back_once_its_owner_is_served() {
     let mut queues = Numbered::new(LIMITS);
-    let one = queues.enqueue("a", 1);
-    let both = queues.enqueue("ab", 2);
-    assert_eq!(queues.announce(one, at(10), second), [resource('a')]);
-    assert_eq!(queues.announce(both, at(500), second), [resource('b')]);
-    assert!(queues.announce(one, at(1_009), second).is_empty());
-    assert_eq!(queues.announce(one, at(1_010), second), [resource('a')]);
-    assert_eq!(queues.announce(both, at(1_011), Duration::ZERO), [resource('a'), resource('b')]);
+    let other = queues.enqueue("a", 2);
+    let (retry, _) = queues.join(resources("a"), waiter(3, 1), None, 3).expect("within the limits");
+    let left = Departure { owner: OwnerHash::MIN, arrival: Arrival(10), kept_for: Duration::from_secs(1) };
+    assert_eq!(queues.handle_departure(left), [3]);
+    let (moved, displaced) = queues.relocate(retry);
+    assert!(queues.is_first(moved) && displaced == [2] && !queues.must_move(moved));
+    assert_eq!(queues.handle_departure(Departure { kept_for: Duration::ZERO, ..left }), [3]);
+    assert_eq!(queues.relocate(moved), (retry, vec![2]));
+    assert!(queues.is_first(other));
 }
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A waiter joins the queues of these locks (one character each). It has one of three `OWNER` names, given by
-    /// index, or none.
-    Join(String, Option<usize>),
-    /// A waiter leaves, possibly during an attempt. The flag is true if it got the lock, and false if its position is
-    /// saved for a retry.
-    Leave(Index, bool),
+    /// A waiter joins the queues of these locks (one character each), with an owner and perhaps a kept position.
+    Join(String, u64, Option<u64>),
+    /// A waiter leaves, possibly during an attempt.
+    Leave(Index),
     /// A waiter starts an attempt if it is its turn, or finishes the one that it has in flight. That attempt ends in a
     /// refusal if the flag is true, and without a quorum otherwise.
     Try(Index, bool),
@@ -228,14 +234,12 @@ fn shares(number: u32) -> bool {
     number.is_multiple_of(2)
 }
 
-const OWNERS: [&str; 3] = ["one", "two", "three"];
-
 fn step() -> impl Strategy<Value = Step> {
     let key = || prop::sample::select(KEYS.chars().collect::<Vec<_>>());
     prop_oneof![
-        4 => (prop::sample::subsequence(KEYS.chars().collect::<Vec<_>>(), 1..=3), prop::option::of(0..OWNERS.len()))
-            .prop_map(|(keys, owner)| Step::Join(keys.into_iter().collect(), owner)),
-        2 => (any::<Index>(), any::<bool>()).prop_map(|(index, served)| Step::Leave(index, served)),
+        4 => (prop::sample::subsequence(KEYS.chars().collect::<Vec<_>>(), 1..=3), 0..4_u64, prop::option::of(0..800_u64))
+            .prop_map(|(keys, owner, kept)| Step::Join(keys.into_iter().collect(), owner, kept)),
+        2 => any::<Index>().prop_map(Step::Leave),
         4 => (any::<Index>(), any::<bool>()).prop_map(|(index, settled)| Step::Try(index, settled)),
         2 => any::<Index>().prop_map(Step::Win),
         1 => key().prop_map(Step::Wake),
@@ -315,24 +319,23 @@ proptest! {
             let before = model.first();
             let newly = |model: &Model| model.first().into_iter().filter(|n| !before.contains(n)).collect::<Vec<_>>();
             match step {
-                Step::Join(keys, name) => {
+                Step::Join(keys, owner, kept) => {
                     let number = u32::try_from(now).expect("a small number");
                     let is_full = |key: char| model.entries.iter().filter(|one| one.keys.contains(key)).count() >= 8;
                     let has_capacity = model.entries.len() < 12 && !keys.chars().any(is_full);
-                    let name = name.map(|name| owner(OWNERS[name]));
-                    let kind = if shares(number) { LockKind::Shared } else { LockKind::Exclusive };
-                    let joined = queues.join(resources(&keys), name.as_ref(), kind, at(now), number);
+                    let listed = Listed { is_shared: shares(number), ..waiter(now, owner) };
+                    let joined = queues.join(resources(&keys), listed, kept.map(Arrival), number);
                     prop_assert_eq!(joined.is_ok(), has_capacity);
                     if let Ok((id, overtaken)) = joined {
                         prop_assert_eq!(overtaken, model.insert(ModelWaiter { number, id, keys, trying: false }));
                     }
                 }
-                Step::Leave(index, served) if !model.entries.is_empty() => {
+                Step::Leave(index) if !model.entries.is_empty() => {
                     let waiter = model.remove(index.index(model.entries.len()));
                     for key in waiter.keys.chars().filter(|_| waiter.trying) {
                         model.known.entry(key).and_modify(|known| known.1 = true);
                     }
-                    let called = if served { queues.leave(waiter.id, None) } else { queues.leave_and_keep_position(waiter.id, at(now)) };
+                    let called = queues.leave(waiter.id, None);
                     prop_assert_eq!(called, newly(&model));
                 }
                 Step::Try(index, settled) if !model.entries.is_empty() => {

@@ -38,20 +38,13 @@ fn number_of_remembered_locks_is_bounded() {
 }
 
 #[test]
-fn consecutive_local_wins_give_other_proxies_one_turn() {
-    let mut others = RemoteWaiters::new();
-    let job = resource(b"job");
-    (0..2 * CONSECUTIVE_GRANTS).for_each(|_| others.won(&job));
-    assert!(!others.take_yield_if_due(&job, at(0)), "no other proxy is waiting");
-    others.note(job.clone(), at(0));
-    (1..CONSECUTIVE_GRANTS).for_each(|_| others.won(&job));
-    assert!(!others.take_yield_if_due(&job, at(0)));
-    others.won(&job);
-    assert!(!others.take_yield_if_due(&job, at(6_000)), "the other proxy's announcement has expired");
-    assert!(others.take_yield_if_due(&job, at(0)) && !others.take_yield_if_due(&job, at(0)));
-    (0..CONSECUTIVE_GRANTS).for_each(|_| others.won(&job));
-    others.reset_wins(&job);
-    assert!(!others.take_yield_if_due(&job, at(0)));
+fn streak_ends_sooner_for_an_announced_outsider() {
+    let mut streak = Streak::new(at(0));
+    streak.grants = CONSECUTIVE_GRANTS - 1;
+    assert!(!streak.end_if_due(Outsiders::Announced, at(9_000)));
+    streak.grants += 1;
+    assert!(!streak.end_if_due(Outsiders::Possible, at(999)) && { streak }.end_if_due(Outsiders::Possible, at(1_000)));
+    assert!(streak.end_if_due(Outsiders::Announced, at(0)) && !streak.end_if_due(Outsiders::Announced, at(0)));
 }
 
 #[test]

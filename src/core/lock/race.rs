@@ -1,0 +1,222 @@
+//! What a request does after a split vote, so that a race for a free lock has a winner.
+//!
+//! Random retries do not suffice at a distance: each contender takes its nearest primary again. So only the *favourite*,
+//! which got the first member, retries promptly. The others read, which spoils no attempt, and retry after a backoff
+//! that is measured in round trips. A request is refused only for a holder on a quorum, or for *lasting* records, which
+//! have outlived any attempt.
+//!
+//! These rules decide when attempts are made. Exclusion does not depend on them.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::tally::{NodeId, Quorum};
+use super::time::Moment;
+use crate::limits::{PRIMARIES, PROMPT_REPLY};
+
+/// The resolution of timers.
+const TICK: Duration = Duration::from_millis(1);
+/// The pause between reads doubles up to this, or one round trip.
+const READ_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// An RMLOCK that fails on one key withdraws from the others within this time and three round trips.
+const WITHDRAWAL: Duration = Duration::from_millis(100);
+/// This many RMLOCKs in a row on one key count as holders, although none has lasted. Otherwise short holds would keep
+/// a request undecided. They cannot all be retries, because a refused request reads first.
+const UNPROVEN_HOLDERS: u8 = 8;
+
+/// What a round found under one key on one primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    /// Nothing. If the round was an attempt, it got this primary.
+    Vacant,
+    /// A record that the request may join or take over.
+    Compatible,
+    Rival(Rival),
+    /// The primary gave no usable reply.
+    Missing,
+    Pending,
+}
+
+/// A record that is in a request's way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rival {
+    /// Equal for the records of one attempt.
+    pub id: u64,
+    /// The number of keys that its attempt needs.
+    pub keys: usize,
+    /// Whether it is already known to have outlived its attempt.
+    pub is_lasting: bool,
+}
+
+/// The replies to one attempt or read, for each key of a request.
+#[derive(Debug, Clone)]
+pub struct Survey {
+    pub quorum: Quorum,
+    pub keys: Vec<[Found; PRIMARIES]>,
+    pub began: Moment,
+    pub ended: Moment,
+    /// The usual round trip to the slowest member that answers in time.
+    pub round_trip: Duration,
+}
+
+/// A request's next step, and the delay before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RaceStep {
+    Attempt(Duration),
+    Read(Duration),
+    /// The request has a reason for null.
+    Refuse,
+}
+
+/// The state of one request among rivals.
+#[derive(Debug, Clone, Default)]
+pub struct Race {
+    keys: Vec<KeyHistory>,
+    splits: u32,
+    times_favourite: u32,
+    reads: u32,
+    /// The time of the last split, and the backoff in 256ths of a round trip. It is not a duration, because one slow
+    /// round on a busy machine would make that far too long.
+    backoff: Option<(Moment, u32)>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct KeyHistory {
+    /// The rival last found on each primary, and since when.
+    rivals: [Option<(u64, Moment)>; PRIMARIES],
+    holder: Option<u64>,
+    holders: u8,
+}
+
+impl Race {
+    /// Handles an attempt that was not granted. `order` has the members in an order on which all contenders agree.
+    pub fn handle_attempt(&mut self, survey: &mut Survey, order: &[NodeId], random: u64) -> RaceStep {
+        let is_favourite = self.is_favourite(survey, order);
+        if self.is_refused(survey) {
+            (self.splits, self.times_favourite) = (0, 0);
+            return RaceStep::Refuse;
+        }
+        let up_to = |round_trips: u32| u32::try_from(random % (u64::from(round_trips) * 256 + 1)).unwrap_or(0);
+        self.backoff = Some((survey.ended, 3 * 256 + up_to(4 << self.splits.min(3))));
+        self.splits = self.splits.saturating_add(1);
+        self.reads = 0;
+        if !is_favourite {
+            return RaceStep::Read(survey.pace());
+        }
+        // Requests with different keys or members can both be favourites, and must not retry in lockstep.
+        let delay = survey.pace() * (64 + up_to(self.times_favourite)) / 256;
+        self.times_favourite = (2 * self.times_favourite + 1).min(7);
+        RaceStep::Attempt(if delay < TICK { Duration::ZERO } else { delay })
+    }
+
+    pub fn handle_read(&mut self, survey: &mut Survey) -> RaceStep {
+        if survey.is_blocked_by(|_, _, _| false) {
+            // The attempt reports why there is no quorum.
+            return RaceStep::Attempt(Duration::ZERO);
+        }
+        if self.is_refused(survey) {
+            return RaceStep::Refuse;
+        }
+        let pause = (survey.pace() * (1 << self.reads.min(6))).min(READ_PAUSE_MAX.max(survey.round_trip));
+        self.reads += 1;
+        let backoff = self.backoff_left(survey);
+        if backoff <= pause && !survey.is_blocked_by(|_, _, _| true) {
+            RaceStep::Attempt(backoff)
+        } else {
+            RaceStep::Read(pause)
+        }
+    }
+
+    /// Returns how long after `survey` a contender that is not the favourite may attempt again.
+    pub fn backoff_left(&self, survey: &Survey) -> Duration {
+        self.backoff
+            .map_or(Duration::ZERO, |(split, parts)| split.after(survey.pace() * parts / 256).since(survey.ended))
+    }
+
+    /// Whether the attempt got the first member that is in play. A record that was seen before is no contender's.
+    fn is_favourite(&self, survey: &Survey, order: &[NodeId]) -> bool {
+        let is_old = |key: usize, node: NodeId, rival: Rival| {
+            let before = self.keys.get(key).and_then(|history| history.rivals[node.index()]);
+            rival.is_lasting || before.is_some_and(|(id, _)| id == rival.id)
+        };
+        let got_first = |(key, found): (usize, &[Found; PRIMARIES])| {
+            order.iter().find_map(|node| match found[node.index()] {
+                Found::Vacant | Found::Compatible => Some(true),
+                Found::Rival(rival) if !is_old(key, *node, rival) => Some(false),
+                Found::Rival(_) | Found::Missing | Found::Pending => None,
+            })
+        };
+        survey.keys.iter().enumerate().all(|key| got_first(key) == Some(true)) && !survey.is_blocked_by(is_old)
+    }
+
+    /// Marks the lasting records in `survey`, and returns whether it shows a reason for null.
+    fn is_refused(&mut self, survey: &mut Survey) -> bool {
+        self.keys.resize_with(survey.keys.len(), KeyHistory::default);
+        let holders: Vec<Option<Rival>> = survey.holders().collect();
+        for ((history, found), holder) in self.keys.iter_mut().zip(&mut survey.keys).zip(&holders) {
+            let holder = holder.map(|holder| holder.id);
+            if holder.is_some() && core::mem::replace(&mut history.holder, holder) != holder {
+                history.holders = history.holders.saturating_add(1);
+            }
+            for (before, found) in history.rivals.iter_mut().zip(found) {
+                match found {
+                    Found::Rival(rival) => {
+                        before.take_if(|(id, _)| *id != rival.id);
+                        let (_, since) = *before.get_or_insert((rival.id, survey.ended));
+                        let life = if holder == Some(rival.id) {
+                            WITHDRAWAL + 3 * survey.round_trip
+                        } else {
+                            PROMPT_REPLY + survey.round_trip
+                        };
+                        rival.is_lasting |= survey.began.since(since) >= life;
+                    }
+                    Found::Vacant => *before = None,
+                    Found::Compatible | Found::Missing | Found::Pending => {}
+                }
+            }
+        }
+        let has_all_keys =
+            |one: &Rival| holders.iter().flatten().filter(|other| other.id == one.id).count() >= one.keys;
+        holders.iter().flatten().any(has_all_keys)
+            || self.keys.iter().any(|history| history.holders >= UNPROVEN_HOLDERS)
+            || survey.is_blocked_by(|_, _, rival| rival.is_lasting) && !survey.is_blocked_by(|_, _, _| false)
+    }
+}
+
+impl Survey {
+    /// Returns, for each key, the rival that has it on a quorum.
+    pub fn holders(&self) -> impl Iterator<Item = Option<Rival>> {
+        self.keys.iter().map(|found| {
+            rivals(found).find(|one| rivals(found).filter(|other| other.id == one.id).count() >= self.quorum.needed())
+        })
+    }
+
+    /// Returns the IDs of the lasting records, for later requests to remember.
+    pub fn lasting(&self) -> impl Iterator<Item = u64> {
+        self.keys.iter().flat_map(rivals).filter(|rival| rival.is_lasting).map(|rival| rival.id)
+    }
+
+    /// Whether the missing members and the rivals that `counts` selects leave some key without a quorum.
+    fn is_blocked_by(&self, counts: impl Fn(usize, NodeId, Rival) -> bool) -> bool {
+        self.keys.iter().enumerate().any(|(key, found)| {
+            let is_open = |node: &NodeId| match found[node.index()] {
+                Found::Rival(rival) => !counts(key, *node, rival),
+                found => found != Found::Missing,
+            };
+            self.quorum.nodes().filter(is_open).count() < self.quorum.needed()
+        })
+    }
+
+    /// The round trip, including this round's delays unless it may have waited for a timeout.
+    fn pace(&self) -> Duration {
+        let took = Some(self.ended.since(self.began)).filter(|took| *took < PROMPT_REPLY / 2);
+        self.round_trip.max(took.unwrap_or_default()).max(TICK)
+    }
+}
+
+fn rivals(found: &[Found; PRIMARIES]) -> impl Iterator<Item = Rival> {
+    found.iter().filter_map(|found| if let Found::Rival(rival) = found { Some(*rival) } else { None })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,118 @@
+//! What the other proxies' notices say about one lock: who waits there, and which positions are kept for a retry.
+
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+use super::notice::{Departure, Listed, Listing, OwnerHash};
+use crate::limits::{QUEUE_POSITION_TTL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS};
+use crate::lock::{Arrival, Moment};
+
+/// A place in the order of all waiters: the arrival time, and the proxy's ID to break ties.
+pub(super) type Place = (Arrival, u64);
+
+#[derive(Debug, Clone)]
+pub(super) struct Peer {
+    pub(super) listing: Listing,
+    pub(super) round_trip: Duration,
+    pub(super) heard_at: Moment,
+    /// When it is passed over, unless it answers a probe. [`Moment::END`] if it has not been probed.
+    pub(super) answer_by: Moment,
+}
+
+impl Peer {
+    /// The place of its first waiter.
+    pub(super) fn place(&self) -> Option<Place> {
+        self.listing.first.first().map(|first| (first.arrival, self.listing.sender))
+    }
+
+    /// Returns how many of its waiters must be served before `waiter` of the proxy `sender`. Unlisted ones may have to.
+    pub(super) fn ahead_of(&self, waiter: Listed, sender: u64) -> usize {
+        let Listing { first, count, .. } = &self.listing;
+        let is_earlier = |other: &&Listed| (other.arrival, self.listing.sender) < (waiter.arrival, sender);
+        let earlier = &first[..first.iter().take_while(is_earlier).count()];
+        let unlisted = if earlier.len() == first.len().max(1) { count.saturating_sub(first.len()) } else { 0 };
+        earlier.iter().filter(|other| !(other.is_shared && waiter.is_shared)).count() + unlisted
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Peers {
+    /// A peer stays for a while without waiters, so that a late copy of an older notice is recognized.
+    by_sender: BTreeMap<u64, Peer>,
+    /// The arrival times of waiters that have left any proxy, and until when they are kept.
+    kept: BTreeMap<OwnerHash, (Arrival, Moment)>,
+}
+
+impl Peers {
+    /// Stores a listing, and returns true, unless it is outdated.
+    pub(super) fn insert(&mut self, listing: &Listing, round_trip: Duration, now: Moment) -> bool {
+        let known = self.by_sender.get(&listing.sender);
+        let is_new = known.map_or(self.by_sender.len() < ROSTER_PEERS, |known| known.listing.time < listing.time);
+        if is_new {
+            let peer = Peer { listing: listing.clone(), round_trip, heard_at: now, answer_by: Moment::END };
+            self.by_sender.insert(listing.sender, peer);
+        }
+        is_new
+    }
+
+    /// The peers that are not passed over.
+    pub(super) fn live(&self, now: Moment) -> impl Iterator<Item = &Peer> {
+        self.by_sender.values().filter(move |peer| now < peer.answer_by)
+    }
+
+    pub(super) fn live_mut(&mut self, now: Moment) -> impl Iterator<Item = &mut Peer> {
+        self.by_sender.values_mut().filter(move |peer| now < peer.answer_by)
+    }
+
+    pub(super) fn contains(&self, sender: u64) -> bool {
+        self.by_sender.contains_key(&sender)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_sender.is_empty()
+    }
+
+    /// Returns the arrival time for a retry of `owner`. While its previous request is listed, the retry is behind that
+    /// one, which may have been served a moment ago.
+    pub(super) fn arrival_of(&self, owner: OwnerHash, now: Moment) -> Option<Arrival> {
+        let listed = self.by_sender.values().flat_map(|peer| &peer.listing.first);
+        let listed = listed.filter(|waiter| waiter.owner == Some(owner)).map(|waiter| waiter.arrival.just_after());
+        listed.min().or_else(|| self.kept.get(&owner).filter(|(_, until)| now < *until).map(|(arrival, _)| *arrival))
+    }
+
+    pub(super) fn depart(&mut self, Departure { owner, arrival, kept_for }: Departure, now: Moment) {
+        if kept_for.is_zero() {
+            // A position is valid for one grant, even if a dead proxy still lists it.
+            self.kept.remove(&owner);
+            let listed = self.by_sender.values_mut().flat_map(|peer| &mut peer.listing.first);
+            listed.filter(|it| it.owner == Some(owner) && it.arrival <= arrival).for_each(|it| it.owner = None);
+        } else if self.kept.len() < ROSTER_POSITIONS || self.kept.contains_key(&owner) {
+            self.kept.insert(owner, (arrival, now.after(kept_for)));
+        }
+    }
+
+    pub(super) fn kept(&self, now: Moment) -> impl Iterator<Item = Departure> {
+        let kept = self.kept.iter().filter(move |(_, (_, until))| now < *until);
+        kept.map(move |(&owner, &(arrival, until))| Departure { owner, arrival, kept_for: until.since(now) })
+    }
+
+    /// Forgets the peers that `is_gone` selects, but keeps their waiters' positions.
+    pub(super) fn forget(&mut self, now: Moment, is_gone: impl Fn(&Peer) -> bool) {
+        let kept = &mut self.kept;
+        self.by_sender.retain(|_, peer| {
+            for waiter in peer.listing.first.iter().filter(|_| is_gone(peer)) {
+                let owner = waiter.owner.filter(|_| kept.len() < ROSTER_POSITIONS);
+                kept.extend(owner.map(|owner| (owner, (waiter.arrival, now.after(QUEUE_POSITION_TTL)))));
+            }
+            !is_gone(peer)
+        });
+    }
+
+    pub(super) fn sweep(&mut self, now: Moment) {
+        self.forget(now, |peer| {
+            let life = if peer.listing.count == 0 { REMOTE_WAITER_TTL } else { QUEUE_REFRESH_INTERVAL * 5 / 2 };
+            now >= peer.heard_at.after(life).min(peer.answer_by.after(REMOTE_WAITER_TTL))
+        });
+        self.kept.retain(|_, (_, until)| now < *until);
+    }
+}

@@ -1,0 +1,219 @@
+//! Settles a race: shows the core's [`Race`] what attempts and reads have found, and takes the steps that it returns.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+use xxhash_rust::xxh64::xxh64;
+
+use super::hints::hash_keys;
+use super::round::AcquireRound;
+use super::{Attempt, Decided};
+use crate::backoff::Backoff;
+use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
+use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
+use crate::lock::{
+    AcquireVerdict, AcquireVote, Found, Holder, InspectTally, InspectVote, Moment, NodeId, Quorum, Race, RaceStep,
+    Resource, Rival, Survey, Token,
+};
+use crate::primary::Voters;
+
+/// A record without a token cannot be told from its successor, so it is remembered as lasting for at most this long.
+const ANONYMOUS_MEMORY_MICROS: u64 = 10_000_000;
+
+/// The votes on an attempt that was neither granted nor refused for certain: one round for each key.
+pub(crate) type Rounds = Box<[Arc<AcquireRound>]>;
+
+/// One request's race, across its attempts.
+pub(crate) struct Contest {
+    pub(crate) race: Race,
+    began: Moment,
+    splits: u8,
+}
+
+impl Contest {
+    pub(crate) fn new(began: Moment) -> Self {
+        Self { race: Race::default(), began, splits: 0 }
+    }
+
+    pub(crate) fn deadline(&self) -> Moment {
+        self.began.after(RACE_MAX_DURATION)
+    }
+
+    /// Classifies a record that the request has found under `resource` on `node`.
+    fn found(&self, request: &AcquireRequest, (resource, node): (&Resource, NodeId), holder: &Holder) -> Found {
+        let anonymous =
+            |salt| xxh64(resource.as_bytes(), (self.began.as_micros() / ANONYMOUS_MEMORY_MICROS) << 8 | salt);
+        let (id, keys) = match holder {
+            Holder::Value(record) if request.successor().is_some_and(|it| it.signed(record)) => {
+                return Found::Compatible;
+            }
+            Holder::Value(record) => (record_id(record), Token::keys_of(record)),
+            Holder::Shared => (anonymous(PRIMARIES as u64), 1),
+            Holder::Unknown => (anonymous(node.index() as u64), 1),
+        };
+        Found::Rival(Rival { id, keys, is_lasting: false })
+    }
+}
+
+/// Identifies the attempt that wrote `record`, although renewals rewrite the record of an adopted lock.
+pub(super) fn record_id(record: &[u8]) -> u64 {
+    xxh64(if Token::value_in(record).is_some() { Token::grant_in(record) } else { record }, 0)
+}
+
+impl Coordinator {
+    /// Returns the result of an attempt that `round` has found held or split.
+    pub(crate) fn refusal(&self, attempt: &Attempt, round: &AcquireRound, verdict: AcquireVerdict) -> Decided {
+        if verdict == AcquireVerdict::Held {
+            let keys = hash_keys(attempt.keys().map(|key| &key.resource));
+            attempt.keys().for_each(|key| key.round.hint_if_stored(&self.hints, keys));
+            // An RMLOCK may yet fail on another key.
+            let is_proven =
+                |record: &[u8]| Token::keys_of(record) == 1 || self.hints.lasting.contains(record_id(record));
+            if self.rules.limits_attempts() || round.holder().is_none_or(|record| is_proven(&record)) {
+                return Decided::Held;
+            }
+        }
+        Decided::Split(attempt.rounds())
+    }
+
+    /// Waits after a split vote. Returns the request's result, or `None` when it is time for another attempt.
+    pub(crate) async fn settle(
+        &self,
+        contest: &mut Contest,
+        request: &AcquireRequest,
+        rounds: &Rounds,
+        client: &ClientPresence,
+    ) -> Option<Decided> {
+        let mut step = if !self.rules.limits_attempts() {
+            self.judge(contest, request, rounds).await.0
+        } else if u32::from(contest.splits) + 1 < self.rules.attempts {
+            let mut backoff = Backoff::new(self.rules.retry_delay).skip(contest.splits);
+            contest.splits += 1;
+            RaceStep::Attempt(backoff.next_with_full_jitter(self.entropy.jitter()))
+        } else {
+            RaceStep::Refuse
+        };
+        loop {
+            let (RaceStep::Attempt(delay) | RaceStep::Read(delay)) = step else { return Some(Decided::Held) };
+            if !self.rules.limits_attempts() && self.clock.now().after(delay) > contest.deadline() {
+                return Some(Decided::no_quorum(NoQuorum::contended()));
+            }
+            if !delay.is_zero() && !client.has_left() {
+                sleep(delay).await;
+            }
+            if client.has_left() {
+                return Some(Decided::Held);
+            }
+            if matches!(step, RaceStep::Attempt(_)) {
+                self.counters.rlock_split_retries.increment();
+                return None;
+            }
+            if let Err(reason) = self.enter(client, &request.resources).await {
+                return Some(Decided::no_quorum(reason));
+            }
+            step = self.read_for(contest, request).await;
+        }
+    }
+
+    /// Returns the step that follows from a split vote, and what the attempt has found.
+    pub(crate) async fn judge(
+        &self,
+        contest: &mut Contest,
+        request: &AcquireRequest,
+        rounds: &Rounds,
+    ) -> (RaceStep, Survey) {
+        let (quorum, began) = (rounds[0].quorum, rounds[0].window.started);
+        // The vote of the first member may come after the verdict.
+        let patience = began.after(self.round_trip() * 3 / 2).since(self.clock.now());
+        let _ = timeout(patience, join_all(rounds.iter().map(|round| round.complete()))).await;
+        let mut survey = self.survey(request, (quorum, began), |key, node| match rounds[key].vote(node) {
+            Some(AcquireVote::Granted) => Found::Vacant,
+            Some(AcquireVote::Held(holder)) => contest.found(request, (&request.resources[key], node), &holder),
+            Some(AcquireVote::Silent | AcquireVote::Unsent) => Found::Missing,
+            None => Found::Pending,
+        });
+        let step = contest.race.handle_attempt(&mut survey, &self.member_order(request, quorum), self.entropy.jitter());
+        survey.lasting().for_each(|id| self.hints.lasting.insert(id));
+        (step, survey)
+    }
+
+    /// Whether the request is to [read first](super::hints::Hints::read_first).
+    pub(crate) fn reads_first(&self, request: &AcquireRequest) -> bool {
+        self.hints.read_first.contains(hash_keys(request.resources.iter()))
+    }
+
+    /// Reads the request's keys, and returns whether that shows a reason to refuse it.
+    pub(crate) async fn is_taken(&self, request: &AcquireRequest) -> bool {
+        let is_taken = self.read_for(&mut Contest::new(self.clock.now()), request).await == RaceStep::Refuse;
+        if !is_taken {
+            self.hints.read_first.remove(hash_keys(request.resources.iter()));
+        }
+        is_taken
+    }
+
+    /// Returns the usual round trip to the slowest member that answers in time, or that a quorum needs.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let quorum = self.quorum();
+        let mut times: Vec<Duration> = self.nodes(quorum).filter_map(|(_, node)| node.round_trip()).collect();
+        times.sort_unstable();
+        let prompt = times.partition_point(|time| *time < self.rules.node_timeout);
+        times.truncate(prompt.max(quorum.needed()));
+        times.pop().unwrap_or_default()
+    }
+
+    async fn read_for(&self, contest: &mut Contest, request: &AcquireRequest) -> RaceStep {
+        let began = self.clock.now();
+        let reads: Vec<_> = request.resources.iter().map(|key| self.read_records(key, agree, Voters::Sound)).collect();
+        let tallies = join_all(reads.iter().map(|read| read.answer(|records| records.inspect.clone()))).await;
+        let mut survey = self.survey(request, (reads[0].quorum, began), |key, node| match tallies[key].vote(node) {
+            InspectVote::Free => Found::Vacant,
+            InspectVote::Held(Holder::Shared, _) if request.kind.is_shared() => Found::Compatible,
+            InspectVote::Held(holder, _) => contest.found(request, (&request.resources[key], node), holder),
+            InspectVote::Quarantined | InspectVote::Unknown => Found::Missing,
+        });
+        let step = contest.race.handle_read(&mut survey);
+        survey.lasting().for_each(|id| self.hints.lasting.insert(id));
+        step
+    }
+
+    fn survey(
+        &self,
+        request: &AcquireRequest,
+        (quorum, began): (Quorum, Moment),
+        found: impl Fn(usize, NodeId) -> Found,
+    ) -> Survey {
+        let mut keys = vec![[Found::Missing; PRIMARIES]; request.resources.len()];
+        for (key, on_nodes) in keys.iter_mut().enumerate() {
+            for node in quorum.nodes() {
+                on_nodes[node.index()] = match found(key, node) {
+                    Found::Rival(it) => Found::Rival(Rival { is_lasting: self.hints.lasting.contains(it.id), ..it }),
+                    other => other,
+                };
+            }
+        }
+        Survey { quorum, keys, began, ended: self.clock.now(), round_trip: self.round_trip() }
+    }
+
+    /// Sorts the members by name, which all proxies share. The lock's name rotates them, so that no site always wins.
+    /// RMLOCKs whose keys only overlap would disagree on a rotation.
+    fn member_order(&self, request: &AcquireRequest, quorum: Quorum) -> Vec<NodeId> {
+        let mut order: Vec<NodeId> = quorum.nodes().collect();
+        order.sort_by_key(|node| self.nodes[node.index()].name());
+        if let [resource] = &request.resources[..] {
+            let by = ((hash_keys([resource]) >> 32) as usize).checked_rem(order.len());
+            order.rotate_left(by.unwrap_or(0));
+        }
+        order
+    }
+}
+
+/// Whether a quorum shows the key free, or the same holder.
+fn agree(seen: &InspectTally, quorum: Quorum) -> bool {
+    let on_quorum =
+        |is: fn(&InspectVote) -> bool| quorum.nodes().filter(|it| is(seen.vote(*it))).count() >= quorum.needed();
+    seen.holder().is_some()
+        || on_quorum(|vote| *vote == InspectVote::Free)
+        || on_quorum(|vote| matches!(vote, InspectVote::Held(Holder::Shared, _)))
+}
