@@ -99,10 +99,10 @@ key_prefix: "" # text, at most 256 bytes
 # Maximum WAIT time that a client may request.
 max_wait_ms: 3600000 # milliseconds, 0 to 86400000
 
-# Maximum number of attempts to acquire a lock after split votes.
+# With 3, a split vote is retried until the race has a winner. Any other value limits the attempts, so all may get null.
 attempts: 3 # attempts, 1 to 100
 
-# Maximum random backoff before the second attempt. It doubles with each further attempt.
+# If `attempts` is a limit, the maximum random backoff before the second attempt. It doubles with each further attempt.
 retry_delay_ms: 25 # milliseconds, 1 to 10000
 
 # This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.

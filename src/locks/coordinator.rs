@@ -50,6 +50,7 @@ pub use self::reporting::no_quorum::NoQuorum;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
 pub use self::waiting::order::{HeldBy, QueueLimits, SeenHolder};
 use self::waiting::queues::WaitQueues;
+use self::waiting::writer_sign::WriterSigns;
 use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
@@ -89,6 +90,7 @@ pub struct Coordinator {
     /// Whether `stats` or `history` has any pattern.
     is_observed: AtomicBool,
     hints: Arc<Hints>,
+    signs: WriterSigns,
 }
 
 impl Coordinator {
@@ -131,6 +133,7 @@ impl Coordinator {
             history: History::new(rules.sender),
             is_observed: AtomicBool::new(false),
             hints: Arc::default(),
+            signs: WriterSigns::new(clock.now()),
         })
     }
 

@@ -248,7 +248,7 @@ impl Token {
     /// Returns the [number of keys](Self::mark_keys) that the attempt which wrote `record` needs, or `usize::MAX` if
     /// they are many. Another program's token may seem to need several, which only delays a refusal.
     pub fn keys_of(record: &[u8]) -> usize {
-        match record.last_chunk::<TOKEN_HEX_DIGITS>() {
+        match without_suffix(record).last_chunk::<TOKEN_HEX_DIGITS>() {
             Some([b'f', b'f', b'0', ..]) => usize::MAX,
             Some([b'f', b'f', digit, ..]) => char::from(*digit).to_digit(16).map_or(1, |keys| keys as usize),
             _ => 1,

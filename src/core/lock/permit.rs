@@ -210,6 +210,12 @@ impl Resource {
         Self::internal(&[TURN_PREFIX, owner.as_bytes(), b":", self.as_bytes()].concat())
     }
 
+    /// Returns the name of the internal lock by which a writer shows that it waits. It is the turn of an empty owner.
+    #[must_use]
+    pub fn writer_sign(&self) -> Self {
+        Self::internal(&[TURN_PREFIX, b":", self.as_bytes()].concat())
+    }
+
     /// Parses a key found on a primary as the name of a lock or a permit. Lock names have at most `max_len` bytes.
     pub fn of_record(key: impl AsRef<[u8]>, max_len: usize) -> Result<Self, NameError> {
         let record = Self::internal(key.as_ref());

@@ -2,7 +2,7 @@
 //!
 //! Every proxy lists its first waiters in notices, so all agree on the order, and only the proxy with the earliest
 //! waiter attempts. That proxy repeats its notice every second. If it is silent for too long, or after a release, the
-//! next proxy sends a *probe*, and those ahead of it that do not answer are *passed over* until their next notice.
+//! next proxy sends a *roll call*, and those ahead of it that do not answer are *passed over* until their next notice.
 //!
 //! A roster only permits attempts. A lost, late or wrong notice costs order or a moment, never exclusion or progress.
 
@@ -24,10 +24,10 @@ const HANDOVER_TOLERANCE: Duration = Duration::from_millis(40);
 const NOTICE_GAP: Duration = Duration::from_millis(20);
 /// The pause between notices that only update the count.
 const COUNT_GAP: Duration = Duration::from_millis(250);
-/// How late a notice may be, beyond two round trips, before a probe is sent.
-const PROBE_DELAY: Duration = Duration::from_millis(50);
-/// How late the answer to a probe may be, beyond two round trips. It allows for a busy machine.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How late a notice may be, beyond two round trips, before a roll call is sent.
+const ROLL_CALL_DELAY: Duration = Duration::from_millis(50);
+/// How late the answer to a roll call may be, beyond two round trips. It allows for a busy machine.
+const ROLL_CALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Limits on one notice, which keep it below 40 kB.
 const DEPARTURES_PER_NOTICE: usize = 256;
 const RELAYED_LISTINGS: usize = 256;
@@ -149,7 +149,7 @@ impl Roster {
         self.peers.depart(departure, now);
     }
 
-    /// Records that a waiter of this proxy has got the lock exclusively.
+    /// Records that a waiter of this proxy has got the lock exclusively, or is being handed it.
     pub fn handle_grant(&mut self) {
         self.next.is_held = self.own.count > 0;
         self.is_released = false;
@@ -175,8 +175,8 @@ impl Roster {
             self.peers.insert(listing, notice.round_trip, now);
         }
         notice.departures.iter().for_each(|departure| self.peers.depart(*departure, now));
-        if notice.is_probe {
-            self.handle_probe(&notice.listing, notice.round_trip, now);
+        if notice.is_roll_call {
+            self.handle_roll_call(&notice.listing, notice.round_trip, now);
         }
         if notice.wants_summary && self.is_first_beside(sender, now) {
             self.owe(Owed::Summary);
@@ -190,9 +190,9 @@ impl Roster {
 
     /// Reports that `request`, which does not wait, has found the lock free since `since`.
     pub fn handle_vacancy(&mut self, request: Listed, since: Moment, now: Moment) {
-        let is_late = |peer: &Peer| now >= since.after(PROBE_DELAY + 2 * peer.round_trip);
+        let is_late = |peer: &Peer| now >= since.after(ROLL_CALL_DELAY + 2 * peer.round_trip);
         if self.blockers(request, now).any(|peer| peer.answer_by == Moment::END && is_late(peer)) {
-            self.next.is_probe = true;
+            self.next.is_roll_call = true;
             self.owe(Owed::Answer);
         }
     }
@@ -215,9 +215,9 @@ impl Roster {
         let (time, first) = list();
         let listing = Listing { sender: self.sender, time, count: self.own.count, first };
         let mut notice = QueueNotice { listing: listing.clone(), round_trip, ..core::mem::take(&mut self.next) };
-        notice.is_probe |= self.probe_due(now).is_some_and(|due| due <= now);
-        if notice.is_probe {
-            self.handle_probe(&listing, round_trip, now);
+        notice.is_roll_call |= self.roll_call_due(now).is_some_and(|due| due <= now);
+        if notice.is_roll_call {
+            self.handle_roll_call(&listing, round_trip, now);
         }
         if core::mem::replace(&mut self.owed, Owed::Nothing) == Owed::Summary {
             self.summarize(&mut notice, now);
@@ -292,14 +292,14 @@ impl Roster {
         }
     }
 
-    /// Every proxy times a probe, so that all pass over the same peers.
-    fn handle_probe(&mut self, prober: &Listing, round_trip: Duration, now: Moment) {
-        let limit = prober.first.first().map(|first| (first.arrival, prober.sender));
+    /// Every proxy times a roll call, so that all pass over the same peers.
+    fn handle_roll_call(&mut self, caller: &Listing, round_trip: Duration, now: Moment) {
+        let limit = caller.first.first().map(|first| (first.arrival, caller.sender));
         let is_asked = |place: Option<Place>| place.is_some_and(|place| limit.is_none_or(|limit| place < limit));
-        // An answer can overtake the probe through another primary. It then has a later time.
-        let has_answered = |peer: &Peer| prober.sender != self.sender && peer.listing.time > prober.time;
+        // An answer can overtake the roll call through another primary. It then has a later time.
+        let has_answered = |peer: &Peer| caller.sender != self.sender && peer.listing.time > caller.time;
         for peer in self.peers.live_mut(now).filter(|peer| is_asked(peer.place()) && !has_answered(peer)) {
-            let timeout = PROBE_TIMEOUT + 2 * round_trip.max(peer.round_trip).max(self.round_trip);
+            let timeout = ROLL_CALL_TIMEOUT + 2 * round_trip.max(peer.round_trip).max(self.round_trip);
             peer.answer_by = peer.answer_by.min(now.after(timeout));
         }
         if is_asked(self.place()) {
@@ -307,12 +307,12 @@ impl Roster {
         }
     }
 
-    /// Proxies further back wait longer, so that usually only the second one probes.
-    fn probe_due(&self, now: Moment) -> Option<Moment> {
+    /// Proxies further back wait longer, so that usually only the second one calls the roll.
+    fn roll_call_due(&self, now: Moment) -> Option<Moment> {
         let (_, expected_at) = self.watched?;
         let first = self.first_blocker(now).filter(|first| first.answer_by == Moment::END)?;
         let rank = self.blockers(self.own.head?, now).count().checked_ilog2()?;
-        Some(expected_at.after((PROBE_DELAY + 2 * self.round_trip.max(first.round_trip)) * (rank + 1)))
+        Some(expected_at.after((ROLL_CALL_DELAY + 2 * self.round_trip.max(first.round_trip)) * (rank + 1)))
     }
 
     fn notice_due(&self, now: Moment) -> Option<Moment> {
@@ -324,7 +324,7 @@ impl Roster {
             Owed::Change => self.gap_after(sent.first.first().copied(), now),
             Owed::Answer | Owed::Summary => Duration::ZERO,
         };
-        Some(sent_at.after(gap).min(self.probe_due(now).unwrap_or(Moment::END)))
+        Some(sent_at.after(gap).min(self.roll_call_due(now).unwrap_or(Moment::END)))
     }
 
     /// Returns the pause before a change is published, after a notice with the head `sent`.

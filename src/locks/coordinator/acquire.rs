@@ -72,8 +72,8 @@ impl Coordinator {
             return Box::pin(self.acquire_in_queue(request, client)).await;
         }
         let mut reserved = 0;
-        if self.queues.knows_waiters() {
-            match Box::pin(self.yield_to_waiters(&request, &client)).await {
+        if self.may_have_to_yield(&request) {
+            match Box::pin(self.yield_to_others(&request, &client)).await {
                 ControlFlow::Continue(permits) => reserved = permits,
                 ControlFlow::Break(decided) => return self.counted(&request, decided, &client),
             }
@@ -90,9 +90,6 @@ impl Coordinator {
             }
             let is_first = contest.is_none();
             let decided = match request.kind.permits() {
-                None if previous.is_none() && self.reads_first(&request) && Box::pin(self.is_taken(&request)).await => {
-                    Decided::Held
-                }
                 None => {
                     self.decide(self.start_attempt(&request, AttemptOptions { is_first, wants_ttl: false }), &client)
                         .await
@@ -553,6 +550,9 @@ impl Grant {
     pub fn hand_over(mut self) {
         self.0.kept = true;
         let Attempt { coordinator, token, .. } = &self.0;
+        if token.is_shared() {
+            coordinator.sample_signs(self.resources(), self.started());
+        }
         for KeyAttempt { resource, round, lease } in self.0.keys() {
             round.repair_when_complete(|| Repairable {
                 coordinator: Arc::clone(coordinator),

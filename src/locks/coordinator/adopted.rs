@@ -312,10 +312,6 @@ impl Execution<'_> {
             let mut request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
             request.start_by = self.start_by(evaluated.count_change)?;
             let is_first = !std::mem::replace(&mut self.has_attempted, true);
-            if is_first && self.coordinator.reads_first(&request.acquire) && !self.client.has_left() {
-                self.coordinator.admit_read(self.client, &self.code.resource).await.map_err(Unserved::NotRun)?;
-                return Ok(None);
-            }
             match self.coordinator.take_adopted(&request, is_first, self.client).await? {
                 TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
                 TakeOutcome::Held if self.refusal.is_some() => {

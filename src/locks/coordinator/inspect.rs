@@ -165,7 +165,7 @@ impl Coordinator {
     }
 
     /// Returns the holders of a shared lock.
-    async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
+    pub(super) async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
         let operation = |ticket| operation::InspectReaders { resource: resource.clone(), ticket };
         let question = self.submit_to_all(|_| ReaderLists(Vec::new(), voters), self.rules.node_timeout, operation);
         question.answer(|votes| Readers::of(&votes.0, question.quorum)).await

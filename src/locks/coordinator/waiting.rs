@@ -13,6 +13,7 @@ mod notices;
 pub(super) mod order;
 mod outsiders;
 pub(super) mod queues;
+pub(super) mod writer_sign;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use self::queues::{JoinError, QueueAnswer, QueuePosition, Turn};
 use super::acquire::{Attempt, Decided};
 use super::{AcquireRequest, Acquired, ClientPresence, Coordinator};
 use crate::counters::ErrorKind;
+use crate::limits::ROUND_MAX_DURATION;
 use crate::lock::Resource;
 
 /// The state of a waiting request.
@@ -116,10 +118,16 @@ impl Coordinator {
     ) -> Option<Attempt> {
         waiter.request.successor()?;
         self.admit_until(client, &waiter.request.resources, deadline).await.ok()?;
-        waiter.request.wait = deadline.saturating_duration_since(Instant::now());
+        waiter.request.wait = self.patience_until(deadline);
         let decided = self.try_take_over(&waiter.request, client).await;
         waiter.may_hold = matches!(decided, Decided::Unsettled(..));
         if let Decided::Granted(attempt) = decided { Some(attempt) } else { None }
+    }
+
+    /// Returns for how long a waiter's votes count: for the rest of its wait, but long enough for slow primaries.
+    fn patience_until(&self, deadline: Instant) -> Duration {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left < ROUND_MAX_DURATION { left.max(2 * self.round_trip()) } else { left }
     }
 
     /// Joins the queues of the waiter's locks, and makes attempts whenever it is the head of all of them.

@@ -142,6 +142,8 @@ pub struct Peer {
     dialect: Dialect,
     /// The server's last clock reading, in microseconds of Unix time.
     time: u64,
+    /// How long that reading took.
+    round_trip: Option<Duration>,
     /// The server's name and version.
     server: String,
     /// As of the handshake, except that the policy follows the probes.
@@ -176,6 +178,7 @@ impl Peer {
             run: run.to_owned(),
             dialect: Dialect { acquire, delete, read_form: ReadForm::Mget, scripts, has_shard_channels_only: false },
             time,
+            round_trip: None,
             server: format!("{kind:?}"),
             evictions: Evictions::default(),
             role_query: RoleQuery::Role,

@@ -293,9 +293,9 @@ keys! {
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),
-        "Maximum number of attempts to acquire a lock after split votes.";
+        "With 3, a split vote is retried until the race has a winner. Any other value limits the attempts, so all may get null.";
     RETRY_DELAY_MS: Integer = "retry_delay_ms", "milliseconds", Integer::within(limits::RETRY_DELAY_MS, limits::RETRY_DELAY_MS_DEFAULT),
-        "Maximum random backoff before the second attempt. It doubles with each further attempt.";
+        "If `attempts` is a limit, the maximum random backoff before the second attempt. It doubles with each further attempt.";
     CLOCK_DRIFT_FACTOR: Special = "clock_drift_factor", "fraction of the ttl",
         Special(Kind::Share { range: limits::CLOCK_DRIFT_PPM, default: limits::CLOCK_DRIFT_PPM_DEFAULT }),
         "This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.";

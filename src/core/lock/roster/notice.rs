@@ -54,7 +54,7 @@ pub struct QueueNotice {
     /// A waiter of the sender has just got the lock exclusively, so the next one need not try yet.
     pub is_held: bool,
     /// The proxies ahead of the sender must answer, or be passed over.
-    pub is_probe: bool,
+    pub is_roll_call: bool,
     /// The sender may have missed notices, and asks the first proxy for all listings and kept positions.
     pub wants_summary: bool,
     /// Other proxies' listings, in a summary.
@@ -71,7 +71,7 @@ impl QueueNotice {
             listing: listings.next()??,
             round_trip: Duration::from_micros(micros).min(ROUND_MAX_DURATION),
             is_held: flags & 1 != 0,
-            is_probe: flags & 2 != 0,
+            is_roll_call: flags & 2 != 0,
             wants_summary: flags & 4 != 0,
             relayed: listings.collect::<Option<_>>()?,
             departures: sections.next()?.split_terminator('/').map(parse_departure).collect::<Option<_>>()?,
@@ -111,7 +111,7 @@ fn parse_departure(row: &str) -> Option<Departure> {
 
 impl fmt::Display for QueueNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let flags = u8::from(self.is_held) | u8::from(self.is_probe) << 1 | u8::from(self.wants_summary) << 2;
+        let flags = u8::from(self.is_held) | u8::from(self.is_roll_call) << 1 | u8::from(self.wants_summary) << 2;
         write!(f, "{flags:x},{:x};{}", self.round_trip.as_micros(), self.listing)?;
         self.relayed.iter().try_for_each(|listing| write!(f, "/{listing}"))?;
         f.write_str(";")?;

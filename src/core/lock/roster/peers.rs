@@ -4,7 +4,9 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::notice::{Departure, Listed, Listing, OwnerHash};
-use crate::limits::{QUEUE_POSITION_TTL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS};
+use crate::limits::{
+    PERMITS, QUEUE_POSITION_TTL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS,
+};
 use crate::lock::{Arrival, Moment};
 
 /// A place in the order of all waiters: the arrival time, and the proxy's ID to break ties.
@@ -15,7 +17,7 @@ pub(super) struct Peer {
     pub(super) listing: Listing,
     pub(super) round_trip: Duration,
     pub(super) heard_at: Moment,
-    /// When it is passed over, unless it answers a probe. [`Moment::END`] if it has not been probed.
+    /// When it is passed over, unless it answers a roll call. [`Moment::END`] if it has not been called.
     pub(super) answer_by: Moment,
 }
 
@@ -30,6 +32,13 @@ impl Peer {
         let Listing { first, count, .. } = &self.listing;
         let is_earlier = |other: &&Listed| (other.arrival, self.listing.sender) < (waiter.arrival, sender);
         let earlier = &first[..first.iter().take_while(is_earlier).count()];
+        if earlier
+            .iter()
+            .any(|it| it.owner.is_some() && (it.owner, it.arrival.just_after()) == (waiter.owner, waiter.arrival))
+        {
+            // The waiter has its place from that request, which may have been served already. So it gets no permit either.
+            return PERMITS.into();
+        }
         let unlisted = if earlier.len() == first.len().max(1) { count.saturating_sub(first.len()) } else { 0 };
         earlier.iter().filter(|other| !(other.is_shared && waiter.is_shared)).count() + unlisted
     }

@@ -90,7 +90,7 @@ fn readers_go_together_but_not_past_a_writer() {
 }
 
 #[test]
-fn one_probe_passes_over_all_dead_proxies() {
+fn one_roll_call_passes_over_all_dead_proxies() {
     for (is_released, ms) in [(true, 360), (false, 1_360)] {
         let mut proxies = writers(9);
         proxies.all.drain(..7);
@@ -101,7 +101,7 @@ fn one_probe_passes_over_all_dead_proxies() {
         assert_eq!(proxies.ahead(), [7, 8]);
         proxies.run(30);
         assert_eq!(proxies.ahead(), [0, 1]);
-        assert_eq!(proxies.log.iter().filter(|notice| notice.is_probe).count(), 1);
+        assert_eq!(proxies.log.iter().filter(|notice| notice.is_roll_call).count(), 1);
     }
 }
 
@@ -116,12 +116,12 @@ fn proxy_that_answers_keeps_its_turn_at_a_free_lock() {
 }
 
 #[test]
-fn answer_that_overtakes_its_probe_still_counts() {
+fn answer_that_overtakes_its_roll_call_still_counts() {
     let mut proxies = writers(2);
     proxies.release();
     proxies.run(100);
     let mut bystander = Roster::new(99, false, at(0));
-    assert!(proxies.log.iter().any(|notice| notice.is_probe));
+    assert!(proxies.log.iter().any(|notice| notice.is_roll_call));
     proxies.log.iter().rev().for_each(|notice| _ = bystander.handle_notice(notice, at(0)));
     assert_eq!(bystander.waiters(at(900)), 2);
 }

@@ -14,8 +14,8 @@ use crate::backoff::Backoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{
-    AcquireVerdict, AcquireVote, Found, Holder, InspectTally, InspectVote, Moment, NodeId, Quorum, Race, RaceStep,
-    Resource, Rival, Survey, Token,
+    AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, Moment, NodeId, Quorum, Race,
+    RaceStep, Resource, Rival, Survey, Token,
 };
 use crate::primary::Voters;
 
@@ -41,17 +41,19 @@ impl Contest {
         self.began.after(RACE_MAX_DURATION)
     }
 
+    fn readers_id(&self, resource: &Resource) -> u64 {
+        xxh64(resource.as_bytes(), self.began.as_micros() / ANONYMOUS_MEMORY_MICROS)
+    }
+
     /// Classifies a record that the request has found under `resource` on `node`.
     fn found(&self, request: &AcquireRequest, (resource, node): (&Resource, NodeId), holder: &Holder) -> Found {
-        let anonymous =
-            |salt| xxh64(resource.as_bytes(), (self.began.as_micros() / ANONYMOUS_MEMORY_MICROS) << 8 | salt);
         let (id, keys) = match holder {
             Holder::Value(record) if request.successor().is_some_and(|it| it.signed(record)) => {
                 return Found::Compatible;
             }
             Holder::Value(record) => (record_id(record), Token::keys_of(record)),
-            Holder::Shared => (anonymous(PRIMARIES as u64), 1),
-            Holder::Unknown => (anonymous(node.index() as u64), 1),
+            Holder::Shared => (self.readers_id(resource), usize::MAX),
+            Holder::Unknown => (xxh64(&node.index().to_le_bytes(), self.readers_id(resource)), 1),
         };
         Found::Rival(Rival { id, keys, is_lasting: false })
     }
@@ -68,14 +70,18 @@ impl Coordinator {
         if verdict == AcquireVerdict::Held {
             let keys = hash_keys(attempt.keys().map(|key| &key.resource));
             attempt.keys().for_each(|key| key.round.hint_if_stored(&self.hints, keys));
-            // An RMLOCK may yet fail on another key.
-            let is_proven =
-                |record: &[u8]| Token::keys_of(record) == 1 || self.hints.lasting.contains(record_id(record));
-            if self.rules.limits_attempts() || round.holder().is_none_or(|record| is_proven(&record)) {
+            // Only a key of another type refuses a reader in that way.
+            let is_proven = round.holder().map_or(attempt.token.is_shared(), |record| self.is_granted(&record));
+            if is_proven || self.rules.limits_attempts() {
                 return Decided::Held;
             }
         }
         Decided::Split(attempt.rounds())
+    }
+
+    /// Whether `record` on a quorum proves a grant. An RMLOCK may yet fail on another key.
+    fn is_granted(&self, record: &[u8]) -> bool {
+        Token::keys_of(record) == 1 || self.hints.lasting.contains(record_id(record))
     }
 
     /// Waits after a split vote. Returns the request's result, or `None` when it is time for another attempt.
@@ -134,6 +140,7 @@ impl Coordinator {
             Some(AcquireVote::Silent | AcquireVote::Unsent) => Found::Missing,
             None => Found::Pending,
         });
+        self.identify_readers(contest, request, &mut survey).await;
         let step = contest.race.handle_attempt(&mut survey, &self.member_order(request, quorum), self.entropy.jitter());
         survey.lasting().for_each(|id| self.hints.lasting.insert(id));
         (step, survey)
@@ -146,7 +153,14 @@ impl Coordinator {
 
     /// Reads the request's keys, and returns whether that shows a reason to refuse it.
     pub(crate) async fn is_taken(&self, request: &AcquireRequest) -> bool {
-        let is_taken = self.read_for(&mut Contest::new(self.clock.now()), request).await == RaceStep::Refuse;
+        let is_taken = if request.owner.as_ref().is_some_and(|owner| !owner.takes_over()) {
+            // As on one server, only a holder refuses lock code.
+            let is_holder = |record: &[u8]| self.is_granted(record) && !AdoptedRecord::marks_release(record);
+            let read = self.read_records(request.resource(), agree, Voters::Sound);
+            read.answer(|records| records.inspect.holder().is_some_and(is_holder)).await
+        } else {
+            self.read_for(&mut Contest::new(self.clock.now()), request).await == RaceStep::Refuse
+        };
         if !is_taken {
             self.hints.read_first.remove(hash_keys(request.resources.iter()));
         }
@@ -173,9 +187,28 @@ impl Coordinator {
             InspectVote::Held(holder, _) => contest.found(request, (&request.resources[key], node), holder),
             InspectVote::Quarantined | InspectVote::Unknown => Found::Missing,
         });
+        self.identify_readers(contest, request, &mut survey).await;
         let step = contest.race.handle_read(&mut survey);
         survey.lasting().for_each(|id| self.hints.lasting.insert(id));
         step
+    }
+
+    /// Replaces the readers on a quorum with the one that is most likely a holder. They may all be failing attempts.
+    async fn identify_readers(&self, contest: &Contest, request: &AcquireRequest, survey: &mut Survey) {
+        let holders: Vec<_> = survey.holders().collect();
+        for ((resource, found), holder) in request.resources.iter().zip(&mut survey.keys).zip(holders) {
+            let Some(readers) = holder.filter(|it| it.id == contest.readers_id(resource)) else { continue };
+            let listed = self.readers(resource, Voters::Sound).await.longest;
+            let Some((token, _)) = listed.iter().find(|(token, _)| self.is_granted(token)).or(listed.last()) else {
+                continue;
+            };
+            let reader = Rival { id: record_id(token), keys: Token::keys_of(token), is_lasting: false };
+            let reader = Rival { is_lasting: self.hints.lasting.contains(reader.id), ..reader };
+            found.iter_mut().filter(|it| **it == Found::Rival(readers)).for_each(|it| *it = Found::Rival(reader));
+            if self.is_granted(token) {
+                return;
+            }
+        }
     }
 
     fn survey(

@@ -101,7 +101,7 @@ impl Coordinator {
     ) -> Decided {
         let (mostly_free, semaphore) = (&self.hints.mostly_free, hash_keys([request.resource()]));
         // An owner must read, because it may already hold a permit.
-        if request.owner.is_none() && reserved == 0 && mostly_free.contains(semaphore) {
+        if request.owner.is_none() && mostly_free.contains(semaphore) && !self.has_remote_queue(request) {
             let guess = permit_request(request, permits.any(self.entropy.jitter()));
             let attempt = self.start_attempt(&guess, AttemptOptions { is_first, wants_ttl: false });
             match self.decide_late(attempt, client).await {
@@ -113,7 +113,7 @@ impl Coordinator {
         let (began, mut tried) = (self.clock.now(), Vec::new());
         while tried.len() < permits.count() {
             let (number, seen) = match self.choose_permit(request, (permits, reserved), &tried).await {
-                Ok(Some(_)) if !tried.is_empty() && client.has_left() => break,
+                Ok(Some(_)) if !is_first && client.has_left() => break,
                 Ok(Some(chosen)) => chosen,
                 Ok(None) => break,
                 Err(reason) => return Decided::no_quorum(reason),
@@ -147,7 +147,10 @@ impl Coordinator {
             _ => (ReadUntil::Settled(Voters::Sound), self.attempt_timeout(request.ttl).max(2 * self.round_trip())),
         };
         let (quorum, mut seen, mut free) = (self.quorum(), PermitsSeen::default(), 0);
-        let mut parts = permits.parts(self.entropy.jitter()).peekable();
+        // Waiters at several proxies choose by their rank, so that they do not collide.
+        let is_ranked = self.has_remote_queue(request);
+        let pick = |rank: usize| if is_ranked { rank as u64 } else { self.entropy.jitter() };
+        let mut parts = permits.parts(pick(0)).peekable();
         while let Some(numbers) = parts.next() {
             seen.add(self.read_permits(request.resource(), numbers, timeout, until).await?);
             if request.successor().is_some() && parts.peek().is_some() {
@@ -168,13 +171,17 @@ impl Coordinator {
             if !tried.is_empty() {
                 skipped.extend(seen.held(quorum).into_iter().map(|(number, _)| number));
             }
-            match seen.choose(None, &skipped, self.entropy.jitter()) {
+            match seen.choose(None, &skipped, pick(reserved)) {
                 PermitChoice::Try(number) => return Ok(Some((number, seen))),
                 PermitChoice::Split => return Ok(seen.contested(&skipped).map(|number| (number, seen))),
                 PermitChoice::Held => {}
             }
         }
         Ok(None)
+    }
+
+    fn has_remote_queue(&self, request: &AcquireRequest) -> bool {
+        self.queues.knows_waiters() && self.queues.remote_waiters(request.resource()) > 0
     }
 
     /// Attempts one permit until the race for it is settled.

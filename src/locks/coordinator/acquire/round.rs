@@ -231,6 +231,11 @@ impl AcquireRound {
         self.state.with(|state| state.core.saw_readers())
     }
 
+    /// Returns whether a quorum reported a shared lock.
+    pub(crate) fn is_held_by_readers(&self) -> bool {
+        self.state.with(|state| state.verdict == Some(AcquireVerdict::Held) && state.core.holder().is_none())
+    }
+
     /// Returns this primary's vote, or `None` if it is pending, or was no longer needed.
     pub(crate) fn vote(&self, node: NodeId) -> Option<AcquireVote> {
         self.state.with(|state| state.core.vote(node).filter(|_| !state.skipped.contains(node)))

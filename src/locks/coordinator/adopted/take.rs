@@ -245,10 +245,14 @@ impl Coordinator {
         start: impl FnOnce() -> Attempt,
         client: &ClientPresence,
     ) -> Attempted {
-        if self.queues.knows_waiters()
-            && let ControlFlow::Break(decided) = Box::pin(self.yield_to_waiters(request, client)).await
+        if self.may_have_to_yield(request)
+            && let ControlFlow::Break(decided) = Box::pin(self.yield_to_others(request, client)).await
         {
-            return Attempted::Decided(decided);
+            return if let Decided::Unsettled(_, reason) = decided {
+                Attempted::NotRun(reason)
+            } else {
+                Attempted::Decided(decided)
+            };
         }
         if let Err(reason) = self.enter(client, &request.resources).await {
             return Attempted::NotRun(reason);

@@ -138,12 +138,12 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         let last = self.position.queue_state().last;
         if let Some(last) = last.filter(|last| last.outcome != Outcome::Shared || !self.waiter.request.kind.is_shared())
         {
-            let retry_at = last.tried_at.after(self.next_poll());
+            let retry_at = last.tried_at.after(self.first_poll());
             self.known = Some((last, retry_at));
         } else if self.position.may_be_unaware() {
             // The first proxy in the queue, if there is one, answers with all that it knows.
             self.position.announce();
-            self.pause(2 * self.coordinator.round_trip() + NOTICE_MARGIN).await;
+            let _ = timeout(2 * self.coordinator.round_trip() + NOTICE_MARGIN, self.client.wait_cancelled()).await;
         }
         let stop = loop {
             if let Break(stop) = self.take_turn().await {
@@ -201,6 +201,12 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
             failed => failed,
         };
         self.position.announce();
+        for (resource, (round, _)) in self.waiter.request.resources.iter().zip(&self.waiter.estimate.locks) {
+            // Its own withdrawal is no reason to try again.
+            if round.was_won() {
+                self.coordinator.queues.clear_wake(resource);
+            }
+        }
         let holders = holder.zip(self.waiter.estimate.holder()).filter(|_| is_poll);
         self.is_bypassed |= holders.is_some_and(|(before, now)| Token::grant_in(&before) != Token::grant_in(&now));
         let (outcome, delay) = Box::pin(self.on_failure(tried, reason)).await;
@@ -242,9 +248,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
                 () = sleep_until(until.min(self.deadline)) => {}
             }
         }
-        self.poll_backoff = POLL_BACKOFF;
-        // A poll in flight would delay the attempt that follows a prompt release.
-        self.known = Some((last, coordinator.clock.now().after(coordinator.round_trip() + self.next_poll())));
+        self.known = Some((last, coordinator.clock.now().after(self.first_poll())));
         Continue(())
     }
 
@@ -295,6 +299,9 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         }
         self.membership_backoff = MembershipBackoff::default();
         let Decided::Split(rounds) = tried else { return (Outcome::Refused, self.on_refusal(woken_by)) };
+        if self.has_reason && rounds.iter().any(|round| round.is_held_by_readers()) {
+            return (Outcome::Refused, self.on_refusal(woken_by));
+        }
         let (step, survey) = self.coordinator.judge(&mut self.contest, &self.waiter.request, &rounds).await;
         let delay = match step {
             RaceStep::Refuse => return (Outcome::Refused, self.on_refusal(woken_by)),
@@ -322,13 +329,19 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         self.next_poll()
     }
 
+    /// Returns the delay before a new head polls. A poll in flight would delay the attempt that follows a prompt release.
+    fn first_poll(&mut self) -> Duration {
+        self.poll_backoff = POLL_BACKOFF;
+        3 * self.position.round_trip() + self.next_poll()
+    }
+
     fn next_poll(&mut self) -> Duration {
         self.poll_backoff.next_with_equal_jitter(self.coordinator.entropy.jitter())
     }
 
     /// Stores a failure as the queue's last attempt. The next follows after at most `delay`.
     fn record(&mut self, outcome: Outcome, tried_at: Moment, delay: Duration) {
-        if !self.waiter.request.kind.is_shared() && self.waiter.estimate.saw_readers() {
+        if !self.waiter.request.kind.is_shared() && self.waiter.estimate.saw_readers() && !self.client.has_left() {
             self.blocked_notice =
                 Some(BlockedWriterNotice::refresh(self.blocked_notice.take(), self.coordinator, &self.position));
         }
@@ -436,7 +449,7 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
         if self.waiter.request.kind.is_shared() && self.position.has_older_writer_ahead() {
             return Continue(Decided::Held);
         }
-        self.waiter.request.wait = self.deadline.saturating_duration_since(Instant::now());
+        self.waiter.request.wait = self.coordinator.patience_until(self.deadline);
         let tried = tokio::select! {
             biased;
             tried = self.run_rounds(is_first, reserved) => tried,

@@ -17,9 +17,14 @@ use crate::lock::{Listed, LockKind, Moment};
 const READ_BACKOFF: Backoff = Backoff::between(Duration::from_millis(1), Duration::from_millis(16));
 
 impl Coordinator {
-    /// Answers a request without WAIT if waiters are ahead of it. An owner still takes over its own lock. If the request
-    /// is to make its own attempt, returns the number of permits that it must leave to them.
-    pub(crate) async fn yield_to_waiters(
+    /// A quick check of whether [`yield_to_others`](Self::yield_to_others) has anything to do.
+    pub(crate) fn may_have_to_yield(&self, request: &AcquireRequest) -> bool {
+        self.queues.knows_waiters() || self.reads_first(request)
+    }
+
+    /// Answers a request without WAIT if waiters are ahead of it, or if it is to read first and finds a holder. An owner
+    /// still takes over its own lock. Otherwise returns the number of permits that its attempt must leave to waiters.
+    pub(crate) async fn yield_to_others(
         self: &Arc<Self>,
         request: &AcquireRequest,
         client: &ClientPresence,
@@ -49,6 +54,12 @@ impl Coordinator {
             Some(newcomer) => self.yield_to_proxies(request, (newcomer, began), client).await?,
             None => 0,
         };
+        if request.kind.permits().is_none() && self.reads_first(request) {
+            self.admit(request, client).await?;
+            if self.is_taken(request).await {
+                return Break(Decided::Held);
+            }
+        }
         // A client that has disconnected gets only one attempt.
         if may_take_over && client.has_left() { Break(Decided::Held) } else { Continue(reserved) }
     }

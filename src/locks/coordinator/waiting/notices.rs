@@ -22,7 +22,7 @@ pub(super) async fn keep_announcing(coordinator: Weak<Coordinator>, resource: Re
         let pause = due.since(coordinator.clock.now());
         drop(coordinator);
         if timeout(pause, changed.notified()).await.is_err() {
-            // After a stall of this process, the answer to a probe may be waiting in a socket.
+            // After a stall of this process, the answer to a roll call may be waiting in a socket.
             tokio::task::yield_now().await;
         }
     }

@@ -135,6 +135,8 @@ pub(crate) struct QueueOrder<W> {
     waiters: BTreeMap<WaiterId, QueueEntry<W>>,
     by_owner: BTreeSet<(OwnerHash, WaiterId)>,
     limits: QueueLimits,
+    /// Whether the latest attempt of any waiter had no quorum.
+    lacks_quorum: bool,
 }
 
 #[derive(Debug, Default)]
@@ -169,7 +171,13 @@ struct QueueEntry<W> {
 
 impl<W: Clone> QueueOrder<W> {
     pub(crate) fn new(limits: QueueLimits) -> Self {
-        Self { by_resource: HashMap::new(), waiters: BTreeMap::new(), by_owner: BTreeSet::new(), limits }
+        Self {
+            by_resource: HashMap::new(),
+            waiters: BTreeMap::new(),
+            by_owner: BTreeSet::new(),
+            limits,
+            lacks_quorum: false,
+        }
     }
 
     /// Updates the limits. Existing waiters are not affected.
@@ -273,6 +281,7 @@ impl<W: Clone> QueueOrder<W> {
         if let Some(owner) = entry.owner {
             self.by_owner.remove(&(owner, id));
         }
+        self.lacks_quorum &= last.is_none();
         let mut next = BTreeSet::new();
         for resource in entry.resources.iter() {
             let Some(queue) = self.by_resource.get_mut(resource) else { continue };
@@ -350,6 +359,7 @@ impl<W: Clone> QueueOrder<W> {
     /// Records that the attempt of the waiter `id` has failed. Returns the waiters to wake: those that got ahead of it
     /// during the attempt, by retrying and regaining an earlier position.
     pub(crate) fn end(&mut self, id: WaiterId, last: &LastAttempt) -> Vec<W> {
+        self.lacks_quorum = matches!(last.outcome, Outcome::NoQuorum(_));
         let mut next = BTreeSet::new();
         for resource in self.resources(id).iter() {
             if let Some(queue) = self.by_resource.get_mut(resource) {
@@ -369,8 +379,8 @@ impl<W: Clone> QueueOrder<W> {
         self.ready_head(resource)
     }
 
-    /// Records that another proxy's waiter has taken the lock since any release so far. Returns the head of its queue.
-    pub(crate) fn on_remote_grant(&mut self, resource: &Resource) -> Option<W> {
+    /// Records that no release so far is a reason to try. Returns the head of its queue.
+    pub(crate) fn clear_wake(&mut self, resource: &Resource) -> Option<W> {
         let queue = self.by_resource.get_mut(resource)?;
         (queue.woken, queue.released_on) = (false, NodeSet::EMPTY);
         self.ready_head(resource)
@@ -438,7 +448,9 @@ impl<W: Clone> QueueOrder<W> {
             return OwnQueue::default();
         };
         let lacks_quorum = matches!(queue.last, Some(LastAttempt { outcome: Outcome::NoQuorum(_), .. }));
-        let head = queue.waiters.first().filter(|_| !lacks_quorum).map(|id| self.listed(*id));
+        // A head that queues for another lock makes no attempt of its own.
+        let is_stuck = |id: WaiterId| lacks_quorum || self.lacks_quorum && !self.is_first(id);
+        let head = queue.waiters.first().filter(|id| !is_stuck(**id)).map(|id| self.listed(*id));
         OwnQueue { head, count: queue.waiters.len() }
     }
 

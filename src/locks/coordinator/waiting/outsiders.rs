@@ -8,9 +8,12 @@
 //! Current proxies send these three notices as one sender, [`CURRENT_PROXIES`], and ignore that sender.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::queues::QueuePosition;
+use super::writer_sign::SIGN_DELAY;
+use crate::coordinator::acquire::Attempt;
 use crate::coordinator::{Coordinator, Resources};
 use crate::limits::{
     CONSECUTIVE_GRANTS, QUEUE_ANNOUNCE_INTERVAL, QUEUE_RETRY_FIRST, REMOTE_WAITER_LOCKS, REMOTE_WAITER_TTL,
@@ -72,24 +75,36 @@ impl Outsiders {
 /// A guard that tells older proxies to grant no new shared locks, because shared holders are blocking a client that
 /// waits here for an exclusive lock. Dropping it tells them to grant shared locks again.
 pub(crate) struct BlockedWriterNotice<'a> {
-    coordinator: &'a Coordinator,
+    coordinator: &'a Arc<Coordinator>,
     resources: Resources,
+    since: Moment,
     published_at: Moment,
+    signs: Vec<Attempt>,
 }
 
 impl<'a> BlockedWriterNotice<'a> {
     /// Publishes to older proxies that shared holders are blocking this exclusive waiter, and returns a guard that
     /// retracts the message when it is dropped. `previous` is the guard from the last call; nothing is sent if it
     /// published within half of `QUEUE_ANNOUNCE_INTERVAL`.
-    pub(crate) fn refresh(previous: Option<Self>, coordinator: &'a Coordinator, position: &QueuePosition<'_>) -> Self {
+    pub(crate) fn refresh(
+        previous: Option<Self>,
+        coordinator: &'a Arc<Coordinator>,
+        position: &QueuePosition<'_>,
+    ) -> Self {
         let now = coordinator.clock.now();
         let mut notice = match previous {
             Some(previous) if now < previous.published_at.after(QUEUE_ANNOUNCE_INTERVAL / 2) => return previous,
             Some(previous) => previous,
-            None => Self { coordinator, resources: position.resources(), published_at: now },
+            None => {
+                Self { coordinator, resources: position.resources(), since: now, published_at: now, signs: Vec::new() }
+            }
         };
         notice.published_at = now;
         notice.resources.iter().for_each(|resource| coordinator.publish(NoticeKind::KeptOut, resource));
+        notice.signs.clear();
+        if now >= notice.since.after(SIGN_DELAY) && !coordinator.queues.is_heard() {
+            notice.signs = coordinator.put_up_signs(&notice.resources);
+        }
         notice
     }
 }

@@ -191,6 +191,11 @@ impl WaitQueues {
         }
     }
 
+    /// Forgets that the lock has been released.
+    pub(crate) fn clear_wake(&self, resource: &Resource) {
+        self.lock().queues.clear_wake(resource);
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().closed
     }

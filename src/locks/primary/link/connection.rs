@@ -86,7 +86,10 @@ impl Connection {
     /// accepts operations instead of failing them.
     pub fn new(link: Arc<Link>, peer: Peer, now: Instant) -> Self {
         let (inbox, moment) = (&link.inbox, link.inbox.clock.now());
-        inbox.status.read_clock(peer.time, moment, moment);
+        inbox.status.read_clock(peer.time, moment.before(peer.round_trip.unwrap_or_default()), moment);
+        if let Some(round_trip) = peer.round_trip {
+            inbox.status.measure(round_trip);
+        }
         inbox.status.set_server(peer.server.clone());
         if let Some(policy) = peer.evictions.policy {
             inbox

@@ -111,6 +111,7 @@ pub(crate) async fn admit(
     settings.links.settle(survey.threads);
     evictions.record(&mut wire, settings, &run).await.inspect_err(record_loss)?;
     kill_stale_connections(&mut wire, stale, &survey.run).await?;
+    let asked = clock.now();
     let time = observe(&mut wire, settings, clock, &run).await?;
     Ok((
         wire,
@@ -119,6 +120,7 @@ pub(crate) async fn admit(
             run,
             dialect: survey.dialect,
             time,
+            round_trip: Some(clock.now().since(asked)),
             server: survey.server,
             evictions,
             role_query,

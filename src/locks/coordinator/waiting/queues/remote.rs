@@ -32,6 +32,8 @@ pub(super) struct Remote {
     subscribed_at: Moment,
     /// When one of this proxy's own notices last came back, which shows that notices work.
     echoed_at: Option<Moment>,
+    /// As of the latest notice, which is cheaper than asking every primary at each handover.
+    round_trip: Duration,
     next_sweep: Moment,
 }
 
@@ -68,6 +70,7 @@ impl Remote {
             subscribed: NodeSet::EMPTY,
             subscribed_at: Moment::END,
             echoed_at: None,
+            round_trip: Duration::ZERO,
             next_sweep: Moment::from_micros(0),
         }
     }
@@ -78,6 +81,10 @@ impl Remote {
 
     pub(super) fn roster(&self, resource: &Resource) -> Option<&Roster> {
         self.locks.get(resource).map(|lock| &lock.roster)
+    }
+
+    fn is_heard(&self, now: Moment) -> bool {
+        self.echoed_at.is_some_and(|at| now.since(at) < REMOTE_WAITER_TTL)
     }
 
     /// Returns through how many primaries a notice about records must arrive: a quorum, or all that are subscribed.
@@ -111,7 +118,7 @@ impl WaitQueues {
         if self.has_others() { self.change(|state, now| state.ahead_of(resources, waiter, now)) } else { 0 }
     }
 
-    /// Returns whether an earlier waiter was still queued after the request `began`. If not, may send a probe.
+    /// Returns whether an earlier waiter was still queued after the request `began`. If not, may send a roll call.
     pub(crate) fn confirm_waiters(
         &self,
         resources: &[Resource],
@@ -149,6 +156,9 @@ impl WaitQueues {
                 }
                 let next = state.queues.simple_head(resource).filter(|_| !has_older && lock.roster.may_hand_over(now));
                 lock.handover = next.map_or(Handover::None, Handover::To);
+                if next.is_some() {
+                    lock.roster.handle_grant();
+                }
                 state.sync_lock(resource, Holding::Unknown, now);
                 next.is_none()
             })
@@ -164,6 +174,7 @@ impl WaitQueues {
         self.change(|state, now| {
             state.sync_lock(resource, Holding::Unknown, now);
             let AllQueues { queues, arrivals, remote, .. } = state;
+            remote.round_trip = round_trip;
             let Some(lock) = remote.locks.get_mut(resource) else { return (Vec::new(), None) };
             let mut list =
                 || (arrivals.tick(median, now), lock.head.map(|_| queues.list(resource)).unwrap_or_default());
@@ -217,6 +228,11 @@ impl WaitQueues {
         });
     }
 
+    /// Whether this proxy's recent notices have come back.
+    pub(crate) fn is_heard(&self) -> bool {
+        self.lock().remote.is_heard(self.clock.now())
+    }
+
     pub(crate) fn on_echo(&self) {
         self.lock().remote.echoed_at = Some(self.clock.now());
     }
@@ -248,6 +264,10 @@ impl QueuePosition<'_> {
                 }
             }
         });
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.queues.lock().remote.round_trip
     }
 
     pub(crate) fn listed(&self) -> Listed {
@@ -284,7 +304,7 @@ impl QueuePosition<'_> {
     pub(in crate::coordinator::waiting) fn end_streak_if_due(&self) -> Option<Outsiders> {
         self.queues.has_others().then_some(())?;
         self.queues.change(|AllQueues { queues, remote, older, .. }, now| {
-            let is_heard = remote.echoed_at.is_some_and(|at| now.since(at) < REMOTE_WAITER_TTL);
+            let is_heard = remote.is_heard(now);
             queues.resources(self.id).iter().find_map(|resource| {
                 let lock = remote.locks.get_mut(resource)?;
                 let outsiders = match older.has_waiters_for(resource, now) {
@@ -387,7 +407,7 @@ impl AllQueues {
         let before = std::mem::replace(&mut lock.head, head);
         if before.zip(head).is_some_and(|((was, before), (is, ahead))| was == is && ahead < before) {
             self.to_notify.extend(match holding {
-                Holding::Held => self.queues.on_remote_grant(resource),
+                Holding::Held => self.queues.clear_wake(resource),
                 Holding::Unknown => self.queues.wake(resource),
             });
         }
