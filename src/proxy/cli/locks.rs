@@ -50,9 +50,10 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     if locks.is_empty() {
         return "No lock is held.\n".to_owned();
     }
-    let mut lines: Vec<[String; 7]> = locks.iter().map(|lock| line(*lock)).collect();
+    let mut lines: Vec<[String; 8]> = locks.iter().map(|lock| line(*lock)).collect();
     lines.sort_unstable();
-    let mut text = table(["LOCK", "OWNER", "ENDS IN", "WAITING", "CLIENT", "HOLDER", "HELD FOR"], &lines);
+    let mut text =
+        table(["LOCK", "OWNER", "ENDS IN", "WAITING", "CLIENT", "HOLDER", "HELD FOR", "ALL WAITING"], &lines);
     let count = lines.len();
     let noun = if count == 1 { "lock" } else { "locks" };
     let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
@@ -67,7 +68,7 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     text
 }
 
-fn line(lock: Fields<'_>) -> [String; 7] {
+fn line(lock: Fields<'_>) -> [String; 8] {
     let or_none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     [
         lock.text("key"),
@@ -77,6 +78,7 @@ fn line(lock: Fields<'_>) -> [String; 7] {
         or_none(lock.text(client_field(lock))),
         lock.text("holder"),
         or_none(lock.number("age").map(duration).unwrap_or_default()),
+        or_none(lock.number("all_waiters").map(|count| count.to_string()).unwrap_or_default()),
     ]
 }
 
@@ -98,6 +100,7 @@ fn as_json(locks: &[Fields<'_>]) -> String {
             "client": text(*lock, client_field(*lock)),
             "age_ms": lock.number("age"),
             "waiters": lock.number("waiters"),
+            "all_waiters": lock.number("all_waiters"),
         });
         if lock.number("incomplete").is_some() {
             fields["incomplete"] = true.into();

@@ -31,6 +31,8 @@ pub struct FoundLock<'a> {
     pub session: Option<String>,
     /// The number of this proxy's clients that are waiting for the lock.
     pub waiters: usize,
+    /// The number of waiters at all proxies, as far as their notices show.
+    pub all_waiters: usize,
     /// Each primary's answer about the lock: free, held, quarantined or unknown.
     pub inspect: &'a InspectTally,
     pub is_incomplete: bool,
@@ -47,7 +49,7 @@ impl Rinspect {
 
     /// Builds the reply to `RINSPECT`. `primaries` yields the ID and address of each primary.
     pub fn found<'a>(found: FoundLock<'_>, primaries: impl Iterator<Item = (NodeId, &'a str)>) -> Reply {
-        let FoundLock { state, mode, holders, holder, session, waiters, inspect, is_incomplete } = found;
+        let FoundLock { state, mode, holders, holder, session, waiters, all_waiters, inspect, is_incomplete } = found;
         let (token, remaining) = holder.unzip();
         let primary = |(node, address): (NodeId, &str)| {
             let (state, remaining) = match inspect.vote(node) {
@@ -85,6 +87,7 @@ impl Rinspect {
             (word("holders"), number(holders)),
         ];
         fields.extend(incomplete(is_incomplete));
+        fields.extend((all_waiters > 0).then(|| (word("all_waiters"), number(all_waiters))));
         Reply::Map(fields)
     }
 }

@@ -22,7 +22,7 @@ pub struct Rlocks {
     pub count: usize,
     /// A glob-style pattern that the holder's `OWNER` must match.
     pub owner: Option<Bytes>,
-    /// Whether the entries also say when and to whom each lock was granted.
+    /// Whether the entries also say when and to whom each lock was granted, and count the waiters at all proxies.
     pub has_details: bool,
 }
 
@@ -40,6 +40,8 @@ pub struct HeldLock {
     pub session: Option<String>,
     /// The number of this proxy's clients that are waiting for the lock.
     pub waiters: usize,
+    /// With `DETAILS`, the number of waiters at all proxies, as far as their notices show.
+    pub all_waiters: Option<usize>,
     /// Whether the list may lack locks, because of a grace period.
     pub is_incomplete: bool,
     /// The fields that `DETAILS` adds.
@@ -94,7 +96,7 @@ impl Rlocks {
 impl HeldLock {
     /// Returns approximately how many bytes this lock adds to the `RLOCKS` reply.
     pub fn reply_bytes(&self) -> usize {
-        let details = self.details.as_ref().map_or(0, |details| 50 + details.client.as_ref().map_or(0, String::len));
+        let details = self.details.as_ref().map_or(0, |details| 80 + details.client.as_ref().map_or(0, String::len));
         200 + details + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
     }
 
@@ -114,6 +116,7 @@ impl HeldLock {
             fields.push((word("client"), client.map_or(Reply::Null, text)));
         }
         fields.extend(incomplete(self.is_incomplete));
+        fields.extend(self.all_waiters.map(|count| (word("all_waiters"), number(count))));
         Reply::Map(fields)
     }
 }

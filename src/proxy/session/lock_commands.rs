@@ -366,6 +366,7 @@ async fn run(
                 return Settled::Reply(no_quorum_reply(reason));
             }
             let waiters = coordinator.waiters(&resource);
+            let all_waiters = coordinator.all_waiters(&resource);
             let found = Arc::clone(&coordinator).inspect(resource, &presence).await;
             let primaries = found.addresses.iter().map(|(node, address)| (*node, address.as_str()));
             let holder = found.holders.first();
@@ -376,6 +377,7 @@ async fn run(
                 holder: holder.map(|holder| (&*holder.token, holder.remaining)),
                 session: holder.and_then(|holder| service.client_name(holder.client)),
                 waiters,
+                all_waiters,
                 inspect: &found.inspect,
                 is_incomplete: found.is_incomplete,
             };

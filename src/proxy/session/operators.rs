@@ -214,6 +214,7 @@ async fn read_holders(
     let Some(mode) = found.mode else { return Ok((name, Vec::new())) };
     let lock = name.client_name().into_owned();
     let waiters = service.coordinator.waiters(&lock);
+    let all_waiters = command.has_details.then(|| service.coordinator.all_waiters(&lock));
     let held = |LockHolder { resource, token, remaining, client }| {
         let session = service.client_name(client);
         let details = command.has_details.then(|| {
@@ -228,6 +229,7 @@ async fn read_holders(
             token,
             session,
             waiters,
+            all_waiters,
             is_incomplete: found.is_incomplete,
             details,
         }
