@@ -131,35 +131,15 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
         }
     };
     let mut keeper = KeeperProcess::start().await?;
-    let until = loop {
-        tokio::select! {
-            event = signals.next() => match event {
-                Received::Signal { signal, .. } if is_terminating(signal) => return Ok(RunEnd::Signal(signal.as_raw())),
-                Received::Signal { signal: Signal::TSTP, .. } => stop_this_process(),
-                Received::Signal { .. } => {}
-                Received::Child => reap(),
-            },
-            report = keeper.next() => match report {
-                Some(Report::Held { until }) => break until,
-                Some(Report::Notice { text }) => print_error(run, &text),
-                Some(Report::Refused { text }) => {
-                    print_status(run, &text);
-                    return Ok(RunEnd::Status(run.request.conflict_exit_code));
-                }
-                Some(Report::Invalid { reason }) => {
-                    print_error(run, &reason);
-                    return Ok(Exit::Usage.into());
-                }
-                Some(Report::Unavailable { reason }) => {
-                    print_error(run, &format!("cannot ask for the lock: {reason}"));
-                    return Ok(Exit::Unavailable.into());
-                }
-                Some(_) => {}
-                None => return Err(io::Error::other("the process that renews the lock has exited")),
-            },
+    let acquired = await_lock(run, &mut keeper, &mut signals).await;
+    drop(waiting);
+    let until = match acquired {
+        Ok(until) => until,
+        Err(end) => {
+            keeper.abandon().await;
+            return Ok(end);
         }
     };
-    drop(waiting);
     let held_since = Clock::System.now();
     // Check for a controlling terminal, since the standard streams may be redirected.
     let has_terminal = File::open("/dev/tty").is_ok();
@@ -185,6 +165,41 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
     }
     keeper.release().await;
     Ok(end)
+}
+
+/// Waits until the keeper has the lock, and returns the end of its validity. The error is how `run` must exit instead.
+async fn await_lock(run: &RunArgs, keeper: &mut KeeperProcess, signals: &mut CommandSignals) -> Result<Moment, RunEnd> {
+    loop {
+        tokio::select! {
+            event = signals.next() => match event {
+                Received::Signal { signal, .. } if is_terminating(signal) => break Err(RunEnd::Signal(signal.as_raw())),
+                Received::Signal { signal: Signal::TSTP, .. } => stop_this_process(),
+                Received::Signal { .. } => {}
+                Received::Child => reap(),
+            },
+            report = keeper.next() => match report {
+                Some(Report::Held { until }) => break Ok(until),
+                Some(Report::Notice { text }) => print_error(run, &text),
+                Some(Report::Refused { text }) => {
+                    print_status(run, &text);
+                    break Err(RunEnd::Status(run.request.conflict_exit_code));
+                }
+                Some(Report::Invalid { reason }) => {
+                    print_error(run, &reason);
+                    break Err(Exit::Usage.into());
+                }
+                Some(Report::Unavailable { reason }) => {
+                    print_error(run, &format!("cannot ask for the lock: {reason}"));
+                    break Err(Exit::Unavailable.into());
+                }
+                Some(_) => {}
+                None => {
+                    log("redlock-proxy run: the process that renews the lock has exited");
+                    break Err(Exit::Unavailable.into());
+                }
+            },
+        }
+    }
 }
 
 /// The file named by `--waiting-file`, which exists while `run` waits for the lock, for readiness probes. It is removed
@@ -420,6 +435,17 @@ impl KeeperProcess {
     /// exited.
     async fn release(mut self) {
         self.send(Order::Release).await;
+        self.await_release().await;
+    }
+
+    /// Ends the keeper's request for the lock, and gives it time to clean up: in a container, it dies with `run`.
+    async fn abandon(mut self) {
+        // The keeper may have exited already.
+        let _ = self.orders.shutdown().await;
+        self.await_release().await;
+    }
+
+    async fn await_release(&mut self) {
         let released = async { while !matches!(self.next().await, None | Some(Report::Released)) {} };
         let _ = timeout(RUN_RELEASE_TIMEOUT, released).await;
     }

@@ -97,13 +97,16 @@ impl Keeper {
     }
 
     /// Acquires the lock, runs the user's command and gives the lock up. `terminate` receives this process's SIGTERM.
-    /// If the lock is not acquired, the error is the report that tells the parent process why.
+    /// If no client can be created, the error is the report that tells the parent process why.
     async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
         // The logger is never dropped, and must not keep the channel open.
         let reports = self.reports.downgrade();
         forward_notices(move |text| _ = reports.upgrade().map(|reports| reports.send(Report::Notice { text })));
         let (client, embedded) = open(&self.run.source).await?;
-        self.hold(client, streams, terminate).await?;
+        if let Err(failure) = self.hold(client, streams, terminate).await {
+            self.report(failure.into());
+        }
+        // A failed request also has withdrawals and notices to deliver.
         if let Some(embedded) = embedded {
             embedded.stop().await;
         }
