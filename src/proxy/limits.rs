@@ -232,6 +232,9 @@ pub const RUN_CATCH_UP: Duration = Duration::from_millis(20);
 pub const RUN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of `redlock-proxy run` for connecting to one proxy, after which it tries the next.
 pub const RUN_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The minimum time that `run` and `lock` allow for the reply to `RLOCK`, beyond its `WAIT`. A proxy may need 5 s to
+/// settle a race, or to count late votes.
+pub const RUN_DECISION_TIMEOUT: Duration = Duration::from_secs(7);
 /// TCP keep-alive interval of the connections of `run` and `lock`.
 pub const RUN_KEEPALIVE: Duration = Duration::from_secs(2);
 /// Number of unanswered keep-alive probes after which `run` and `lock` give a connection up.

@@ -10,7 +10,7 @@ use super::renewal::HeldLock;
 use crate::cli::args::shown;
 use crate::cli::proxy::{Fields, duration, printable};
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_TTL_DEFAULT};
+use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT};
 use crate::lock::{JobTimes, Moment};
 use crate::protocol::Answer;
 
@@ -63,6 +63,11 @@ pub(super) async fn take(
             }
             Err(error) => error,
         };
+        if max_wait.is_zero() && error.is_no_quorum() && client.proxies.rotation().untried() <= 1 && now() < deadline {
+            // Only a request with `WAIT` counts late votes.
+            max_wait = Duration::MAX;
+            on_wait(format!("{error}; waiting up to {}", shown(wait)));
+        }
         match error.class() {
             ErrorClass::WaitAtMost(max_ms) if Duration::from_millis(max_ms) < max_wait => {
                 max_wait = Duration::from_millis(max_ms);
@@ -92,6 +97,8 @@ impl Attempts<'_> {
         let may_retry = client.proxies.rotation().untried() > 1 || self.deadline.since(now()) > self.probes.timeout;
         let checked = if may_retry { Some(self.probes.check(client).await?) } else { None };
         self.free_orphan(client).await?;
+        let reply_time = ttl.clamp(RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT);
+        client.connection.open(client.proxies.current(), reply_time).await?;
 
         let sent_at = now();
         let wait = self.deadline.since(sent_at).min(max_wait);
@@ -99,16 +106,17 @@ impl Attempts<'_> {
         let proxy = client.proxies.current();
         let reply = tokio::select! {
             biased;
-            reply = client.connection.ask_once(proxy, &command, wait + ttl.min(RUN_TTL_DEFAULT)) => reply,
+            reply = client.connection.ask_once(proxy, &command, wait + reply_time) => reply,
             Some(error) = async { Some(self.probes.watch(proxy, &checked?).await) } => Err(error),
         };
         if wait.min(now().since(sent_at)) > self.probes.interval {
             // The failures before this wait are out of date.
             client.proxies.stay();
         }
-        if matches!(reply, Err(RequestError::Silent(_) | RequestError::Failed(_))) && !self.request.takes_over {
-            // A read lock cannot be taken back.
-            self.orphan = Some(std::mem::replace(&mut self.owner, owner(self.request))).filter(|_| !options.shared);
+        // A read lock is never taken over, so a late request cannot harm its retry.
+        let keeps_owner = self.request.takes_over || options.shared;
+        if matches!(reply, Err(RequestError::Silent(_) | RequestError::Failed(_))) && !keeps_owner {
+            self.orphan = Some(std::mem::replace(&mut self.owner, owner(self.request)));
         }
         match reply? {
             Answer::Null => Ok(None),

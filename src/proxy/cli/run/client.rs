@@ -58,6 +58,10 @@ impl RequestError {
         matches!(self, Self::Reply(words) if lacks_option(words.as_bytes()))
     }
 
+    pub(super) fn is_no_quorum(&self) -> bool {
+        matches!(self, Self::Reply(words) if words.starts_with("NOQUORUM"))
+    }
+
     pub(super) fn class(&self) -> ErrorClass {
         if let Self::Reply(words) = self { classify_error(words) } else { ErrorClass::Retry }
     }
@@ -157,6 +161,15 @@ impl LockClient {
 pub(super) struct Connection(Option<Conversation>);
 
 impl Connection {
+    /// Connects, unless the connection is open. After a failure, no request is in doubt.
+    pub(super) async fn open(&mut self, proxy: &Endpoint, time_limit: Duration) -> Result<(), RequestError> {
+        if self.0.is_none() {
+            let connected = timeout(time_limit, connect(proxy)).await;
+            self.0 = Some(connected.map_err(|_| RequestError::timeout(proxy, time_limit))??);
+        }
+        Ok(())
+    }
+
     /// Sends `command`. If the connection turns out to be stale, as after a restart of the proxy, sends it again.
     pub(super) async fn ask(
         &mut self,
