@@ -7,6 +7,7 @@
 //! * [`proxy`] runs the real `redlock-proxy` binary and captures its log.
 //! * [`client`] sends exactly the given bytes and distinguishes replies byte for byte ([`resp`]).
 //! * [`relay`] forwards connections and injects faults: delays, dropped bytes, truncation and resets.
+//! * [`sites`] puts proxies at a distance from the primaries, with the precise [`delays`].
 //! * [`censor`] forwards connections and withholds fields and replies.
 //! * [`wall_clock`] fakes a program's wall-clock time.
 //! * [`scripted`] has a mock server that sends scripted replies and records its requests, and one that imitates
@@ -34,6 +35,8 @@ pub mod client;
 pub mod servers;
 pub mod proxy;
 pub mod relay;
+pub mod delays;
+pub mod sites;
 pub mod censor;
 pub mod wall_clock;
 pub mod scripted;
@@ -50,6 +53,7 @@ mod random;
 pub use censor::{Censor, Omission};
 pub use certificates::{Authority, Identity};
 pub use client::ByteClient;
+pub use delays::Delays;
 pub use driver::Driver;
 pub use environment::from_environment;
 pub use history::History;
@@ -64,5 +68,6 @@ pub use scripted::{Action, ScriptedDragonfly, ScriptedNode};
 pub use servers::{
     Cluster, ClusterOptions, Feature, Fleet, Kind, Sentinel, Server, ServerOptions, TlsPort, shared, slot_of, tag_for,
 };
+pub use sites::{RoundTrips, Sites};
 pub use waiting::{TIMEOUT, eventually, unique_key};
 pub use wall_clock::WallClock;
