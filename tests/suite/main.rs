@@ -10,6 +10,7 @@ mod cluster;
 mod command_family;
 mod common;
 mod config;
+mod contention;
 mod credentials;
 mod decisions;
 mod dev;
