@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -14,6 +15,8 @@ import (
 const (
 	longestWait       = 10 * time.Second
 	longestSharedWait = time.Second
+	// A proxy may need this long to settle a race, or to count late votes.
+	longestDecision = 5 * time.Second
 )
 
 type grant struct {
@@ -106,8 +109,15 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 			if a.failures++; !isTransient(err) || left <= 0 && a.failures > len(a.client.proxies) {
 				return nil, err
 			}
+			// A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
+			moves := slice > 0 && strings.Contains(err.Error(), "shutting down")
+			if !moves || len(a.client.proxies) == 1 {
+				a.client.pause(ctx, a.failures-1)
+			}
 			slice = 0
-			a.client.pause(ctx, a.failures-1)
+			if left > 0 && (moves || strings.Contains(err.Error(), "NOQUORUM") && a.hasTriedAll()) {
+				slice = max(0, min(wait-time.Since(began), longest))
+			}
 		}
 	}
 	return nil, nil
@@ -118,6 +128,10 @@ func (a *acquisition) send(ctx context.Context, owner string, wait time.Duration
 	c, index, sent := a.client, a.first+a.failures, time.Now()
 	words := append(a.lock.command("LOCK", a.lock.TTL.Milliseconds(), "OWNER", owner), a.lock.mode()...)
 	limit := wait + timeout*c.backoff(a.failures)
+	// Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
+	if wait > 0 || a.hasTriedAll() {
+		limit += longestDecision
+	}
 	// A read lock cannot be taken back, so its short wait runs out.
 	if a.lock.Shared || wait == 0 {
 		ctx = c.closed
@@ -145,6 +159,8 @@ func (a *acquisition) send(ctx context.Context, owner string, wait time.Duration
 	}
 	return granted, nil
 }
+
+func (a *acquisition) hasTriedAll() bool { return a.failures >= len(a.client.proxies) }
 
 func (a *acquisition) freeOrphan() error {
 	for a.orphan != "" {

@@ -61,13 +61,15 @@ func (p *proxy) wait(ctx context.Context, limit time.Duration, words []any) (any
 	}
 	stop := context.AfterFunc(ctx, own.close)
 	request := newCall(context.Background(), limit, func() []any { return words })
-	if isOpen := own.send([]*call{request}); stop() && isOpen {
+	// A proxy that shuts down closes the connection after its error, and a request on that would be in doubt.
+	if own.send([]*call{request}); stop() && request.err == nil {
 		select {
 		case p.idle <- own:
+			return request.reply, nil
 		default:
-			own.close()
 		}
 	}
+	own.close()
 	return request.reply, request.err
 }
 

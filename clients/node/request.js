@@ -9,6 +9,8 @@ const { TIMEOUT, causeOf, isTransient, now } = require('./proxies.js');
 
 const LONGEST_WAIT = 10_000;
 const LONGEST_SHARED_WAIT = 1_000;
+/** A proxy may need this long to settle a race, or to count late votes. */
+const LONGEST_DECISION = 5_000;
 
 class NotAcquiredError extends Error {
   name = 'NotAcquiredError';
@@ -126,19 +128,22 @@ class Acquisition {
     const { signal } = this.#cancelled;
     // Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
     const longest = Math.min(ttl / 4, isShared ? LONGEST_SHARED_WAIT : LONGEST_WAIT);
-    for (let isTaken = false; ; signal.throwIfAborted()) {
+    for (let queues = false; ; signal.throwIfAborted()) {
       try {
         await this.#freeOrphan();
         signal.throwIfAborted();
-        const grant = await this.#send(this.#owner, isTaken ? Math.ceil(Math.min(giveUp - now(), longest)) : 0);
+        const grant = await this.#send(this.#owner, queues ? Math.ceil(Math.min(giveUp - now(), longest)) : 0);
         if (grant && now() < grant.until) return grant;
         if (grant) await release(this.#proxies, this.#request, grant.token);
-        [isTaken, this.#lastError] = [true, undefined];
+        [queues, this.#lastError] = [true, undefined];
       } catch (error) {
-        [isTaken, this.#lastError] = [false, error];
+        this.#lastError = error;
         const isOver = ++this.#failures > this.#proxies.count && now() >= giveUp;
         if (isOver || !isTransient(error)) throw error;
-        await this.#proxies.pause(this.#failures - 1, signal);
+        // A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
+        queues &&= String(error).includes('shutting down');
+        if (!queues || this.#proxies.count === 1) await this.#proxies.pause(this.#failures - 1, signal);
+        queues ||= String(error).includes('NOQUORUM') && this.#hasTriedAll();
         continue;
       }
       if (now() >= giveUp) throw this.#request.refusal();
@@ -154,7 +159,9 @@ class Acquisition {
     const [proxies, request, index, sent] = [this.#proxies, this.#request, this.#first + this.#failures, now()];
     const line = wait > 0 ? proxies.at(index).borrow() : proxies.at(index).taking;
     const words = request.command('LOCK', request.ttl, 'OWNER', owner, ...(wait > 0 ? ['WAIT', wait] : []), ...request.mode);
-    const limit = Math.max(wait, 0) + TIMEOUT * proxies.backoff(this.#failures);
+    // Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
+    const decision = wait > 0 || this.#hasTriedAll() ? LONGEST_DECISION : 0;
+    const limit = Math.max(wait, 0) + decision + TIMEOUT * proxies.backoff(this.#failures);
     // Only a closed connection ends a wait. A read lock cannot be taken back, so its short wait runs out.
     const ending = request.isShared ? proxies.closed : this.#cancelled.signal;
     const close = () => line.close();
@@ -194,6 +201,10 @@ class Acquisition {
         this.#failures++;
       });
     }
+  }
+
+  #hasTriedAll() {
+    return this.#failures >= this.#proxies.count;
   }
 
   #newOwner() {

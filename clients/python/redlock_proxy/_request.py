@@ -14,6 +14,8 @@ from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
 
 LONGEST_WAIT = 10.0
 LONGEST_SHARED_WAIT = 1.0
+LONGEST_DECISION = 5.0
+"""Seconds that a proxy may need to settle a race, or to count late votes."""
 
 
 class NotAcquired(Exception):
@@ -78,23 +80,27 @@ class Acquisition:
 
     async def run(self) -> Grant:
         """Raises NotAcquired or a RedisError. Leaves nothing behind if it fails or is cancelled."""
-        give_up, is_taken = now() + self._request.wait, False
+        give_up, queues = now() + self._request.wait, False
         try:
             while True:
                 # Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
                 longest = min(self._request.ttl / 4, LONGEST_SHARED_WAIT if self._is_shared else LONGEST_WAIT)
                 try:
                     await self._free_orphan()
-                    grant = await self._attempt(max(0, min(give_up - now(), longest)) if is_taken else 0)
+                    grant = await self._attempt(max(0, min(give_up - now(), longest)) if queues else 0)
                 except RedisError as error:
-                    self.last_error, self._failures, is_taken = error, self._failures + 1, False
+                    self.last_error, self._failures = error, self._failures + 1
                     if not is_transient(error) or (now() >= give_up and self._failures > self._proxies.count):
                         raise
-                    await self._proxies.pause(self._failures - 1)
+                    # A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
+                    moves = queues and "shutting down" in str(error)
+                    queues = moves or ("NOQUORUM" in str(error) and self._has_tried_all())
+                    if not moves or self._proxies.count == 1:
+                        await self._proxies.pause(self._failures - 1)
                     continue
                 if grant and now() < grant.until:
                     return grant
-                self.last_error, is_taken = None, True
+                self.last_error, queues = None, True
                 if grant:
                     await release(self._proxies, self._request, grant.token)
                 if now() >= give_up:
@@ -119,6 +125,9 @@ class Acquisition:
         options = ("WAIT", round(wait * 1000)) if wait else ()
         words = self._request.command("LOCK", self._request.ttl_ms, "OWNER", owner, *options, *self._request.mode)
         limit = wait + TIMEOUT * proxies.backoff(self._failures)
+        # Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
+        if wait or self._has_tried_all():
+            limit += LONGEST_DECISION
         try:
             with proxies[index].own_line() if wait else contextlib.nullcontext(proxies[index].taking) as line:
                 reply: Any = await proxies.send(index, line, limit, lambda: words)
@@ -154,6 +163,9 @@ class Acquisition:
                 self._failures += 1
                 if not is_transient(error):
                     return
+
+    def _has_tried_all(self) -> bool:
+        return self._failures >= self._proxies.count
 
     def _new_owner(self) -> str:
         return f"{self._request.label}#{secrets.token_hex(8)}"

@@ -1,4 +1,4 @@
-//! The scenarios for the packages alone: many locks, cancellations, releases, and what errors say.
+//! The scenarios for the packages alone: many locks, cancellations, releases, waits, and what errors say.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -15,6 +15,8 @@ use crate::driver::Driver;
 const LONG: Duration = Duration::from_secs(600);
 /// The packages ask for so long a `WAIT` at most.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// Requests that arrive at almost the same time are served in any order.
+const ARRIVAL_GAP: Duration = Duration::from_millis(250);
 /// How a refused connection reads in the three languages.
 const REFUSED: [&str; 2] = ["refused", "connect call failed"];
 
@@ -24,15 +26,25 @@ pub(crate) enum Errand {
     Cancellations,
     CancelledWait,
     ReleaseDuringRestart,
+    OrderAfterRestarts,
+    SlowVotes,
     Causes,
 }
 
-pub(crate) const ERRANDS: [Errand; 5] =
-    [Errand::ManyLocks, Errand::Cancellations, Errand::CancelledWait, Errand::ReleaseDuringRestart, Errand::Causes];
+pub(crate) const ERRANDS: [Errand; 7] = [
+    Errand::ManyLocks,
+    Errand::Cancellations,
+    Errand::CancelledWait,
+    Errand::ReleaseDuringRestart,
+    Errand::OrderAfterRestarts,
+    Errand::SlowVotes,
+    Errand::Causes,
+];
 
 struct Scene<'a> {
     stage: &'a Stage,
     command: &'a str,
+    primaries: Fleet,
     proxy: Proxy,
     /// The relays to the proxy's plain port, and to that with TLS.
     front: Relay,
@@ -49,13 +61,15 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
     let options = options.argument("--listen").argument(listen).await_ready();
     let proxy = Proxy::start(stage.built.join("redlock-proxy"), options).await;
     let (front, secure) = (Relay::start(proxy.address()), Relay::start(format!("127.0.0.1:{port}")));
-    let (mut scene, mut cells) = (Scene { stage, command, proxy, front, secure, authority }, Vec::new());
+    let (mut scene, mut cells) = (Scene { stage, command, primaries, proxy, front, secure, authority }, Vec::new());
     for errand in ERRANDS {
         let outcome = match errand {
             Errand::ManyLocks => scene.many_locks().await,
             Errand::Cancellations => scene.cancellations().await,
             Errand::CancelledWait => scene.cancelled_wait().await,
             Errand::ReleaseDuringRestart => scene.release_during_restart().await,
+            Errand::OrderAfterRestarts => scene.order_after_restarts().await,
+            Errand::SlowVotes => scene.slow_votes().await,
             Errand::Causes => scene.causes().await,
         };
         cells.push(outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}")));
@@ -168,6 +182,59 @@ impl Scene<'_> {
         self.proxy.restart().await;
         released?;
         self.are_free("restart").await
+    }
+
+    /// Waiters at two proxies keep their order while both restart in turn, and while their `WAIT`s run out.
+    async fn order_after_restarts(&self) -> Result<(), String> {
+        let program = self.stage.built.join("redlock-proxy");
+        let options = ProxyOptions::new(self.primaries.addresses()).set("max_ttl_ms", LONG.as_millis()).await_ready();
+        let mut proxies = [Proxy::start(&program, options.clone()).await, Proxy::start(&program, options).await];
+        let mut drivers = [[0, 1], [1, 0]].map(|order| {
+            let urls = order.map(|index| format!("redis://{}", proxies[index].address())).join(",");
+            Driver::start(self.stage, self.command, &[("PROXIES", &urls)])
+        });
+        let are_waiting = async |[one, other]: &[Proxy; 2], count: usize| {
+            let all = async || one.counter("waiters").await + other.counter("waiters").await == count as u64;
+            until(TIMEOUT, "all wait", all).await
+        };
+        let token = self.proxy.command(&["RLOCK", "order", &LONG.as_millis().to_string()]).await.items()[0].text();
+        let modes = ["exclusive", "exclusive", "shared", "exclusive", "exclusive"];
+        for (job, mode) in modes.iter().enumerate() {
+            drivers[job % 2].take(&job.to_string(), "order", LONG, mode, LONG).await;
+            are_waiting(&proxies, job + 1).await?;
+            sleep(ARRIVAL_GAP).await;
+        }
+        for index in 0..proxies.len() {
+            proxies[index].upgrade(&program).await;
+            are_waiting(&proxies, modes.len()).await?;
+        }
+        until(TIMEOUT, "a WAIT has run out", async || proxies[0].counter("wait_expired").await > 0).await?;
+        are_waiting(&proxies, modes.len()).await?;
+        self.proxy.command(&["RUNLOCK", "order", &token]).await;
+        // A job that is served too early keeps the lock from the one that is expected.
+        for job in 0..modes.len() {
+            drivers[job % 2].expect(&job.to_string(), &["held"]).await?;
+            drivers[job % 2].say(&format!("give {job}")).await;
+        }
+        Ok(())
+    }
+
+    /// The votes come too late for a request without `WAIT`, and long after the end of a reader's `WAIT`.
+    async fn slow_votes(&self) -> Result<(), String> {
+        let primaries = Fleet::start(Kind::any(), 3).await;
+        let links: Vec<_> = primaries.addresses().into_iter().map(Relay::start).collect();
+        let options = ProxyOptions::new(links.iter().map(Relay::address)).set("max_ttl_ms", LONG.as_millis());
+        let proxy = Proxy::start(self.stage.built.join("redlock-proxy"), options.await_ready()).await;
+        let mut driver =
+            Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", proxy.address()))]);
+        for link in &links {
+            link.set(Direction::ToClient, Fault::latency(Duration::from_millis(3_500)));
+        }
+        for mode in ["exclusive", "shared"] {
+            driver.take(mode, mode, LONG, mode, LONG).await;
+        }
+        driver.expect("exclusive", &["held"]).await?;
+        driver.expect("shared", &["held"]).await
     }
 
     /// A cancellation and a loss name the last error, and so does the log.
