@@ -118,7 +118,7 @@ impl Server {
         };
         let primaries = Arc::new(Primaries::connect(&config, clock, &counters));
         let coordinator = coordinator(&config, &primaries, clock, &counters);
-        let _listeners = NoticeListeners::start(&config, &primaries, &coordinator);
+        let notices = NoticeListeners::start(&config, &primaries, &coordinator);
         let mut renewals = JoinSet::new();
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
         // another proxy.
@@ -135,8 +135,10 @@ impl Server {
 
         let mut shutdown = std::pin::pin!(shutdown);
         // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
+        // A waiter that came before the subscriptions would miss the other proxies' queues.
+        let settled = primaries.settled().then(|()| primaries.max_ttl_stored()).then(|()| notices.settled());
         tokio::select! {
-            _ = timeout(config.connect_timeout, primaries.settled().then(|()| primaries.max_ttl_stored())) => {}
+            _ = timeout(config.connect_timeout, settled) => {}
             () = &mut shutdown => return Ok(()),
         }
         let mut tasks = JoinSet::new();
