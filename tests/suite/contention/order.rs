@@ -77,7 +77,8 @@ async fn a_new_job_does_not_read_ahead_of_a_waiting_writer() {
     let sites = sites(1).await;
     let holder = Contender::holder(&sites.proxies[0], SHARED, "job").await;
     let writer = enqueue(&sites.proxies[0], PLAIN, "job").await;
-    let mut reader = Contender::direct_job(&sites, 1, &["--wait", "1m", "--shared"], "job");
+    // With `--verbose`, it also has to find out who holds the lock.
+    let mut reader = Contender::direct_job(&sites, 1, &["--wait", "1m", "--shared", "--verbose"], "job");
     let is_queued = async {
         counted(&sites.proxies[0], "job", "all_waiters", 2).await;
         sleep(GAP).await;

@@ -1,9 +1,12 @@
 //! Acquires a lock for `run` and `lock`: waits, retries, and finds out who holds a lock that is refused.
 
+use std::future::pending;
 use std::os::unix::process::parent_id;
 use std::time::Duration;
 
-use super::client::{ErrorClass, Failure, Granted, LockClient, RequestError, granted, now, rlock, runlock};
+use tokio::time::sleep;
+
+use super::client::{Connection, ErrorClass, Failure, Granted, LockClient, RequestError, granted, now, rlock, runlock};
 use super::liveness::Probes;
 use super::options::RequestArgs;
 use super::renewal::HeldLock;
@@ -13,6 +16,10 @@ use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT};
 use crate::lock::{JobTimes, Moment};
 use crate::protocol::Answer;
+
+const HELD: &str = "another client holds the lock";
+/// How long a request at an in-process proxy waits before the holder is named.
+const MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// The lock that the command line asks for.
 #[derive(Debug, Clone, Copy)]
@@ -25,6 +32,8 @@ pub(super) struct Request<'a> {
     /// Whether to find out who holds the lock if it is refused. That costs a request, so it is done only for a message
     /// that will be shown.
     pub(super) names_holder: bool,
+    /// Whether the proxy is in this process.
+    pub(super) is_direct: bool,
 }
 
 /// Acquires the lock, waiting and retrying for up to `--wait`. Calls `on_wait` once with a message that names
@@ -35,12 +44,41 @@ pub(super) async fn take(
     on_wait: impl Fn(String),
 ) -> Result<HeldLock, Failure> {
     let wait = request.options.wait.unwrap_or_default();
+    if !request.names_holder {
+        return retry(client, request, Duration::MAX, on_wait).await;
+    }
+    if !request.is_direct || wait.is_zero() {
+        // Only a request without `WAIT` shows that the lock is held before the wait is over.
+        return retry(client, request, Duration::ZERO, on_wait).await;
+    }
+    // A proxy that has just started knows of no waiters, so a request without `WAIT` could overtake them.
+    let mut second = LockClient { proxies: client.proxies.clone(), connection: Connection::default() };
+    let name_holder = async {
+        sleep(MESSAGE_DELAY.min(wait / 2)).await;
+        if let Some(held) = holder(&mut second, request).await {
+            on_wait(format!("{held}; waiting up to {}", shown(wait)));
+        }
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        taken = retry(client, request, Duration::MAX, &on_wait) => taken,
+        never = name_holder => never,
+    }
+}
+
+/// Makes attempts with a `WAIT` of at most `max_wait`, or of the proxy's limit once an error reply has revealed that.
+/// A `max_wait` of zero applies only until `on_wait` has been given the reason for waiting.
+async fn retry(
+    client: &mut LockClient,
+    request: &Request<'_>,
+    mut max_wait: Duration,
+    on_wait: impl Fn(String),
+) -> Result<HeldLock, Failure> {
+    let wait = request.options.wait.unwrap_or_default();
     let deadline = now().after(wait);
     let probes = Probes::new(request.times.ttl, &client.proxies);
     let mut attempts = Attempts { request, deadline, probes, owner: owner(request), orphan: None };
-    // The proxy's limit on `WAIT`, once an error reply has revealed it. Only a request without `WAIT` shows that the
-    // lock is held before the wait is over.
-    let mut max_wait = if request.names_holder { Duration::ZERO } else { Duration::MAX };
     loop {
         let error = match attempts.send(client, max_wait).await {
             Ok(Some(grant)) => {
@@ -156,14 +194,14 @@ fn owner(request: &Request<'_>) -> String {
 /// Returns the message for a lock that was refused. It names the holder if `RINSPECT` shows one: the lock may have been
 /// released in the meantime, or the user may lack the permission.
 async fn refusal(client: &mut LockClient, request: &Request<'_>) -> String {
-    const HELD: &str = "another client holds the lock";
-    if request.names_holder
-        && let Ok(reply) = client.ask(&["RINSPECT", request.key], RUN_CONNECT_TIMEOUT).await
-        && let Some(holder) = describe_holder(&reply)
-    {
-        return format!("{HELD}: {holder}");
-    }
-    HELD.to_owned()
+    let named = if request.names_holder { holder(client, request).await } else { None };
+    named.unwrap_or_else(|| HELD.to_owned())
+}
+
+/// Returns the message that names the holder.
+async fn holder(client: &mut LockClient, request: &Request<'_>) -> Option<String> {
+    let reply = client.ask(&["RINSPECT", request.key], RUN_CONNECT_TIMEOUT).await.ok()?;
+    Some(format!("{HELD}: {}", describe_holder(&reply)?))
 }
 
 /// Describes the holder in a reply to `RINSPECT`, such as `web-1/3f2a… (expires in 29.7 s)`.

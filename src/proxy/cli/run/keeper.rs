@@ -127,6 +127,7 @@ impl Keeper {
             options: &self.run.request,
             takes_over: false,
             names_holder,
+            is_direct: self.run.source.is_direct(),
         };
         let on_wait = |text| _ = names_holder.then(|| self.reports.send(Report::Notice { text }));
         let mut is_nested = false;

@@ -192,9 +192,14 @@ impl RequestArgs {
 }
 
 impl SourceArgs {
+    /// Whether the lock is acquired through an in-process proxy.
+    pub(super) fn is_direct(&self) -> bool {
+        !self.primaries.is_empty() || !self.cluster.is_empty() || self.config.is_some()
+    }
+
     /// Returns where to acquire the lock. `url` is the value of `REDLOCK_PROXY_URL`.
     pub(super) fn resolve(&self, url: Option<String>) -> Source {
-        if !self.primaries.is_empty() || !self.cluster.is_empty() || self.config.is_some() {
+        if self.is_direct() {
             let (config, primaries, set) = (self.config.clone(), self.primaries.clone(), self.set.clone());
             let settings =
                 SettingsArgs { config, primaries, cluster: self.cluster.clone(), set, ..SettingsArgs::default() };

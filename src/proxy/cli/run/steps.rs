@@ -116,7 +116,8 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
             ));
         }
         let times = JobTimes { ttl: *ttl, grace: Duration::ZERO, limit: None };
-        let request = Request { key, times, options, takes_over: *take_over, names_holder: true };
+        let request =
+            Request { key, times, options, takes_over: *take_over, names_holder: true, is_direct: source.is_direct() };
         let held = take(client, &request, |text| print_message("lock", key, &text)).await?;
         let fence = held.fence.map(|fence| format!("{fence}\n")).unwrap_or_default();
         let mut stdout = io::stdout();
