@@ -90,6 +90,19 @@ impl InspectTally {
         self.holder().is_some() || self.is_complete() || (is_answered && !is_open)
     }
 
+    /// Returns whether the outstanding replies can no longer change if a quorum agrees, on a holder or a free key.
+    pub fn is_agreement_settled(&self) -> bool {
+        let found = |node| if let InspectVote::Held(holder, _) = self.vote(node) { Some(holder) } else { None };
+        let (answered, needed) = (self.answered(), self.quorum.needed());
+        let agreeing = |one| answered.iter().filter(|other| found(*other) == found(one)).count();
+        let most = answered.iter().map(agreeing).max().unwrap_or(0);
+        most >= needed || most + self.quorum.nodes().filter(|node| self.is_pending(*node)).count() < needed
+    }
+
+    pub fn is_pending(&self, node: NodeId) -> bool {
+        self.votes[node.index()].is_none()
+    }
+
     /// Returns this primary's reply, or `Unknown` if it has not replied yet.
     pub fn vote(&self, node: NodeId) -> &InspectVote {
         self.votes[node.index()].as_ref().unwrap_or(&InspectVote::Unknown)

@@ -182,6 +182,7 @@ impl Coordinator {
         let reads: Vec<_> = request.resources.iter().map(|key| self.read_records(key, agree, Voters::Sound)).collect();
         let tallies = join_all(reads.iter().map(|read| read.answer(|records| records.inspect.clone()))).await;
         let mut survey = self.survey(request, (reads[0].quorum, began), |key, node| match tallies[key].vote(node) {
+            _ if tallies[key].is_pending(node) => Found::Pending,
             InspectVote::Free => Found::Vacant,
             InspectVote::Held(Holder::Shared, _) if request.kind.is_shared() => Found::Compatible,
             InspectVote::Held(holder, _) => contest.found(request, (&request.resources[key], node), holder),
@@ -242,11 +243,6 @@ impl Coordinator {
     }
 }
 
-/// Whether a quorum shows the key free, or the same holder.
-fn agree(seen: &InspectTally, quorum: Quorum) -> bool {
-    let on_quorum =
-        |is: fn(&InspectVote) -> bool| quorum.nodes().filter(|it| is(seen.vote(*it))).count() >= quorum.needed();
-    seen.holder().is_some()
-        || on_quorum(|vote| *vote == InspectVote::Free)
-        || on_quorum(|vote| matches!(vote, InspectVote::Held(Holder::Shared, _)))
+fn agree(seen: &InspectTally, _: Quorum) -> bool {
+    seen.is_agreement_settled()
 }

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::order::{HeldBy, LastAttempt, Outcome, SeenHolder};
-use super::outsiders::BlockedWriterNotice;
+use super::outsiders::{BLIND_PAUSE, BlockedWriterNotice};
 use super::queues::{JoinError, QueuePosition, Turn};
 use super::{Waited, Waiter};
 use crate::backoff::Backoff;
@@ -324,7 +324,9 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
             self.collision_backoff.get_or_insert(Backoff::new(COLLISION_BACKOFF));
         }
         if self.is_bypassed {
-            self.poll_backoff = POLL_BACKOFF;
+            // Proxies whose notices work pause only briefly.
+            let is_mute = self.coordinator.queues.is_mute_among_others(self.waiter.request.resource());
+            self.poll_backoff = if is_mute { Backoff::new(2 * BLIND_PAUSE) } else { POLL_BACKOFF };
         }
         self.next_poll()
     }

@@ -27,7 +27,7 @@ pub(super) const CURRENT_PROXIES: u64 = u64::MAX;
 
 /// The minimum duration of a streak, and the pause after it, if no outsider is known.
 const BLIND_STREAK: Duration = Duration::from_secs(1);
-const BLIND_PAUSE: Duration = Duration::from_millis(5);
+pub(super) const BLIND_PAUSE: Duration = Duration::from_millis(5);
 
 /// The grants to a lock's queue since an outsider last had a chance.
 #[derive(Debug, Clone, Copy)]
@@ -102,7 +102,7 @@ impl<'a> BlockedWriterNotice<'a> {
         notice.published_at = now;
         notice.resources.iter().for_each(|resource| coordinator.publish(NoticeKind::KeptOut, resource));
         notice.signs.clear();
-        if now >= notice.since.after(SIGN_DELAY) && !coordinator.queues.is_heard() {
+        if now >= notice.since.after(SIGN_DELAY) {
             notice.signs = coordinator.put_up_signs(&notice.resources);
         }
         notice

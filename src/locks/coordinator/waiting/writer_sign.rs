@@ -1,4 +1,4 @@
-//! Keeps overlapping readers from starving a writer whose proxy cannot publish.
+//! Keeps overlapping readers from starving a writer whose notices do not reach their proxies.
 //!
 //! No pause of a queue frees such a lock, so the writer holds a *sign*: an internal lock that stands for the *kept out*
 //! notice. Proxies look for it after a sample of their shared grants, and admit no new readers while it exists.

@@ -228,9 +228,10 @@ impl WaitQueues {
         });
     }
 
-    /// Whether this proxy's recent notices have come back.
-    pub(crate) fn is_heard(&self) -> bool {
-        self.lock().remote.is_heard(self.clock.now())
+    /// Whether this proxy hears others that wait for the lock, but its own notices do not come back.
+    pub(crate) fn is_mute_among_others(&self, resource: &Resource) -> bool {
+        let remote = &self.lock().remote;
+        !remote.is_heard(self.clock.now()) && remote.roster(resource).is_some_and(Roster::has_peers)
     }
 
     pub(crate) fn on_echo(&self) {
