@@ -9,7 +9,7 @@ impl State {
     /// Returns the arrival time of a message sent now.
     pub(super) fn arrival(&mut self, connection: usize, direction: Direction) -> Micros {
         let link = self.connections[connection].link;
-        let mut delay = self.distance[link] + self.random.between(0, self.distance[link]);
+        let mut delay = self.latency(link);
         if self.has_faults && self.random.percent(1) {
             delay += self.random.between(10_000, 250_000);
         } else if self.plan.pace.late_messages > 0 && self.random.percent(self.plan.pace.late_messages) {
@@ -33,6 +33,11 @@ impl State {
         }
         *last = (*last).max(self.now + delay).max(*stopped_until + delay);
         *last
+    }
+
+    /// Draws a message's one-way delay without faults.
+    pub(super) fn latency(&mut self, link: usize) -> Micros {
+        self.distance[link] + self.random.between(0, self.distance[link] * self.plan.jitter / 100)
     }
 
     /// Injects one random fault.

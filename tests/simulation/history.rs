@@ -2,8 +2,9 @@
 //!
 //! Entries are stored in compact form and formatted only when they are printed.
 
-use std::fmt::Write;
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::RangeInclusive;
 
 use redlock_locks::lock::{STATE_DIGITS, Token};
 
@@ -25,6 +26,7 @@ struct Line {
     what: &'static str,
     token: Option<Token>,
     number: Option<u64>,
+    text: Option<Box<str>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -40,7 +42,7 @@ impl History {
         token: Option<&Token>,
         number: Option<u64>,
     ) {
-        self.0.push(Line { at, key: Some(key), actor, what, token: token.cloned(), number });
+        self.0.push(Line { at, key: Some(key), actor, what, token: token.cloned(), number, text: None });
     }
 
     /// Returns a hash of the event log, for checking that a seed is deterministic. It is stable for a given compiler
@@ -68,26 +70,40 @@ impl History {
     /// Logs an event that affects a whole connection or primary rather than one key. `number` is printed after the text
     /// `what`.
     pub(super) fn add_event(&mut self, at: Micros, actor: Actor, what: &'static str, number: u64) {
-        self.0.push(Line { at, key: None, actor, what, token: None, number: Some(number) });
+        self.0.push(Line { at, key: None, actor, what, token: None, number: Some(number), text: None });
+    }
+
+    /// Logs an event whose description is not a constant.
+    pub(super) fn add_text(&mut self, at: Micros, actor: Actor, text: String) {
+        self.0.push(Line { at, key: None, actor, what: "", token: None, number: None, text: Some(text.into()) });
     }
 
     /// Formats the last `most` entries that affect `key`.
     pub(super) fn of_key(&self, key: usize, most: usize) -> String {
         let lines: Vec<&Line> = self.0.iter().filter(|line| line.key.is_none_or(|it| it == key)).collect();
-        let mut text = String::new();
-        for line in &lines[lines.len().saturating_sub(most)..] {
-            let (seconds, micros) = (line.at / 1_000_000, line.at % 1_000_000);
-            let _ = write!(text, "{seconds:4}.{micros:06} s  {:<12} {}", format!("{:?}", line.actor), line.what);
-            if let Some(token) = &line.token {
-                let _ = write!(text, "  …{}", label(token));
-            }
-            if let Some(number) = line.number {
-                let _ = write!(text, "  {number}");
-            }
-            text.push('\n');
-        }
-        text
+        lines[lines.len().saturating_sub(most)..].iter().map(|line| line.to_string() + "\n").collect()
     }
+
+    /// Formats the first `most` entries of a period, for all keys.
+    pub(super) fn of_period(&self, period: &RangeInclusive<Micros>, most: usize) -> String {
+        let lines = self.0.iter().filter(|line| period.contains(&line.at)).take(most);
+        lines.map(|line| line.key.map_or_else(|| format!("{line}\n"), |key| format!("{line}  (key {key})\n"))).collect()
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = self.text.as_deref().unwrap_or(self.what);
+        write!(f, "{:>13}  {:<12} {what}", seconds(self.at), format!("{:?}", self.actor))?;
+        if let Some(token) = &self.token {
+            write!(f, "  …{}", label(token))?;
+        }
+        self.number.map_or(Ok(()), |number| write!(f, "  {number}"))
+    }
+}
+
+pub(super) fn seconds(time: Micros) -> String {
+    format!("{}.{:06} s", time / 1_000_000, time % 1_000_000)
 }
 
 /// Returns the last digits of a token, enough to tell it from the others.

@@ -37,7 +37,7 @@ const TAKE: [&str; 3] = [
      return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) and 1 or 0",
 ];
 const EXTEND: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
-const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
+pub(super) const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 const HOLDS: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and 1 or 0";
 
 #[derive(Default)]

@@ -18,7 +18,8 @@
 //! [`invariants`] checks the primaries' contents after every command. The worlds of [`adversary`] have default timeouts,
 //! proxies with differing settings, and chosen delays instead of random ones.
 //!
-//! In [`failover`], a primary is replaced while the old server lives on.
+//! In [`failover`], a primary is replaced while the old server lives on. In [`contention`], many proxies at different
+//! distances compete for a lock.
 //!
 //! A separate world has no faults, but more load than the primaries can serve ([`overload`]). In [`keeping`], every
 //! lost lock needs an excuse, and in [`pauses`] every pause of grants does. There, servers restart from their [`disk`].
@@ -30,6 +31,7 @@ mod adversary;
 mod canaries;
 mod checker;
 mod client;
+mod contention;
 mod directed;
 mod discovery;
 mod disk;
@@ -150,10 +152,10 @@ fn on_a_paused_clock<T>(world: impl Future<Output = T>) -> T {
 fn start_proxies(plan: &Plan, random: &mut Random, counters: &Arc<Counters>) -> Arc<World> {
     let world = World::new(plan, plan.primaries(random), counters);
     let is_twice = |node| plan.canary == Some(Canary::OneServerVotesTwice) && node == 1;
-    let configured: Vec<usize> = (0..plan.total).collect();
-    let reached: Vec<usize> = configured.iter().map(|node| if is_twice(*node) { 0 } else { *node }).collect();
-    let config = proxy::config(plan, &configured);
-    for _ in 0..plan.proxies {
+    for number in 0..plan.proxies {
+        let configured = plan.configured(number);
+        let reached: Vec<usize> = configured.iter().map(|node| if is_twice(*node) { 0 } else { *node }).collect();
+        let config = proxy::config(plan, &configured);
         world.with(|state| state.start_proxy(&config, &reached));
     }
     world

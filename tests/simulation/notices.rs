@@ -1,5 +1,5 @@
 //! Pub/sub notices from primaries to proxies. Delivery is unreliable: notices get lost, and a proxy detects a broken
-//! subscription only after a delay.
+//! subscription only after a delay. Those that arrive on one subscription are in order.
 
 use std::sync::Weak;
 
@@ -9,6 +9,7 @@ use redlock_locks::primary::{Notice, NoticeReceiver};
 
 use super::history::Actor;
 use super::network::{Event, State};
+use super::primary::Micros;
 
 /// The simulated pub/sub subscription of each proxy to each primary, over which proxies learn that a lock was released.
 #[derive(Debug, Default)]
@@ -19,11 +20,16 @@ pub(super) struct Notices {
     listeners: Vec<(Weak<Coordinator>, redlock_locks::lock::NodeId)>,
     /// Percentage of pub/sub release notices that are lost.
     loss: u64,
+    /// The arrival time of each subscription's last notice.
+    last: Vec<Micros>,
+    /// Whether the history shows each published notice, which is slow.
+    pub(super) is_logged: bool,
 }
 
 impl Notices {
     pub(super) fn add_link(&mut self) {
         self.subscribed.push(false);
+        self.last.push(0);
     }
 
     /// Stops delivering pub/sub messages from the link's primary to its proxy, without telling the proxy.
@@ -75,6 +81,13 @@ impl State {
 
     /// Publishes the pub/sub message `notice` to all subscribers of a primary.
     pub(super) fn publish(&mut self, primary: usize, notice: &Bytes) {
+        if self.notices.is_logged {
+            self.checker.history.add_text(
+                self.now,
+                Actor::Primary(primary),
+                format!("PUBLISH {}", notice.escape_ascii()),
+            );
+        }
         for link in 0..self.links.len() {
             if self.links[link].primary != primary || !self.notices.subscribed[link] {
                 continue;
@@ -83,8 +96,8 @@ impl State {
                 self.incidents.notices_lost += 1;
                 continue;
             }
-            let distance = self.distance[link];
-            let at = self.now + distance + self.random.between(0, distance);
+            let at = (self.now + self.latency(link)).max(self.notices.last[link]);
+            self.notices.last[link] = at;
             self.schedule(at, Event::Notice { link, notice: notice.clone() });
         }
     }

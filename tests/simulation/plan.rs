@@ -140,6 +140,10 @@ pub(super) struct Plan {
     pub(super) disk: Option<Persistence>,
     /// Whether every forward step of a clock is too large to be tolerated.
     pub(super) has_large_steps: bool,
+    /// The largest random addition to a message's delay, in percent of its link's distance.
+    pub(super) jitter: u64,
+    /// By how many positions each proxy's list of primaries is rotated against that of the previous proxy.
+    pub(super) rotation: usize,
 }
 
 impl Plan {
@@ -179,6 +183,8 @@ impl Plan {
             repairs_adopted: false,
             disk: None,
             has_large_steps: false,
+            jitter: 100,
+            rotation: 0,
         };
         match (canary.and_then(Canary::best_caught_in), random.between(0, 99)) {
             (Some(Scenario::Haste), _) | (None, 0..=9) => plan = Self { pace: HASTY, keys: 1, clients: 2, ..plan },
@@ -207,6 +213,11 @@ impl Plan {
     /// TTLs, and with faults at least 100 ms apart on average.
     pub(super) fn with_memory_loss(self, memory_loss: Option<MemoryLoss>) -> Self {
         Self { pace: FOR_MEMORY_LOSS, memory_loss, fault_every: self.fault_every.max(100_000), ..self }
+    }
+
+    /// Returns the indexes of the primaries, in the order of the proxy's configuration.
+    pub(super) fn configured(&self, proxy: usize) -> Vec<usize> {
+        (0..self.total).map(|position| (position + proxy * self.rotation) % self.total).collect()
     }
 
     pub(super) fn drift(&self) -> Drift {

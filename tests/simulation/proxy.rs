@@ -85,7 +85,7 @@ impl State {
     pub(super) fn restart_proxy(&mut self, number: usize) {
         let first_link = self.proxies[number].first_link;
         (first_link..first_link + self.plan.total).for_each(|link| self.lose(link));
-        let all: Vec<usize> = (0..self.plan.total).collect();
+        let all = self.plan.configured(number);
         let (proxy, links) = self.boot(&config(&self.plan, &all), &all, number, first_link);
         let previous = std::mem::replace(&mut self.proxies[number], proxy);
         self.incidents.count_votes(&previous.primaries);

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redlock_locks::adopt::{Adopt, ScriptTexts};
+use redlock_locks::adopt::{Adopt, LockCode, ScriptTexts};
 use redlock_locks::coordinator::{
     AcquireRequest, Acquired, AdoptedLock, ClientPresence, Coordinator, Grant, Served, Unserved,
 };
@@ -74,13 +74,18 @@ pub(super) async fn acquire(
     let asked_ms = request.ttl.as_millis().min(coordinator.longest_adopted(longest)).to_string();
     let words: [&[u8]; 6] =
         [b"SET", request.resource().as_bytes(), value.as_bytes(), b"NX", b"PX", asked_ms.as_bytes()];
-    let adopt = Adopt::new(vec!["*".to_owned()], HashMap::new()).expect("a pattern");
-    let code = adopt.read(&words.map(Bytes::copy_from_slice), 64, &ScriptTexts::default()).expect("lock code");
-    match coordinator.serve(&code, longest, &client).await {
+    match coordinator.serve(&lock_code(&words), longest, &client).await {
         Ok(Served { lock: Some(lock), .. }) => Acquired::Granted(Taken::ByValue(lock)),
         Err(Unserved::NoQuorum(reason)) => Acquired::NoQuorum(reason),
         Ok(_) | Err(_) => Acquired::Refused,
     }
+}
+
+/// Parses a command on an adopted key.
+pub(super) fn lock_code(words: &[&[u8]]) -> LockCode {
+    let words: Vec<Bytes> = words.iter().copied().map(Bytes::copy_from_slice).collect();
+    let adopt = Adopt::new(vec!["*".to_owned()], HashMap::new()).expect("a pattern");
+    adopt.read(&words, 64, &ScriptTexts::default()).expect("lock code")
 }
 
 fn by_token(acquired: Acquired) -> Acquired<Taken> {
