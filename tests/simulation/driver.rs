@@ -44,6 +44,8 @@ pub(super) struct Link {
     phase: Phase,
     stale: StaleConnections,
     is_flush_scheduled: bool,
+    /// When the latest ping is answered. That of an earlier suspension was cancelled when it ended.
+    ping_at: Micros,
 }
 
 #[derive(Debug)]
@@ -90,6 +92,7 @@ impl Link {
             phase: Phase::Down,
             stale: StaleConnections::default(),
             is_flush_scheduled: false,
+            ping_at: 0,
         }
     }
 
@@ -177,12 +180,13 @@ impl State {
     fn ping(&mut self, link: usize) {
         let slowness = self.slow[link].filter(|(until, _)| *until > self.now).map_or(0, |(_, by)| by);
         let delay = 4 * (self.distance[link] + slowness) + self.random.between(0, self.links[link].silence_timeout / 4);
+        self.links[link].ping_at = self.now + delay;
         self.schedule(self.now + delay, Event::Ping { link });
     }
 
     pub(super) fn on_ping(&mut self, link: usize) {
         let this = &self.links[link];
-        if !matches!(&this.phase, Phase::Up(up) if up.machine.is_suspended()) {
+        if self.now < this.ping_at || !matches!(&this.phase, Phase::Up(up) if up.machine.is_suspended()) {
             return;
         }
         if self.health[this.primary].stalled_until + micros(RECONNECT_FIRST) > self.now {
