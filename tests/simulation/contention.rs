@@ -137,8 +137,8 @@ fn must_be_caught(oracle: Oracle, workload: Workload, canary: fn(&mut Setup)) {
 }
 
 #[test]
-fn a_limit_of_one_attempt_gives_a_false_null() {
-    must_be_caught(Oracle::TrueNull, Workload::Race, |setup| setup.attempts = Some(1));
+fn a_limit_of_two_attempts_gives_a_false_null() {
+    must_be_caught(Oracle::TrueNull, Workload::Race, |setup| setup.attempts = Some(2));
 }
 
 #[test]

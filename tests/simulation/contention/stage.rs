@@ -55,7 +55,8 @@ impl Stage {
             }
         });
         tokio::spawn(drive(Arc::clone(&world)));
-        sleep(random.between(500_000, 1_500_000)).await;
+        // In its first 1.25 s a proxy may not have heard of a queue. `restart` covers that period.
+        sleep(random.between(1_300_000, 2_300_000)).await;
         assert!(world.with(|state| state.all_vote()), "the proxies have not connected: {setup}");
         if let Some((primary, death)) = setup.dead {
             world.with(|state| kill(state, primary, death));
