@@ -72,7 +72,7 @@ impl Stage {
         })
     }
 
-    /// Shuts a proxy down gracefully, and starts it again. Clients reach it as soon as it has a quorum.
+    /// Shuts a proxy down gracefully, and starts it again. Clients reach it as soon as its links are up.
     pub(super) async fn restart(&self, proxy: usize) {
         self.log(Actor::Proxy(proxy), "closes its queues".to_owned());
         self.proxies.get(proxy).close_queues();
@@ -89,7 +89,7 @@ impl Stage {
                 }
             }
         });
-        while self.world.with(|state| state.proxies[proxy].primaries.voting()) <= self.setup.plan.total / 2 {
+        while self.world.with(|state| state.proxies[proxy].primaries.voting()) < self.setup.live_primaries().count() {
             sleep(5_000).await;
         }
         self.log(Actor::Proxy(proxy), "is ready".to_owned());

@@ -32,6 +32,7 @@ pub(super) enum Workload {
 pub(super) enum Disruption {
     /// The clients of some proxies lose their connections, and retry at the next proxy.
     Reconnects,
+    /// Some of the restarted proxies immediately get a new waiter.
     RollingRestart,
     /// Up to four proxies die, among them that of the first waiter.
     Deaths,
@@ -118,7 +119,7 @@ async fn queue(stage: &Arc<Stage>, disruption: Option<Disruption>, random: &mut 
     // Some queues outlast whatever a proxy remembers of a single notice.
     sleep(tolerance + if random.percent(10) { 20_000_000 } else { 0 }).await;
     if let Some(disruption) = disruption {
-        disruption.strike(stage, &victims, random).await;
+        disruption.strike(stage, &victims, &mut waiters, random).await;
     }
     sleep(random.pick(&[0, 300_000, 2_500_000])).await;
     let before = stage.attempts();
@@ -153,7 +154,7 @@ impl Disruption {
     }
 
     /// Returns once every displaced waiter has been back for as long as a new one needs to secure its place.
-    async fn strike(self, stage: &Stage, victims: &[usize], random: &mut Random) {
+    async fn strike(self, stage: &Arc<Stage>, victims: &[usize], waiters: &mut JoinSet<()>, random: &mut Random) {
         let settling = LONGEST_RECONNECT + stage.setup.round_trip() + stage.setup.tolerance();
         match self {
             Self::Deaths => victims.iter().for_each(|proxy| stage.cut_off(*proxy, 0)),
@@ -167,6 +168,10 @@ impl Disruption {
             Self::RollingRestart => {
                 for proxy in 0..stage.proxies.count() {
                     stage.restart(proxy).await;
+                    if random.percent(30) {
+                        let mut client = Client::new(stage, 200 + proxy, proxy);
+                        waiters.spawn(async move { client.take_turn(LONG_WAIT, 0).await });
+                    }
                     sleep(settling + random.pick(&[0, 1_000_000])).await;
                 }
             }
