@@ -101,7 +101,9 @@ impl Roster {
     pub fn may_hand_over(&self, now: Moment) -> bool {
         self.own.head.is_some_and(|head| {
             let mut places = self.peers.live(now).filter_map(Peer::place);
-            !head.is_shared && places.all(|(other, _)| head.arrival <= other.after(HANDOVER_TOLERANCE))
+            !head.is_shared
+                && places.all(|(other, _)| head.arrival <= other.after(HANDOVER_TOLERANCE))
+                && !self.peers.live(now).any(|peer| peer.lists_previous_request(head))
         })
     }
 
@@ -134,6 +136,11 @@ impl Roster {
             self.owe(Owed::Change);
         }
         self.watch(now);
+    }
+
+    /// Records that a waiter of this proxy has moved, which may change neither the head nor the count.
+    pub fn handle_move(&mut self) {
+        self.owe(Owed::Change);
     }
 
     /// Records that a waiter of this proxy has left.

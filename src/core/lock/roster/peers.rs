@@ -27,16 +27,19 @@ impl Peer {
         self.listing.first.first().map(|first| (first.arrival, self.listing.sender))
     }
 
+    /// Whether `waiter` has its place from a request in this listing, which may have been served already.
+    pub(super) fn lists_previous_request(&self, waiter: Listed) -> bool {
+        let is_previous = |it: &Listed| (it.owner, it.arrival.just_after()) == (waiter.owner, waiter.arrival);
+        waiter.owner.is_some() && self.listing.first.iter().any(is_previous)
+    }
+
     /// Returns how many of its waiters must be served before `waiter` of the proxy `sender`. Unlisted ones may have to.
     pub(super) fn ahead_of(&self, waiter: Listed, sender: u64) -> usize {
         let Listing { first, count, .. } = &self.listing;
         let is_earlier = |other: &&Listed| (other.arrival, self.listing.sender) < (waiter.arrival, sender);
         let earlier = &first[..first.iter().take_while(is_earlier).count()];
-        if earlier
-            .iter()
-            .any(|it| it.owner.is_some() && (it.owner, it.arrival.just_after()) == (waiter.owner, waiter.arrival))
-        {
-            // The waiter has its place from that request, which may have been served already. So it gets no permit either.
+        if self.lists_previous_request(waiter) {
+            // It gets no surplus permit either.
             return PERMITS.into();
         }
         let unlisted = if earlier.len() == first.len().max(1) { count.saturating_sub(first.len()) } else { 0 };

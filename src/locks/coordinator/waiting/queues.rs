@@ -309,7 +309,7 @@ impl QueuePosition<'_> {
             state.to_notify.extend(heads);
             let resources = state.queues.resources(id);
             state.report(&[&resources[..], &state.queues.overtaken_by(id)].concat(), None);
-            state.sync(&resources, now);
+            state.sync_move(&resources, now);
             id
         });
         self.id > from

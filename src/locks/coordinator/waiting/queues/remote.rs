@@ -332,6 +332,12 @@ impl AllQueues {
         resources.iter().for_each(|resource| self.sync_lock(resource, Holding::Unknown, now));
     }
 
+    /// Follows a waiter's move within these locks' queues.
+    pub(super) fn sync_move(&mut self, resources: &[Resource], now: Moment) {
+        self.each(resources, |lock| lock.roster.handle_move());
+        self.sync(resources, now);
+    }
+
     /// Records that a waiter is about to leave, and for how long its position is kept.
     pub(super) fn depart(&mut self, id: WaiterId, kept_for: Duration, now: Moment) {
         // Closing the queues has published all positions.
