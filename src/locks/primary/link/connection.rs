@@ -26,7 +26,7 @@ use super::pipeline::{Event, Pipeline, Queued};
 use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
-use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST};
+use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST, ROUND_MAX_DURATION};
 use crate::log::text;
 use crate::primary::checks::eviction::{READ_COUNT, READ_POLICY};
 use crate::primary::members::{MarkerTask, ServerId, process_of};
@@ -66,6 +66,9 @@ pub struct Connection {
     is_suspended: bool,
     /// Start of the silence timeout: when data last arrived, or when a batch was written to an idle connection.
     last_activity: Instant,
+    /// The usual round trip if it is over half the silence timeout, or else zero. It extends that timeout, which
+    /// would otherwise suspend a slow link for part of every round trip.
+    slowness: Duration,
     next_probe: Instant,
     /// The voting state last reported for `INFO`: `Ok` if the primary votes, otherwise the reason why it does not.
     votes: Result<(), NoVoteReason>,
@@ -106,6 +109,7 @@ impl Connection {
             is_blocked: false,
             is_suspended: false,
             last_activity: now,
+            slowness: Duration::ZERO,
             next_probe: now,
             votes: Err(NoVoteReason::NotConnected),
             marker_task_at: Some(now),
@@ -236,7 +240,7 @@ impl Connection {
 
     fn silence_deadline(&self) -> Option<Instant> {
         let is_waiting = !self.pipeline.is_empty() && !self.is_suspended;
-        is_waiting.then(|| self.last_activity + self.link.settings.silence_timeout)
+        is_waiting.then(|| self.last_activity + self.link.settings.silence_timeout + self.slowness)
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next. An earlier call is harmless.
@@ -441,7 +445,11 @@ impl Connection {
                 Event::SendSource(queued) => self.resend.push(queued),
                 Event::GroupRefused => self.groups.refused(now),
                 Event::Repeat(release) => self.refused.push(release),
-                Event::Probed(role, round_trip) if is_primary(&role) => inbox.status.measure(round_trip),
+                Event::Probed(role, round_trip) if is_primary(&role) => {
+                    inbox.status.measure(round_trip);
+                    let usual = inbox.status.round_trip().min(round_trip).min(ROUND_MAX_DURATION);
+                    self.slowness = if usual > settings.silence_timeout / 2 { usual } else { Duration::ZERO };
+                }
                 // The server may still be a primary: report its error rather than a wrong role.
                 Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
                 Event::Probed(role, _) => return Err(other_role(&role)),
