@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(1);
 const READ_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// An RMLOCK that fails on one key withdraws from the others within this time and three round trips.
 const WITHDRAWAL: Duration = Duration::from_millis(100);
-/// This many RMLOCKs in a row on one key count as holders, although none has lasted. Otherwise short holds would keep
+/// This many RMLOCKs in a row count as holders, although none has lasted. Otherwise short holds would keep
 /// a request undecided. They cannot all be retries, because a refused request reads first.
 const UNPROVEN_HOLDERS: u8 = 8;
 
@@ -75,6 +75,8 @@ pub struct Race {
     splits: u32,
     times_favourite: u32,
     reads: u32,
+    /// The number of rounds that have shown a new rival on a quorum of some key.
+    holders: u8,
     /// The time of the last split, and the backoff in 256ths of a round trip. It is not a duration, because one slow
     /// round on a busy machine would make that far too long.
     backoff: Option<(Moment, u32)>,
@@ -85,7 +87,6 @@ struct KeyHistory {
     /// The rival last found on each primary, and since when.
     rivals: [Option<(u64, Moment)>; PRIMARIES],
     holder: Option<u64>,
-    holders: u8,
 }
 
 impl Race {
@@ -153,11 +154,11 @@ impl Race {
     fn is_refused(&mut self, survey: &mut Survey) -> bool {
         self.keys.resize_with(survey.keys.len(), KeyHistory::default);
         let holders: Vec<Option<Rival>> = survey.holders().collect();
+        let is_new = |rival: &Rival| self.keys.iter().all(|history| history.holder != Some(rival.id));
+        self.holders = self.holders.saturating_add(holders.iter().flatten().any(is_new).into());
         for ((history, found), holder) in self.keys.iter_mut().zip(&mut survey.keys).zip(&holders) {
             let holder = holder.map(|holder| holder.id);
-            if holder.is_some() && core::mem::replace(&mut history.holder, holder) != holder {
-                history.holders = history.holders.saturating_add(1);
-            }
+            history.holder = holder.or(history.holder);
             for (before, found) in history.rivals.iter_mut().zip(found) {
                 match found {
                     Found::Rival(rival) => {
@@ -178,7 +179,7 @@ impl Race {
         let has_all_keys =
             |one: &Rival| holders.iter().flatten().filter(|other| other.id == one.id).count() >= one.keys;
         holders.iter().flatten().any(has_all_keys)
-            || self.keys.iter().any(|history| history.holders >= UNPROVEN_HOLDERS)
+            || self.holders >= UNPROVEN_HOLDERS
             || survey.is_blocked_by(|_, _, rival| rival.is_lasting) && !survey.is_blocked_by(|_, _, _| false)
     }
 }
