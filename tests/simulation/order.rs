@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use redlock_locks::limits::RACE_MAX_DURATION;
 use redlock_locks::lock::LockKind;
 
 use super::checker::Claim;
@@ -29,6 +30,8 @@ struct Waiting {
     key: usize,
     shared: bool,
     until: Micros,
+    /// When it must have its reply, apart from [`LATENESS`].
+    due: Micros,
 }
 
 impl Order {
@@ -66,7 +69,13 @@ impl Asked {
             let number = state.order.asked;
             state.order.asked += 1;
             if wait > 0 {
-                state.order.waiting.push(Waiting { number, proxy, key, shared, until: state.now + wait });
+                // A waiter that has no earlier one as its reason for null first settles any race. So does every attempt
+                // on a permit.
+                let is_behind =
+                    state.order.waiting.iter().any(|it| (it.proxy, it.key) == (proxy, key) && it.until > state.now);
+                let race = Micros::try_from(RACE_MAX_DURATION.as_micros()).expect("a short time");
+                let due = state.now + if is_behind && kind.permits().is_none() { wait } else { wait.max(race) };
+                state.order.waiting.push(Waiting { number, proxy, key, shared, until: state.now + wait, due });
             }
             number
         });
@@ -81,7 +90,7 @@ impl Asked {
                 self.check_order(state);
             }
             let own = state.order.waiting.iter().find(|waiting| waiting.number == self.number);
-            if let Some(late_us) = own.and_then(|own| state.now.checked_sub(own.until + LATENESS)) {
+            if let Some(late_us) = own.and_then(|own| state.now.checked_sub(own.due + LATENESS)) {
                 let what = format!("a waiter was answered {late_us} us beyond its deadline plus {LATENESS} us");
                 state.checker.violate(Claim::Overdue, self.key, what);
             }

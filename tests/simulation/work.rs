@@ -53,7 +53,7 @@ impl<'a> Work<'a> {
 
     pub(super) fn token(&self) -> Option<Token> {
         let position = match self.name {
-            "GET" | "PTTL" | "raise" | "accept" => return None,
+            "GET" | "PTTL" | "shared_list" | "raise" | "accept" => return None,
             "take_over" if self.is_promise() => return None,
             "take_over" | "repair" => 1,
             "reclaim" => 2,
@@ -63,7 +63,7 @@ impl<'a> Work<'a> {
     }
 
     pub(super) fn is_read(&self) -> bool {
-        matches!(self.name, "GET" | "PTTL")
+        matches!(self.name, "GET" | "PTTL" | "shared_list")
     }
 
     pub(super) fn is_release(&self) -> bool {
@@ -96,6 +96,7 @@ impl<'a> Work<'a> {
             ("GET", _) if *answer == Answer::Null => "GET: free",
             ("GET", _) => "GET: held",
             ("PTTL", _) => "PTTL",
+            ("shared_list", _) => "readers: listed",
             ("raise", _) if matches!(answer, Answer::Bulk(before) if before >= self.arguments[0]) => "raise: outrun",
             ("raise", _) => "raise: accepted",
             ("extend" | "shared_extend", 1) => "extension: extended",

@@ -106,18 +106,15 @@ fn met_waiter(setup: &Setup, null: &Request, requests: &[Request]) -> bool {
 
 fn overtaking(setup: &Setup, requests: &[Request]) -> Option<Finding> {
     grants(requests).find_map(|(later, hold)| {
-        let waiter = waiters(requests).find(|waiter| {
-            let waited_until = match &waiter.reply {
-                // Free permits go to several waiters together. A distant one gets the notice, reads, and only then attempts.
-                Reply::Granted(own) if waiter.kind == Kind::Permit => {
-                    own.started.saturating_sub(2 * setup.round_trip())
-                }
-                _ => waiter.wait_end(),
-            };
+        let mut passed = waiters(requests).filter(|waiter| {
             later.conflicts_with(waiter)
                 && later.asked > waiter.asked + setup.tolerance()
-                && later.answered < waited_until
-        })?;
+                && later.answered < waiter.wait_end()
+        });
+        // A waiter is not overtaken if a permit is left for it.
+        let others = grants(requests)
+            .filter(|(other, hold)| other.answered < later.answered && later.answered < hold.release_sent);
+        let waiter = passed.nth(later.capacity().saturating_sub(1 + others.count()))?;
         let period = hold.started.saturating_sub(2 * setup.round_trip())..=later.answered;
         Some(Finding { what: format!("{later} overtook {waiter}"), period })
     })
@@ -129,20 +126,21 @@ fn stall(setup: &Setup, requests: &[Request]) -> Option<Finding> {
     // Without faults, this allows for a split vote but not for polling.
     let limit = 12 * setup.round_trip() + if setup.has_faults { 3_000_000 } else { 100_000 };
     waiters(requests).find_map(|waiter| {
-        let capacity = if waiter.kind == Kind::Permit { permits::COUNT } else { 1 };
         let holds = || grants(requests).map(|(_, hold)| hold.started..hold.release_answered);
         let changes = holds().flat_map(|hold| [hold.start, hold.end]).chain([waiter.asked]);
         changes.filter(|from| (waiter.asked..waiter.wait_end()).contains(from)).find_map(|from| {
             let until =
                 holds().map(|hold| hold.start).filter(|start| *start > from).fold(waiter.wait_end(), Micros::min);
-            (until - from > limit && holds().filter(|hold| hold.contains(&from)).count() < capacity).then(|| Finding {
-                what: format!(
-                    "the lock was free for {} from {}, beside {waiter}",
-                    seconds(until - from),
-                    seconds(from)
-                ),
-                period: from.saturating_sub(setup.round_trip())..=until,
-            })
+            (until - from > limit && holds().filter(|hold| hold.contains(&from)).count() < waiter.capacity()).then(
+                || Finding {
+                    what: format!(
+                        "the lock was free for {} from {}, beside {waiter}",
+                        seconds(until - from),
+                        seconds(from)
+                    ),
+                    period: from.saturating_sub(setup.round_trip())..=until,
+                },
+            )
         })
     })
 }
@@ -171,6 +169,10 @@ fn intersect(keys: &[usize], others: &[usize]) -> bool {
 }
 
 impl Request {
+    fn capacity(&self) -> usize {
+        if self.kind == Kind::Permit { permits::COUNT } else { 1 }
+    }
+
     fn conflicts_with(&self, other: &Self) -> bool {
         let are_readers = self.kind.lock_kind().is_shared() && other.kind.lock_kind().is_shared();
         !std::ptr::eq(self, other) && intersect(self.keys, other.keys) && !are_readers

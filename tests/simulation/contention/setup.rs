@@ -49,7 +49,7 @@ pub(super) struct Setup {
     pub(super) owners: u64,
     /// Whether clients reach a random proxy each time, as through a load balancer.
     pub(super) is_balanced: bool,
-    /// Whether proxies or notices fail, which may cost order and a moment.
+    /// Whether proxies, links or notices fail, which may cost order and a moment.
     pub(super) has_faults: bool,
     /// `attempts`, unless it is the default.
     pub(super) attempts: Option<u32>,
@@ -78,7 +78,12 @@ impl Setup {
         let round_trips = (0..plan.proxies)
             .map(|proxy| (0..plan.total).map(|primary| layout.round_trip(far, [proxy, primary], &mut random)).collect())
             .collect();
-        let has_faults = matches!(workload, Workload::Queue(Some(disruption)) if disruption.is_fault());
+        let has_faults = match workload {
+            Workload::Queue(Some(disruption)) => disruption.is_fault(),
+            // The primaries count as down at times, until their new round trip is measured.
+            Workload::Slow { .. } => true,
+            _ => false,
+        };
         let mut setup = Self {
             plan,
             workload,
