@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{ClientPresence, Coordinator};
+use crate::limits::PRIMARIES;
 use crate::lock::{
     Holder, InspectTally, InspectVote, LockMode, LockState, Moment, NodeId, Quorum, Readers, ReadersVote, Resource,
     Token,
@@ -68,14 +69,14 @@ impl Count for Records {
     }
 }
 
-/// Collects the primaries' lists of a shared lock's holders.
+/// Collects the primaries' lists of a shared lock's holders, by node.
 struct ReaderLists(Vec<ReadersVote>, Voters);
 
 impl Count for ReaderLists {
     type Vote = ReadersVote;
 
-    fn count(&mut self, _node: NodeId, vote: ReadersVote, quorum: Quorum) -> bool {
-        self.0.push(vote);
+    fn count(&mut self, node: NodeId, vote: ReadersVote, quorum: Quorum) -> bool {
+        self.0[node.index()] = vote;
         Readers::are_known(&self.0, quorum)
     }
 
@@ -165,9 +166,16 @@ impl Coordinator {
     }
 
     /// Returns the holders of a shared lock.
-    pub(super) async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
+    async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
+        let (lists, quorum) = self.reader_lists(resource, voters).await;
+        Readers::of(&lists, quorum)
+    }
+
+    /// Returns the readers that each node stores.
+    pub(super) async fn reader_lists(&self, resource: &Resource, voters: Voters) -> (Vec<ReadersVote>, Quorum) {
         let operation = |ticket| operation::InspectReaders { resource: resource.clone(), ticket };
-        let question = self.submit_to_all(|_| ReaderLists(Vec::new(), voters), self.rules.node_timeout, operation);
-        question.answer(|votes| Readers::of(&votes.0, question.quorum)).await
+        let unknown = |_| ReaderLists(vec![ReadersVote::Unknown; PRIMARIES], voters);
+        let question = self.submit_to_all(unknown, self.rules.node_timeout, operation);
+        (question.answer(|votes| votes.0.clone()).await, question.quorum)
     }
 }

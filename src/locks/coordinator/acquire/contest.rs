@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh64::xxh64;
@@ -15,7 +16,7 @@ use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, Moment, NodeId, Quorum, Race,
-    RaceStep, Resource, Rival, Survey, Token,
+    RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token,
 };
 use crate::primary::Voters;
 
@@ -30,11 +31,13 @@ pub(crate) struct Contest {
     pub(crate) race: Race,
     began: Moment,
     splits: u8,
+    /// The IDs that stood for readers in the last round.
+    readers: Vec<u64>,
 }
 
 impl Contest {
     pub(crate) fn new(began: Moment) -> Self {
-        Self { race: Race::default(), began, splits: 0 }
+        Self { race: Race::default(), began, splits: 0, readers: Vec::new() }
     }
 
     pub(crate) fn deadline(&self) -> Moment {
@@ -194,22 +197,48 @@ impl Coordinator {
         step
     }
 
-    /// Replaces the readers on a quorum with the one that is most likely a holder. They may all be failing attempts.
-    async fn identify_readers(&self, contest: &Contest, request: &AcquireRequest, survey: &mut Survey) {
-        let holders: Vec<_> = survey.holders().collect();
-        for ((resource, found), holder) in request.resources.iter().zip(&mut survey.keys).zip(holders) {
-            let Some(readers) = holder.filter(|it| it.id == contest.readers_id(resource)) else { continue };
-            let listed = self.readers(resource, Voters::Sound).await.longest;
-            let Some((token, _)) = listed.iter().find(|(token, _)| self.is_granted(token)).or(listed.last()) else {
+    /// Replaces each member's readers with one of them. They may all be failing attempts, and a series of those must not
+    /// pass for one lasting record.
+    async fn identify_readers(&self, contest: &mut Contest, request: &AcquireRequest, survey: &mut Survey) {
+        let before = std::mem::take(&mut contest.readers);
+        for (resource, found) in request.resources.iter().zip(&mut survey.keys) {
+            let anonymous = contest.readers_id(resource);
+            let is_shared = |found: &Found| matches!(found, Found::Rival(it) if it.id == anonymous);
+            let members = found.iter().filter(|it| is_shared(it)).count();
+            // After a first split, a further round trip would only delay the favourite.
+            let needs_lists = members >= survey.quorum.needed() || members > 0 && !before.is_empty();
+            let lists = if needs_lists { self.reader_lists(resource, Voters::Sound).await.0 } else { Vec::new() };
+            let Readers { longest, count } = Readers::of(&lists, survey.quorum);
+            if longest.is_empty() && count > 0 {
+                // They are too many to list.
                 continue;
-            };
-            let reader = Rival { id: record_id(token), keys: Token::keys_of(token), is_lasting: false };
-            let reader = Rival { is_lasting: self.hints.lasting.contains(reader.id), ..reader };
-            found.iter_mut().filter(|it| **it == Found::Rival(readers)).for_each(|it| *it = Found::Rival(reader));
-            if self.is_granted(token) {
+            }
+            let holder = self.pick_reader(&longest, |it| it.keys == 1 || it.is_lasting);
+            for (node, found) in found.iter_mut().enumerate().filter(|(_, it)| is_shared(it)) {
+                let reader = holder.or_else(|| match lists.get(node)? {
+                    ReadersVote::Readers(_, list) => {
+                        self.pick_reader(list, |it| it.is_lasting || before.contains(&it.id))
+                    }
+                    ReadersVote::Unknown => None,
+                });
+                let unique = xxh64(&node.to_le_bytes(), survey.ended.as_micros());
+                let reader = reader.unwrap_or(Rival { id: unique, keys: 1, is_lasting: false });
+                contest.readers.push(reader.id);
+                *found = Found::Rival(reader);
+            }
+            if members >= survey.quorum.needed() && holder.is_some_and(|it| it.keys == 1 || it.is_lasting) {
                 return;
             }
         }
+    }
+
+    /// Returns a preferred reader, or else the last one listed.
+    fn pick_reader(&self, list: &[(Bytes, Duration)], is_preferred: impl Fn(&Rival) -> bool) -> Option<Rival> {
+        let mut readers = list.iter().map(|(token, _)| {
+            let id = record_id(token);
+            Rival { id, keys: Token::keys_of(token), is_lasting: self.hints.lasting.contains(id) }
+        });
+        readers.clone().find(is_preferred).or_else(|| readers.next_back())
     }
 
     fn survey(
