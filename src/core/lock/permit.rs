@@ -141,9 +141,9 @@ impl PermitsSeen {
         self.numbers().filter(is_split).find(|number| !tried.contains(number))
     }
 
-    /// Returns the number of permits that are free on a quorum.
-    pub fn free(&self, quorum: Quorum) -> usize {
-        self.numbers().filter(|number| self.holders(*number).filter(Option::is_none).count() >= quorum.needed()).count()
+    /// Returns the number of permits that no holder has on a quorum.
+    pub fn unheld(&self, quorum: Quorum) -> usize {
+        self.numbers().count() - self.held(quorum).len()
     }
 
     /// Returns whether at least half of the permits that were read will still be free after one more is acquired. A

@@ -143,7 +143,7 @@ impl Coordinator {
     ) -> Result<Option<(u16, PermitsSeen)>, NoQuorum> {
         // Without every reply, a permit that a bare majority holds looks as if it might be free.
         let (until, timeout) = match tried {
-            [] => (ReadUntil::Quorum, self.vote_timeout(request)),
+            [] if reserved == 0 => (ReadUntil::Quorum, self.vote_timeout(request)),
             _ => (ReadUntil::Settled(Voters::Sound), self.attempt_timeout(request.ttl).max(2 * self.round_trip())),
         };
         let (quorum, mut seen, mut free) = (self.quorum(), PermitsSeen::default(), 0);
@@ -163,7 +163,7 @@ impl Coordinator {
                 return Ok(Some((own, seen)));
             }
             if reserved > 0 {
-                free += seen.free(quorum);
+                free += seen.unheld(quorum);
                 if free <= reserved {
                     continue;
                 }
