@@ -155,7 +155,12 @@ impl Race {
         self.keys.resize_with(survey.keys.len(), KeyHistory::default);
         let holders: Vec<Option<Rival>> = survey.holders().collect();
         let is_new = |rival: &Rival| self.keys.iter().all(|history| history.holder != Some(rival.id));
-        self.holders = self.holders.saturating_add(holders.iter().flatten().any(is_new).into());
+        if holders.iter().flatten().any(is_new) {
+            self.holders = self.holders.saturating_add(1);
+            // That race probably had a winner. A grown backoff would leave every further one to newer requests.
+            self.splits = 0;
+            self.backoff = self.backoff.map(|(split, parts)| (split, parts.min(7 * 256)));
+        }
         for ((history, found), holder) in self.keys.iter_mut().zip(&mut survey.keys).zip(&holders) {
             let holder = holder.map(|holder| holder.id);
             history.holder = holder.or(history.holder);
