@@ -201,12 +201,6 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
             failed => failed,
         };
         self.position.announce();
-        for (resource, (round, _)) in self.waiter.request.resources.iter().zip(&self.waiter.estimate.locks) {
-            // Its own withdrawal is no reason to try again.
-            if round.was_won() {
-                self.coordinator.queues.clear_wake(resource);
-            }
-        }
         let holders = holder.zip(self.waiter.estimate.holder()).filter(|_| is_poll);
         self.is_bypassed |= holders.is_some_and(|(before, now)| Token::grant_in(&before) != Token::grant_in(&now));
         let (outcome, delay) = Box::pin(self.on_failure(tried, reason)).await;
@@ -371,6 +365,9 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
                 return expired(if is_true { last.outcome.clone() } else { Outcome::NoQuorum(NoQuorum::contended()) });
             }
             self.check_turn()?;
+            if has_tried {
+                self.ignore_releases_of_free_keys();
+            }
             if self.position.queue_state().woken {
                 return Continue(WakeReason::Woken);
             }
@@ -389,6 +386,16 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
                 // Late replies may show an earlier expiry.
                 () = &mut all_replied, if !have_all_replied => have_all_replied = true,
                 () = &mut timer => {}
+            }
+        }
+    }
+
+    /// A key that the last attempt got is not in the way. Withdrawals from it, such as the waiter's own, are no reason to
+    /// try again.
+    fn ignore_releases_of_free_keys(&self) {
+        for (resource, (round, _)) in self.waiter.request.resources.iter().zip(&self.waiter.estimate.locks) {
+            if round.was_won() {
+                self.coordinator.queues.clear_wake(resource);
             }
         }
     }
