@@ -219,7 +219,7 @@ impl Client {
         let task = tokio::spawn(COMMAND.scope(command, async move {
             let _guard = guard;
             let world = &around.world;
-            let asked = Asked::new(world, proxy, key, wait_ms * 1_000, kind);
+            let asked = Asked::new(world, proxy, key, wait_ms * 1_000, kind, Ownership::owned_if(has_name));
             let acquired = acquiring.await;
             asked.answered(match acquired {
                 Acquired::Granted(_) if !has_name => OrderCheck::Required,

@@ -7,6 +7,7 @@ use redlock_locks::limits::RACE_MAX_DURATION;
 use redlock_locks::lock::LockKind;
 
 use super::checker::Claim;
+use super::client::Ownership;
 use super::network::{State, World};
 use super::primary::Micros;
 
@@ -63,16 +64,23 @@ pub(super) struct Asked {
 impl Asked {
     /// Registers an RLOCK for the check that waiters are served in order. If `wait` is zero, the request does not join
     /// the queue.
-    pub(super) fn new(world: &Arc<World>, proxy: usize, key: usize, wait: Micros, kind: LockKind) -> Self {
+    pub(super) fn new(
+        world: &Arc<World>,
+        proxy: usize,
+        key: usize,
+        wait: Micros,
+        kind: LockKind,
+        ownership: Ownership,
+    ) -> Self {
         let shared = kind.is_shared();
         let number = world.with(|state| {
             let number = state.order.asked;
             state.order.asked += 1;
             if wait > 0 {
                 // A waiter that has no earlier one as its reason for null first settles any race. So does every attempt
-                // on a permit.
-                let is_behind =
-                    state.order.waiting.iter().any(|it| (it.proxy, it.key) == (proxy, key) && it.until > state.now);
+                // on a permit. An owner may regain a place at the front.
+                let is_behind = ownership == Ownership::Anonymous
+                    && state.order.waiting.iter().any(|it| (it.proxy, it.key) == (proxy, key) && it.until > state.now);
                 let race = Micros::try_from(RACE_MAX_DURATION.as_micros()).expect("a short time");
                 let due = state.now + if is_behind && kind.permits().is_none() { wait } else { wait.max(race) };
                 state.order.waiting.push(Waiting { number, proxy, key, shared, until: state.now + wait, due });

@@ -77,7 +77,7 @@ impl Client {
             ..AcquireRequest::plain(resource_of(LOCK), ttl)
         };
         let _guard = Guard::new(&world);
-        let asked = Asked::new(&world, proxy, LOCK, wait_ms * 1_000, request.kind);
+        let asked = Asked::new(&world, proxy, LOCK, wait_ms * 1_000, request.kind, Ownership::Anonymous);
         let acquired = command.run(self.around.proxies.get(proxy).acquire(request, caller)).await;
         asked.answered(match acquired {
             Acquired::Granted(_) => OrderCheck::Required,

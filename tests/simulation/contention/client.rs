@@ -134,7 +134,11 @@ impl Client {
     /// Releases the request's lock, if any, and records the request.
     pub(super) async fn finish(&mut self, mut request: Request) {
         if let Reply::Granted(hold) = &mut request.reply {
-            self.balance();
+            // Through another proxy, a release can overtake its own SET on a slow primary. The leftovers of several readers
+            // would block every quorum, which the oracles cannot see.
+            if !hold.token.is_shared() || self.stage.world.now() > hold.started + self.stage.setup.round_trip() {
+                self.balance();
+            }
             self.log(format!("releases …{} at proxy {}", label(&hold.token), self.proxy));
             hold.release_sent = self.stage.world.now();
             let proxy = self.stage.proxies.get(self.proxy);

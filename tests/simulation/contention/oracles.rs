@@ -149,7 +149,9 @@ fn stall(setup: &Setup, requests: &[Request]) -> Option<Finding> {
 fn wasted_attempts(requests: &[Request], attempts: usize) -> Option<Finding> {
     let granted: usize = grants(requests).map(|(_, hold)| hold.keys.len()).sum();
     let from = grants(requests).map(|(_, hold)| hold.release_sent).min()?;
-    (attempts > granted * 3 / 2)
+    // A waiter that several holders block, on different keys or as readers, tries after the release of each.
+    let has_joint_holders = requests.iter().any(|request| request.keys.len() > 1 || request.kind == Kind::Shared);
+    (attempts > if has_joint_holders { 2 * granted } else { granted * 3 / 2 })
         .then(|| Finding { what: format!("{attempts} attempts for {granted} grants"), period: from..=Micros::MAX })
 }
 

@@ -120,6 +120,8 @@ async fn queue(stage: &Arc<Stage>, disruption: Option<Disruption>, random: &mut 
     sleep(tolerance + if random.percent(10) { 20_000_000 } else { 0 }).await;
     if let Some(disruption) = disruption {
         disruption.strike(stage, &victims, &mut waiters, random).await;
+        // A dead proxy's last poll must not find the lock free, or it would hold it until it expires.
+        sleep(stage.setup.round_trip()).await;
     }
     sleep(random.pick(&[0, 300_000, 2_500_000])).await;
     let before = stage.attempts();
