@@ -16,6 +16,7 @@
 //! * [`history`] checks a history of grants for concurrent holders, fencing numbers that did not increase, records that
 //!   outlived their locks, and locks that no client could acquire.
 //! * [`excuses`] and [`pauses`] decide from a schedule of faults whether a lost lock or a pause of grants was avoidable.
+//! * [`contention`] checks that every null has a reason, and that no waiter is overtaken.
 //! * [`linearizable`] runs random programs on one key, and checks that their history is that of one Redis key.
 //! * [`waiting`] waits for conditions, [`programs`] runs client programs such as redis-cli, [`driver`] those of Redlock
 //!   libraries.
@@ -42,6 +43,7 @@ pub mod wall_clock;
 pub mod scripted;
 pub mod excuses;
 pub mod pauses;
+pub mod contention;
 pub mod history;
 pub mod linearizable;
 pub mod programs;
