@@ -13,7 +13,7 @@ use crate::score::{Mode, Outcome};
 
 const TAKE: &str = "return redis.call('setnx', KEYS[1], ARGV[1]) == 1 and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
 const EXTEND: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
-const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
+pub(crate) const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 const HOLDS: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and 1 or 0";
 
 /// The key, value and ttl with which a client locks through Lua scripts, as it would on a single server.

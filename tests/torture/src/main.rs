@@ -31,6 +31,7 @@ mod keeping;
 mod reclaim;
 mod probes;
 mod scenes;
+mod sites;
 mod stalls;
 mod stepping;
 mod line;
@@ -128,6 +129,8 @@ enum Only {
     Pauses,
     /// Many session locks on one proxy through restarts, and then more than it can keep
     Crowd,
+    /// Twelve distant proxies contend. Every null needs a reason, and no waiter may be overtaken
+    Sites,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
@@ -160,14 +163,10 @@ fn main() -> ExitCode {
         (_, Some(Only::Cluster)) => FaultMix::OnlyCluster,
         (true, None) => FaultMix::Alternately,
         (true, Some(Only::Clock)) => FaultMix::OnlyClocks,
-        (false, None)
-        | (
-            _,
-            Some(Only::Keeping | Only::Reclaim | Only::ReclaimLying | Only::TrustDisk | Only::Pauses | Only::Crowd),
-        ) => FaultMix::Clockless,
         (false, Some(Only::Clock)) => Arguments::command()
             .error(ErrorKind::ArgumentConflict, format!("a {kind} server cannot be shown another time of day"))
             .exit(),
+        _ => FaultMix::Clockless,
     };
     let only = arguments.only.and_then(|only| only.to_possible_value());
     let only = only.map(|only| format!(" ONLY={}", only.get_name())).unwrap_or_default();
@@ -221,6 +220,7 @@ async fn run_and_report(
         Some(Only::TrustDisk) => reclaim::disks::run(options).await,
         Some(Only::Pauses) => Box::pin(scenes::run(options)).await,
         Some(Only::Crowd) => crowd::run(options, locks as usize).await,
+        Some(Only::Sites) => sites::run(options).await,
         _ => {
             Box::pin(run::run(options, report)).await;
             return (report.markdown(), report.violations.is_empty());
@@ -231,7 +231,8 @@ async fn run_and_report(
     let flags = std::env::var("REDLOCK_TEST_SERVER_ARGUMENTS")
         .map(|flags| format!("- servers: `{flags}`\n"))
         .unwrap_or_default();
-    let head = format!("# Keeping locks, {date} UTC\n\n**{verdict}.**\n\n- commit: {commit}\n- machine: {machine}\n");
+    let title = if matches!(only, Some(Only::Sites)) { "Contention between sites" } else { "Keeping locks" };
+    let head = format!("# {title}, {date} UTC\n\n**{verdict}.**\n\n- commit: {commit}\n- machine: {machine}\n");
     (format!("{head}- again: `{repeat}`\n{flags}{findings}"), has_passed)
 }
 

@@ -1,0 +1,184 @@
+//! One contest: clients of several proxies each request a fresh lock once, hold it, and release it.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use support::contention::{Mode, Request};
+use support::history::Answer;
+use support::{ByteClient, History, Proxy, Random, Value, unique_key};
+use tokio::time::sleep;
+
+use crate::lock_code::RELEASE;
+
+/// No lock expires in a contest.
+const TTL_MS: u64 = 60_000;
+/// Far longer than all holds of a contest together, so a waiter that times out has starved.
+const LONG_WAIT_MS: u64 = 25_000;
+
+/// The kind of lock that a contest is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lock {
+    /// Also with `FENCE`, `SESSION` or `OWNER`.
+    Plain,
+    /// Readers and writers.
+    Shared,
+    Permits,
+    /// `RMLOCK` of overlapping sets of keys.
+    Several,
+    Adopted,
+}
+
+impl Lock {
+    pub(super) const ALL: [Self; 5] = [Self::Plain, Self::Shared, Self::Permits, Self::Several, Self::Adopted];
+}
+
+/// The ranges from which the clients of a contest are drawn.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Shape {
+    clients: &'static [usize],
+    arrival_ms: u64,
+    hold_ms: u64,
+    waits_ms: &'static [u64],
+}
+
+pub(super) const RACE: Shape = Shape { clients: &[2, 3, 6, 12], arrival_ms: 0, hold_ms: 100, waits_ms: &[0] };
+pub(super) const QUEUE: Shape = Shape {
+    clients: &[16],
+    arrival_ms: 1_500,
+    hold_ms: 500,
+    waits_ms: &[0, 700, LONG_WAIT_MS, LONG_WAIT_MS, LONG_WAIT_MS],
+};
+
+/// What the clients of a contest have observed.
+pub(super) struct Contest {
+    pub(super) lock: Lock,
+    pub(super) requests: Vec<Request>,
+    /// Error replies, starved waiters, and locks with two holders.
+    pub(super) errors: Vec<String>,
+}
+
+impl Contest {
+    pub(super) async fn run(proxies: &[Proxy], lock: Lock, shape: Shape, random: &mut Random, began: Instant) -> Self {
+        let name = unique_key(&format!("{lock:?}"));
+        let permits = random.pick(&[1, 2, 3]);
+        let mut clients = Vec::new();
+        // Consecutive proxies are near different primaries. In a long queue, some have two clients.
+        for proxy in (0..proxies.len()).cycle().skip(random.below(proxies.len())).take(random.pick(shape.clients)) {
+            let mode = match lock {
+                Lock::Shared if random.percent(50) => Mode::Shared,
+                Lock::Permits => Mode::Permits(permits),
+                _ => Mode::Exclusive,
+            };
+            let keys = if lock == Lock::Several { random.pick(&["a", "ab", "bc", "ca", "abc"]) } else { "a" };
+            clients.push(Client {
+                connection: proxies[proxy].connect().await,
+                proxy,
+                lock,
+                mode,
+                keys: keys.chars().map(|key| format!("{name}:{key}")).collect(),
+                option: random.pick(&["", "FENCE", "SESSION", "OWNER"]),
+                arrival: Duration::from_millis(random.between(0, shape.arrival_ms)),
+                hold: Duration::from_millis(random.between(0, shape.hold_ms)),
+                wait_ms: if lock == Lock::Adopted { 0 } else { random.pick(shape.waits_ms) },
+            });
+        }
+        let mut contest = Self { lock, requests: Vec::new(), errors: Vec::new() };
+        let mut history = History::new();
+        let outcomes = join_all(clients.iter_mut().map(|client| client.contend(began))).await;
+        for (client, outcome) in clients.iter().zip(outcomes) {
+            match outcome {
+                Ok((request, token)) => {
+                    if let Some(token) = token {
+                        client.record_hold(&request, &token, &mut history);
+                    }
+                    contest.requests.push(request);
+                }
+                Err(error) => contest.errors.push(format!("proxy {}: {error}", client.proxy)),
+            }
+        }
+        contest.errors.extend(history.overlaps().iter().map(ToString::to_string));
+        contest
+    }
+}
+
+struct Client {
+    connection: ByteClient,
+    proxy: usize,
+    lock: Lock,
+    mode: Mode,
+    keys: Vec<String>,
+    /// Used only for a plain lock.
+    option: &'static str,
+    arrival: Duration,
+    hold: Duration,
+    wait_ms: u64,
+}
+
+impl Client {
+    /// Returns the request, and its token if it was granted.
+    async fn contend(&mut self, began: Instant) -> Result<(Request, Option<String>), String> {
+        let owner = unique_key("client");
+        let command = self.command(&owner);
+        if !self.arrival.is_zero() {
+            sleep(self.arrival).await;
+        }
+        let sent = began.elapsed();
+        let reply = self.connection.call(&command.split_whitespace().collect::<Vec<_>>()).await;
+        let answered = began.elapsed();
+        let token = match reply {
+            Value::Array(grant) => Some(grant[0].text()),
+            _ if reply == Value::ok() => Some(owner),
+            _ if reply.is_null() && self.wait_ms != LONG_WAIT_MS => None,
+            _ => return Err(format!("`{command}` from {sent:.3?} to {answered:.3?}: {reply:?}")),
+        };
+        if let Some(token) = &token {
+            sleep(self.hold).await;
+            self.release(token).await?;
+        }
+        let released = token.is_some().then(|| began.elapsed());
+        let wait = Duration::from_millis(self.wait_ms);
+        Ok((
+            Request { proxy: self.proxy, keys: self.keys.clone(), mode: self.mode, wait, sent, answered, released },
+            token,
+        ))
+    }
+
+    fn command(&self, owner: &str) -> String {
+        let keys = self.keys.join(" ");
+        let wait = if self.wait_ms == 0 { String::new() } else { format!("WAIT {}", self.wait_ms) };
+        let option = match (self.lock, self.mode) {
+            (Lock::Adopted, _) => return format!("SET {keys} {owner} NX PX {TTL_MS}"),
+            (Lock::Several, _) => return format!("RMLOCK {} {keys} {TTL_MS} {wait}", self.keys.len()),
+            (_, Mode::Shared) => "SHARED",
+            (_, Mode::Permits(permits)) => &format!("PERMITS {permits}"),
+            _ if self.option == "OWNER" => &format!("OWNER {owner}"),
+            _ => self.option,
+        };
+        format!("RLOCK {keys} {TTL_MS} {wait} {option}")
+    }
+
+    async fn release(&mut self, token: &str) -> Result<(), String> {
+        let count = self.keys.len().to_string();
+        let mut command = match self.lock {
+            Lock::Adopted => vec!["EVAL", RELEASE, &count],
+            Lock::Several => vec!["RMUNLOCK", &count],
+            _ => vec!["RUNLOCK"],
+        };
+        command.extend(self.keys.iter().map(String::as_str).chain([token]));
+        match self.connection.call(&command).await {
+            Value::Integer(released) if usize::try_from(released) == Ok(self.keys.len()) => Ok(()),
+            reply => Err(format!("`{}`: {reply:?}", command.join(" "))),
+        }
+    }
+
+    fn record_hold(&self, request: &Request, token: &str, history: &mut History) {
+        let answer = Answer { sent: request.sent, arrived: request.answered, validity: Duration::from_millis(TTL_MS) };
+        // Each permit is a lock of its own.
+        let permit = token.rsplit('.').next().filter(|_| self.lock == Lock::Permits).unwrap_or_default();
+        for key in &self.keys {
+            let grant = history.granted(format!("a client of proxy {}", self.proxy), format!("{key}{permit}"), answer);
+            history.signed(grant, token);
+            history.given_up(grant, request.answered + self.hold);
+        }
+    }
+}
