@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -52,6 +53,25 @@ func (e *etcd) leaderPort() (string, error) {
 	return port, err
 }
 
+// moveLeader makes the first member the leader, so that no result depends on the election.
+func (e *etcd) moveLeader(members sites) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), startupTimeout)
+	defer cancel()
+	first, err := e.client.Status(ctx, e.client.Endpoints()[0])
+	if err != nil {
+		return "", err
+	}
+	address, _, err := e.leader()
+	if err != nil {
+		return "", err
+	}
+	leader := members[slices.Index(e.client.Endpoints(), address)].(*etcd)
+	if _, err := leader.client.MoveLeader(ctx, first.Header.MemberId); err != nil {
+		return "", err
+	}
+	return e.leaderPort()
+}
+
 func (e *etcd) newLocker() (locker, error) {
 	session, err := concurrency.NewSession(e.client, concurrency.WithTTL(int(ttl.Seconds())))
 	return etcdLocker{session}, err
@@ -65,13 +85,25 @@ func (l etcdLocker) lock(ctx context.Context, key string) (int64, func() error, 
 	return mutex.Header().Revision, func() error { return mutex.Unlock(ctx) }, nil
 }
 
+func (l etcdLocker) tryLock(key string) (bool, error) {
+	err := concurrency.NewMutex(l.session, key).TryLock(context.Background())
+	if errors.Is(err, concurrency.ErrLocked) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 func (l etcdLocker) close() { l.session.Close() }
 
 // proxy locks with RLOCK, through go-redis. All workers share one client, whose pool has a connection for each.
-type proxy struct{ client *redis.Client }
+type proxy struct {
+	client *redis.Client
+	fenced bool
+}
 
-func connectProxy(addresses []string) (service, error) {
-	return proxy{redis.NewClient(&redis.Options{Addr: addresses[0], PoolSize: 1024, ReadTimeout: 2 * ttl})}, nil
+func (p proxy) connect(addresses []string) (service, error) {
+	p.client = redis.NewClient(&redis.Options{Addr: addresses[0], PoolSize: 1024, ReadTimeout: 2 * ttl})
+	return p, nil
 }
 
 func (p proxy) version() (string, error) {
@@ -81,7 +113,11 @@ func (p proxy) version() (string, error) {
 func (p proxy) newLocker() (locker, error) { return p, nil }
 
 func (p proxy) lock(ctx context.Context, key string) (int64, func() error, error) {
-	grant, err := p.client.Do(ctx, "RLOCK", key, ttl.Milliseconds(), "WAIT", ttl.Milliseconds(), "FENCE").Slice()
+	command := []any{"RLOCK", key, ttl.Milliseconds(), "WAIT", ttl.Milliseconds()}
+	if p.fenced {
+		command = append(command, "FENCE")
+	}
+	grant, err := p.client.Do(ctx, command...).Slice()
 	if err != nil {
 		return 0, nil, err
 	}
@@ -92,7 +128,18 @@ func (p proxy) lock(ctx context.Context, key string) (int64, func() error, error
 		}
 		return err
 	}
+	if !p.fenced {
+		return 0, unlock, nil
+	}
 	return grant[2].(int64), unlock, nil
+}
+
+func (p proxy) tryLock(key string) (bool, error) {
+	err := p.client.Do(context.Background(), "RLOCK", key, ttl.Milliseconds()).Err()
+	if errors.Is(err, redis.Nil) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 func (p proxy) close() {}

@@ -23,6 +23,7 @@ pub mod peers;
 pub mod redisson;
 pub mod relay;
 pub mod renewals;
+pub mod sites;
 pub mod trouble;
 
 /// The options for running one benchmark case: how often, how long, and over which connections.

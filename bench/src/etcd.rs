@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use support::free_port;
 use support::programs::Listening;
+use support::{Delays, free_port};
 use tempfile::TempDir;
 
 /// Where servers keep their data.
@@ -20,9 +20,17 @@ pub enum Storage {
 /// A running etcd cluster.
 pub struct Etcd {
     members: Vec<Listening>,
-    /// The client port and the peer URL of every member, running or not.
-    addresses: Vec<(u16, String)>,
+    /// Of every member, running or not.
+    addresses: Vec<Ports>,
     data: TempDir,
+    _delays: Delays,
+}
+
+struct Ports {
+    client: u16,
+    peer: u16,
+    /// Where the other members reach `peer`.
+    advertised: u16,
 }
 
 fn url(port: u16) -> String {
@@ -32,11 +40,28 @@ fn url(port: u16) -> String {
 impl Etcd {
     /// Starts `count` members of the `etcd` on PATH. They may not have elected a leader yet.
     pub async fn start(count: usize, storage: Storage) -> Self {
+        Self::start_behind(&vec![0; count], storage).await
+    }
+
+    /// Starts three members, with these round trips in milliseconds between members 0 and 1, 0 and 2, and 1 and 2.
+    ///
+    /// A member has one address for all peers, and streams its messages over the connections that they open to it. So the
+    /// round trip between two members is the mean of those to their addresses.
+    pub async fn start_at_sites([ab, ac, bc]: [u64; 3]) -> Self {
+        Self::start_behind(&[ab + ac - bc, ab + bc - ac, ac + bc - ab], Storage::Memory).await
+    }
+
+    async fn start_behind(round_trips_ms: &[u64], storage: Storage) -> Self {
         let data = if storage == Storage::Memory { TempDir::new_in("/dev/shm") } else { TempDir::new() };
         let data = data.expect("a temporary folder can be made");
-        let addresses = (0..count).map(|_| (free_port(), url(free_port()))).collect();
-        let mut etcd = Self { members: Vec::new(), addresses, data };
-        for index in 0..count {
+        let delays = Delays::start();
+        let ports = |&round_trip_ms| {
+            let peer = free_port();
+            Ports { client: free_port(), peer, advertised: delays.route(peer, Duration::from_millis(round_trip_ms)) }
+        };
+        let addresses = round_trips_ms.iter().map(ports).collect();
+        let mut etcd = Self { members: Vec::new(), addresses, data, _delays: delays };
+        for index in 0..round_trips_ms.len() {
             etcd.start_member(index).await;
         }
         etcd
@@ -44,27 +69,31 @@ impl Etcd {
 
     /// Starts a member, with the data that it had.
     pub async fn start_member(&mut self, index: usize) {
-        let cluster: Vec<_> =
-            self.addresses.iter().enumerate().map(|(index, (_, url))| format!("m{index}={url}")).collect();
-        let (port, peer_url) = &self.addresses[index];
+        let cluster: Vec<_> = self
+            .addresses
+            .iter()
+            .enumerate()
+            .map(|(index, ports)| format!("m{index}={}", url(ports.advertised)))
+            .collect();
+        let Ports { client, peer, advertised } = self.addresses[index];
         let arguments = |port| {
             vec![
                 format!("--name=m{index}"),
                 format!("--data-dir={}/m{index}", self.data.path().display()),
                 format!("--listen-client-urls={}", url(port)),
                 format!("--advertise-client-urls={}", url(port)),
-                format!("--listen-peer-urls={peer_url}"),
-                format!("--initial-advertise-peer-urls={peer_url}"),
+                format!("--listen-peer-urls={}", url(peer)),
+                format!("--initial-advertise-peer-urls={}", url(advertised)),
                 format!("--initial-cluster={}", cluster.join(",")),
             ]
         };
-        let member = Listening::try_start_at(*port, Path::new("etcd"), arguments, Stdio::null()).await;
+        let member = Listening::try_start_at(client, Path::new("etcd"), arguments, Stdio::null()).await;
         self.members.push(member.unwrap_or_else(|reason| panic!("{reason}; `make bench` installs etcd")));
     }
 
     /// Sends SIGKILL to a member.
     pub fn kill_member(&mut self, index: usize) {
-        self.kill(self.addresses[index].0);
+        self.kill(self.addresses[index].client);
     }
 
     /// Returns the running members.

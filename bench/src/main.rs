@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bench::cases::{
     Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping, memory,
-    options, overload, peers, redisson, relay, renewals, trouble,
+    options, overload, peers, redisson, relay, renewals, sites, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -36,6 +36,8 @@ struct Arguments {
     /// Numbers of clients that contend for one lock
     #[arg(long, value_delimiter = ',', default_value = "1,4,16,64,256", value_parser = clap::value_parser!(u16).range(1..))]
     waiters: Vec<u16>,
+    #[command(flatten)]
+    sites: sites::Selection,
     /// Run only this contestant, for profiling
     #[arg(long, requires = "print_only")]
     only: Option<Contestant>,
@@ -51,7 +53,7 @@ struct Arguments {
     /// The proxy's binary [default: a release build of these sources]
     #[arg(long)]
     proxy: Option<PathBuf>,
-    /// Another build of the proxy, with which `aims`, `adopted` and `counts` compare it
+    /// Another build of the proxy, with which `aims`, `adopted`, `contended` and `counts` compare it
     #[arg(long)]
     former: Option<PathBuf>,
     /// A setting of the proxy, such as `links_per_primary=2`
@@ -95,6 +97,8 @@ enum Case {
     Peers,
     /// etcd: distinct keys, one key, and a server that is killed
     Etcd,
+    /// Races and waiters through many proxies at three sites, against etcd
+    Sites,
     /// Locks kept through troubles, with the proxy, etcd and redsync
     Keeping,
     /// Commands and system calls of a lock
@@ -139,11 +143,15 @@ fn main() -> ExitCode {
     let date = stand.wait(output("date", &["-u", "+%Y-%m-%d"], Stdio::null()));
     let machine = stand.wait(Machine::observed(&stand.fleet[0]));
     let command: Vec<String> = ["bench".into()].into_iter().chain(env::args().skip(1)).collect();
-    let origin =
-        format!("{}, {}, {} rounds: `{}`\n\n", date.trim(), machine.line(), arguments.rounds, command.join(" "));
     drop(stand);
     let mut has_failed = false;
     for &case in if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases } {
+        let rounds = if matches!(case, Case::Sites | Case::Keeping) {
+            "one run"
+        } else {
+            &format!("{} rounds", arguments.rounds)
+        };
+        let origin = format!("{}, {}, {rounds}: `{}`\n\n", date.trim(), machine.line(), command.join(" "));
         let sections = caught(|| measure(case, &arguments, &parts)).unwrap_or_else(|reason| {
             println!("**{case:?} was not measured**: {reason}\n");
             has_failed = true;
@@ -168,7 +176,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
     match case {
         Case::Distinct => vec![distinct::measure(&stand(), &arguments.plan(&["1", "16", "64", "1x64", "256", "1000"]))],
         Case::Aims => vec![aims::measure(parts, plan, arguments.former.as_deref())],
-        Case::Contended => vec![contended::measure(&stand(), plan, &waiters)],
+        Case::Contended => vec![contended::measure(parts, plan, &waiters, arguments.former.as_deref())],
         Case::Options => vec![options::measure(&stand(), plan)],
         Case::Renewals => vec![renewals::measure(&stand(), plan)],
         Case::Adopted => vec![adopted::measure(parts, plan, arguments.former.as_deref())],
@@ -180,6 +188,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Saturation => vec![overload::saturate(&stand(), plan)],
         Case::Peers => peers::measure(&stand(), plan),
         Case::Etcd => etcd::measure(parts, plan),
+        Case::Sites => vec![sites::measure(parts, plan, &arguments.sites)],
         Case::Keeping => vec![keeping::measure(parts)],
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
         Case::Relay => relay::measure(&front(), plan),

@@ -39,8 +39,8 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Vec<Section> {
     sections
 }
 
-/// Starts the Go program as a client of `service`, which is `etcd` or `proxy`.
-fn driver(stand: &Stand, service: &str, ports: &[u16]) -> Peer {
+/// Starts the Go program as a client of `service`, which is `etcd`, `proxy` or `unfenced-proxy`.
+pub(super) fn driver(stand: &Stand, service: &str, ports: &[u16]) -> Peer {
     let run = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd/run");
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
     let environment = [("SERVICE".to_owned(), service.to_owned()), ("PORTS".to_owned(), ports.join(" "))];
