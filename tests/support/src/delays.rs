@@ -3,6 +3,8 @@
 //! A [`Relay`](crate::Relay) uses tokio's timer, which rounds each delay up by as much as two milliseconds, and a thread for
 //! each port. Here one thread serves all ports with the kernel's timers. Bandwidth and buffering are unlimited.
 
+#![expect(clippy::disallowed_methods, reason = "a bound would let one stalled connection delay the others")]
+
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};

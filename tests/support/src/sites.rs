@@ -37,18 +37,19 @@ pub struct Sites {
     /// The primaries, which the harness reaches without delay.
     pub fleet: Fleet,
     ports: Vec<Vec<u16>>,
-    _delays: Delays,
+    /// One for each site, because a single thread falls behind the proxies on a busy machine.
+    _delays: Vec<Delays>,
 }
 
 impl Sites {
     /// Opens the routes to `fleet`, and starts no proxy.
     pub fn new(fleet: Fleet, round_trips: &RoundTrips) -> Self {
-        let delays = Delays::start();
-        let routes = |row: &Vec<Duration>| {
+        let delays: Vec<_> = round_trips.0.iter().map(|_| Delays::start()).collect();
+        let routes = |(row, delays): (&Vec<Duration>, &Delays)| {
             assert_eq!(row.len(), fleet.len(), "a site needs a round trip for each primary");
             fleet.iter().zip(row).map(|(server, round_trip)| delays.route(server.port(), *round_trip)).collect()
         };
-        let ports = round_trips.0.iter().map(routes).collect();
+        let ports = round_trips.0.iter().zip(&delays).map(routes).collect();
         Self { proxies: Vec::new(), fleet, ports, _delays: delays }
     }
 

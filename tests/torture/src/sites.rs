@@ -74,7 +74,7 @@ async fn phase(sites: &Sites, span: Duration, seed: u64) -> (Vec<Contest>, Vec<R
         contests
     };
     let contests = async {
-        let contests = join_all(Lock::ALL.map(|lock| contend(lock))).await;
+        let contests = join_all(Lock::ALL.map(&contend)).await;
         is_over.set(true);
         contests.into_iter().flatten().collect()
     };
