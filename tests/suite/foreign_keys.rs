@@ -87,3 +87,20 @@ async fn a_key_without_an_expiry_stops_no_refill() {
     counted(&proxy, "refills", 1).await;
     assert!(fleet[1].exists("own").await && fleet[1].command(&["KEYS", "data:*"]).await.items().is_empty());
 }
+
+/// Such data is no rival, so it must not keep a request undecided.
+#[tokio::test]
+async fn a_key_of_any_type_refuses_a_lock() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    for (number, value) in VALUES.into_iter().enumerate() {
+        let key = format!("data:{number}");
+        for server in fleet.iter() {
+            assert!(!server.command(&words(&value.replace("key", &key))).await.is_error());
+        }
+        for mode in ["", " SHARED", " WAIT 1"] {
+            let reply = proxy.command(&words(&format!("RLOCK {key} 60000{mode}"))).await;
+            assert!(reply.is_null(), "{value},{mode}: {reply:?}");
+        }
+    }
+}

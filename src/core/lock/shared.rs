@@ -45,8 +45,10 @@ pub(super) fn without_suffix(value: &[u8]) -> &[u8] {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadersVote {
     /// The primary replied with the number of readers, and the token and remaining ttl of those that expire last. They
-    /// are zero and empty if the key is not a shared lock.
+    /// are zero and empty if the key is free, or an exclusive lock.
     Readers(usize, Vec<(Bytes, Duration)>),
+    /// The key has data of another type.
+    Foreign,
     /// The primary gave no usable reply.
     Unknown,
 }
@@ -67,8 +69,8 @@ impl Readers {
     pub fn are_known(answers: &[ReadersVote], quorum: Quorum) -> bool {
         let (mut answered, mut listed) = (0, BTreeMap::<&Bytes, usize>::new());
         for answer in answers {
+            answered += usize::from(*answer != ReadersVote::Unknown);
             let ReadersVote::Readers(_, longest) = answer else { continue };
-            answered += 1;
             for (token, _) in longest {
                 *listed.entry(token).or_default() += 1;
             }

@@ -92,3 +92,14 @@ fn token_debug_output_is_redacted() {
     let token = Token::sign(Some(&owner("worker")), [7; 20]);
     assert_eq!(format!("{token:?}"), "Token(<redacted>)");
 }
+
+#[test]
+fn token_shows_the_number_of_its_keys() {
+    for (byte, keys) in (0..=u8::MAX).flat_map(|byte| [1, 2, 15, 16, 1_000].map(|keys| (byte, keys))) {
+        let mut random = [byte; TOKEN_RANDOM_BYTES];
+        Token::mark_keys(&mut random, keys);
+        for token in [Token::sign(None, random), Token::sign_shared(Owner::new("ff2").ok().as_ref(), random)] {
+            assert_eq!(Token::keys_of(token.as_bytes()), if keys > 15 { usize::MAX } else { keys });
+        }
+    }
+}

@@ -213,13 +213,18 @@ impl Coordinator {
                 // They are too many to list.
                 continue;
             }
+            let is_listed = lists.iter().filter(|it| **it != ReadersVote::Unknown).count() >= survey.quorum.needed();
             let holder = self.pick_reader(&longest, |it| it.keys == 1 || it.is_lasting);
             for (node, found) in found.iter_mut().enumerate().filter(|(_, it)| is_shared(it)) {
                 let reader = holder.or_else(|| match lists.get(node)? {
                     ReadersVote::Readers(_, list) => {
                         self.pick_reader(list, |it| it.is_lasting || before.contains(&it.id))
                     }
-                    ReadersVote::Unknown => None,
+                    ReadersVote::Unknown if is_listed => None,
+                    // Other data, or readers that cannot be listed, count as one holder.
+                    ReadersVote::Foreign | ReadersVote::Unknown => {
+                        Some(Rival { id: anonymous, keys: 1, is_lasting: self.hints.lasting.contains(anonymous) })
+                    }
                 });
                 let unique = xxh64(&node.to_le_bytes(), survey.ended.as_micros());
                 let reader = reader.unwrap_or(Rival { id: unique, keys: 1, is_lasting: false });

@@ -32,7 +32,9 @@ impl Coordinator {
     /// Publishes the notices that are due for a lock, and returns when to check again.
     fn publish_due(&self, resource: &Resource) -> Option<Moment> {
         let (notices, due) = self.queues.poll_notices(resource, self.median_clock(), self.round_trip());
-        notices.into_iter().for_each(|kind| self.publish(kind, resource));
+        for kind in notices {
+            self.publish(kind, resource);
+        }
         due
     }
 

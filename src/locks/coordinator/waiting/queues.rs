@@ -226,7 +226,9 @@ impl WaitQueues {
         self.counters.waiters_peak.raise(state.queues.waiters() as u64);
         let to_notify = std::mem::take(&mut state.to_notify);
         drop(state);
-        to_notify.iter().for_each(|notify| notify.notify_one());
+        for notify in to_notify {
+            notify.notify_one();
+        }
         result
     }
 }

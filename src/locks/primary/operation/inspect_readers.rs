@@ -63,8 +63,7 @@ impl Exchange for InspectReaders {
 fn read(reply: Answer) -> Result<ReadersVote, NoVoteReason> {
     let answers = match reply {
         Answer::Array(answers) => answers,
-        // The key is an exclusive lock, or not a lock at all.
-        Answer::Error(error) if is_wrong_type(&error) => return Ok(ReadersVote::Readers(0, Vec::new())),
+        Answer::Error(error) if is_wrong_type(&error) => return Ok(ReadersVote::Foreign),
         Answer::Error(error) => return Err(shared::no_vote_reason(&error)),
         _ => return Err(unexpected()),
     };
@@ -79,5 +78,5 @@ fn read(reply: Answer) -> Result<ReadersVote, NoVoteReason> {
         let left = Duration::from_millis(u64::try_from(left).unwrap_or(0));
         longest.push((Bytes::copy_from_slice(&token), left));
     }
-    Ok(ReadersVote::Readers(usize::try_from(count).unwrap_or(0), longest))
+    Ok(usize::try_from(count).map_or(ReadersVote::Foreign, |count| ReadersVote::Readers(count, longest)))
 }

@@ -2,7 +2,8 @@
 --
 -- KEYS    the record
 -- ARGV    the maximum number of readers to list
--- Result  the number of readers, then the token and the remaining ttl of those that expire last
+-- Result  the number of readers, then the token and the remaining ttl of those that expire last. The number is -1
+--         for data that is no lock
 
 local now_ms = require('lib.now_ms')
 local readers = require('lib.readers')
@@ -10,7 +11,8 @@ local readers = require('lib.readers')
 local key, maximum = KEYS[1], ARGV[1]
 
 local now = now_ms()
-if readers.is_foreign(key) then return {0} end
+if type(redis.pcall('get', key)) == 'string' then return {0} end
+if readers.is_foreign(key) then return {-1} end
 local result = {redis.call('zcount', key, now, '+inf')}
 local found = redis.call('zrange', key, -maximum, -1, 'withscores')
 for i = 1, #found, 2 do

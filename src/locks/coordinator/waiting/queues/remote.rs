@@ -329,7 +329,9 @@ enum Holding {
 impl AllQueues {
     /// Follows every change of these locks' queues.
     pub(super) fn sync(&mut self, resources: &[Resource], now: Moment) {
-        resources.iter().for_each(|resource| self.sync_lock(resource, Holding::Unknown, now));
+        for resource in resources {
+            self.sync_lock(resource, Holding::Unknown, now);
+        }
     }
 
     /// Follows a waiter's move within these locks' queues.

@@ -90,7 +90,8 @@ fn readers_are_counted_and_named() {
     for (answer, vote) in [
         (Answer::Array(named), ReadersVote::Readers(3, vec![reader("a", 5), reader("b", 7)])),
         (Answer::Array(vec![Answer::Integer(0)]), ReadersVote::Readers(0, Vec::new())),
-        (error("WRONGTYPE Operation against a key"), ReadersVote::Readers(0, Vec::new())),
+        (error("WRONGTYPE Operation against a key"), ReadersVote::Foreign),
+        (Answer::Array(vec![Answer::Integer(-1)]), ReadersVote::Foreign),
         (Answer::Array(vec![Answer::Integer(1), bulk("a")]), ReadersVote::Unknown),
         (Answer::Array(Vec::new()), ReadersVote::Unknown),
         (error("LOADING"), ReadersVote::Unknown),
