@@ -10,12 +10,8 @@ import (
 	"time"
 )
 
-const (
-	// maxInFlight bounds the requests of overlapping races, and with that the connections.
-	maxInFlight = 600
-	// hold is how long a waiter keeps the lock.
-	hold = 20 * time.Millisecond
-)
+// hold is how long a waiter keeps the lock.
+const hold = 20 * time.Millisecond
 
 // sites has a client for each proxy or etcd member, which knows no other.
 type sites []service
@@ -49,9 +45,9 @@ type outcome struct {
 	Error     string  `json:"error,omitempty"`
 }
 
-// races starts a race for a fresh key at each interval, unless too many are in flight.
-func races(lockers []locker, count int, interval time.Duration, prefix string) []outcome {
-	slots := make(chan struct{}, min(count, max(1, maxInFlight/len(lockers))))
+// races starts a race for a fresh key at each interval, unless overlap races are in flight.
+func races(lockers []locker, count int, interval time.Duration, overlap int, prefix string) []outcome {
+	slots := make(chan struct{}, min(count, overlap))
 	// Fill the connection pools, because a client that has to connect first would miss its race.
 	concurrently(cap(slots)*len(lockers), func(i int) {
 		lockers[i%len(lockers)].tryLock(fmt.Sprint(prefix, "warm-up:", i))

@@ -21,6 +21,8 @@ use crate::stand::{Parts, Stand};
 
 /// The number of waiters that take turns, and of etcd's clients.
 const CLIENTS: usize = 12;
+/// Bounds the requests of overlapping races, and with that the connections.
+const MAX_IN_FLIGHT: usize = 600;
 /// The Go program's name for the proxy with plain locks.
 const PLAIN: &str = "unfenced-proxy";
 
@@ -139,12 +141,12 @@ impl Layout<'_> {
                 Err(error) => tables.fail(&title, Some(&error)),
             }
         }
+        let timed = self.timed_races(plain, count);
         tables.add_queue(&title, round_trip, &self.queue(plain), etcd_rate);
         if count == CLIENTS {
             let fenced = self.queue(&mut driver(stand, "proxy", &ports));
             tables.add_queue(&format!("{title}, FENCE"), round_trip, &fenced, etcd_rate);
         }
-        let timed = self.timed_races(plain, count);
         let healthy = self.counted_races(plain, count);
         let busy = races::on_busy_machine(|| self.counted_races(plain, count));
         sites.fleet[0].kill();
@@ -162,11 +164,10 @@ impl Layout<'_> {
         format!("{times} ms, {service}")
     }
 
-    /// Runs few races, so far apart that they do not compete for the CPU.
+    /// Runs few races, one at a time, so that they do not compete for the CPU.
     fn timed_races(&self, driver: &mut Peer, clients: usize) -> Races {
-        let interval_us = 20_000 + 500 * clients;
-        let count = self.span.as_micros().div_ceil(interval_us as u128);
-        Races::of(&self.ask(driver, &format!("race {clients} {count} {interval_us}"), self.span))
+        let count = self.span.as_millis().div_ceil(20 + 2 * self.round_trip.as_millis() + clients as u128);
+        Races::of(&self.ask(driver, &format!("race {clients} {count} 20000 1"), self.span))
     }
 
     /// Runs many races, at up to 4,000 requests a second.
@@ -174,7 +175,11 @@ impl Layout<'_> {
         let each = Duration::from_micros(if clients > CLIENTS { 15_000 } else { 1_500 });
         let count =
             self.races.unwrap_or((self.span.as_micros() / each.as_micros()).try_into().expect("at most an hour"));
-        Races::of(&self.ask(driver, &format!("race {clients} {count} {}", 250 * clients), 20 * each * count))
+        Races::of(&self.ask(
+            driver,
+            &format!("race {clients} {count} {} {}", 250 * clients, MAX_IN_FLIGHT.div_ceil(clients)),
+            20 * each * count,
+        ))
     }
 
     fn queue(&self, driver: &mut Peer) -> Queue {
