@@ -327,6 +327,10 @@ impl AcquireState {
     #[inline]
     fn poll_repair(&mut self, round: &AcquireRound) -> Option<FollowUp> {
         let lock = self.granted.take_if(|_| self.core.is_complete())?;
+        self.start_repair(lock, round)
+    }
+
+    fn start_repair(&self, lock: Repairable, round: &AcquireRound) -> Option<FollowUp> {
         let missing = round.quorum.nodes().collect::<NodeSet>().without(self.core.granted());
         if missing.is_empty() {
             return None;

@@ -12,7 +12,7 @@
 //! The module is pure: methods take events, and return the handles of the waiters to notify.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
 
 use bytes::Bytes;
@@ -130,7 +130,8 @@ pub(crate) enum QueueView {
 /// The wait queues of all locks. `W` is the handle used to wake a waiter.
 #[derive(Debug)]
 pub(crate) struct QueueOrder<W> {
-    by_resource: HashMap<Resource, Queue>,
+    /// A handover takes a dozen lookups, which are cheaper in a small tree than hashing is.
+    by_resource: BTreeMap<Resource, Queue>,
     /// All waiters, ordered by position.
     waiters: BTreeMap<WaiterId, QueueEntry<W>>,
     by_owner: BTreeSet<(OwnerHash, WaiterId)>,
@@ -172,7 +173,7 @@ struct QueueEntry<W> {
 impl<W: Clone> QueueOrder<W> {
     pub(crate) fn new(limits: QueueLimits) -> Self {
         Self {
-            by_resource: HashMap::new(),
+            by_resource: BTreeMap::new(),
             waiters: BTreeMap::new(),
             by_owner: BTreeSet::new(),
             limits,

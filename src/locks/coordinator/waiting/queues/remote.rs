@@ -1,6 +1,6 @@
 //! Connects this proxy's queues with the [`Roster`] of each lock, and with the notices of other proxies.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Remote {
     /// Boxed, because the map has many spare slots.
-    locks: HashMap<Resource, Box<Contended>>,
+    locks: BTreeMap<Resource, Box<Contended>>,
     coordinator: Weak<Coordinator>,
     sender: u64,
     needed: usize,
@@ -63,7 +63,7 @@ enum Handover {
 impl Remote {
     pub(super) fn new(coordinator: Weak<Coordinator>, rules: &Rules) -> Self {
         Self {
-            locks: HashMap::new(),
+            locks: BTreeMap::new(),
             coordinator,
             sender: rules.sender,
             needed: rules.quorum.needed(),
@@ -365,8 +365,7 @@ impl AllQueues {
 
     /// Makes the last notices of the closed queues due, and returns their locks.
     pub(super) fn flush(&mut self, now: Moment) -> Vec<Resource> {
-        let mut resources: Vec<Resource> = self.remote.locks.keys().cloned().collect();
-        resources.sort_unstable();
+        let resources: Vec<Resource> = self.remote.locks.keys().cloned().collect();
         self.sync(&resources, now);
         self.each(&resources, |lock| lock.roster.flush());
         resources
@@ -383,8 +382,6 @@ impl AllQueues {
             behind.extend(lock.head.filter(|(_, ahead)| *ahead > 0).map(|_| resource.clone()));
             lock.roster.sweep(now) || lock.task.is_some()
         });
-        // Sorted, so that the simulation is deterministic.
-        behind.sort_unstable();
         self.sync(&behind, now);
     }
 
