@@ -209,6 +209,7 @@ impl AcquireRound {
             // A take-over that was planned but never sent must not prevent the withdrawal.
             for node in state.core.taken_over().without(state.take_overs_sent).iter() {
                 state.core.handle_take_over_vote(node, TakeOverVote::Unsent);
+                state.skipped.insert(node);
             }
             let targets = state.core.withdraw_from();
             targets.iter().filter(|node| state.sent.contains(*node)).collect()
