@@ -119,6 +119,8 @@ impl Race {
             return RaceStep::Refuse;
         }
         let pause = (survey.pace() * (1 << self.reads.min(6))).min(READ_PAUSE_MAX.max(survey.round_trip));
+        // Among short holds, a read is lucky to find the lock either held or free.
+        let pause = if self.holders > 1 { survey.pace() / 4 } else { pause };
         self.reads += 1;
         let backoff = self.backoff_left(survey);
         if backoff <= pause && !survey.is_blocked_by(|_, _, _| true) {
