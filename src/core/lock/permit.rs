@@ -141,6 +141,11 @@ impl PermitsSeen {
         self.numbers().filter(is_split).find(|number| !tried.contains(number))
     }
 
+    /// Returns whether a quorum has reported this permit free.
+    pub fn is_free(&self, number: u16, quorum: Quorum) -> bool {
+        self.holders(number).filter(Option::is_none).count() >= quorum.needed()
+    }
+
     /// Returns the number of permits that no holder has on a quorum.
     pub fn unheld(&self, quorum: Quorum) -> usize {
         self.numbers().count() - self.held(quorum).len()

@@ -119,6 +119,10 @@ impl Coordinator {
                 Err(reason) => return Decided::no_quorum(reason),
             };
             let (permit, is_first) = (permit_request(request, number), std::mem::take(&mut is_first));
+            if seen.is_free(number, self.quorum()) {
+                // A second read would only let later requests get there first.
+                self.hints.read_first.remove(hash_keys([permit.resource()]));
+            }
             let decided = self.contend_for_permit(&permit, Contest::new(began), is_first, client).await;
             if matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free() {
                 mostly_free.insert(semaphore);
