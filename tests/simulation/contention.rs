@@ -42,12 +42,15 @@ fn run(setup: &Setup) -> Vec<(Oracle, String)> {
     })
 }
 
-/// Runs the world of each seed. Panics with the first failure, and the seeds of all others.
-fn check(setup: impl Fn(u64) -> Setup + Sync) {
+/// Runs the world of each seed, and the `rare` ones that have shown a fault. Panics with the first failure, and the seeds
+/// of all others.
+fn check(rare: &[u64], setup: impl Fn(u64) -> Setup + Sync) {
     let seeds = from_environment("REDLOCK_SEEDS").unwrap_or(WORLDS);
-    let seeds = from_environment("REDLOCK_SEED").map_or(0..seeds, |seed| seed..seed + 1);
+    let usual = (0..seeds).chain(rare.iter().copied().filter(|seed| *seed >= seeds)).collect();
+    let seeds: Vec<u64> = from_environment("REDLOCK_SEED").map_or(usual, |seed| vec![seed]);
     let failures = Mutex::new(BTreeMap::new());
-    on_all_cores(seeds.clone(), |seed| {
+    on_all_cores(0..seeds.len() as u64, |index| {
+        let seed = seeds[usize::try_from(index).expect("an index")];
         for (oracle, report) in run(&setup(seed)) {
             lock(&failures).insert((seed, oracle), report);
         }
@@ -59,7 +62,7 @@ fn check(setup: impl Fn(u64) -> Setup + Sync) {
     failures.keys().for_each(|(seed, oracle)| by_oracle.entry(*oracle).or_default().push(*seed));
     let summary = by_oracle.iter().map(|(oracle, failed)| {
         let first = &failed[..failed.len().min(20)];
-        format!("{oracle:?} fails in {} of {} worlds: {first:?}", failed.len(), seeds.end - seeds.start)
+        format!("{oracle:?} fails in {} of {} worlds: {first:?}", failed.len(), seeds.len())
     });
     let summary = summary.collect::<Vec<_>>().join("\n");
     let test = std::thread::current().name().unwrap_or("contention").to_owned();
@@ -68,52 +71,52 @@ fn check(setup: impl Fn(u64) -> Setup + Sync) {
 
 #[test]
 fn a_race_has_its_winners() {
-    check(|seed| Setup::new(seed, Workload::Race));
+    check(&[], |seed| Setup::new(seed, Workload::Race));
 }
 
 #[test]
 fn polling_clients_get_only_true_nulls() {
-    check(|seed| Setup::new(seed, Workload::Loop { waiting: 0 }));
+    check(&[502, 523, 664, 848, 867], |seed| Setup::new(seed, Workload::Loop { waiting: 0 }));
 }
 
 #[test]
 fn waiters_are_served_in_order() {
-    check(|seed| Setup::new(seed, Workload::Queue(None)));
+    check(&[], |seed| Setup::new(seed, Workload::Queue(None)));
 }
 
 #[test]
 fn waiters_in_a_loop_take_turns() {
-    check(|seed| Setup::new(seed, Workload::Loop { waiting: 100 }));
+    check(&[396, 517, 721], |seed| Setup::new(seed, Workload::Loop { waiting: 100 }));
 }
 
 #[test]
 fn polling_clients_overtake_no_waiter() {
-    check(|seed| Setup::new(seed, Workload::Loop { waiting: 50 }));
+    check(&[935], |seed| Setup::new(seed, Workload::Loop { waiting: 50 }));
 }
 
 #[test]
 fn an_owner_keeps_its_place_at_another_proxy() {
-    check(|seed| Setup { owners: 100, ..Setup::new(seed, Workload::Queue(Some(Disruption::Reconnects))) });
+    check(&[], |seed| Setup { owners: 100, ..Setup::new(seed, Workload::Queue(Some(Disruption::Reconnects))) });
 }
 
 #[test]
 fn a_rolling_restart_keeps_the_order_of_owners() {
-    check(|seed| Setup { owners: 100, ..Setup::new(seed, Workload::Queue(Some(Disruption::RollingRestart))) });
+    check(&[266], |seed| Setup { owners: 100, ..Setup::new(seed, Workload::Queue(Some(Disruption::RollingRestart))) });
 }
 
 #[test]
 fn dead_proxies_do_not_stall_the_queue() {
-    check(|seed| Setup::new(seed, Workload::Queue(Some(Disruption::Deaths))));
+    check(&[], |seed| Setup::new(seed, Workload::Queue(Some(Disruption::Deaths))));
 }
 
 #[test]
 fn proxies_without_a_quorum_do_not_stall_the_queue() {
-    check(|seed| Setup::new(seed, Workload::Queue(Some(Disruption::QuorumLosses))));
+    check(&[], |seed| Setup::new(seed, Workload::Queue(Some(Disruption::QuorumLosses))));
 }
 
 #[test]
 fn lost_notices_do_not_stall_the_queue() {
-    check(|seed| {
+    check(&[], |seed| {
         let workload = if seed % 2 == 0 { Workload::Queue(None) } else { Workload::Loop { waiting: 100 } };
         Setup::new(seed, workload).with_lost_notices()
     });
@@ -121,7 +124,7 @@ fn lost_notices_do_not_stall_the_queue() {
 
 #[test]
 fn a_waiter_is_granted_over_round_trips_of_seconds() {
-    check(|seed| Setup::new(seed, Workload::Slow { round_trip: (1 + seed % 2) * 1_000_000 }));
+    check(&[153], |seed| Setup::new(seed, Workload::Slow { round_trip: (1 + seed % 2) * 1_000_000 }));
 }
 
 #[track_caller]
