@@ -88,6 +88,12 @@ pub(super) fn as_key_blocker(found: &[Stored]) -> Option<Stored> {
 /// have been there ever since `earlier` was read; `Nothing` if there are none.
 fn persistent(earlier: &Stored, current: Stored) -> Stored {
     match (earlier, current) {
+        // An intact source is refilled too, which may replace the holder's record with a blocker that stands for it.
+        (Stored::Text(..) | Stored::Set(..) | Stored::Other(_), Stored::Text(value, left_ms))
+            if value == KEY_BLOCKER =>
+        {
+            Stored::Text(value, left_ms)
+        }
         (Stored::Text(before, _), Stored::Text(value, left_ms)) if may_succeed(before, &value) => {
             Stored::Text(value, left_ms)
         }
