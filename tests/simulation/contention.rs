@@ -76,7 +76,7 @@ fn a_race_has_its_winners() {
 
 #[test]
 fn polling_clients_get_only_true_nulls() {
-    check(&[502, 523, 664, 848, 867], |seed| Setup::new(seed, Workload::Loop { waiting: 0 }));
+    check(&[502, 523, 664, 848, 867, 1177, 1851], |seed| Setup::new(seed, Workload::Loop { waiting: 0 }));
 }
 
 #[test]

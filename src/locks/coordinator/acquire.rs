@@ -109,6 +109,11 @@ impl Coordinator {
                     membership_backoff = MembershipBackoff::default();
                     true
                 }
+                Decided::Held if request.kind.is_fenced() => {
+                    // A refused attempt raises the counter too. Clients that poll would keep outbidding a distant winner.
+                    self.hints.read_first.insert(hints::hash_keys([request.resource()]));
+                    false
+                }
                 Decided::Granted(_) | Decided::Held => false,
             };
             if !should_retry {

@@ -13,7 +13,7 @@ pub(crate) struct Hints {
     /// round trips than it wastes.
     pub(crate) mostly_free: HashCache,
     /// Requests that were refused, but left a record on some primary. Their retries read first, since such records
-    /// keep the holder's from being repaired.
+    /// keep the holder's from being repaired. So do those with FENCE.
     pub(crate) read_first: HashCache,
     /// Records that have outlived their attempt.
     pub(crate) lasting: HashCache,
