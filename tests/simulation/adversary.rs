@@ -130,7 +130,8 @@ fn no_rival_can_get_a_held_lock() {
 
 #[track_caller]
 fn must_be_caught(canary: Canary, claim: Claim, focus: Option<Focus>) {
-    let broken = (0..WORLDS).find_map(|seed| run(seed, Some(canary), focus).err());
+    let first = from_environment("REDLOCK_SEED").unwrap_or(0);
+    let broken = (first..first + WORLDS).find_map(|seed| run(seed, Some(canary), focus).err());
     let broken = broken.unwrap_or_else(|| panic!("{canary:?} broke nothing in {WORLDS} worlds"));
     assert_eq!(broken.violation.claim, claim, "not by what {canary:?} breaks: {broken}");
     println!("{canary:?}, caught at seed {}: {broken}", broken.plan.seed);
