@@ -88,11 +88,12 @@ async fn refusal_is_answered_at_once_after_the_last_attempt() {
 /// primaries' votes. In this test, they use WAIT on two different proxies.
 #[tokio::test]
 async fn queues_of_two_proxies_that_split_votes_are_both_served() {
-    const ROUNDS: usize = 5;
+    const SPLITS: u64 = 5;
     for &kind in Kind::all() {
         let settings = [("node_timeout_ms", 500), ("retry_delay_ms", 25)];
         let (proxies, mut clients, _late) = rivals(kind, &settings).await;
-        for _ in 0..ROUNDS {
+        // Proxies that have just started agree on an order before they try, so their votes are not split.
+        let serve_both = async || {
             let key = unique_key("trap35");
             for client in &mut clients {
                 client.send(&["RLOCK", &key, LONGEST_TTL, "WAIT", "600000"]).await;
@@ -108,12 +109,9 @@ async fn queues_of_two_proxies_that_split_votes_are_both_served() {
                     }
                 }
             }
-        }
-        let mut splits = 0;
-        for proxy in &proxies {
-            splits += proxy.counter("rlock_split_retries").await;
-        }
-        assert!(splits > 0, "the votes were split, or this test shows nothing");
+            proxies[0].counter("rlock_split_retries").await + proxies[1].counter("rlock_split_retries").await >= SPLITS
+        };
+        eventually(serve_both, "split votes, without which this test shows nothing").await;
     }
 }
 
