@@ -37,7 +37,7 @@ impl State {
 
     /// Draws a message's one-way delay without faults.
     pub(super) fn latency(&mut self, link: usize) -> Micros {
-        self.distance[link] + self.random.between(0, self.distance[link] * self.plan.jitter / 100)
+        self.distance[link] + self.random.between(0, self.distance[link] * u64::from(self.plan.jitter) / 100)
     }
 
     /// Injects one random fault.

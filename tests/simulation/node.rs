@@ -143,7 +143,7 @@ impl Node {
     fn inject_bug(&self, state: &mut State, operation: Operation) -> Option<Operation> {
         let (node, is_down) = (state.links[self.link].node, state.links[self.link].up().is_none());
         let (proxy, loss) = (state.links[self.link].proxy, state.plan.lost_acquires);
-        if loss > 0 && matches!(operation, Operation::Acquire(_)) && state.random.percent(loss) {
+        if loss > 0 && matches!(operation, Operation::Acquire(_)) && state.random.percent(loss.into()) {
             return None;
         }
         if matches!(&operation, Operation::Repair(repair) if Token::value_in(repair.token.as_bytes()).is_some()) {

@@ -133,7 +133,7 @@ pub(super) struct Plan {
     /// How long a server takes to run one command. Zero is unlimited throughput.
     pub(super) service_time: Micros,
     /// Percentage of acquire requests to individual primaries that are dropped before they are sent.
-    pub(super) lost_acquires: u64,
+    pub(super) lost_acquires: u8,
     /// Whether adopted locks are repaired. That changes their records, which the clients of `values` use as tokens.
     pub(super) repairs_adopted: bool,
     /// How the servers keep their data, if the proxies have `trust_disk`.
@@ -141,9 +141,9 @@ pub(super) struct Plan {
     /// Whether every forward step of a clock is too large to be tolerated.
     pub(super) has_large_steps: bool,
     /// The largest random addition to a message's delay, in percent of its link's distance.
-    pub(super) jitter: u64,
+    pub(super) jitter: u8,
     /// By how many positions each proxy's list of primaries is rotated against that of the previous proxy.
-    pub(super) rotation: usize,
+    pub(super) rotation: u8,
 }
 
 impl Plan {
@@ -217,7 +217,7 @@ impl Plan {
 
     /// Returns the indexes of the primaries, in the order of the proxy's configuration.
     pub(super) fn configured(&self, proxy: usize) -> Vec<usize> {
-        (0..self.total).map(|position| (position + proxy * self.rotation) % self.total).collect()
+        (0..self.total).map(|position| (position + proxy * usize::from(self.rotation)) % self.total).collect()
     }
 
     pub(super) fn drift(&self) -> Drift {

@@ -126,7 +126,7 @@ impl Setup {
             return round_trip;
         }
         let all = self.round_trips.iter().flat_map(|row| self.live_primaries().map(|primary| row[primary]));
-        all.max().expect("there are links") * (100 + self.plan.jitter) / 100 + OVERHEAD
+        all.max().expect("there are links") * (100 + u64::from(self.plan.jitter)) / 100 + OVERHEAD
     }
 
     /// Returns by how much a request may be younger than a waiter that it overtakes.
@@ -150,7 +150,7 @@ fn plan(seed: u64, random: &mut Random) -> Plan {
         notice_loss: 0,
         clock_error: 0,
         jitter: random.pick(&[2, 10, 50]),
-        rotation: random.below(2),
+        rotation: u8::from(random.below(2) == 1),
         ..Plan::new(seed, None)
     }
 }

@@ -81,6 +81,6 @@ fn rmlock_counts_as_holder_with_all_keys_or_once_it_lasts() {
 #[test]
 fn succession_of_short_rmlocks_ends_in_a_refusal() {
     let mut race = Race::default();
-    let refused = ('A'..).position(|rival| race.read(&rival.to_string().repeat(3), 0) == RaceStep::Refuse);
+    let refused = ('A'..='Z').position(|rival| race.read(&rival.to_string().repeat(3), 0) == RaceStep::Refuse);
     assert_eq!(refused, Some(7));
 }
