@@ -87,7 +87,12 @@ impl Sites {
     /// Returns the values of `--primary` at `site`. A primary has the same name at all sites.
     pub fn primaries(&self, site: usize) -> Vec<String> {
         let routes = self.ports(site).iter().zip(self.fleet.addresses());
-        routes.map(|(port, name)| format!("{{address: '127.0.0.1:{port}', name: '{name}'}}")).collect()
+        let flag = |(port, name): (&u16, String)| match format!("127.0.0.1:{port}") {
+            // Old releases know only this form.
+            address if address == name => address,
+            address => format!("{{address: '{address}', name: '{name}'}}"),
+        };
+        routes.map(flag).collect()
     }
 
     /// Returns the ports on which `site` reaches the primaries.
