@@ -52,6 +52,10 @@ impl Pass {
         let subscriber = self.connect("PROXY_PORT", None).await?;
         let mut messages = subscriber.message_rx();
         subscriber.subscribe(news).await?;
+        // fred does not wait for the reply to SUBSCRIBE.
+        while command::<(String, u64)>(client, &["PUBSUB", "NUMSUB", news]).await?.1 == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         // With RESP3, this uses the same connection that receives the message.
         let locker = if self.version == RespVersion::RESP3 { &subscriber } else { client };
         let token = lock(locker, key).await?;
