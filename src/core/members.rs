@@ -373,7 +373,7 @@ impl Membership {
             self.read_record(node);
             self.recompute(now);
         }
-        self.narrow_clock_steps(node, probe.clock);
+        self.revise_clock_steps(node, probe.clock);
         self.classify_clock_steps(now);
         self.note_vote(node);
         if self.rules.trusts_disk {

@@ -6,16 +6,16 @@
 //!   has ended. If they have gained more, it ignores their votes. Either lasts as long as a quarantine.
 //!
 //! A proxy that starts later cannot see the step. So those that saw it store it, and a [`StoredStep`] binds only a proxy that
-//! has not read that clock before. A proxy whose own clock is at fault therefore disturbs no running one.
+//! has not read that server process before. A proxy whose own clock is at fault therefore disturbs no running one.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::clock_watch::{ClockReading, ClockWatch, Gain};
 use super::peer::KnownPrimary;
-use super::{MarkerState, Membership, QuarantineReason};
+use super::{MarkerState, Membership, QuarantineReason, process_of};
 use crate::limits::{CLOCK_GAIN, MARKING_RETRY_DELAY};
-use crate::lock::{Drift, Moment, NodeId};
+use crate::lock::{Drift, Moment, NodeId, NodeSet};
 
 /// The stored gain of a clock that has stepped too far for its votes to count.
 const INTOLERABLE: Duration = Duration::from_secs(1_000_000);
@@ -41,6 +41,8 @@ pub(super) struct ToleratedStep {
     /// By primary.
     gains: Vec<Gain>,
     until: Moment,
+    /// The unreachable primaries, whose next readings may still show it, and until when.
+    unread: (NodeSet, Moment),
 }
 
 /// The recent steps of a majority's clocks, as a primary stores them.
@@ -78,18 +80,19 @@ impl Membership {
         self.tolerated.iter().filter_map(|step| step.gains.iter().map(&bound).max()).sum()
     }
 
-    /// Records the step that a primary stores. A handshake must report it before its first probe.
-    pub fn inherit_step(&mut self, node: NodeId, step: StoredStep, now: Moment) {
+    /// Records the step that the server `run` stores. A handshake must report it before its first probe.
+    pub fn inherit_step(&mut self, node: NodeId, run: &str, step: StoredStep, now: Moment) {
         let (until, most) =
             (now.after(step.left + self.rules.drift.during(step.left)), step.gain.saturating_sub(self.grant_delay()));
-        let clock = &mut self.peers[node.index()].clock;
-        if clock.read_at.is_some() {
+        let peer = &mut self.peers[node.index()];
+        if peer.run.as_deref().map(process_of) == Some(process_of(run)) {
             return;
         }
         if step.gain >= INTOLERABLE {
-            clock.ignored_until = Some(until);
+            peer.clock.ignored_until = peer.clock.ignored_until.max(Some(until));
         } else {
-            self.tolerated.push(ToleratedStep { gains: [Gain { most, ..Gain::default() }].into(), until });
+            let gains = [Gain { most, ..Gain::default() }].into();
+            self.tolerated.push(ToleratedStep { gains, until, unread: (NodeSet::EMPTY, now) });
             self.tolerated.iter_mut().for_each(|step| step.until = step.until.max(until));
         }
         self.has_changed = true;
@@ -107,7 +110,16 @@ impl Membership {
         Some(StoredStep { gain, left: until.since(now) })
     }
 
-    pub(super) fn narrow_clock_steps(&mut self, node: NodeId, reading: ClockReading) {
+    /// Revises the tolerated steps by a later reading. Clocks that show one step a moment apart must not add it up.
+    pub(super) fn revise_clock_steps(&mut self, node: NodeId, reading: ClockReading) {
+        let (now, until) = (reading.answered, reading.answered.after(self.quarantine()));
+        if let Some(step) = self.tolerated.last_mut().filter(|it| it.unread.0.contains(node) && now < it.unread.1) {
+            step.unread.0.remove(node);
+            let clock = &mut self.peers[node.index()].clock;
+            if clock.step.take_if(|_| clock.gain.least <= CLOCK_GAIN).is_some() {
+                (step.gains[node.index()], step.until, self.has_changed) = (clock.gain, until, true);
+            }
+        }
         for gain in self.tolerated.iter_mut().filter_map(|step| step.gains.get_mut(node.index())) {
             let before = gain.most;
             gain.narrow(reading, self.rules.drift);
@@ -161,7 +173,9 @@ impl Membership {
             }
         }
         if is_tolerated {
-            self.tolerated.push(ToleratedStep { gains, until });
+            let unread = self.rules.quorum.nodes().filter(|it| self.peers[it.index()].is_reached != Some(true));
+            let unread = (unread.collect(), self.classification_deadline(now));
+            self.tolerated.push(ToleratedStep { gains, until, unread });
             self.peers.iter_mut().for_each(|peer| peer.clock.witnessed = Some((until, now)));
             // Their validities rest on records that the step has shortened.
             self.views.void(self.views.current);

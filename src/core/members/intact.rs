@@ -160,7 +160,8 @@ impl Membership {
 
     pub(super) fn note_sound(&mut self, node: NodeId, clock: ClockReading) {
         let peer = &mut self.peers[node.index()];
-        if peer.memory(clock.answered) == Memory::Sound {
+        // A classified step is no gain of the next restart. Its own distrust outlasts that restart.
+        if matches!(peer.standing, Standing::Sound(_)) && peer.clock.step.is_none() {
             (peer.disk.last_sound, peer.disk.distrust) = (Some(clock), Distrust::Unsealed);
             peer.disk.needed_until = None;
         }

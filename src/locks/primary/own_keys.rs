@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::{Bytes, BytesMut};
 
 use crate::lock::Resource;
+use crate::primary::WallClock;
 use crate::primary::discovery::slot;
 use crate::primary::members::{Marks, StoredStep};
 use crate::primary::scripts::{KEYS_FROM_ARGUMENTS, MARK, STORE_STEP, Script, UNDECLARED_KEYS};
@@ -128,12 +129,10 @@ impl OwnKeys {
         out
     }
 
-    pub(crate) fn encode_step(&self, step: StoredStep, out: &mut BytesMut) {
-        let [gain, ttl] = [step.gain, step.left].map(|time| time.as_micros().div_ceil(1_000).to_string());
-        encode_request(
-            &[b"EVAL", STORE_STEP.source().as_bytes(), b"1", &self.step, gain.as_bytes(), ttl.as_bytes()],
-            out,
-        );
+    pub(crate) fn encode_step(&self, step: StoredStep, clock: WallClock, out: &mut BytesMut) {
+        let times = [step.gain.as_micros(), step.left.as_micros(), step.left.as_micros() + u128::from(clock.micros)];
+        let [gain, ttl, end] = times.map(|micros| micros.div_ceil(1_000).to_string().into_bytes());
+        encode_request(&[b"EVAL", STORE_STEP.source().as_bytes(), b"1", &self.step, &gain, &ttl, &end], out);
     }
 
     /// Encodes the compare-and-set from `found` to `written`.

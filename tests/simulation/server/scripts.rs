@@ -229,7 +229,9 @@ impl Generator {
             "accept" => (&["a"], &[&self.token("adopted"), &ttl]),
             "raise" => (&["fence:a"], &[self.random.pick(&NUMBERS), &ttl]),
             "shared_take" | "shared_extend" => (&["a"], &[&self.token("shared"), &ttl]),
-            "store_step" => (&["count"], &[self.random.pick(&["3", "300"]), &ttl]),
+            "store_step" => {
+                (&["count"], &[self.random.pick(&["3", "300"]), &ttl, self.random.pick(&["1", "9000000000000"])])
+            }
             "shared_release" => (&["a"], &[&self.token("shared")]),
             "shared_list" => (&["a"], &[self.random.pick(&["1", "2", "500"])]),
             "repair_read" => (&["a"], &[&token, kind]),

@@ -365,8 +365,10 @@ impl Connection {
         let Some(members) = &settings.members else { return };
         let moment = inbox.clock.now();
         let (task, carries_seal) = members.task(settings.node, moment, &*settings.entropy);
-        if let Some(step) = members.change(|known| known.step_to_store(settings.node, moment)) {
-            settings.keys.encode_step(step, output);
+        if let Some(step) = members.change(|known| known.step_to_store(settings.node, moment))
+            && let Some(clock) = inbox.status.wall_clock(moment)
+        {
+            settings.keys.encode_step(step, clock, output);
             self.pipeline.push_marking();
         }
         self.marker_task_at = match task {

@@ -155,7 +155,7 @@ async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) 
     let step = read_step(wire, &keys.step, step).await?;
     let admitted = members.change(|known| {
         if let Some(step) = step {
-            known.inherit_step(settings.node, step, clock.now());
+            known.inherit_step(settings.node, run, step, clock.now());
         }
         let admitted = known.admitted(settings.node, run, &observation);
         known.observe_seal(settings.node, run, seal, observation.clock);
