@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::incarnations::Checkpoint;
 use super::peer::KnownPrimary;
 use super::standing::Standing;
-use super::{Incarnation, Incarnations, MarkerState, Marks, Members, Membership};
+use super::{Incarnation, Incarnations, MarkerState, Marks, Members, Membership, QuarantineReason};
 use crate::limits::{ANNOUNCE_DELAY_MAX, FAILBACK_DOUBLINGS, FAILBACK_PAUSE};
 use crate::lock::{Moment, NodeId, NodeSet};
 
@@ -148,7 +148,10 @@ impl Membership {
             let is_member = peer.marker_of_run().is_some() && peer.carried().is_some();
             if is_member && peer.vector.own < latest && !peer.lacks_incarnation() {
                 // Exponential backoff, so that proxies that reach different servers switch the member ever less often.
-                let failback_at = now.after(FAILBACK_PAUSE * (1 << peer.server.failbacks.min(FAILBACK_DOUBLINGS)));
+                let pause = FAILBACK_PAUSE * (1 << peer.server.failbacks.min(FAILBACK_DOUBLINGS));
+                // A restarted server is no older one: the proxy that marked it found no incarnations left.
+                let is_new = peer.reason == QuarantineReason::Restarted && peer.is_marked(MarkerState::Forgot);
+                let failback_at = if is_new { now } else { now.after(pause) };
                 peer.move_to(Standing::Superseded(
                     peer.superseded().unwrap_or(Superseded::Reconnecting { failback_at }),
                 ));
