@@ -360,58 +360,61 @@ impl Coordinator {
         !client.is_wait_cancelled() && !self.queues.is_closed()
     }
 
-    /// Waits for the verdict of `first`, and reclaims the lock if necessary. `next` starts a further round.
+    /// Waits for the verdict of `first`, or of a further round that `next` starts meanwhile: to reclaim the lock, or as a
+    /// hedge.
+    ///
+    /// Links are ordered, so a second request to a slow primary is pointless. But a primary that has failed may be back
+    /// while the round still waits for one that will never answer.
     pub(crate) async fn decide_extension(
         &self,
         first: ExtendRound,
         deadline: Moment,
         mut next: impl FnMut(Pass) -> Option<ExtendRound>,
     ) -> (ExtendRound, ExtendVerdict) {
-        let (round, verdict) = self.decide_hedged(first, deadline, || next(Pass::First)).await;
-        if verdict == ExtendVerdict::NoQuorum && round.with(Extending::permits_reclaim) {
-            self.nodes[0].want_grace();
-            if round.with(|extending| !extending.votes.reclaimable().is_empty())
-                && let Some(second) = next(Pass::Reclaiming)
-            {
-                return decided(second).await;
-            }
-        }
-        (round, verdict)
-    }
-
-    /// Waits for the verdict of `first`, or of a further round that `hedge` starts meanwhile.
-    ///
-    /// Links are ordered, so a second request to a slow primary is pointless. But a primary that has failed may be back
-    /// while the round still waits for one that will never answer.
-    async fn decide_hedged(
-        &self,
-        first: ExtendRound,
-        deadline: Moment,
-        mut hedge: impl FnMut() -> Option<ExtendRound>,
-    ) -> (ExtendRound, ExtendVerdict) {
         let ttl = first.extension().ttl.as_duration();
         let delay = || renewal::hedge_delay(ttl, self.clock.now(), deadline);
         if let Ok(verdict) = timeout(delay(), first.verdict()).await {
-            return (first, verdict);
+            return match self.reclaim_after(&first, verdict, &mut next) {
+                Some(second) => decided(second).await,
+                None => (first, verdict),
+            };
         }
         let mut widening = Widening::new(self);
         let mut newest = Arc::clone(&first);
         let mut rounds = FuturesUnordered::from_iter([decided(first)]);
         loop {
-            if newest.with(|extending| extending.votes.has_failure())
+            // A reclaim begins only after a whole round, and a new round does not wait for a suspended link.
+            let is_any_silent = || self.nodes.iter().any(|node| node.silent_for() >= self.rules.node_timeout);
+            let (has_failure, reclaimable) = newest.with(|it| (it.votes.has_failure(), it.votes.reclaimable()));
+            if (has_failure || !reclaimable.is_empty() && is_any_silent())
                 && self.clock.now() < deadline
-                && let Some(round) = hedge()
+                && let Some(round) = next(Pass::First)
             {
                 newest = Arc::clone(&round);
                 rounds.push(decided(round));
             }
             widening.set(rounds.len());
             while let Ok(Some((round, verdict))) = timeout(delay(), rounds.next()).await {
+                rounds.extend(self.reclaim_after(&round, verdict, &mut next).map(decided));
                 if verdict != ExtendVerdict::NoQuorum || rounds.is_empty() {
                     return (round, verdict);
                 }
             }
         }
+    }
+
+    /// Starts the round that reclaims the lock, if `round` has failed for lack of that.
+    fn reclaim_after(
+        &self,
+        round: &ExtendRound,
+        verdict: ExtendVerdict,
+        next: impl FnOnce(Pass) -> Option<ExtendRound>,
+    ) -> Option<ExtendRound> {
+        if verdict != ExtendVerdict::NoQuorum || !round.with(Extending::permits_reclaim) {
+            return None;
+        }
+        self.nodes[0].want_grace();
+        round.with(|extending| !extending.votes.reclaimable().is_empty()).then(|| next(Pass::Reclaiming))?
     }
 
     /// Starts a round. If it succeeds but finds the record missing somewhere, it starts a repair.
