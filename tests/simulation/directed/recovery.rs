@@ -5,7 +5,7 @@ use crate::clients::{Client, Ending, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, D, P0, P1, PROXIES};
 use crate::oracles::Oracle;
 use crate::report::shrink;
-use crate::schedule::Event::{Call, ChangeMembers, Cut, FillDisk, Isolate, RaiseMaxTtl, Run, Step, Stop};
+use crate::schedule::Event::{Before, Call, ChangeMembers, Cut, FillDisk, Isolate, RaiseMaxTtl, Run, Step, Stop};
 use crate::schedule::How::{Clean, Crash, Wipe};
 use crate::schedule::{Discovery, EVER, Schedule};
 use crate::server::Disk;
@@ -49,6 +49,15 @@ fn a_step_binds_a_proxy_that_starts_later_but_only_for_one_quarantine() {
     }
 }
 
+/// The second proxy has read the clocks only before the restart, which gives it nothing to compare.
+#[test]
+fn a_step_binds_a_proxy_that_has_missed_a_restart() {
+    let restart = [(0, Isolate(P1, 12_000)), (100, Stop(ABC, Clean, 200))];
+    let events = [(10_000, Run(HOLDER)), (10_100, Step(ABC, 100_000)), rival(14_000)];
+    let schedule = Schedule::new(15_000, restart).and(events).trusting(Disk::Log);
+    expect(&schedule, |world| is_exclusive(world) && world.held() == 1);
+}
+
 #[test]
 fn a_new_epoch_makes_up_for_no_step() {
     for event in [RaiseMaxTtl(1_000), ChangeMembers(ABC | D, P0)] {
@@ -63,6 +72,48 @@ fn a_stall_does_not_inflate_a_step() {
         expect(&Schedule::new(12_000, events), |world| world.granted_at(0).is_some_and(|at| at < 10_500));
     }
     play(&Schedule::new(35_000, [(14_112, Isolate(C, 10_200)), (16_430, Step(A | C, 900))]));
+}
+
+/// After its stall, the proxy reads the clocks one after another.
+#[test]
+fn a_step_is_counted_once_for_all_clocks() {
+    let events = [(0, Step(ABC, 1_500)), (6, Isolate(P0, 3_000)), (8_000, Run(ONCE))];
+    let schedule = Schedule::new(11_000, events).with_settings(|it| it.extra_votes = 1);
+    expect(&schedule, |world| world.granted_at(0).is_some_and(|at| at < 9_700));
+}
+
+#[test]
+fn a_delayed_write_of_a_step_binds_no_later_proxy() {
+    let late = [A, B, C].map(|member| (0, Before("store_step", member, 30_000, vec![Stop(PROXIES, Crash, 31_000)])));
+    let schedule = Schedule::new(36_000, [(0, Step(ABC, 8_000)), rival(34_000)]).and(late);
+    expect(&schedule.with(|it| it.max_ttl = 20_000), |world| world.granted_at(0).is_some());
+}
+
+#[test]
+fn a_restart_after_a_large_step_is_trusted_when_that_step_has_passed() {
+    let events = [(0, Run(HOLDER)), (100, Step(A | B, 20_000)), (15_000, Stop(ABC, Clean, 1_000)), rival(26_000)];
+    let schedule = Schedule::new(27_000, events).trusting(Disk::Log).with(|it| it.max_ttl = 20_000);
+    expect(&schedule, |world| is_exclusive(world) && world.granted_at(1).is_some());
+}
+
+/// The second proxy marks the empty servers first, with incarnations that the first one has seen before.
+#[test]
+fn a_proxy_that_starts_in_a_total_loss_delays_no_grace_period() {
+    let losses = [(0, Stop(P1, Clean, 9_000)), (0, Call(A, "FLUSHALL")), (3_000, Call(B, "FLUSHALL"))];
+    let last = [(8_900, Run(Client { ttl: 9_000, ..SESSION })), (9_000, Stop(ABC, Wipe, 10))];
+    let schedule = Schedule::new(20_000, losses).and(last).and([(9_000, Isolate(P0, 500))]);
+    expect(&schedule, |world| world.held() == 1 && world.lost() == 0);
+}
+
+/// C falls silent under a renewal, before the grace period or in it.
+#[test]
+fn a_silent_member_delays_no_reclaim() {
+    for (ttl, silent_at) in [(10_000, 4_800), (21_000, 6_500)] {
+        let early = Client { lock: 1, ttl: 3_000, ..SESSION };
+        let holders = [(0, Run(Client { ttl, ..SESSION })), (0, Run(early)), (30, Stop(B | C, Crash, 1_400))];
+        let schedule = Schedule::new(12_000, holders).and([(silent_at, Isolate(C, EVER))]);
+        expect(&schedule, |world| world.storing_at(9_800) == A | B);
+    }
 }
 
 #[test]

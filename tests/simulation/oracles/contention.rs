@@ -154,6 +154,15 @@ impl World {
             })
         };
         let free_permits = later.client.keys().filter(|key| key.permit.is_some() && !is_held(key)).count();
+        let has_left_before = |(_, it): (usize, &Request)| {
+            it.has_owner_of(later) && !it.is_granted() && it.asked < waiter.asked && it.client.wait > 0
+        };
+        let is_failed_first = |(_, it): (usize, &Request)| {
+            (it.reply == Reply::Dropped || it.is_troubled)
+                && it.client.wait > 0
+                && it.overlaps(later.asked.saturating_sub(2_000), waiter.asked)
+        };
+        let may_have_old_place = later.is_troubled && self.ledger.requests_for(later.client.lock).any(has_left_before);
         Excuse::first([
             (
                 later.client.owner.is_some()
@@ -164,12 +173,17 @@ impl World {
             (is_remote && (waiter.lacks_notices || later.lacks_notices), Excuse::NoNotices),
             (
                 is_remote
-                    && later.client.wait == 0
+                    && (later.client.wait == 0 || self.ledger.requests_for(later.client.lock).any(is_failed_first))
                     && later.asked < self.processes[later.process].started + 1_000 + later.tolerance(waiter),
                 Excuse::YoungProxy,
             ),
             (free_permits > waiters, Excuse::SparePermits),
+            (may_have_old_place, Excuse::DelayedNotice),
         ])
+        // Proxies that use different servers get none of each other's notices.
+        .or(self
+            .uncovered(self.processes[later.process].settings.set, waiter.asked)
+            .filter(|it| is_remote && matches!(it, Excuse::ReplacedServers | Excuse::QuarantineOff)))
     }
 
     /// Runs at the end, when it is known which attempts were granted and how long each record stayed.

@@ -9,7 +9,7 @@ use redlock_locks::primary::MarkerState;
 use redlock_locks::settings::Quarantine;
 
 use super::truth::Step;
-use super::{Excuse, Key, Oracle};
+use super::{Excuse, Key, Oracle, Standing};
 use crate::clients::{Client, Kind};
 use crate::hosts::{Hosts, MASTERS, MEMBERS, SERVERS, twin};
 use crate::schedule::{Discovery, Ms};
@@ -147,9 +147,16 @@ impl World {
         let apart = || truth.listed.filter(|member| self.serving(set).any(|it| !it.sight.answering.has(member)));
         let is_refounded =
             |list: Hosts| list != truth.listed && list.iter().all(|it| truth.members[it].since > truth.listed_at);
+        let mut previous = (MASTERS & !truth.listed).iter().filter_map(|it| truth.records[self.masters[it]].as_ref());
         let has_previous_set = truth.founded_again_at.is_some()
-            && (MASTERS & !truth.listed).iter().any(|it| truth.records[self.masters[it]].is_some());
+            && previous.any(|it| truth.members_with(it).count() >= it.quorum().needed());
+        let has_failed_back = |it: usize| {
+            (truth.members[it].standing, truth.members[it].since) == (Standing::Lost, self.truth.failed_over_at[it])
+                && !truth.members[it].is_marked
+                && self.marker(self.masters[it], set).is_some_and(|it| it.state == MarkerState::Sound)
+        };
         let excuse = Excuse::first([
+            (truth.listed.filter(has_failed_back).count() >= truth.majority(), Excuse::UnnoticedLoss),
             (
                 self.any_proxy(set, |it| it.quarantine == Quarantine::Off)
                     && truth.listed.iter().any(|it| self.is_replaced_and_running(it)),

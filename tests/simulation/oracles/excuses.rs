@@ -31,6 +31,8 @@ excuses! {
     CountersLost = "If a primary loses its data while no member with the last fencing token can be read",
 
     NoSoundMajority = "While a majority of the members answers and is known to have all its records",
+    TwoServers = "Two running servers have answered for one member, or a majority has lost its data twice",
+    AbandonedRefill = "The proxy that is refilling a member dies or is cut off",
     LargeStep = "A larger step pauses locks for that time.",
     Stuck = "if fewer than a quorum have their data, and no running proxy has seen a quorum for ten minutes",
     FoundedAgain = "A proxy that knows the previous members refuses the new set until it is restarted.",
@@ -41,6 +43,7 @@ excuses! {
     RepairMetRival = "A rival's attempt can defer it to the next renewal",
     EarlyExpiry = "As on one server, a lock may end early by the step.",
     LargerQuorum = "With a larger `quorum`, a lock that fewer members have is reported as not held.",
+    OnlyReplacedServer = "so is a lock that is newer than a failover, by a proxy that reaches only the replaced server",
     PreviousMembers = "the other side can go on granting locks under the previous members, which this side reports as not held",
     SessionStaysLost = "A session lock that its proxy could not renew stays lost on its connection",
     Overload = "More locks are requested than can be renewed | Renewals have priority",
@@ -52,12 +55,13 @@ excuses! {
     TakeOver = "Take-overs are excepted",
     SparePermits = "those that find more permits free than waiters ahead",
     ProxyInTrouble = "A proxy dies, stalls or loses its quorum",
+    DelayedNotice = "A notice that reaches it late can give an `OWNER` a previous place back",
     YoungProxy = "A proxy started less than a second ago",
     NoNotices = "A proxy may not publish or subscribe",
 
     FailedTakeOver = "Those of a failed take-over expire instead",
     AdoptedLeftover = "of an adopted lock that another command has begun to read or change",
-    StaleRequest = "a request that the network delays for about its ttl",
+    StaleRequest = "a request that the network delays, or keeps from being withdrawn, for about its ttl",
 }
 
 impl Excuse {

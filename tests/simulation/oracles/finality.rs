@@ -92,9 +92,7 @@ impl World {
         let mut found = Vec::new();
         for (key, lock) in self.ledger.locks.iter().filter(|(_, lock)| !lock.records.is_empty()) {
             for record in lock.records.iter().filter(|record| self.is_due_for_removal(*key, record) == Some(true)) {
-                let outage =
-                    record.writer.map_or(0, |it| self.processes[it.process].sight.outage[record.server % MEMBERS]);
-                let is_stale = outage + RETRIES > record.until - record.from;
+                let is_stale = self.delay_of_withdrawal(*key, record) + RETRIES > record.until - record.from;
                 let owner = Token::owner_in(&record.value).filter(|_| Token::value_in(&record.value).is_none());
                 let is_sibling = |other: &Record| other.value != record.value && Token::owner_in(&other.value) == owner;
                 let took_over = owner.is_some() && lock.all_records().any(is_sibling);
@@ -116,6 +114,16 @@ impl World {
                 self.judge(Oracle::Cleanup, Some(lock), excuse, what);
             }
         }
+    }
+
+    /// Returns for how long after sending a record's request its proxy could not reach the member.
+    fn delay_of_withdrawal(&self, key: Key, record: &Record) -> Ms {
+        let Some(writer) = record.writer else { return 0 };
+        let (sight, member) = (&self.processes[writer.process].sight, record.server % MEMBERS);
+        let mut requests = self.ledger.requests_for(key.lock).map(|(_, request)| request);
+        let request = requests.rfind(|it| it.process == writer.process && it.asked <= record.from);
+        let sent = request.filter(|it| it.answered < record.from).map(|it| it.asked);
+        sent.map_or(0, |sent| sight.slow_at[member].saturating_sub(sent)).max(sight.outage[member])
     }
 
     /// Whether the proxy that wrote a record has just had enough time to remove it. Only that proxy can keep a release

@@ -112,7 +112,10 @@ impl World {
         let is_held_back =
             request.client.kind == Kind::Adopted && request.process != renewer.process && !upkeep.is_renewed;
         let attempt = attempt + if is_held_back { self.held_back(process.settings.set) } else { 0 };
-        if upkeep.possible_for > attempt + ttl / 24 + 2 * TICK {
+        let is_voided = request.client.kind == Kind::Adopted
+            && voters != self.truth.sets[process.settings.set].listed
+            && self.now < self.truth.sets[process.settings.set].voided_at + PATIENCE;
+        if !is_voided && upkeep.possible_for > attempt + ttl / 24 + 2 * TICK {
             upkeep.chance.get_or_insert(self.now);
         }
         self.ledger.grants[id].upkeep = upkeep;
@@ -216,8 +219,16 @@ impl World {
         let has_lost_session = (request.client.renewal, request.process) == (Renewal::Session, process)
             && self.ledger.grants[id].upkeep.is_renewed_elsewhere
             && request.answered < proxy.sight.troubled_at;
+        let is_older = |it: usize| self.is_replaced_and_running(it) && self.truth.failed_over_at[it] < request.asked;
+        let is_misled = self.quorum(proxy) == set.listed.count() && proxy.sight.answering != set.listed;
+        // A change of an adopted lock first waits for the proposal that differing ballots suggest.
+        let end = self.now + proxy.settings.node_timeout + 100;
+        let copies = self.copies(id, self.ledger.grants[id].keys[0]).filter(|_| request.client.kind == Kind::Adopted);
+        let is_outdated = |it: &&Record| it.until < end && copies.clone().any(|other| other.value != it.value);
+        let lapsed: Hosts = copies.clone().filter(is_outdated).map(|it| it.server % MEMBERS).collect();
         Excuse::first([
-            ((self.having(id) | unknown).count() < self.quorum(proxy), Excuse::TooFewHaveIt),
+            (is_misled && set.listed.iter().any(is_older), Excuse::OnlyReplacedServer),
+            ((self.having(id) & !lapsed | unknown).count() < self.quorum(proxy), Excuse::TooFewHaveIt),
             (has_lost_session, Excuse::SessionStaysLost),
         ])
     }
@@ -254,7 +265,10 @@ impl World {
         // The proxy is still connected to a server that has been replaced.
         let is_astray =
             |it: &Record| !self.is_master(it.server) && it.writer.is_some() && self.now < it.from + RESUMPTION;
-        let is_calm = |it: &Process| self.voters(it, false, self.ledger.request_of(id).ttl) == set.listed;
+        let is_calm = |it: &Process| {
+            let has_slow_requests = self.now + it.sight.round_trip < it.sight.drained_at;
+            !has_slow_requests && self.voters(it, false, self.ledger.request_of(id).ttl) == set.listed
+        };
         let is_repairable = set.listed & !storing != NONE
             && self.serving(number).all(|it| is_calm(it) && (storing & set.listed).count() >= self.quorum(it))
             && (set.at_least(Standing::Sound) == set.listed && self.service_time == 0)

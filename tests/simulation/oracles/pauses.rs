@@ -49,10 +49,15 @@ impl World {
         let process = &self.processes[number];
         let (host, mut sight, set) = (process.host, process.sight, &self.truth.sets[process.settings.set]);
         let (known, quorum) = (sight.prompt & set.at_least(Standing::Overdue), self.quorum(process));
+        let lacks_quorum_without = |is_out: fn(&Self, usize, usize) -> bool| {
+            known.filter(|it| !is_out(self, process.settings.set, it)).count() < quorum
+        };
         let excuse = Excuse::first([
             (known.count() < quorum, Excuse::NoSoundMajority),
+            (lacks_quorum_without(Self::is_outranked), Excuse::TwoServers),
+            (lacks_quorum_without(Self::is_refill_abandoned), Excuse::AbandonedRefill),
             (self.is_after_large_step(process), Excuse::LargeStep),
-            (self.knows_previous_set(process), Excuse::FoundedAgain),
+            (self.refuses_new_set(process), Excuse::FoundedAgain),
             (self.is_overloaded(Ms::MAX), Excuse::Overload),
         ]);
         // It must be the same majority all the time.

@@ -80,6 +80,10 @@ impl World {
                 self.ledger.locks.entry(key).or_default().set = set;
                 self.mirror_lock(host, key, self.tokens_in(host, &stored), writer);
                 keys.push(key);
+            } else if name == b"redlock-proxy:incarnations" {
+                self.mirror_incarnation(host, set);
+            } else if name == b"redlock-proxy:refill" {
+                self.truth.sets[set].refillers[host % MEMBERS] = writer.map(|it| it.process);
             } else if matches!(name, b"redlock-proxy:marker" | b"redlock-proxy:members")
                 && self.mirror_marks(host, set, writer)
             {

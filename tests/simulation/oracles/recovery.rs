@@ -1,5 +1,7 @@
 //! "Once all members answer again, the set recovers without an operator." Also runs the checks that need a whole history.
 
+use std::time::Duration;
+
 use super::pauses::FIRST_PROBE;
 use super::{Excuse, Oracle, Standing};
 use crate::clients::Client;
@@ -115,7 +117,7 @@ impl World {
         Excuse::first([
             (known.count() < set.majority() && !remembers, Excuse::Stuck),
             (is_split, Excuse::OutdatedList),
-            (self.serving(number).any(|it| self.knows_previous_set(it)), Excuse::FoundedAgain),
+            (self.serving(number).any(|it| self.refuses_new_set(it)), Excuse::FoundedAgain),
         ])
     }
 
@@ -123,10 +125,12 @@ impl World {
         for (set, lock, workload) in self.ledger.programs.clone() {
             *self.verdict.counts.entry("grants to programs").or_default() += workload.summary().grants;
             if let Err(violation) = workload.check() {
+                let age = workload.elapsed().saturating_sub(violation.operation.end);
+                let is_after = |at: Ms| age <= Duration::from_millis(self.now - at);
                 let excuse = Excuse::first([
                     (self.truth.steps.iter().any(|step| step.by > 0), Excuse::EarlyExpiry),
                     (self.any_proxy(set, |it| it.extra_votes > 0), Excuse::LargerQuorum),
-                    (self.truth.sets[set].has_revived_members, Excuse::PreviousMembers),
+                    (self.truth.sets[set].revived_at.is_some_and(is_after), Excuse::PreviousMembers),
                 ]);
                 self.judge(Oracle::Linearizability, Some(lock), excuse.or(self.uncovered(set, self.began)), violation);
             }

@@ -3,7 +3,7 @@
 //! Only a fault lowers a member's [`Standing`], so a needless quarantine is no excuse. It rises when the proxies let the
 //! member vote again, or when they have had the time to.
 
-use redlock_locks::primary::members::{Members, Seal, SealState};
+use redlock_locks::primary::members::{Incarnation, Incarnations, Members, Name, Seal, SealState};
 use redlock_locks::primary::{Epoch, Marker, MarkerState};
 use redlock_locks::settings::{EvictionCheck, NewSet, Quarantine, Refill};
 
@@ -55,17 +55,24 @@ pub(crate) struct Set {
     pub(crate) listed: Hosts,
     pub(crate) listed_at: Ms,
     pub(crate) is_changing: bool,
+    /// When a sound member last got a new epoch, which voids its votes in flight.
+    pub(super) voided_at: Ms,
     /// What each server stores.
     pub(crate) markers: [Option<Marker>; FIRST_SENTINEL],
     pub(crate) records: [Option<Members>; FIRST_SENTINEL],
     pub(crate) generation: u64,
     /// When a proxy last founded the set with other members.
     pub(super) founded_again_at: Option<Ms>,
-    /// Whether a proxy has restored a record that a change had replaced.
-    pub(super) has_revived_members: bool,
+    /// When a proxy first restored a record that a change had replaced, and so gave it a quorum again.
+    pub(super) revived_at: Option<Ms>,
     /// Whether the proxies may yet fail back from each member or to it: a replaced server has kept running, the member
     /// has evicted its membership record, or `new_set: at_once` has taken it for new.
     is_contested: [bool; MEMBERS],
+    /// Each server's own incarnation, and the highest that each member has had.
+    incarnations: [Incarnation; FIRST_SENTINEL],
+    highest: [Incarnation; MEMBERS],
+    /// The process that has last claimed each member's refill.
+    pub(super) refillers: [Option<usize>; MEMBERS],
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -192,8 +199,17 @@ impl Set {
         if record.generation() == 1 && self.generation > 0 && listed != self.listed && !is_known {
             self.founded_again_at = Some(now);
         }
-        self.has_revived_members |=
-            record.generation() < self.generation && is_known && self.members[server % MEMBERS].since > self.listed_at;
+        let is_restored =
+            record.generation() < self.generation && self.members[server % MEMBERS].since > self.listed_at;
+        if is_restored && (self.members_with(record) | Hosts::one(server % MEMBERS)).count() >= record.quorum().needed()
+        {
+            self.revived_at.get_or_insert(now);
+        }
+    }
+
+    /// Returns the members that store `record` on one of their servers.
+    pub(super) fn members_with(&self, record: &Members) -> Hosts {
+        MASTERS.filter(|member| [member, twin(member)].iter().any(|it| self.records[*it].as_ref() == Some(record)))
     }
 
     fn lower(&mut self, server: Host, standing: Standing, now: Ms) {
@@ -223,9 +239,16 @@ impl World {
         self.processes.iter().filter(move |process| process.is_serving() && process.settings.set == set)
     }
 
-    /// Whether a process may remember the members from before its set was founded again.
-    pub(super) fn knows_previous_set(&self, process: &Process) -> bool {
-        self.truth.sets[process.settings.set].founded_again_at.is_some_and(|at| process.started < at + NOTICING)
+    /// Whether a process knows the members from before the latest founding of its set, and refuses a primary for that.
+    pub(super) fn refuses_new_set(&self, process: &Process) -> bool {
+        let is_refusal =
+            |reason: &str| ["two sets claim it", "of another set", "superseded"].iter().any(|it| reason.contains(it));
+        let mut reasons = process.primaries().into_iter().flat_map(|it| it.snapshot()).filter_map(|it| it.last_error);
+        let set = &self.truth.sets[process.settings.set];
+        let reads_previous =
+            (process.configured & !set.listed).iter().any(|it| set.records[self.masters[it]].is_some());
+        set.founded_again_at.is_some_and(|at| process.started < at + NOTICING || reads_previous)
+            && reasons.any(|it| is_refusal(&it.to_string()))
     }
 
     /// Returns the number of votes that a process needs.
@@ -298,6 +321,26 @@ impl World {
         true
     }
 
+    /// Takes in a server's own incarnation.
+    pub(super) fn mirror_incarnation(&mut self, server: Host, set: usize) {
+        let name = Name::new(&self.member_name(server % MEMBERS)).expect("a valid name");
+        let stored = self.stored(server, set, "redlock-proxy:incarnations").and_then(Incarnations::parse);
+        let (own, set) = (stored.unwrap_or_default().of(&name), &mut self.truth.sets[set]);
+        (set.incarnations[server], set.highest[server % MEMBERS]) = (own, set.highest[server % MEMBERS].max(own));
+    }
+
+    /// Whether the member has had a higher incarnation than its server has. A proxy that knows of it fails back.
+    pub(super) fn is_outranked(&self, set: usize, member: usize) -> bool {
+        self.truth.sets[set].incarnations[self.masters[member]] < self.truth.sets[set].highest[member]
+    }
+
+    /// Whether a proxy that has stopped, or is cut off, still has the claim on the member's refill.
+    pub(super) fn is_refill_abandoned(&self, set: usize, member: usize) -> bool {
+        let is_gone = |it: &Process| !it.is_serving() || !it.sight.prompt.has(member);
+        self.truth.sets[set].refillers[member].is_some_and(|process| is_gone(&self.processes[process]))
+            && self.stored(self.masters[member], set, "redlock-proxy:refill").is_some()
+    }
+
     fn note_marker(&mut self, index: usize, before: Option<&Marker>, marker: &Marker, writer: Writer) {
         let (Settings { set, new_set, .. }, is_sound) =
             (self.processes[writer.process].settings, marker.state == MarkerState::Sound);
@@ -311,6 +354,7 @@ impl World {
             && !is_sound
             && (self.records_loss_late(index, writer.process)
                 || self.sees_minority_step(index, &self.processes[writer.process])
+                || self.is_outranked(set, index)
                 || std::mem::take(&mut self.truth.sets[set].is_contested[index]))
         {
             self.truth.sets[set].members[index] = Member { since: self.now, ..Member::default() };
@@ -329,7 +373,7 @@ impl World {
             member.raised_at = self.now;
         }
         if is_sound && before.is_some_and(|it| it.epoch != marker.epoch) {
-            member.sealable = 0;
+            (member.sealable, truth.voided_at) = (0, self.now);
         }
         member.is_marked |= before.is_none() || !is_sound && member.epoch != Some(marker.epoch);
         if marker.is_in_grace {
@@ -653,6 +697,7 @@ impl World {
             let has_sources = |it: &Process| (it.sight.prompt & known).count() >= self.truth.sets[set].majority();
             let is_barred = self.any_proxy(set, |it| it.refill == Refill::Off)
                 || self.recent_steps(set).next().is_some()
+                || self.truth.sets[set].listed.iter().any(|it| self.is_outranked(set, it))
                 || self.is_settling(set);
             member.refillable = if reaching().any(has_sources) && !is_barred { member.refillable + elapsed } else { 0 };
             if member.refillable > RESUMPTION + PATIENCE {

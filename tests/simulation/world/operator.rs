@@ -32,7 +32,9 @@ pub(super) async fn begin_sets() -> bool {
             return true;
         }
         for (_, primaries) in with(|world| all(world, |_| true)) {
-            if let Some(code) = primaries.begin_now(None).await.confirmation() {
+            let plan = primaries.begin_now(None).await;
+            let omits_member = matches!(&plan, Applied::PlannedNow(it, _) if it.start.as_ref().is_some_and(|it| !it.without.is_empty()));
+            if let Some(code) = plan.confirmation().filter(|_| !omits_member) {
                 primaries.begin_now(Some(&code)).await;
             }
         }
