@@ -22,6 +22,8 @@ use crate::stand::{Parts, Stand, Used};
 const CASE: &str = "etcd";
 /// How long a client locks while a server is killed. It must exceed an election, which takes one to two seconds.
 const FAILURE_SPAN: Duration = Duration::from_secs(4);
+/// For this long, a new proxy delays each `WAIT` to listen for other proxies' waiters.
+const STARTUP: Duration = Duration::from_millis(1_250);
 /// When the server is killed, from the start of `FAILURE_SPAN`.
 const KILL_AFTER: Duration = Duration::from_millis(500);
 
@@ -85,6 +87,7 @@ fn failure(parts: &Parts, plan: &Plan) -> Section {
         eprintln!("round {} of {}: {CASE}, a server is killed", round + 1, plan.rounds);
         let mut stand = Stand::start(parts);
         let mut proxy_driver = driver(&stand, PROXY, &[stand.proxy.port()]);
+        thread::sleep(STARTUP);
         // The stand is borrowed while the driver runs, so the primary that will be killed is moved out of it.
         let primary = stand.fleet.pop();
         of_proxy.push(longest_gap_ms(&stand, &mut proxy_driver, || drop(primary)));
