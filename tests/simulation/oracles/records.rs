@@ -81,7 +81,7 @@ impl World {
                 self.mirror_lock(host, key, self.tokens_in(host, &stored), writer);
                 keys.push(key);
             } else if name == b"redlock-proxy:incarnations" {
-                self.mirror_incarnation(host, set);
+                self.mirror_incarnations(host, set);
             } else if name == b"redlock-proxy:refill" {
                 self.truth.sets[set].refillers[host % MEMBERS] = writer.map(|it| it.process);
             } else if matches!(name, b"redlock-proxy:marker" | b"redlock-proxy:members")

@@ -9,7 +9,7 @@ use redlock_locks::settings::{EvictionCheck, NewSet, Quarantine, Refill};
 
 use super::{Excuse, Writer};
 use crate::history::note;
-use crate::hosts::{FIRST_SENTINEL, Host, Hosts, MASTERS, MEMBERS, NONE, twin};
+use crate::hosts::{FIRST_SENTINEL, Host, Hosts, MASTERS, MEMBERS, NONE, SERVERS, twin};
 use crate::schedule::{Discovery, EVER, Ms, Setup};
 use crate::server::Eviction;
 use crate::server::resp::Command;
@@ -68,9 +68,10 @@ pub(crate) struct Set {
     /// Whether the proxies may yet fail back from each member or to it: a replaced server has kept running, the member
     /// has evicted its membership record, or `new_set: at_once` has taken it for new.
     is_contested: [bool; MEMBERS],
-    /// Each server's own incarnation, and the highest that each member has had.
-    incarnations: [Incarnation; FIRST_SENTINEL],
-    highest: [Incarnation; MEMBERS],
+    /// What each server stores for each member.
+    incarnations: [[Incarnation; MEMBERS]; FIRST_SENTINEL],
+    /// The highest that a proxy may know for each member, and when a server last had it.
+    highest: [(Incarnation, Ms); MEMBERS],
     /// The process that has last claimed each member's refill.
     pub(super) refillers: [Option<usize>; MEMBERS],
 }
@@ -321,17 +322,30 @@ impl World {
         true
     }
 
-    /// Takes in a server's own incarnation.
-    pub(super) fn mirror_incarnation(&mut self, server: Host, set: usize) {
-        let name = Name::new(&self.member_name(server % MEMBERS)).expect("a valid name");
+    /// Takes in the incarnations that a server stores.
+    pub(super) fn mirror_incarnations(&mut self, server: Host, set: usize) {
         let stored = self.stored(server, set, "redlock-proxy:incarnations").and_then(Incarnations::parse);
-        let (own, set) = (stored.unwrap_or_default().of(&name), &mut self.truth.sets[set]);
-        (set.incarnations[server], set.highest[server % MEMBERS]) = (own, set.highest[server % MEMBERS].max(own));
+        for member in 0..MEMBERS {
+            let name = Name::new(&self.member_name(member)).expect("a valid name");
+            self.truth.sets[set].incarnations[server][member] =
+                stored.as_ref().map(|it| it.of(&name)).unwrap_or_default();
+        }
     }
 
-    /// Whether the member has had a higher incarnation than its server has. A proxy that knows of it fails back.
+    /// An incarnation is forgotten once no server stores it, and every proxy that may have read it has stopped.
+    fn update_highest(&mut self, set: usize, member: usize) {
+        let truth = &self.truth.sets[set];
+        let stored = (SERVERS & self.up).iter().map(|it| truth.incarnations[it][member]).max().unwrap_or_default();
+        let (highest, stored_at) = truth.highest[member];
+        if stored >= highest || self.serving(set).all(|it| stored_at < it.started) {
+            self.truth.sets[set].highest[member] = (stored, self.now);
+        }
+    }
+
+    /// Whether a proxy may know a higher incarnation of the member than its server has, and so fail back.
     pub(super) fn is_outranked(&self, set: usize, member: usize) -> bool {
-        self.truth.sets[set].incarnations[self.masters[member]] < self.truth.sets[set].highest[member]
+        let set = &self.truth.sets[set];
+        set.incarnations[self.masters[member]][member] < set.highest[member].0
     }
 
     /// Whether a proxy that has stopped, or is cut off, still has the claim on the member's refill.
@@ -603,6 +617,7 @@ impl World {
             for member in self.truth.sets[set].listed.iter() {
                 self.truth.sets[set].is_contested[member] |=
                     self.is_replaced_and_running(member) && !self.monitored().has(member);
+                self.update_highest(set, member);
                 self.truth.sets[set].members[member] = self.aged(set, member, elapsed);
             }
         }
