@@ -50,8 +50,9 @@ pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const GRACE_COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of locks under repair. A lock beyond that is repaired after a later renewal.
 pub const REPAIRS: usize = 32_768;
-/// Number of recent releases that are remembered, to spare their locks a repair.
-pub const REPAIR_RELEASES: usize = 4_096;
+/// Number of recent releases that are remembered, to spare their locks a repair. It is far above the number of locks
+/// whose last vote a stalled primary can hold back, and takes 1 MB.
+pub const REPAIR_RELEASES: usize = 262_144;
 /// How long after its grant a lock is first repaired, by when most are released, and the pause between tries.
 pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
 /// For how long after a grant a repair waits for another holder's record to go away.
@@ -175,6 +176,10 @@ pub const OPERATIONS_PER_YIELD: usize = 64;
 /// Number of batches that a link writes before it yields to other tasks. With thousands of ready clients a yield takes
 /// a tenth of a second, so one batch per yield would let queued releases time out while the primary is idle.
 pub const BATCHES_PER_YIELD: usize = 32;
+/// Length of the backlog at which a stalled link starts to shed the operations of decided rounds.
+pub const STALLED_BACKLOG: usize = 2_048;
+/// How long a link must have waited for a reply to count as stalled.
+pub const STALLED_SILENCE: Duration = Duration::from_millis(25);
 
 /// How long a command is retried instead of failing while the membership is changing. Long enough for a busy machine.
 pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);

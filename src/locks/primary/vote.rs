@@ -137,6 +137,10 @@ pub trait Ballot<V>: Send + Sync {
     fn may_repeat(&self, node: NodeId) -> bool {
         self.may_send(node)
     }
+    /// Returns whether the round has its result, and needs no further vote.
+    fn is_decided(&self) -> bool {
+        false
+    }
     /// Records the vote of `node`. If the primary gave no usable vote, `reason` says why.
     fn cast(&self, node: NodeId, vote: V, reason: Option<NoVoteReason>);
     /// Returns the view in which this round started, or `None` if it counts no votes.
@@ -186,6 +190,10 @@ impl<V: Vote> Ticket<V> {
     /// Returns the view in which this ticket's round started, or `None` if the round counts no votes.
     pub fn generation(&self) -> Option<u32> {
         self.ballot.generation()
+    }
+
+    pub(crate) fn is_decided(&self) -> bool {
+        self.ballot.is_decided()
     }
 
     pub(crate) fn accepts_grace(&self) -> bool {
@@ -350,6 +358,10 @@ impl<C: Count> SingleRound<C> {
 impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
     fn may_send(&self, _node: NodeId) -> bool {
         self.with(C::is_wanted)
+    }
+
+    fn is_decided(&self) -> bool {
+        self.votes.with(|votes| votes.is_enough)
     }
 
     fn generation(&self) -> Option<u32> {

@@ -454,6 +454,10 @@ impl Ballot<AcquireVote> for AcquireRound {
         AcquireRound::may_send(self, node)
     }
 
+    fn is_decided(&self) -> bool {
+        self.state.with(|state| state.granted.is_some())
+    }
+
     /// Allows the `SET` to be resent only while the attempt has no verdict and has not been given up. After the
     /// verdict, the holder may already have released the lock.
     fn may_repeat(&self, _node: NodeId) -> bool {

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -38,21 +38,21 @@ pub(crate) struct Repairs {
 /// A direct-mapped cache of recently released locks. A release can precede the last vote on its lock, and so find no
 /// repair to cancel yet. A miss only costs a read.
 #[derive(Debug)]
-struct Released(Box<[AtomicU64]>);
+struct Released(Box<[AtomicU32]>);
 
 impl Default for Released {
     fn default() -> Self {
-        Self((0..REPAIR_RELEASES).map(|_| AtomicU64::new(0)).collect())
+        Self((0..REPAIR_RELEASES).map(|_| AtomicU32::new(0)).collect())
     }
 }
 
 impl Released {
     /// Returns a lock's slot, and the hash that marks it as released.
-    fn entry(&self, resource: &Resource, token: &Token) -> (&AtomicU64, u64) {
+    fn entry(&self, resource: &Resource, token: &Token) -> (&AtomicU32, u32) {
         // The locks of one RMLOCK share their token.
         let seed = Token::grant_in(token.as_bytes()).last_chunk().copied().map_or(0, u64::from_le_bytes);
         let hash = xxh64(resource.as_bytes(), seed);
-        (&self.0[(hash >> 32) as usize % REPAIR_RELEASES], hash)
+        (&self.0[(hash >> 32) as usize % REPAIR_RELEASES], (hash & 0xffff_ffff) as u32)
     }
 }
 

@@ -26,7 +26,7 @@ use super::pipeline::{Event, Pipeline, Queued, earlier};
 use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
-use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST, ROUND_MAX_DURATION};
+use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST, ROUND_MAX_DURATION, STALLED_SILENCE};
 use crate::log::text;
 use crate::primary::eviction::{self, READ_COUNT, READ_POLICY};
 use crate::primary::members::{MarkerTask, ServerId, process_of};
@@ -159,6 +159,7 @@ impl Connection {
         if was_idle && !output.is_empty() {
             self.last_activity = now;
         }
+        self.shed_if_stalled(now);
         self.publish_load();
         if !may_continue {
             return false;
@@ -172,7 +173,15 @@ impl Connection {
     pub fn handle_blocked(&mut self) {
         self.is_blocked = true;
         self.backlog.fill(|queue| self.link.inbox.take_queued(queue));
+        self.shed_if_stalled(clock::instant());
         self.publish_load();
+    }
+
+    /// While the other primaries keep granting, their rounds would pile up here, and slow down every client.
+    fn shed_if_stalled(&mut self, now: Instant) {
+        if self.backlog.len() > 0 && !self.pipeline.is_empty() && self.last_activity + STALLED_SILENCE <= now {
+            self.backlog.shed().into_iter().for_each(|queued| self.link.inbox.timed_out(queued));
+        }
     }
 
     /// Processes the replies that have arrived from the primary. `next` decodes one reply from the caller's read

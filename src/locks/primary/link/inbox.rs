@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::pipeline::{Queued, earlier};
 use crate::clock::{self, Clock};
 use crate::counters::Counters;
-use crate::limits::{OPERATIONS_PER_YIELD, PENDING_RELEASE_BATCH};
+use crate::limits::{OPERATIONS_PER_YIELD, PENDING_RELEASE_BATCH, STALLED_BACKLOG};
 use crate::primary::operation::{Cancelled, PendingRelease};
 use crate::primary::status::Status;
 use crate::primary::{NoVoteReason, Operation};
@@ -387,6 +387,8 @@ pub(crate) struct Backlog {
     /// Number of queued normal-priority operations for each key, so that a high-priority operation does not overtake
     /// one on the same key. `None` while the backlog is in plain arrival order.
     keys: Option<BacklogKeys>,
+    /// The length after operations were last shed, unless one has been written since.
+    kept: Option<usize>,
 }
 
 impl Backlog {
@@ -434,6 +436,7 @@ impl Backlog {
 
     /// Removes and returns the next operation to write.
     pub(crate) fn next(&mut self) -> Option<Queued> {
+        self.kept = None;
         if self.has_priority_work() {
             return self.first.next();
         }
@@ -452,23 +455,34 @@ impl Backlog {
 
     /// Removes and returns the operations whose deadline has passed.
     pub(crate) fn take_due(&mut self, now: Instant) -> Vec<Queued> {
-        self.take_if(|deadline| deadline <= now)
+        self.take_if(|deadline| deadline <= now, |_| true)
     }
 
     /// Removes and returns the operations that have a deadline, which are those whose result a lock command is waiting
     /// for.
     pub(crate) fn take_awaited(&mut self) -> Vec<Queued> {
-        self.take_if(|_| true)
+        self.take_if(|_| true, |_| true)
     }
 
-    fn take_if(&mut self, matches: impl Fn(Instant) -> bool) -> Vec<Queued> {
-        let mut taken = self.others.take_if(&matches);
+    /// Removes and returns the dispensable operations of a long backlog. Until the next write, it does so again whenever
+    /// the backlog has grown by half, which keeps the cost per operation constant.
+    pub(crate) fn shed(&mut self) -> Vec<Queued> {
+        if self.len() < self.kept.map_or(STALLED_BACKLOG, |kept| kept + kept / 2 + OPERATIONS_PER_YIELD) {
+            return Vec::new();
+        }
+        let shed = self.take_if(|_| true, |operation| operation.exchange().is_dispensable());
+        self.kept = Some(self.len());
+        shed
+    }
+
+    fn take_if(&mut self, matches: impl Fn(Instant) -> bool, filter: fn(&Operation) -> bool) -> Vec<Queued> {
+        let mut taken = self.others.take_if(&matches, filter);
         if let Some(keys) = &mut self.keys {
             for queued in &taken {
                 keys.remove(queued);
             }
         }
-        taken.extend(self.first.take_if(&matches));
+        taken.extend(self.first.take_if(&matches, filter));
         taken
     }
 }
@@ -569,9 +583,9 @@ impl BacklogQueue {
         self.spare.pop_front()
     }
 
-    /// Removes and returns the operations whose deadline satisfies `matches`. The queue is stored in chunks, and a
+    /// Removes and returns the operations that pass `filter`, and whose deadline satisfies `matches`. A
     /// chunk is skipped if its earliest deadline does not satisfy `matches`.
-    fn take_if(&mut self, matches: impl Fn(Instant) -> bool) -> Vec<Queued> {
+    fn take_if(&mut self, matches: impl Fn(Instant) -> bool, filter: fn(&Operation) -> bool) -> Vec<Queued> {
         let mut taken = Vec::new();
         if !self.earliest.is_some_and(&matches) {
             return taken;
@@ -579,7 +593,7 @@ impl BacklogQueue {
         for part in &mut self.parts {
             if part.earliest.is_some_and(&matches) {
                 for queued in std::mem::take(&mut part.queue) {
-                    if queued.deadline.is_some_and(&matches) {
+                    if queued.deadline.is_some_and(&matches) && filter(&queued.operation) {
                         taken.push(queued);
                     } else {
                         part.queue.push_back(queued);

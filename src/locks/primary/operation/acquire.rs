@@ -134,6 +134,10 @@ impl Exchange for Acquire {
         if is_grant && !was_awaited && !self.ticket.may_send() { Completion::LateGrant } else { Completion::Done }
     }
 
+    fn is_dispensable(&self) -> bool {
+        self.ticket.is_decided()
+    }
+
     fn may_send(&self) -> bool {
         self.ticket.may_send()
     }

@@ -53,6 +53,11 @@ pub(crate) trait Exchange {
         true
     }
 
+    /// Whether other primaries have decided the command, and a repair or a retry would make up for this request.
+    fn is_dispensable(&self) -> bool {
+        false
+    }
+
     /// Whether the operation has priority, because it finishes work in progress or keeps a lock held. When operations
     /// have to queue, these are sent before those that start new work.
     fn has_priority(&self) -> bool {

@@ -146,6 +146,10 @@ impl Exchange for Release {
         completion
     }
 
+    fn is_dispensable(&self) -> bool {
+        self.ticket.as_ref().is_some_and(Ticket::is_decided)
+    }
+
     fn is_awaited(&self) -> bool {
         self.ticket.is_some()
     }

@@ -11,13 +11,17 @@ use crate::primary::operation::{Acquire, Release};
 use crate::primary::{Ballot, Ticket, Vote};
 
 /// A test double for the receiver of the primaries' votes. For each vote it records the reason for the failure, or
-/// `None` if there was none.
+/// `None` if there was none. Its first vote decides it.
 #[derive(Default)]
 struct Recorder(Mutex<Vec<Option<NoVoteReason>>>);
 
 impl<V: Vote + Send> Ballot<V> for Recorder {
     fn may_send(&self, _node: NodeId) -> bool {
         true
+    }
+
+    fn is_decided(&self) -> bool {
+        !self.reasons().is_empty()
     }
 
     fn cast(&self, _node: NodeId, _vote: V, reason: Option<NoVoteReason>) {

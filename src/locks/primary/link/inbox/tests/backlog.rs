@@ -91,3 +91,25 @@ proptest! {
         }
     }
 }
+
+#[tokio::test]
+async fn only_a_long_backlog_sheds_and_only_what_is_decided() {
+    let (inbox, mut backlog) = (opened(65_536), Backlog::default());
+    let (open, decided) = (Arc::new(Recorder::default()), Arc::new(Recorder(Mutex::new(vec![None]))));
+    let add = |backlog: &mut Backlog, round: &Arc<Recorder>, pairs: usize| {
+        for _ in 0..pairs {
+            inbox.submit(acquire(round), TIMEOUT);
+            inbox.submit(release(&inbox, Some(round)), TIMEOUT);
+        }
+        backlog.fill(|queue| inbox.take_queued(queue));
+        backlog.sort();
+        backlog.shed().len()
+    };
+    assert_eq!(add(&mut backlog, &decided, STALLED_BACKLOG / 2 - 1), 0);
+    assert_eq!(add(&mut backlog, &open, 1), STALLED_BACKLOG - 2);
+    assert_eq!(add(&mut backlog, &decided, 100), 200, "the backlog stays short while nothing is written");
+    let _written = backlog.next();
+    assert_eq!(add(&mut backlog, &decided, 100), 0, "a write ends the shedding");
+    assert_eq!(add(&mut backlog, &open, STALLED_BACKLOG), 200);
+    assert_eq!((backlog.len(), open.reasons()), (2 * STALLED_BACKLOG + 1, vec![]));
+}
