@@ -120,8 +120,13 @@ impl Relay {
 
     /// Like `start`, with a seed for the jitter.
     pub fn start_seeded(target: impl Into<String>, seed: u64) -> Self {
+        Self::start_distant(target, seed, Duration::ZERO)
+    }
+
+    /// Like `start_seeded`, over a route whose round trip remains when the relay is healed.
+    pub fn start_distant(target: impl Into<String>, seed: u64, round_trip: Duration) -> Self {
         let background = Background::start("relay");
-        let shared = Arc::new(Shared::new(target.into(), seed));
+        let shared = Arc::new(Shared::new(target.into(), seed, round_trip / 2));
         let (port, listener) = bind_free(&background);
         #[expect(clippy::disallowed_methods, reason = "a test sends only a few requests, and must not block")]
         let (listening, requests) = unbounded_channel();

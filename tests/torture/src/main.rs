@@ -1,4 +1,4 @@
-//! The torture test: injects every kind of fault, chosen from a seed, while 64 clients check the guarantees of three
+//! The torture test: injects every kind of fault, chosen from a seed, while 64 clients check the guarantees of twelve
 //! proxies. `make torture` runs it.
 //!
 //! In reading order: [`plan`] schedules the faults, and [`faults`], [`mod@clocks`], [`replacement`] and
@@ -57,7 +57,7 @@ use plan::FaultMix;
 use report::{Report, Setting};
 use run::RunOptions;
 
-/// Tortures three proxies in front of five primaries.
+/// Tortures twelve proxies and five primaries at three sites.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How long; fault phases come in pairs at least
@@ -72,7 +72,7 @@ struct Arguments {
     /// The proxy; the one that was built with this program unless it is named
     #[arg(long)]
     proxy: Option<PathBuf>,
-    /// The last of the three proxies, until the members of the set change for the first time: one of a former version
+    /// The last of the proxies, until the members of the set change for the first time: one of a former version
     #[arg(long)]
     former_proxy: Option<PathBuf>,
     /// Nothing but these faults

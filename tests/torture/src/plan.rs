@@ -22,7 +22,11 @@ use rand::{RngExt, SeedableRng};
 use crate::cluster::{ISOLATED_PROXY, SLOTS};
 
 pub(crate) const PRIMARIES: usize = 5;
-pub(crate) const PROXIES: usize = 3;
+pub(crate) const PROXIES: usize = 12;
+/// Proxies and servers are spread over the sites in turn.
+pub(crate) const SITES: usize = 3;
+/// The round trip between two sites.
+pub(crate) const DISTANCE: Duration = Duration::from_millis(10);
 /// Maximum number of primaries that can be unavailable while locks are still granted.
 pub(crate) const MINORITY: usize = (PRIMARIES - 1) / 2;
 /// Index of the proxy that faults may pause but never terminate, so that its memory use can be tracked over the whole
@@ -436,7 +440,7 @@ fn failovers(random: &mut StdRng, count: u64) -> Vec<PlannedFault> {
         at: Duration::ZERO,
         lasts: Duration::from_millis(random.random_range(100..1_500)),
         primaries: vec![(first + index.min(count.saturating_sub(2))) % PRIMARIES],
-        proxies: choose(random, &[0, 1, 2], usize::from(index.is_multiple_of(2))),
+        proxies: choose(random, &(0..PROXIES).collect::<Vec<_>>(), usize::from(index.is_multiple_of(2))),
         wide: false,
         detail: random.random(),
     };
@@ -483,7 +487,7 @@ fn fault(
         Target::Proxies | Target::Inspectors => (Vec::new(), affected),
         Target::Links => {
             let proxies = random.random_range(1..=PROXIES);
-            (affected, choose(random, &[0, 1, 2], proxies))
+            (affected, choose(random, &(0..PROXIES).collect::<Vec<_>>(), proxies))
         }
     };
     PlannedFault { kind, at, lasts, primaries, proxies, wide, detail: random.random() }
@@ -516,7 +520,7 @@ impl Occupancy {
             (0..PRIMARIES).filter(|primary| until[*primary] <= now).collect()
         };
         if kind.target() == Target::Inspectors {
-            return Some(((0..PROXIES).collect(), 1..PROXIES + 1));
+            return Some(((0..PROXIES).collect(), 1..SITES + 1));
         }
         let proxies_are_there = |so_long: Duration| self.busy_proxies.iter().all(|until| *until + so_long <= now);
         if kind.target() == Target::Proxies {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use support::{Relay, Server, TIMEOUT, Value};
 use tokio::time::{sleep, timeout};
 
-use crate::plan::{PROXIES, PlannedFault};
+use crate::plan::{PlannedFault, SITES};
 use crate::rig::Rig;
 
 /// One in this many injected failovers ends by switching back to the old server.
@@ -27,8 +27,8 @@ pub(crate) async fn replace(rig: &Rig, fault: &PlannedFault, index: usize, serve
     let [_, lag, first, second, ..] = fault.detail.to_le_bytes().map(u64::from);
     sleep(Duration::from_millis(lag % LAG_MS)).await;
     let mut retired = std::mem::replace(server, successor);
-    // The same proxies reconnect to every primary of this fault, so that their quorums can avoid the others'.
-    let reconnecting = [first, second].map(|proxy| usize::try_from(proxy).expect("a byte") % PROXIES);
+    // The same sites reconnect to every primary of this fault, so that their quorums can avoid the others'.
+    let reconnecting = [first, second].map(|site| usize::try_from(site).expect("a byte") % SITES);
     redirect(rig, index, server, &reconnecting);
     sleep(fault.lasts).await;
 
@@ -57,14 +57,14 @@ async fn replicate(replica: &Server, master: &Server) {
     timeout(TIMEOUT, synchronized).await.expect("a replica synchronizes");
 }
 
-/// Sends all new connections to `server`, and resets the open connections of the `reconnecting` proxies.
+/// Sends all new connections to `server`, and resets the open connections of the `reconnecting` sites.
 fn redirect(rig: &Rig, index: usize, server: &Server, reconnecting: &[usize]) {
     rig.set_port(index, server.port());
     let relays: Vec<&Relay> = rig.relays.iter().map(|of_proxy| &of_proxy[index]).collect();
     for relay in &relays {
         relay.redirect(server.address());
     }
-    for proxy in reconnecting {
-        relays[*proxy].reset();
+    for relay in reconnecting.iter().flat_map(|site| relays[*site..].iter().step_by(SITES)) {
+        relay.reset();
     }
 }

@@ -1,4 +1,4 @@
-//! Five primaries, three proxies, and a fault-injecting relay between each proxy and each primary, or each sentinel.
+//! Five primaries, twelve proxies, and a fault-injecting relay between each proxy and each primary, or each sentinel.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::clients::{LONG_TTL, LONGEST_TTL};
 use crate::clocks::Clocks;
 use crate::cluster;
-use crate::plan::{FaultMix, MINORITY, PRIMARIES, PROXIES};
+use crate::plan::{DISTANCE, FaultMix, MINORITY, PRIMARIES, PROXIES, SITES};
 use crate::record::Record;
 use crate::run::RunOptions;
 use crate::sentinels::{self, Sentinels};
@@ -110,7 +110,10 @@ impl Rig {
                 let links = sentinels.relays(seed);
                 (options([], settings).set("primaries", sentinels::primaries(&links, PRIMARIES)), links)
             } else {
-                let links: Vec<_> = servers.iter().map(|server| Relay::start_seeded(server.address(), seed)).collect();
+                let round_trip = |server: usize| DISTANCE * u32::from(server % SITES != proxy % SITES);
+                let link =
+                    |(index, server): (_, &Server)| Relay::start_distant(server.address(), seed, round_trip(index));
+                let links: Vec<_> = servers.iter().enumerate().map(link).collect();
                 (options(&links[..PRIMARIES], settings), links)
             };
             let former = run_options.former_proxy.as_ref().filter(|_| proxy == PROXIES - 1);
@@ -203,7 +206,9 @@ impl Rig {
     /// Describes the numbers of primaries and proxies, for the report.
     pub(crate) fn topology(&self) -> String {
         let primaries = if self.cluster.is_some() { "cluster shards with a replica each" } else { "primaries" };
-        format!("{} {primaries}, {} proxies", self.primaries(), self.proxies.len())
+        let has_sites = self.cluster.is_none() && self.sentinels.is_none();
+        let sites = if has_sites { format!(" at {SITES} sites that are {DISTANCE:?} apart") } else { String::new() };
+        format!("{} {primaries}, {} proxies{sites}", self.primaries(), self.proxies.len())
     }
 
     fn primaries(&self) -> usize {

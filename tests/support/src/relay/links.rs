@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -17,6 +17,8 @@ use crate::waiting::TIMEOUT;
 pub(super) struct Shared {
     pub(super) target: Mutex<String>,
     pub(super) seed: u64,
+    /// The delay in each direction, in addition to any fault.
+    pub(super) latency: Duration,
     /// If `Some`, the relay silently discards all data on new connections from this address.
     pub(super) swallowed_source: Mutex<Option<IpAddr>>,
     /// The bytes at which the relay starts to hold requests.
@@ -31,10 +33,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(target: String, seed: u64) -> Self {
+    pub(super) fn new(target: String, seed: u64, latency: Duration) -> Self {
         Self {
             target: target.into(),
             seed,
+            latency,
             swallowed_source: Mutex::default(),
             trap: Mutex::default(),
             faults: [watch::Sender::default(), watch::Sender::default()],

@@ -162,7 +162,7 @@ impl<'a> Pump<'a> {
     }
 
     fn enqueue(&mut self, piece: Piece) {
-        let mut due = Instant::now();
+        let mut due = Instant::now() + self.shared.latency;
         if let Fault::Delay { latency, jitter } = self.fault {
             due += latency + self.random_part(jitter);
         }

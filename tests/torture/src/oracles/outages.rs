@@ -19,6 +19,8 @@ use crate::rig::{Rig, SILENCE_TIMEOUT};
 
 /// The proxy's longest backoff between attempts to connect.
 const RECONNECT: Duration = Duration::from_millis(250);
+/// A proxy checks a replica again after `probe_interval_ms`, and then marks it.
+const REPLICA_RECHECK: Duration = Duration::from_secs(1);
 /// For how long a new proxy may not know of a queue.
 const NEW_PROXY: Duration = Duration::from_secs(1);
 /// After this time, a record counts as lasting.
@@ -111,6 +113,7 @@ impl Outages {
             Kind::ScriptsFlushed | Kind::Inspectors => return,
             // These lose data only in their second part.
             Kind::KilledSnapshot | Kind::ClockBack => *from + fault.lasts..to + RECONNECT,
+            Kind::Replica => *from..to + REPLICA_RECHECK + RECONNECT,
             Kind::Replaced if fails_back(fault) => *from..to + FAILBACK,
             Kind::HalfOpen => *from..*from + Duration::from_millis(SILENCE_TIMEOUT) + RECONNECT,
             _ if is_backlog || fault.kind == Kind::ProxyPaused => *from..to,

@@ -15,6 +15,7 @@ use crate::rig::QUARANTINE;
 use crate::sites::contest::Lock;
 
 const MINORITY: &[usize] = &[0, 1];
+const EVERY_PROXY: &[usize; crate::plan::PROXIES] = &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
 const MAJORITY: &[usize] = &[0, 1, 2];
 
 /// Its kind, primaries, proxies and milliseconds.
@@ -240,9 +241,9 @@ fn only_a_set_that_no_proxy_remembers_gets_an_operator() {
             [(Kind::Flushed, lost, &[], 1_000..1_001), (Kind::ProxyKilled, &[], restarted, 2_000..2_100)];
         outages(&faults).stuck_since(ms(last_grant), ms(memory)).is_some()
     };
-    assert!(is_stuck(MAJORITY, &[0, 1, 2], 900, 600_000));
-    assert!(is_stuck(MAJORITY, &[1, 2], 900, 2_000));
-    assert!(!is_stuck(MAJORITY, &[1, 2], 900, 600_000));
-    assert!(!is_stuck(MINORITY, &[0, 1, 2], 900, 2_000));
-    assert!(!is_stuck(MAJORITY, &[0, 1, 2], 9_000, 2_000), "it has recovered since");
+    assert!(is_stuck(MAJORITY, EVERY_PROXY, 900, 600_000));
+    assert!(is_stuck(MAJORITY, &EVERY_PROXY[1..], 900, 2_000));
+    assert!(!is_stuck(MAJORITY, &EVERY_PROXY[1..], 900, 600_000));
+    assert!(!is_stuck(MINORITY, EVERY_PROXY, 900, 2_000));
+    assert!(!is_stuck(MAJORITY, EVERY_PROXY, 9_000, 2_000), "it has recovered since");
 }

@@ -14,6 +14,7 @@ use super::{LateRenewal, Observed, Ping};
 use crate::clients::{ClientPool, LONGEST_TTL};
 use crate::keeping::holder::{Fate, Holder, Stop, Way};
 use crate::line::{Line, is_failure};
+use crate::plan::DISTANCE;
 use crate::probes::Probes;
 use crate::record::Record;
 use crate::recorder::Release;
@@ -55,13 +56,13 @@ impl Witnesses {
                 random(),
                 stopped.clone(),
             ));
-            for way in Way::ALL.repeat(2) {
+            for way in Way::ALL {
                 holders.spawn(keep(arena.clone(), proxy, way, options.proxy.clone(), random(), stopped.clone()));
             }
         }
         let contests =
             Lock::ALL.into_iter().map(|lock| contend(arena.clone(), lock, random(), stopped.clone())).collect();
-        let route = Relay::start(rig.upstream.address());
+        let route = Relay::start_distant(rig.upstream.address(), 0, DISTANCE);
         let stop_pings = watch::Sender::new(());
         let measure = |(proxy, address)| {
             let stopped = stop_pings.subscribe();
@@ -122,7 +123,7 @@ async fn contend(arena: Arena, lock: Lock, mut random: Random, stop: Stop) -> Ve
 async fn renew_released(record: Arc<Record>, mut line: Line, mut random: Random, stop: Stop) -> Vec<LateRenewal> {
     let mut renewals = Vec::new();
     while stop.has_changed().is_ok() {
-        random.pause(30).await;
+        random.pause(120).await;
         // Up to a few seconds back: a late write revives a token immediately, a repair or a refill later.
         let recent = random.pick(&[5, 100, 1_000]);
         let Some(release) = record.round().releases.iter().nth_back(random.below(recent)).cloned() else { continue };

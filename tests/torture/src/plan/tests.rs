@@ -10,7 +10,8 @@ const TIMINGS: Timings = Timings { length: LENGTH, quarantine: QUARANTINE, marki
 /// Returns sample fault schedules, one per phase, for many seeds.
 fn phases() -> impl Iterator<Item = Vec<PlannedFault>> {
     let deals = [FaultMix::Clockless, FaultMix::Alternately, FaultMix::OnlyClocks];
-    (0..60).map(move |seed| phase(seed, seed / 3, deals[usize::try_from(seed % 3).expect("few")], &TIMINGS))
+    (0..20 * PROXIES as u64)
+        .map(move |seed| phase(seed, seed / 3, deals[usize::try_from(seed % 3).expect("few")], &TIMINGS))
 }
 
 /// Returns sample fault schedules that include jumps of the primaries' clocks.
