@@ -3,14 +3,17 @@
 use support::{Fleet, Kind, Proxy, Value, eventually};
 
 use super::{grace_periods, lose};
-use crate::common::{former, granted, patient, settled, start, voters};
+use crate::common::{PROXY, former, granted, patient, settled, start, voters};
 
 #[tokio::test]
 async fn an_older_proxy_neither_refills_a_member_in_its_grace_period_nor_ends_that() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let options = patient(fleet.addresses()).set("max_ttl_ms", 18_000).set("node_timeout_ms", 1_000);
     // This drift bars only its own refills, for which it would end the grace period.
-    let proxy = start(options.clone().set("clock_drift_factor", "0.06")).await;
+    let drifting = options.clone().set("clock_drift_factor", "0.06");
+    let proxy = start(drifting.clone()).await;
+    // Without an earlier release, this build stands in for it.
+    let options = if former().as_os_str() == PROXY { drifting } else { options };
     let old = Proxy::start(former(), options.await_ready()).await;
     let mut holder = proxy.connect().await;
     let lock = granted(&holder.call(&["RLOCK", "job", "18000", "SESSION"]).await);
