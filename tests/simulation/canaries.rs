@@ -107,6 +107,10 @@ pub(crate) enum Canary {
     ProbesOnly,
     /// The server's run id is ignored, so a restart from a snapshot goes unnoticed.
     RunIgnored,
+    /// A server's count of evictions is ignored.
+    EvictionsUncounted,
+    /// The first proxy relies on its first answer from the sentinels or the name server, however old that is.
+    LocationKept,
     /// Jumps of a primary's clock are not detected.
     ClockStepIgnored,
     /// The proxy forgets a primary's clock offset, and any clock jump that it detected, when the
@@ -141,6 +145,10 @@ pub(crate) enum Canary {
     TargetVotesAtOnce,
     /// One source suffices for a refill.
     FewerSourcesThanAMajority,
+    /// Right after a change, the sources of a refill need only cover the quorums of the new members.
+    PreviousMembersIgnored,
+    /// A blocker expires before the records that it stands for.
+    BlockerExpiresEarly,
     /// A tolerated clock step delays no grant.
     GrantNotHeldBack,
     /// `trust_disk` has no effect.
@@ -215,6 +223,10 @@ impl Canary {
             (Self::RecordsNotProlonged, "refill_write") => {
                 ("local ttl, value = ARGV[first],", "local ttl, value = ARGV[first] - 2000,")
             }
+            (Self::BlockerExpiresEarly, "refill_write") => (
+                "if kind == 'prolong' then",
+                "if value:find('^blocked:') then ttl = 1000 end if kind == 'prolong' then",
+            ),
             _ => return source.to_owned(),
         };
         assert_eq!(source.matches(right).count(), 1, "{name} must have `{right}` for {self:?}");

@@ -179,6 +179,7 @@ async fn one_disputed_key_blocks_only_itself() {
         assert!(proxy.command(&["RLOCK", "job", TTL]).await.is_null());
         assert_eq!(proxy.command(&["RBREAK", "job", &holder]).await, Value::Integer(1));
     }
-    let next = Some(granted(&proxy.command(&["RLOCK", "job", TTL]).await).token);
+    let next = Some(granted(&proxy.command(&["RLOCK", "job", "20000"]).await).token);
     eventually(async || set.fleet[0].get("job").await == next, "the next holder to replace the blocker").await;
+    assert!(set.fleet[0].pttl("job").await > 20_000, "a repair keeps the blocker's expiry");
 }

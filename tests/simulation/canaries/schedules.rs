@@ -7,14 +7,15 @@ use redlock_locks::settings::{Quarantine, Refill};
 use super::Canary;
 use crate::clients::{Client, Ending, Kind, Renewal};
 use crate::directed::{HOLDER, ONCE, SESSION, expect, play, rival, story, without};
-use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, P0, P1, PROXIES};
+use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, P0, P1, PROXIES, SENTINELS};
 use crate::oracles::Oracle::{self, Cleanup, Deadline, Exclusion, Fencing, Finality, Keeping, Order, Pauses};
 use crate::schedule::Event::{
-    self, Before, Call, Clog, Cut, Failover, Hold, Isolate, RaiseMaxTtl, Reset, Run, Step, Stop,
+    self, Before, Call, ChangeMembers, Clog, Cut, Failover, FillMemory, Hold, Isolate, RaiseMaxTtl, Reset, Run, Step,
+    Stop,
 };
 use crate::schedule::How::{Clean, Crash, Wipe};
-use crate::schedule::{EVER, Ms, Old, Schedule};
-use crate::server::Disk;
+use crate::schedule::{Discovery, EVER, Ms, Old, Schedule};
+use crate::server::{Disk, Eviction};
 use crate::world::{World, run};
 
 const OWNER: Client = Client { owner: Some(1), ..HOLDER };
@@ -288,6 +289,40 @@ fn a_marker_from_a_snapshot_or_on_a_replaced_server_is_not_trusted() {
         (4_600, Call(C, "DEL lock#0")),
     ];
     Canary::IncarnationsHidden.breaks(Exclusion, &short(replaced));
+}
+
+#[test]
+fn an_eviction_is_noticed() {
+    let evictions = (100..110).map(|at| (at, FillMemory(A, 0)));
+    let evicted = on_two(HOLDER, [rival(200)]).and(evictions).with(|it| it.eviction = Eviction::Volatile);
+    Canary::EvictionsUncounted.breaks(Exclusion, &evicted);
+}
+
+/// All members are replaced. The first proxy still reaches the old servers, and none of the new ones.
+#[test]
+fn replaced_servers_stop_voting_when_their_location_is_outdated() {
+    let cut_off = Cut(ABC, ABC.standbys() | SENTINELS | P1, EVER);
+    for (discovery, failover) in [(Discovery::Sentinel, cut_off), (Discovery::Name, Failover(ABC, Old::LivesOn))] {
+        let events = [(0, Run(SESSION)), (90, Cut(P0, ABC.standbys(), EVER)), (100, failover), rival(30_000)];
+        let schedule = Schedule::new(31_000, events).with(|it| (it.max_ttl, it.hides_replicas) = (10_000, true));
+        Canary::LocationKept.breaks(Exclusion, &schedule.with(|it| it.discovery.fill(discovery)));
+    }
+}
+
+/// C has the short record of an attempt whose proxy has died, and B has the holder's. So the refill gives A a blocker.
+#[test]
+fn a_blocker_outlasts_the_records_that_it_stands_for() {
+    let attempt =
+        [(0, Cut(P1, A | B, 200)), (0, Run(Client { proxy: 1, ttl: 9_000, ..ONCE })), (50, Stop(P1, Crash, 200))];
+    let events = [(50, Reset(P1, A | B)), (60, Run(HOLDER)), (300, Call(A, FLUSH)), rival(11_000)];
+    Canary::BlockerExpiresEarly.breaks(Exclusion, &short(attempt).and(events));
+}
+
+/// The lock is on A and C. C leaves the set, and A loses its data.
+#[test]
+fn the_sources_of_a_refill_cover_the_previous_members() {
+    let events = [(0, Run(HOLDER)), (100, Call(B, "DEL lock#0")), (1_000, ChangeMembers(A | B, P1))];
+    Canary::PreviousMembersIgnored.breaks(Exclusion, &short(events).and([(5_000, Call(A, FLUSH)), rival(9_000)]));
 }
 
 #[test]

@@ -18,7 +18,7 @@ const MARKER: &[u8] = b"redlock-proxy:marker";
 const INCARNATIONS: &[u8] = b"redlock-proxy:incarnations";
 const SEAL: &[u8] = b"redlock-proxy:seal";
 
-/// What each connection has read of the proxies' own keys since its last probe.
+/// What each connection has read of the proxies' own keys since its last probe, or has first heard from a sentinel.
 pub(crate) type Memory = BTreeMap<(usize, Vec<u8>), Answer>;
 
 impl Canary {
@@ -26,6 +26,7 @@ impl Canary {
     pub(crate) fn at_server(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {
         self.on_locks(world, id, command)
             .or_else(|| self.on_losses(world, id, command))
+            .or_else(|| self.on_reports(world, id, command))
             .or_else(|| self.on_disks(world, id, command))
     }
 
@@ -79,16 +80,30 @@ impl Canary {
                 let current = world.answer(id, command);
                 Some(world.canary_memory.entry((id, key.to_vec())).or_insert(current).clone())
             }
-            // The schedule has one source, which lacks the lock. So there is nothing to copy.
-            (Self::FewerSourcesThanAMajority, [b"ROLE"]) => {
+            // The schedules have one source, which lacks the lock. So there is nothing to copy.
+            (Self::FewerSourcesThanAMajority | Self::PreviousMembersIgnored, [b"ROLE"]) => {
                 let sources = world.truth.sets[0]
                     .at_least(Standing::Intact)
-                    .filter(|it| it != server && world.reaches(proxy, it));
+                    .filter(|it| it != server && world.truth.sets[0].listed.has(it) && world.reaches(proxy, it));
                 (sources.count() > 0).then(|| end_quarantine_after(world, id, command))
             }
             // In the first one's schedule the record has expired, so again there is nothing to copy.
             (Self::TargetVotesAtOnce | Self::MaxTtlNotWaitedOut, _) if command.name() == "refill_claim" => {
                 Some(end_quarantine_after(world, id, command))
+            }
+            _ => None,
+        }
+    }
+
+    fn on_reports(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {
+        match (self, &command.words[..]) {
+            (Self::EvictionsUncounted, [b"INFO", ..]) => {
+                let Answer::Bulk(info) = world.answer(id, command) else { return None };
+                Some(bulk(String::from_utf8_lossy(&info).replace("evicted_keys:", "evicted_keys:0\r\nignored:")))
+            }
+            (Self::LocationKept, [b"SENTINEL", ..]) if world.network.connections[id].proxy == FIRST_PROXY => {
+                let current = world.answer(id, command);
+                Some(world.canary_memory.entry((usize::MAX, command.words.concat())).or_insert(current).clone())
             }
             _ => None,
         }

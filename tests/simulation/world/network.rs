@@ -16,7 +16,7 @@ use tokio::io::Interest;
 
 use super::{Due, World, sleep, try_with, with};
 use crate::canaries::Canary;
-use crate::hosts::{HOSTS, Host, Hosts, MEMBER_NAMES, twin};
+use crate::hosts::{FIRST_PROXY, HOSTS, Host, Hosts, MEMBER_NAMES, twin};
 use crate::schedule::Ms;
 
 /// The port of the first process.
@@ -261,7 +261,9 @@ impl simulated::Network for Sockets {
         Box::pin(async move {
             sleep(1).await;
             with(|world| {
-                let server = world.route(world.processes[usize::from(port - FIRST_PORT)].host, member);
+                let proxy = world.processes[usize::from(port - FIRST_PORT)].host;
+                let is_kept = world.setup.canary == Some(Canary::LocationKept) && proxy == FIRST_PROXY;
+                let server = if is_kept { member } else { world.route(proxy, member) };
                 let is_up = world.now >= world.network.name_server_down_until;
                 is_up.then(|| vec![(ip(server), port).into()]).ok_or_else(|| io::Error::other("no name server"))
             })
