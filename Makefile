@@ -59,14 +59,25 @@ test-long: export RUST_TEST_THREADS ?= 8
 test-long: setup
 	@status=0; export $(test_environment); \
 	$(quick) --exclude redlock-core --lib -- $(long) || status=1; \
-	$(optimized) $(light:%=--exclude %) --tests || status=1; \
+	$(optimized) $(light:%=--exclude %) --tests -- --skip random_worlds || status=1; \
 	$(optimized) --doc || status=1; \
 	$(optimized) --test suite -- $(long) || status=1; \
 	REDLOCK_SHARING=1 $(optimized) --test suite -- relay:: || status=1; \
 	exit $$status
 
+.PHONY: worlds
+worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (3 min, once built)
+	$(optimized) --test simulation -- random_worlds
+
+# What `test-long` and `fuzz` need, for CI to build while other tests wait for their servers.
+.PHONY: build-long
+build-long:
+	$(optimized) $(light:%=--exclude %) --tests --no-run
+	$(optimized) --test suite --no-run
+	scripts/fuzz 0
+
 .PHONY: test-all
-test-all: test test-long ## `test`, then the long tests, all simulated worlds and the models, optimized (27 min cold)
+test-all: test test-long worlds ## `test`, then the long tests, all simulated worlds and the models, optimized (27 min cold)
 
 .PHONY: interop
 interop: setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)
