@@ -419,7 +419,8 @@ fn slow_primary(random: &mut StdRng, timings: &Timings) -> Vec<PlannedFault> {
     let slow = random.random_range(0..PRIMARIES);
     let (at, lasts) = (RECOVERY_TIME, timings.length.saturating_sub(2 * RECOVERY_TIME));
     let fault = |kind, at, lasts, primaries, detail| {
-        let proxies = (0..PROXIES).collect();
+        // One flood at each site, as in the other phases.
+        let proxies = (0..if kind == Kind::Inspectors { SITES } else { PROXIES }).collect();
         PlannedFault { kind, at, lasts, primaries, proxies, wide: false, detail }
     };
     // The onlookers start after the trial has found how many locks can be kept without them.
