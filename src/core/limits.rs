@@ -90,6 +90,8 @@ pub const NODE_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;
 /// The shortest pause in the replies to renewals that counts as a jump in latency. The congestion window keeps queueing
 /// delays well below it.
 pub const RENEWAL_GAP: Duration = Duration::from_millis(100);
+/// This many renewals of session locks may always be in flight.
+pub const FEWEST_RENEWALS: usize = 64;
 /// The time over which the load of renewals is averaged.
 pub const RENEWAL_LOAD_WINDOW: Duration = Duration::from_secs(1);
 /// How often the proxy with a lock's first waiter repeats its notice.

@@ -40,7 +40,7 @@ pub const ADOPTED_BACKOFF: Duration = Duration::from_millis(4);
 
 /// Bounds on the number of renewals of session locks in flight, which follows the congestion windows. The upper one
 /// leaves half of a link's default queue to other commands.
-pub const RENEWALS_IN_FLIGHT: RangeInclusive<usize> = 64..=32_768;
+pub const RENEWALS_IN_FLIGHT: RangeInclusive<usize> = FEWEST_RENEWALS..=32_768;
 /// Number of timers or verdicts that the renewal task handles before it yields.
 pub const RENEWALS_PER_YIELD: usize = 1_024;
 /// Number of lost session locks that are logged individually within `LOSS_LOG_INTERVAL`. One line counts the rest.

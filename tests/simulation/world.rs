@@ -81,7 +81,7 @@ pub(crate) struct Condition {
     pub(crate) disk_full_until: Ms,
     pub(crate) memory_full_until: Ms,
     /// When it will have run all requests so far, in microseconds.
-    idle_at: u64,
+    pub(crate) idle_at: u64,
 }
 
 enum Due {

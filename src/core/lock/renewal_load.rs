@@ -3,12 +3,21 @@
 //! Both make renewals queue, but need opposite remedies. Overloaded primaries keep replying promptly, because the
 //! congestion window keeps their queues short, and must get no further locks. A jump in latency shows as a gap in the
 //! replies. It needs more renewals in flight, sooner than the window could learn that at one step per round trip.
+//!
+//! The window can be wrong in both directions. Delays that this proxy has not caused, as on a busy machine, shrink it,
+//! and a queue that it has measured as part of the path enlarges it. Where that would cost locks, the renewals' own
+//! latency sets their number.
 
 use core::time::Duration;
 
 use super::bounds::SafetyBounds;
+use super::renewal::is_late;
 use super::time::Moment;
-use crate::limits::{RENEWAL_GAP, RENEWAL_LOAD_WINDOW};
+use crate::limits::{FEWEST_RENEWALS, RENEWAL_GAP, RENEWAL_LOAD_WINDOW};
+
+/// The latency up to which late renewals may lengthen the primaries' queues. Other commands still meet their default
+/// timeout behind that.
+const PROMPT: Duration = Duration::from_millis(300);
 
 /// The recent history of a proxy's renewals.
 #[derive(Debug, Clone)]
@@ -26,6 +35,12 @@ pub struct RenewalLoad {
     /// The latency that gaps have revealed. Queueing cannot raise it, and any faster reply lowers it.
     delay: Duration,
     latency: Duration,
+    /// The latest start of a successful renewal. Those that it has overtaken wait for a slow member, and so do not show
+    /// the latency of the others.
+    newest: Moment,
+    in_flight: usize,
+    /// The [limit](Self::limit), in halves of a renewal.
+    halves: Option<usize>,
 }
 
 impl RenewalLoad {
@@ -40,6 +55,9 @@ impl RenewalLoad {
             waiting_since: None,
             delay: zero,
             latency: zero,
+            newest: now,
+            in_flight: 0,
+            halves: None,
         }
     }
 
@@ -52,22 +70,48 @@ impl RenewalLoad {
         self.saturated = self.saturated.mul_f64(1.0 - weight) + sample.mul_f64(weight);
         self.successes *= 1.0 - weight;
         self.updated = now;
+        self.in_flight = in_flight;
         self.has_backlog = queued > 0;
         self.waiting_since = (in_flight > 0).then(|| self.waiting_since.unwrap_or(now));
     }
 
     pub fn handle_success(&mut self, started: Moment, now: Moment) {
         self.successes += 1.0;
-        self.latency = now.since(started);
-        let delay = self.delay(now).min(self.latency);
-        // Latency that no gap explains is queueing, which more renewals in flight would only add to.
-        self.delay = if self.latency > 2 * delay { Duration::ZERO } else { delay };
+        if started >= self.newest {
+            (self.newest, self.latency) = (started, now.since(started));
+            let delay = self.delay(now).min(self.latency);
+            // Latency that no gap explains is queueing, which more renewals in flight would only add to.
+            self.delay = if self.latency > 2 * delay { Duration::ZERO } else { delay };
+        }
         self.waiting_since = Some(now);
+    }
+
+    /// Adjusts the [limit](Self::limit) after the success of a lock that had this much validity `left`.
+    ///
+    /// While renewals are late and replies are prompt, it grows by half in each round trip. While they queue for long,
+    /// no finished renewal is replaced.
+    pub fn adapt_limit(&mut self, ttl: Duration, left: Duration) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        let (current, tolerable) = (2 * self.in_flight, ttl / 8);
+        if !self.has_backlog {
+            self.halves = None;
+        } else if self.latency > tolerable && self.delay.is_zero() {
+            self.halves = Some(self.halves.unwrap_or(current).min(current));
+        } else if is_late(ttl, left) && self.latency < tolerable.min(PROMPT) {
+            self.halves = Some(self.halves.unwrap_or(current).max(2 * FEWEST_RENEWALS) + 1);
+        }
+    }
+
+    /// Returns the number of renewals in flight that replaces the congestion window, until the backlog is gone.
+    pub fn limit(&self) -> Option<usize> {
+        self.halves.map(|halves| halves / 2)
     }
 
     /// Returns the latency for which renewals must be sent beyond the congestion window.
     pub fn delay(&self, now: Moment) -> Duration {
-        let gap = self.waiting_since.map(|since| now.since(since));
+        // An overloaded primary replies in batches. Taking its gaps for latency would bury it in renewals.
+        let shortest = if self.halves.is_some() { PROMPT } else { RENEWAL_GAP };
+        let gap = self.waiting_since.map(|since| now.since(since)).filter(|gap| *gap >= shortest);
         let significant = gap.into_iter().chain([self.delay]).filter(|delay| *delay >= RENEWAL_GAP);
         significant.max().unwrap_or_default().min(SafetyBounds::ROUND)
     }

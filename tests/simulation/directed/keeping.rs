@@ -100,7 +100,12 @@ fn distant_primaries_are_a_quorum() {
 }
 
 mod load {
-    use super::{ABC, Canary, How, Oracle, SESSION, Schedule, Stop, Throttle, assert_kept_unless, holders, play};
+    use super::{
+        ABC, B, C, Canary, EVER, How, Oracle, PROXIES, SESSION, Schedule, Slow, Stop, Throttle, assert_kept_unless,
+        holders, play,
+    };
+    use crate::hosts::A;
+    use crate::schedule::Event::{Cut, Reset};
 
     /// Returns the numbers of locks that were granted, and lost.
     fn outcome(schedule: Schedule) -> (usize, usize) {
@@ -136,6 +141,38 @@ mod load {
             0..1_000,
         )));
         assert!(held == 6_000 && held - lost > 1_700, "{lost} of {held}");
+    }
+
+    /// The primaries then reply in batches that are over 100 ms apart, which looks like a jump in latency.
+    #[test]
+    fn a_steep_drop_in_capacity_does_not_lose_all_locks() {
+        let schedule =
+            Schedule::new(11_000, [(5_000, Throttle(600))]).and(holders(&[SESSION], 0..2_000, 2_500, 0..1_000));
+        let (held, lost) = outcome(schedule);
+        assert!(held == 2_000 && held - lost > 600, "{lost} of {held}");
+    }
+
+    /// Jitter shrinks the congestion windows, although the primaries are idle.
+    #[test]
+    fn delays_that_the_proxy_has_not_caused_cost_no_lock() {
+        for (round_trip, jitter, more) in [(10, 60, 50), (25, 50, 100)] {
+            let slower = [(5_000, Slow(PROXIES, B | C, more, EVER))];
+            let schedule = Schedule::new(11_000, slower).and(holders(&[SESSION], 0..2_000, 2_500, 0..1_000));
+            let (held, lost) =
+                outcome(schedule.with(|it| (it.round_trip, it.jitter) = ((round_trip, round_trip), jitter)));
+            assert!(lost == 0 && held > 900, "{lost} of {held}");
+        }
+    }
+
+    /// C misses a fifth of the locks, whose renewals then have to wait for A.
+    #[test]
+    fn renewals_that_need_a_slow_member_hold_up_no_others() {
+        for delay in [300, 650] {
+            let faults = [(0, Cut(PROXIES, C, 200)), (190, Reset(PROXIES, C)), (1_000, Slow(PROXIES, A, delay, EVER))];
+            let schedule = Schedule::new(8_000, faults).and(holders(&[SESSION], 0..2_000, 2_500, 0..1_000));
+            let (held, lost) = outcome(schedule.with(|it| (it.round_trip, it.jitter) = ((10, 10), 50)));
+            assert!(lost == 0 && held > 1_500, "{lost} of {held}");
+        }
     }
 
     #[test]

@@ -119,8 +119,10 @@ impl World {
                 format!("  {:?} {what} {}{}", Hosts::one(server), label(value), writer.map(by).unwrap_or_default())
             });
         };
+        // A throttled server runs a command as of its turn. A record that expires before then is not removed early.
+        let turn = now.max(self.conditions[server].idle_at / 1_000);
         let mut removed = Vec::new();
-        for record in lock.records.iter_mut().filter(|record| record.server == server && now < record.until) {
+        for record in lock.records.iter_mut().filter(|record| record.server == server && turn < record.until) {
             let before = record.clone();
             if let Some(same) = tokens.iter().position(|(it, _)| Token::grant_in(it) == Token::grant_in(&before.value))
             {

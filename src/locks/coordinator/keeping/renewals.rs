@@ -63,9 +63,27 @@ pub(crate) fn rate(ttl: Ttl) -> u32 {
 
 /// A renewal that has its verdict.
 struct Renewed {
+    /// Its position in the order in which renewals have started, from 1.
+    number: usize,
     held: Arc<BoundLock>,
     extension: Confirmed,
     verdict: ExtendVerdict,
+}
+
+/// Links are ordered, so a renewal that a later one has overtaken waits only for a slow member, as when its lock is on a
+/// bare majority. It must not hold up the renewals that the other members can decide.
+#[derive(Default)]
+struct Progress {
+    started: usize,
+    /// The highest number among the successes.
+    succeeded: usize,
+}
+
+impl Progress {
+    /// Returns how many of the renewals `in_flight` have not been overtaken.
+    fn pending(&self, in_flight: usize) -> usize {
+        in_flight.min(self.started - self.succeeded)
+    }
 }
 
 impl Coordinator {
@@ -75,6 +93,7 @@ impl Coordinator {
         let mut in_flight = FuturesUnordered::new();
         let mut load = RenewalLoad::new(self.clock.now());
         let mut widening = Widening::new(&self);
+        let mut progress = Progress::default();
         loop {
             let now = self.clock.now();
             for held in self.leases.take_due(now, RENEWALS_PER_YIELD) {
@@ -85,27 +104,31 @@ impl Coordinator {
             // ahead of the second rounds of the reclaims, until all of those time out.
             let delay = Some(load.delay(now)).filter(|it| !it.is_zero() && self.nodes[0].wait().is_none());
             let extra = self.renewals_during(delay.unwrap_or_default());
-            widening.set(extra);
-            let limit = (self.renewal_window() + extra).clamp(*RENEWALS_IN_FLIGHT.start(), *RENEWALS_IN_FLIGHT.end());
+            let window = self.renewal_window();
+            let limit = load.limit().unwrap_or(window) + extra;
+            widening.set(limit.saturating_sub(window).max(extra));
+            let limit = limit.clamp(*RENEWALS_IN_FLIGHT.start(), *RENEWALS_IN_FLIGHT.end());
             let may_start = |until: Moment, in_flight: usize| in_flight < limit || until <= now;
             clock::read_once(|| {
                 for _ in 0..RENEWALS_PER_YIELD {
-                    let Some(first) = queue.first_entry().filter(|it| may_start(it.key().0, in_flight.len())) else {
+                    let Some(first) =
+                        queue.first_entry().filter(|it| may_start(it.key().0, progress.pending(in_flight.len())))
+                    else {
                         break;
                     };
                     let held = first.remove();
                     if let Some((round, until)) = self.catch_panic(&held, || self.on_timer(&held, &load)).flatten() {
-                        in_flight.push(self.renew(held, round, until));
+                        progress.started += 1;
+                        in_flight.push(self.renew(progress.started, held, round, until));
                     }
                 }
             });
-            let next_timer = self.leases.next();
-            load.update(now, in_flight.len(), queue.len() + usize::from(next_timer.is_some_and(|at| at <= now)));
+            let (next_timer, pending) = (self.leases.next(), progress.pending(in_flight.len()));
+            load.update(now, pending, queue.len() + usize::from(next_timer.is_some_and(|at| at <= now)));
             let admissible = load.admissible();
             self.renewals.set_limit(admissible);
 
-            let first =
-                queue.keys().next().map(|(until, _)| if may_start(*until, in_flight.len()) { now } else { *until });
+            let first = queue.keys().next().map(|(until, _)| if may_start(*until, pending) { now } else { *until });
             let is_busy = !in_flight.is_empty() || admissible.is_some();
             let wake = [next_timer, first, is_busy.then(|| now.after(RENEWAL_GAP))].into_iter().flatten().min();
             let pause = wake.map(|at| at.since(self.clock.now()));
@@ -120,7 +143,7 @@ impl Coordinator {
             let further = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
             clock::read_once(|| {
                 for renewed in renewed.into_iter().chain(further.take(RENEWALS_PER_YIELD)) {
-                    self.catch_panic(&renewed.held, || self.apply_verdict(&renewed, &mut load));
+                    self.catch_panic(&renewed.held, || self.apply_verdict(&renewed, &mut load, &mut progress));
                 }
             });
             yield_now().await;
@@ -192,7 +215,13 @@ impl Coordinator {
         None
     }
 
-    async fn renew(self: &Arc<Self>, held: Arc<BoundLock>, round: ExtendRound, until: Moment) -> Renewed {
+    async fn renew(
+        self: &Arc<Self>,
+        number: usize,
+        held: Arc<BoundLock>,
+        round: ExtendRound,
+        until: Moment,
+    ) -> Renewed {
         let first = round.extension();
         let hedge = |pass| {
             let state = held.lock();
@@ -201,15 +230,19 @@ impl Coordinator {
         let decided = AssertUnwindSafe(self.decide_extension(round, until, hedge)).catch_unwind().await;
         let (extension, verdict) =
             decided.map_or((first, ExtendVerdict::NoQuorum), |(round, verdict)| (round.extension(), verdict));
-        Renewed { held, extension, verdict }
+        Renewed { number, held, extension, verdict }
     }
 
-    fn apply_verdict(&self, Renewed { held, extension, verdict }: &Renewed, load: &mut RenewalLoad) {
+    fn apply_verdict(&self, renewed: &Renewed, load: &mut RenewalLoad, progress: &mut Progress) {
+        let Renewed { number, held, extension, verdict } = renewed;
         let now = self.clock.now();
-        if *verdict == ExtendVerdict::Extended {
-            load.handle_success(extension.started, now);
-        }
         let mut state = held.lock();
+        let (ttl, left) = (extension.ttl.as_duration(), state.lease.until().since(now));
+        if *verdict == ExtendVerdict::Extended {
+            progress.succeeded = progress.succeeded.max(*number);
+            load.handle_success(extension.started, now);
+            load.adapt_limit(ttl, left);
+        }
         if !state.lease.is_alive() {
             return;
         }
@@ -221,7 +254,7 @@ impl Coordinator {
             ExtendVerdict::NoQuorum => self.counters.session_renewal_failures.increment(),
             ExtendVerdict::Lost => {}
         }
-        if renewal::is_late(extension.ttl.as_duration(), state.lease.until().since(now)) {
+        if renewal::is_late(ttl, left) {
             self.counters.session_renewals_late.increment();
         }
         let jitter = if *verdict == ExtendVerdict::NoQuorum { self.entropy.jitter() } else { 0 };

@@ -165,7 +165,7 @@ impl Connection {
             return false;
         }
         let waiting = self.backlog.len() + usize::from(self.link.inbox.has_capacity_for_pending());
-        self.window.allowed(waiting, self.link.inbox.windowed(self.pipeline.len()), now) > 0
+        self.window.allowed_with(self.link.inbox.extra(), waiting, self.pipeline.len(), now) > 0
     }
 
     /// Handles a full socket send buffer: moves newly submitted operations to this connection's backlog, where they can
@@ -321,7 +321,7 @@ impl Connection {
             self.window.record_timeout(shortest);
         }
         let waiting = self.backlog.len();
-        let allowed = self.window.allowed(waiting, inbox.windowed(self.pipeline.len()), now);
+        let allowed = self.window.allowed_with(inbox.extra(), waiting, self.pipeline.len(), now);
         // Under congestion, shed new work that would miss its deadline, rather than spend the primary's time on it.
         let mut answered = now;
         if allowed < waiting {

@@ -286,9 +286,9 @@ impl Inbox {
         }
     }
 
-    /// Returns how many of the operations `in_flight` count against the congestion window.
-    pub(crate) fn windowed(&self, in_flight: usize) -> usize {
-        in_flight.saturating_sub(self.extra.load(Ordering::Relaxed))
+    /// Returns how many operations may be in flight beyond the congestion window.
+    pub(crate) fn extra(&self) -> usize {
+        self.extra.load(Ordering::Relaxed)
     }
 
     /// Returns the number of free slots in the link's congestion window, which is negative if the window is exceeded,
@@ -437,8 +437,14 @@ impl Backlog {
     /// Removes and returns the next operation to write.
     pub(crate) fn next(&mut self) -> Option<Queued> {
         self.kept = None;
-        if self.has_priority_work() {
-            return self.first.next();
+        while let Some(queued) = self.first.next() {
+            // Other primaries have decided it. On a link that cannot keep up, such extensions would hold up those that
+            // need this primary.
+            if !matches!(&queued.operation, Operation::Extend(extend) if extend.ticket.is_decided()) {
+                return Some(queued);
+            }
+            self.keys.get_or_insert_default().add(&queued);
+            self.others.push(queued);
         }
         if self.others.length <= 1 {
             self.keys = None;
@@ -498,16 +504,25 @@ impl IntoIterator for Backlog {
 
 /// Counts queued operations by the hash of their key, to keep operations on the same key in order. A collision is
 /// harmless: it only keeps operations on two different keys in order as well.
+///
+/// Repairs and extensions are counted apart, because an extension may overtake them, as one through another proxy
+/// could. Behind them it would lose its priority, and its lock could expire while other extensions fill the window.
 #[derive(Debug, Default)]
 struct BacklogKeys(HashMap<u64, usize, BuildHasherDefault<DefaultHasher>>);
 
 impl BacklogKeys {
     fn name(&self, queued: &Queued) -> u64 {
-        self.0.hasher().hash_one(queued.operation.resource())
+        self.name_as(queued, matches!(queued.operation, Operation::Repair(_) | Operation::Extend(_)))
     }
 
+    fn name_as(&self, queued: &Queued, is_passable: bool) -> u64 {
+        self.0.hasher().hash_one((queued.operation.resource(), is_passable))
+    }
+
+    /// Whether an operation is counted that `queued` must not overtake.
     fn contain(&self, queued: &Queued) -> bool {
-        !self.0.is_empty() && self.0.contains_key(&self.name(queued))
+        let has = |is_passable| self.0.contains_key(&self.name_as(queued, is_passable));
+        !self.0.is_empty() && (has(false) || !matches!(queued.operation, Operation::Extend(_)) && has(true))
     }
 
     fn add(&mut self, queued: &Queued) {

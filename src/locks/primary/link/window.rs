@@ -227,12 +227,20 @@ impl Window {
     /// Returns how many of the `waiting` operations may be written while `unanswered` are in flight. If not all fit,
     /// they go in small batches, so that the primary has work while earlier replies travel back.
     pub(crate) fn allowed(&mut self, waiting: usize, unanswered: usize, now: Instant) -> usize {
-        if waiting <= self.size().saturating_sub(unanswered) {
+        self.allowed_with(0, waiting, unanswered, now)
+    }
+
+    /// Like [`allowed`](Self::allowed), for a window with `extra` slots. Its batches grow with it, or the commands that
+    /// end each batch would take much of an overloaded primary's time.
+    pub(crate) fn allowed_with(&mut self, extra: usize, waiting: usize, unanswered: usize, now: Instant) -> usize {
+        if waiting <= (self.size() + extra).saturating_sub(unanswered) {
             return waiting;
         }
+        // This may start a probe, which shrinks the window.
         self.limited(now);
-        let batch = BATCH.min(self.size().div_ceil(2));
-        let has_capacity = unanswered == 0 || unanswered + batch <= self.size();
+        let size = self.size() + extra;
+        let batch = BATCH.min(size.div_ceil(2));
+        let has_capacity = unanswered == 0 || unanswered + batch <= size;
         if has_capacity { batch.min(waiting) } else { 0 }
     }
 

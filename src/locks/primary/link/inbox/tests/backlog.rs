@@ -3,8 +3,8 @@ use bytes::Bytes;
 use super::*;
 use proptest::prelude::*;
 
-use crate::lock::{Moment, Resource, Token};
-use crate::primary::operation::{Announce, Release};
+use crate::lock::{Moment, RepairStep, Resource, Token};
+use crate::primary::operation::{Announce, Extend, Release, Repair};
 
 fn announced(name: &'static str, deadline: Option<Instant>) -> Queued {
     let resource = Resource::new(Bytes::from_static(name.as_bytes()), 64).expect("a name");
@@ -58,6 +58,29 @@ fn releases_have_priority_under_congestion() {
     assert_eq!(names(std::iter::from_fn(|| backlog.next())), "befcdced");
     backlog.fill(|queue| queue.extend([announced("a", None), released("b")]));
     assert_eq!(names(backlog), "ab");
+}
+
+fn extended(name: &'static str, is_decided: bool) -> Queued {
+    let Operation::Release(Release { resource, token, .. }) = released(name).operation else { panic!("a release") };
+    let ballot = Arc::new(Recorder(Mutex::new(vec![None; usize::from(is_decided)])));
+    let ttl = Ttl::from_millis(1_000).expect("a ttl");
+    Queued::unawaited(Extend { resource, token, ttl, ticket: ballot.ticket() }.into())
+}
+
+#[test]
+fn a_decided_extension_loses_its_priority() {
+    let mut backlog = Backlog::default();
+    backlog.fill(|queue| queue.extend([announced("a", None), extended("b", true), extended("c", false)]));
+    backlog.sort();
+    assert_eq!(names(backlog.next()), "c");
+
+    // The lock's repair and release stay behind it, but its next extension does not.
+    let Operation::Release(Release { resource, token, .. }) = released("b").operation else { panic!("a release") };
+    let ticket = Arc::new(Recorder::default()).ticket();
+    let repair = Queued::unawaited(Repair { resource, token, step: RepairStep::Read, id: 0, ticket }.into());
+    backlog.fill(|queue| queue.extend([repair, extended("b", false), released("b")]));
+    assert!(matches!(backlog.next().map(|queued| queued.operation), Some(Operation::Extend(_))));
+    assert_eq!(names(std::iter::from_fn(|| backlog.next())), "abbb");
 }
 
 proptest! {
