@@ -85,6 +85,7 @@ async fn inject_one(rig: &Rig, record: &Arc<Record>, fault: PlannedFault) {
         }
         Target::Links if fault.kind == Kind::SlowForMinutes => {
             let holders = Holders::take(rig, record, MANY_LOCKS).await;
+            holders.await_repairs(rig, record).await;
             fault_index = record.fault_started(fault.clone());
             fault_links(rig, &fault).await;
             holders.release_and_judge(record, "one primary was slow").await;

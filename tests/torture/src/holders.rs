@@ -2,19 +2,23 @@
 //!
 //! They are held while a single primary is slow or fails over, and nothing else fails, so none may be lost.
 
+use std::iter::once;
 use std::time::Duration;
 
 use support::Value;
 use support::excuses::Excuse;
+use tokio::time::{Instant, sleep};
 
 use crate::clients::LONGEST_TTL;
 use crate::line::{Line, words};
-use crate::plan::LONG_LIVED_PROXY;
+use crate::plan::{LONG_LIVED_PROXY, PRIMARIES};
 use crate::record::Record;
 use crate::rig::Rig;
 use crate::stalls::Stalls;
 
 const CONNECTIONS: usize = 20;
+/// Only guards against a hang.
+const REPAIRS: Duration = Duration::from_secs(30);
 /// Number of session locks per connection while a primary is slow.
 pub(crate) const MANY_LOCKS: usize = 200;
 /// Number of session locks that each holding client keeps through all failovers.
@@ -48,6 +52,23 @@ impl Holders {
             clients.push((line, locks));
         }
         Self { clients, ttl: Duration::from_millis(ttl), stalls }
+    }
+
+    /// Waits until every member has every lock. The burst of requests leaves some on a bare majority, which a slow
+    /// member could be part of.
+    pub(crate) async fn await_repairs(&self, rig: &Rig, record: &Record) {
+        let keys = self.clients.iter().flat_map(|(_, locks)| locks).map(|[key, _]| key.as_str());
+        let exists: Vec<&str> = once("EXISTS").chain(keys).collect();
+        let (all, deadline) = (Value::Integer(i64::try_from(exists.len() - 1).expect("few")), Instant::now() + REPAIRS);
+        for primary in 0..PRIMARIES {
+            let server = rig.servers[rig.server_index(primary)].lock().await;
+            while server.command(&exists).await != all {
+                if Instant::now() > deadline {
+                    return record.report_violation(format!("primary {primary} lacks session locks after {REPAIRS:?}"));
+                }
+                sleep(Duration::from_millis(200)).await;
+            }
+        }
     }
 
     /// Releases all locks. Returns how many were still held, and which were lost.
