@@ -7,7 +7,7 @@ use support::Random;
 use super::{ONCE, expect};
 use crate::canaries::Canary;
 use crate::clients::{Client, Kind};
-use crate::hosts::{A, Hosts, MASTERS, PROXIES};
+use crate::hosts::{A, B, Hosts, MASTERS, P1, PROXIES};
 use crate::oracles::{Lock, Oracle, Reply};
 use crate::schedule::Event::{Cut, DenyNotices, Reset, Run, Slow, Stop};
 use crate::schedule::{EVER, How, Ms, Schedule};
@@ -205,5 +205,24 @@ fn a_waiter_is_granted_over_round_trips_of_seconds() {
         }
         let schedule = sites.schedule.and([(START, Slow(PROXIES, MASTERS, round_trip, EVER))]);
         expect(&schedule, |world| (0..2).all(|request| world.granted_at(request).is_some_and(|at| at < 60_000)));
+    }
+}
+
+/// A release reaches the members while a waiter's first attempt does, so the attempt awaits two that are silent.
+#[test]
+fn a_waiter_keeps_its_place_while_its_first_attempt_is_undecided() {
+    for seed in seeds(WORLDS) {
+        let waiter = Client { wait: LONG_WAIT, ..ONCE };
+        let events = [
+            (START, Run(Client { hold: (1_000, 1_000), ..ONCE })),
+            (START + 950, Cut(P1, A | B, 1_000)),
+            (START + 1_000 + seed % 20, Run(Client { proxy: 1, ..waiter })),
+            (START + 1_120, Run(Client { proxy: 2, ..waiter })),
+        ];
+        let schedule = Schedule::new(START + 4_000, events)
+            .with_proxies(3)
+            .with_settings(|it| it.node_timeout = 500)
+            .with(|it| (it.seed, it.members, it.round_trip) = (seed, 5, (1, 20)));
+        expect(&schedule, |world| is_served(world) && world.granted_at(1) < world.granted_at(2));
     }
 }

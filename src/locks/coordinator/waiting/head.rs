@@ -474,21 +474,24 @@ impl<'a, 'c> HeadWaiter<'a, 'c> {
     }
 
     async fn run_rounds(&mut self, is_first: bool, reserved: usize) -> Decided {
-        let (coordinator, Waiter { request, estimate, .. }) = (self.coordinator, &mut *self.waiter);
-        if let Some(permits) = request.kind.permits() {
-            let mut acquiring =
-                Box::pin(coordinator.acquire_permit(request, (permits, reserved), is_first, self.client));
-            // This takes several rounds, and later requests at other proxies must not overtake meanwhile.
-            if is_first && let Ok(decided) = timeout(coordinator.round_trip() + NOTICE_MARGIN, &mut acquiring).await {
-                return decided;
+        let (coordinator, client, Waiter { request, estimate, .. }) =
+            (self.coordinator, self.client, &mut *self.waiter);
+        let mut deciding = pin!(async {
+            if let Some(permits) = request.kind.permits() {
+                return Box::pin(coordinator.acquire_permit(request, (permits, reserved), is_first, client)).await;
             }
-            self.position.announce();
-            return acquiring.await;
+            let attempt = coordinator.start_attempt(request, AttemptOptions { is_first, wants_ttl: true });
+            let rounds = attempt.keys().map(|key| Arc::clone(&key.round));
+            *estimate = std::mem::take(estimate).renew(rounds, attempt.key.round.window.started);
+            coordinator.decide_late(attempt, client).await
+        });
+        // An attempt can take several rounds, or wait for a silent member. Later requests at other proxies must not
+        // overtake it meanwhile.
+        if is_first && let Ok(decided) = timeout(coordinator.round_trip() + NOTICE_MARGIN, &mut deciding).await {
+            return decided;
         }
-        let attempt = coordinator.start_attempt(request, AttemptOptions { is_first, wants_ttl: true });
-        let rounds = attempt.keys().map(|key| Arc::clone(&key.round));
-        *estimate = std::mem::take(estimate).renew(rounds, attempt.key.round.window.started);
-        coordinator.decide_late(attempt, self.client).await
+        self.position.announce();
+        deciding.await
     }
 }
 
