@@ -183,6 +183,8 @@ pub struct Membership {
     /// Whether any primary has shown that the set was in use. Until then, a new set is indistinguishable from one that lost
     /// all data.
     has_seen_sound: bool,
+    /// When the first member ended the quarantine of a new set, if this proxy saw that. The others follow it shortly.
+    first_sound_at: Option<Moment>,
     /// Set while a reachable member lacks the newest membership record. Every primary whose latest probe was sent
     /// before this time is probed again, because the record may be written on that member only with fresh evidence that
     /// it is not obsolete.
@@ -229,6 +231,7 @@ impl Membership {
             incarnations: Incarnations::default(),
             views: Views::FIRST,
             has_seen_sound: false,
+            first_sound_at: None,
             wants_probes_since: None,
             tolerated: Vec::new(),
             quarantines: 0,
@@ -343,7 +346,7 @@ impl Membership {
     fn record_probe(&mut self, node: NodeId, probe: &Observation) {
         let ClockReading { answered: now, .. } = probe.clock;
         let (rules, newest, peer) = (&self.rules, self.newest.as_ref(), &mut self.peers[node.index()]);
-        let epoch = peer.epoch;
+        let (epoch, was_new) = (peer.epoch, !self.has_seen_sound && peer.is_marked(MarkerState::Forgot));
         // These get a new epoch without a further loss.
         let is_counted = peer.is_half_marked()
             || match peer.standing {
@@ -368,6 +371,9 @@ impl Membership {
                 let is_loss = marker.state == MarkerState::Forgot && peer.epoch != epoch && !is_counted;
                 self.quarantines += u64::from(is_loss && !self.is_beginning(node));
                 self.stored_max_ttl = self.stored_max_ttl.max(Some(marker.max_ttl));
+            }
+            if was_new && peer.is_marked(MarkerState::Sound) {
+                self.first_sound_at = Some(now);
             }
             self.has_seen_sound |= peer.shows_earlier_use();
             self.read_record(node);
@@ -574,7 +580,7 @@ impl Membership {
             Some(it) if !it.is_newcomer_in => (QuarantineReason::NewMember, self.newcomer_in(now) + self.quarantine()),
             _ if peer.memory(now) == Memory::Sound => return NoVoteReason::MembersUnknown,
             Some(_) if peer.voted_at.is_none() => (QuarantineReason::NewMember, left),
-            _ if self.has_seen_sound => (self.reason_of(peer), left),
+            _ if !self.is_in_first_wait(peer) => (self.reason_of(peer), left),
             _ => (QuarantineReason::NewSet, left),
         };
         NoVoteReason::Quarantined(reason, left)

@@ -91,23 +91,32 @@ impl Membership {
             return None;
         }
         let quorum = self.quorum();
-        let mut lefts = Vec::new();
+        let (mut lefts, mut is_new) = (Vec::new(), true);
         for node in quorum.nodes().filter(|node| self.peers[node.index()].is_reachable_and_read()) {
             match self.votes(node, now) {
                 Ok(()) if self.has_lost_majority() => lefts.push(Duration::ZERO),
                 Ok(()) => return None,
-                Err(NoVoteReason::Quarantined(_, left)) if !self.is_beginning(node) => lefts.push(left),
+                Err(NoVoteReason::Quarantined(_, left)) if !self.is_beginning(node) => {
+                    lefts.push(left);
+                    is_new &= self.is_in_first_wait(&self.peers[node.index()]);
+                }
                 Err(_) => {}
             }
         }
         lefts.sort_unstable();
-        let cause = match (self.has_seen_sound, self.rules.at_once) {
-            (true, _) if self.marked_for_grace().next().is_some() => WaitCause::Grace(None),
-            (true, _) => WaitCause::DataLoss,
-            (false, true) => WaitCause::AtOnceTooLate,
-            (false, false) => WaitCause::NewSet,
+        let cause = match (is_new, self.rules.at_once) {
+            _ if self.has_seen_sound && self.marked_for_grace().next().is_some() => WaitCause::Grace(None),
+            (false, _) => WaitCause::DataLoss,
+            (true, true) => WaitCause::AtOnceTooLate,
+            (true, false) => WaitCause::NewSet,
         };
         Some(SetWait { cause, left: *lefts.get(quorum.needed() - 1)? })
+    }
+
+    /// Whether the primary's quarantine began while the set appeared new. It only decides how the wait is reported.
+    pub(super) fn is_in_first_wait(&self, peer: &KnownPrimary) -> bool {
+        let began = peer.epoch.map(|(_, since)| since).filter(|_| peer.is_marked(MarkerState::Forgot));
+        !self.has_seen_sound || began.zip(self.first_sound_at).is_some_and(|(began, first_sound)| began < first_sound)
     }
 
     /// Whether a new set cannot start, because a member that may lack its membership record is not connected.

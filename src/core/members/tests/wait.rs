@@ -51,6 +51,22 @@ fn the_wait_is_reported_for_a_new_set_and_after_a_majority_loss() {
 }
 
 #[test]
+fn a_new_set_is_new_until_its_last_member_votes() {
+    let mut world = waiting(11);
+    while world.votes(0).is_err() {
+        world.pass(Duration::from_millis(100));
+        world.probe_all();
+        let _ = world.batch(0);
+    }
+    assert_eq!((&*world.standings(), world.cause()), ("vqq", Some(WaitCause::NewSet)));
+    assert_eq!(world.reason(1), Some(QuarantineReason::NewSet));
+    world.flush(0);
+    world.flush(1);
+    world.live(1);
+    assert_eq!(world.cause(), Some(WaitCause::DataLoss));
+}
+
+#[test]
 fn restarted_proxies_continue_the_wait() {
     let mut world = waiting(10);
     for _ in 0..5 {
