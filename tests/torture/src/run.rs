@@ -45,10 +45,12 @@ pub(crate) struct RunOptions {
 }
 
 impl RunOptions {
-    /// Returns the number of clients that contend for the locks shared by all workloads. Never zero, because their
-    /// grants are used to measure recovery.
-    fn clients(&self) -> u64 {
+    /// Returns the number of clients that contend for the locks shared by all workloads in this phase. Never zero,
+    /// because their grants are used to measure recovery.
+    fn clients(&self, phase: u64) -> u64 {
         match self.fault_mix {
+            // One of each kind. More would take the CPU from all primaries of a small machine, and only one may be slow.
+            mix if mix.is_slow(phase) => Mode::ALL.len() as u64,
             FaultMix::OnlyAdopted => CLIENTS / 4,
             // Three of each kind. NOQUORUM is judged here, so the clients must not overload the machine.
             FaultMix::OnlyCluster => 3 * Mode::ALL.len() as u64,
@@ -81,7 +83,7 @@ pub(crate) async fn run(run_options: &RunOptions, report: &mut Report) {
     let rig = Arc::new(Rig::start(run_options).await);
     report.setting.server = rig.server_version().await;
     report.setting.topology = rig.topology();
-    report.setting.clients = run_options.clients();
+    report.setting.clients = run_options.clients(0);
     let seen = async {
         record.violation().await;
         // Keep running briefly: the events after a violation help to explain it.
@@ -132,7 +134,7 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
     let (length, quiet) = run_options.lengths(number);
     // The older proxy is upgraded during the second phase, while its clients are running.
     let former = (run_options.former_proxy.is_some() && number < 2).then_some(PROXIES - 1);
-    let (count, seed) = (run_options.clients(), (run_options.seed, number));
+    let (count, seed) = (run_options.clients(number), (run_options.seed, number));
     let (pool, mut clients) = ClientPool::gather(record, &rig.addresses, former, count, rig.refills(), seed);
     let programs = Programs::start(&pool, &mut clients, run_options.program_keys(), rig, seed);
     let witnesses = Witnesses::start(rig, &pool, run_options, number);
