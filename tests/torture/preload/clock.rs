@@ -47,3 +47,14 @@ pub extern "C" fn gettimeofday(time: &mut [i64; 2], _zone: *mut c_void) -> c_int
     time[1] /= 1_000;
     result
 }
+
+/// Replaces the C library's function. Redis takes its start time from it, and would count the offset as uptime.
+#[unsafe(no_mangle)]
+pub extern "C" fn time(seconds: Option<&mut i64>) -> i64 {
+    let mut now = [0; 2];
+    clock_gettime(CLOCK_REALTIME, &mut now);
+    if let Some(seconds) = seconds {
+        *seconds = now[0];
+    }
+    now[0]
+}
