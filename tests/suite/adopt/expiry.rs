@@ -26,7 +26,11 @@ async fn a_release_that_meets_the_expiry_is_no_error() {
     for early_ms in (0..8).cycle().take(64) {
         let key = lock();
         client.call(&["SET", &key, "me", "NX", "PX", "10"]).await;
-        let left_ms = u64::try_from(front.primaries[0].pttl(&key).await).unwrap_or(0);
+        // A primary that was descheduled has stored the record later, and keeps it for longer.
+        let mut left_ms = 0;
+        for primary in front.primaries.iter() {
+            left_ms = left_ms.max(u64::try_from(primary.pttl(&key).await).unwrap_or(0));
+        }
         tokio::time::sleep(Duration::from_millis(left_ms.saturating_sub(early_ms))).await;
         let reply = client.call(&["EVAL", RELEASE, "1", &key, "me"]).await;
         assert!(matches!(reply, Value::Integer(0 | 1)), "{reply:?}");
