@@ -16,15 +16,14 @@ use support::{
     Cluster, ClusterOptions, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, run_program, tag_for,
 };
 
-use crate::common::{Lock, PATIENT_MS, PROXY, admin_address, get, granted, settled, start, voters};
+use crate::common::{Lock, PATIENT_TIMEOUTS, PROXY, admin_address, get, granted, settled, start, voters};
 
 const DAY: &str = "86400000";
 /// The Redis Cluster hash slots that the proxy uses by default as its three primaries.
 const SLOTS: [u16; 3] = [2730, 8192, 13653];
 
 pub(crate) fn options(seeds: impl IntoIterator<Item = String>) -> ProxyOptions {
-    let times = [("node_timeout_ms", PATIENT_MS), ("connect_timeout_ms", 5_000), ("silence_timeout_ms", 60_000)];
-    ProxyOptions::cluster(seeds).set_all(&times).set("probe_interval_ms", 100).set("max_ttl_ms", DAY)
+    ProxyOptions::cluster(seeds).set_all(&PATIENT_TIMEOUTS).set("probe_interval_ms", 100).set("max_ttl_ms", DAY)
 }
 
 /// Starts a Redis Cluster without replicas, with a `cluster-node-timeout` that a busy machine does not exceed.
@@ -140,13 +139,16 @@ async fn slot_shard_and_node_are_shown() {
 async fn run_takes_its_lock_directly_from_the_cluster() {
     let cluster = masters(Kind::any(), 3).await;
     let proxy = start(options(cluster.seeds())).await;
-    let (seed, timeout) = (cluster.address(2), format!("node_timeout_ms={PATIENT_MS}"));
-    let direct = ["run", "--cluster", &seed, "--set", "silence_timeout_ms=60000", "--set", &timeout];
-    let run = async || run_program(PROXY, &[&direct[..], &["job", "--", "true"]].concat(), &[]).await;
+    let seed = cluster.address(2);
+    let timeouts = PATIENT_TIMEOUTS.map(|(key, ms)| format!("--set={key}={ms}"));
+    let mut arguments = vec!["run", "--cluster", &seed];
+    arguments.extend(timeouts.iter().map(String::as_str).chain(["job", "--", "true"]));
+    let run = async || run_program(PROXY, &arguments, &[]).await;
     let output = run().await;
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     hold(&proxy, "job").await;
-    assert_eq!(run().await.status.code(), Some(75));
+    let output = run().await;
+    assert_eq!(output.status.code(), Some(75), "{output:?}");
 }
 
 #[tokio::test]

@@ -30,8 +30,8 @@ pub(crate) use descriptors::{need_descriptors, with_descriptors};
 pub(crate) use http::{Page, admin_address, get, get_until, request};
 pub(crate) use locks::{LONGEST_TTL, Lock, RAISE_MAX_TTL, drift, granted, reasons, take, take_with_retries};
 pub(crate) use proxies::{
-    HEAVY, PATIENT_MS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3, settled, start, timed,
-    voters,
+    HEAVY, PATIENT_MS, PATIENT_TIMEOUTS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3,
+    settled, start, timed, voters,
 };
 pub(crate) use records::{a_quorum_holds, every_primary_holds, no_primary_holds, occupy, outlive};
 pub(crate) use rigs::{Rig, SharedRig, every_rig, relays, three_and_five};

@@ -20,6 +20,10 @@ pub(crate) fn former() -> PathBuf {
 /// The `node_timeout_ms` for tests that must not time out.
 pub(crate) const PATIENT_MS: u64 = 6_000;
 
+/// The timeouts of [`patient`], for proxies and jobs that are configured in another way.
+pub(crate) const PATIENT_TIMEOUTS: [(&str, u64); 3] =
+    [("node_timeout_ms", PATIENT_MS), ("silence_timeout_ms", 60_000), ("connect_timeout_ms", 5_000)];
+
 /// Half of the node timeout that most tests configure. A reply that arrives within this time shows that the proxy did
 /// not wait for an unresponsive primary.
 pub(crate) const PROMPT: Duration = Duration::from_millis(PATIENT_MS / 2);
@@ -29,8 +33,7 @@ pub(crate) const PROMPT: Duration = Duration::from_millis(PATIENT_MS / 2);
 /// Load from other tests must not trigger a timeout that is unrelated to the current test. A test of timeouts overrides
 /// these settings.
 pub(crate) fn patient<A: Into<String>>(primaries: impl IntoIterator<Item = A>) -> ProxyOptions {
-    let patience = [("node_timeout_ms", PATIENT_MS), ("silence_timeout_ms", 60_000), ("connect_timeout_ms", 5_000)];
-    ProxyOptions::new(primaries).set_all(&patience)
+    ProxyOptions::new(primaries).set_all(&PATIENT_TIMEOUTS)
 }
 
 /// Serializes the tests in which a debug build uses a whole core. Run concurrently, they would starve each other.
