@@ -116,6 +116,26 @@ async fn a_key_after_large_values_is_seen_or_the_request_refused() {
     assert!(!upstream.exists(&key).await);
 }
 
+/// Checking the later keys would limit bulk loads to `limits.request_bytes`, which no release has done.
+#[tokio::test]
+async fn only_the_first_key_of_a_modules_command_is_checked() {
+    let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
+    let (key, document) = (lock(), format!("\"{}\"", "v".repeat(2_000_000)));
+    assert_eq!(take(&proxy, &key, "me").await, Value::ok());
+    assert!(proxy.command(&["JSON.MSET", &key, "$", "1"]).await.is_error_with("ERR JSON.MSET is not run"));
+    let relayed: [&[&str]; 3] = [
+        &["JSON.MSET", "large", "$", &document, "small", "$", "1"],
+        &["JSON.MGET", "small", &key, "$"],
+        &["JSON.MSET", "small", "$", "2", &key, "$", "3"],
+    ];
+    for command in relayed {
+        // A server without the module answers with its own error.
+        assert_eq!(proxy.command(command).await, upstream.command(command).await);
+    }
+    assert_eq!(proxy.command(&["GET", &key]).await, Value::bulk("me"));
+    assert!(take(&proxy, &key, "rival").await.is_null());
+}
+
 #[tokio::test]
 async fn lock_code_that_is_not_adopted_is_shown() {
     let Front { upstream: _upstream, proxy, .. } = Front::start(Kind::any()).await;
