@@ -153,16 +153,17 @@ impl Process {
         let inode = |target: PathBuf| Some(target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned());
         let own: Vec<_> = descriptors.flatten().filter_map(|entry| inode(fs::read_link(entry.path()).ok()?)).collect();
         let suffix = format!(":{port:04X}");
-        let is_listener = |line: String| {
+        let is_own = |line: String| {
             // Number, local address, remote address, state, queues, timer, retransmits, user, timeout, inode.
             let fields: Vec<&str> = line.split_whitespace().collect();
-            matches!(fields[..], [_, local, _, LISTENING, _, _, _, _, _, inode, ..]
+            matches!(fields[..], [_, local, _, _, _, _, _, _, _, inode, ..]
                 if local.ends_with(&suffix) && own.iter().any(|own| own == inode))
         };
-        // Listeners come first, so stop at the first match. Reading the whole table takes the kernel 10 ms or more,
-        // which would disturb latency measurements.
+        // Listeners come first, so stop after them. Beside a test with thousands of connections, reading the whole
+        // table blocks the caller's runtime for seconds, in which its clients renew no lock.
         let sockets = BufReader::new(fs::File::open("/proc/net/tcp").expect("/proc is mounted"));
-        !own.is_empty() && sockets.lines().map_while(Result::ok).any(is_listener)
+        let rows = sockets.lines().skip(1).map_while(Result::ok);
+        !own.is_empty() && rows.take_while(|row| row.split_whitespace().nth(3) == Some(LISTENING)).any(is_own)
     }
 
     /// Returns the current resource usage; panics if the process has exited.
