@@ -112,11 +112,12 @@ upgrade: ## the upgrade tests against each earlier release, built from its commi
 	  $(test_environment) REDLOCK_FORMER=$$former $(optimized) --test suite -- upgrade || exit 1; \
 	done
 
+# That suite includes the long tests, which need the optimized binary of `test-long`.
 .PHONY: compatibility
-compatibility: setup ## the previous release's own tests and packages against this build (15 min cold); ONLY=suite|packages
+compatibility: setup ## the previous release's own tests and packages against this build (30 min cold); ONLY=suite|packages
 	@scripts/tools interop
-	$(CARGO) build --locked --bin redlock-proxy
-	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/debug/redlock-proxy" $(ONLY)
+	$(optimized) --test suite --no-run
+	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/optimized/redlock-proxy" $(ONLY)
 
 .PHONY: torture
 torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
