@@ -1,6 +1,48 @@
-//! The build scripts: which test failures CI retries, and how a release is linked.
+//! The build scripts: what fails CI, which test failures it retries, and how a release is linked.
 
 use std::process::Command;
+
+use support::{TIMEOUT, eventually, write_script};
+
+/// Runs `.ci/steps` with stand-ins for the programs that it calls, of which `make` runs the shell code `prebuild` for
+/// the background build, and fails for the target `failing`. Returns whether CI has passed, and its summary.
+async fn run_steps(prebuild: &str, failing: &str) -> (bool, String) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let make = format!(
+        r#"case "$*" in *build-long) exec flock lock sh -c 'touch started; {prebuild}' ;; *{failing}) exit 1 ;; esac"#
+    );
+    for (name, code) in [
+        ("bin/make", make.as_str()),
+        // At idle priority, the other tests would starve the stand-in.
+        ("bin/chrt", r#"shift 2; exec "$@""#),
+        ("scripts/tools", "for _ in $(seq 600); do [ -e started ] && exit; sleep 0.05; done; exit 1"),
+        (".ci/tests", ""),
+        (".ci/failures", ""),
+    ] {
+        let path = folder.path().join(name);
+        std::fs::create_dir_all(path.parent().expect("it is in a folder")).expect("a folder");
+        write_script(&path, &format!("#!/bin/sh\n{code}\n"));
+    }
+    let mut steps = tokio::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/steps"));
+    steps.current_dir(&folder).env_clear().env("PATH", "bin:/usr/bin:/bin").kill_on_drop(true);
+    let output = tokio::time::timeout(TIMEOUT, steps.output()).await.expect("CI ends").expect("it runs");
+
+    let mut lock = Command::new("flock");
+    lock.current_dir(&folder).args(["--nonblock", "lock", "true"]);
+    eventually(async || lock.status().expect("flock runs").success(), "the background build to end").await;
+    let printed = String::from_utf8_lossy(&output.stdout);
+    (output.status.success(), printed.split_once("== summary\n").expect("a summary").1.to_owned())
+}
+
+#[tokio::test]
+async fn steps_fail_ci_but_the_background_build_does_not() {
+    for prebuild in ["sleep 120", "exit 1"] {
+        let (passed, summary) = run_steps(prebuild, "none").await;
+        assert!(passed, "{prebuild}: {summary}");
+    }
+    let (passed, summary) = run_steps("sleep 120", "worlds").await;
+    assert!(!passed && summary.contains("worlds      FAILED") && summary.ends_with(" 1 failed\n"), "{summary}");
+}
 
 /// Runs the CI script `.ci/too-slow` on a fake `cargo test` log that has these `failures`, as (test name, message), and
 /// `programs` test binaries. Returns the tests that the script would retry, or `None` if a slow machine cannot explain
