@@ -69,7 +69,7 @@ test-long: setup
 worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (3 min, once built)
 	$(optimized) --test simulation -- random_worlds
 
-# What `test-long` and `fuzz` need, for CI to build while other tests wait for their servers.
+# What `test-long`, `worlds` and `fuzz` need, for CI to build while other tests wait for their servers.
 .PHONY: build-long
 build-long:
 	$(optimized) $(light:%=--exclude %) --tests --no-run
@@ -79,11 +79,14 @@ build-long:
 .PHONY: test-all
 test-all: test test-long worlds ## `test`, then the long tests, all simulated worlds and the models, optimized (27 min cold)
 
+# The Rust example calls cargo, which would inherit the variables of `cargo run`. Since ring's build script watches
+# those, ring and all its dependents would be rebuilt, and then once more by the next build.
 .PHONY: interop
 interop: setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy
-	$(test_environment) RSLOCK_PROFILE=dev $(CARGO) run --locked --package interop -- $(ONLY)
+	$(CARGO) build --locked --package interop --bin interop
+	$(test_environment) RSLOCK_PROFILE=dev "$${CARGO_TARGET_DIR:-target}/debug/interop" $(ONLY)
 	$(if $(ONLY)$(NO_OUTAGE),,$(test_environment) $(CARGO) run --locked --package interop --bin outage)
 
 .PHONY: conformance
