@@ -32,6 +32,9 @@ const CANNOT_BIND: i32 = 69;
 const ACTIVATE: &str = "exec 3<&0 </dev/null; export LISTEN_FDS=1 LISTEN_PID=$$ LISTEN_FDNAMES=redlock; exec \"$@\"";
 
 /// Options for starting a proxy. `REDLOCK_PROXY_*` variables of the test process are not inherited.
+///
+/// The proxy gets four worker threads, since its default on a small machine is one, which hides races.
+/// `set("worker_threads", 0)` restores that default, as a benchmark should.
 #[derive(Debug, Clone, Default)]
 pub struct ProxyOptions {
     primaries: Vec<String>,
@@ -155,6 +158,7 @@ impl ProxyOptions {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("REDLOCK_PROXY_")) {
             command.env_remove(name);
         }
+        command.env("REDLOCK_PROXY_WORKER_THREADS", "4");
         command.envs(self.environment.iter().cloned());
         command.stdout(Stdio::null()).stderr(Stdio::piped());
         command
