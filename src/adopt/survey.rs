@@ -215,7 +215,8 @@ impl RelayedCall<'_> {
 
     /// Returns the verdict on the call if `key` were adopted, and the ttl that it asks for.
     fn judge(&self, key: &[u8], words: &[Bytes]) -> (Verdict, Option<u64>) {
-        let adopt = Adopt { patterns: Arc::new([suggest(key).into()]), ..self.adopt.cloned().unwrap_or_default() };
+        let patterns = Arc::new([suggest(key).into()]);
+        let adopt = Adopt { patterns, pending_count: 0, ..self.adopt.cloned().unwrap_or_default() };
         // A script that is sent with its call must not evict those that clients have loaded.
         let scratch = ScriptTexts::default();
         let has_text = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"eval"));

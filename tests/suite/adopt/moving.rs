@@ -127,6 +127,30 @@ async fn locks_move_at_their_release_once_every_proxy_has_the_pattern() {
 }
 
 #[tokio::test]
+async fn the_printed_settings_work_unedited_for_two_patterns() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let application = async |proxy: &Proxy| {
+        for visits in 1..=20 {
+            for key in [format!("lock:{visits}"), format!("mutex:{visits}")] {
+                assert_eq!(take(proxy, &key, "me").await, Value::ok());
+                assert_eq!(release(proxy, &key, "me").await, Value::Integer(1));
+            }
+            assert!(proxy.command(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "visits"]).await.integer() > 0);
+        }
+    };
+    let before = start(relaying(&fleet)).await;
+    application(&before).await;
+
+    let listed = adopt(&before, "list", 0).await;
+    let (_, settings) = listed.split_once("\n\n").expect("settings");
+    assert!(["adopt_pending", "lock:*", "mutex:*"].iter().all(|text| settings.contains(text)), "{listed}");
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&file, settings).expect("it is writable");
+
+    application(&start(relaying(&fleet).argument("--config").argument(file.path().to_string_lossy())).await).await;
+}
+
+#[tokio::test]
 async fn a_ttl_that_adoption_would_refuse_prevents_the_switch() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(relaying(&fleet).set("adopt_pending", "lock:*,mutex:*")).await;
