@@ -158,10 +158,11 @@ impl Socket {
     pub fn write_and_end(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.set_cork(true)?;
         let written = self.try_write(bytes);
-        match written {
-            Ok(count) if count == bytes.len() => self.shutdown_write()?,
-            _ => self.set_cork(false)?,
-        }
+        // An error here must not hide the write: the peer may have read those bytes.
+        let _ = match written {
+            Ok(count) if count == bytes.len() => self.shutdown_write(),
+            _ => self.set_cork(false),
+        };
         written
     }
 

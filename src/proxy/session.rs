@@ -41,7 +41,7 @@ use tracing::level_filters::LevelFilter;
 pub(crate) use self::accept::accept_loop;
 use self::adopted::Refresh;
 use self::client::{ClientStage, ClientStream, ClientTimer, earlier};
-use self::closing::{Idle, Unconfirmed};
+use self::closing::Idle;
 use self::lock_commands::{
     Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, refuse_while_draining,
 };
@@ -110,9 +110,6 @@ struct Session {
     /// Number of in-flight lock commands with `WAIT`, which may block until their lock is free.
     waiting: usize,
     presence: Arc<ClientPresence>,
-    /// Locks whose grant was written to the client after the client had sent EOF. They are released again if a TCP
-    /// reset then shows that the client was gone, rather than half-closed.
-    unconfirmed: Unconfirmed,
     idle: Idle,
     timer: ClientTimer,
     /// The client's session locks.
@@ -158,7 +155,6 @@ impl Session {
             in_flight: 0,
             waiting: 0,
             presence,
-            unconfirmed: Unconfirmed::default(),
         }
     }
 
@@ -193,6 +189,9 @@ impl Session {
             }
             self.relay();
             self.push_notices();
+            if let Some(time) = self.probe_time() {
+                Box::pin(self.probe(time)).await;
+            }
             self.write();
             self.maintain_upstream();
             if self.is_over() {
@@ -673,20 +672,13 @@ impl Session {
                 Ok(count) => count,
                 Err(error) => return self.lose(&error),
             };
-            let Self { replies, service, unconfirmed, locks, presence, .. } = self;
+            let Self { replies, service, locks, .. } = self;
             replies.wrote(count, |delivered| {
-                let mut hand_over = |grant| {
-                    if presence.has_left() {
-                        unconfirmed.push(grant);
-                    } else {
-                        locks.hand_over(grant);
-                    }
-                };
                 if let LockReply::Granted { grant, read_at } = delivered {
                     service.record_latency(&grant, read_at, now);
-                    hand_over(grant);
+                    locks.hand_over(grant);
                 } else {
-                    delivered.into_grants().for_each(hand_over);
+                    delivered.into_grants().for_each(|grant| locks.hand_over(grant));
                 }
             });
             if count < length {
@@ -797,11 +789,10 @@ impl Session {
         if had_ended && self.client.stage == ClientStage::Open {
             self.locks.stream_ended();
         }
-        self.unconfirmed.withdraw(&self.service);
         self.abort();
     }
 
-    /// Aborts the client's connection: nothing more is written, and locks whose grant the client has not received are
+    /// Aborts the client's connection: nothing more is written, and locks whose grant is not completely written are
     /// released again.
     fn abort(&mut self) {
         self.client.stage = ClientStage::Broken;

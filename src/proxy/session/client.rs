@@ -32,6 +32,15 @@ pub(super) enum ClientStage {
     Broken,
 }
 
+/// The state of the one byte that tests whether a client is still there after its EOF.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Probe {
+    Unsent,
+    /// This byte has been sent, and the next write must skip it.
+    Ahead(u8),
+    Done,
+}
+
 /// A client's socket and its buffered input.
 pub(super) struct ClientStream {
     pub(super) socket: Socket,
@@ -45,6 +54,7 @@ pub(super) struct ClientStream {
     /// closed once the accepted ones have been answered.
     pub(super) is_closing: bool,
     has_received: bool,
+    probe: Probe,
     decoder: RequestDecoder,
 }
 
@@ -57,6 +67,7 @@ impl ClientStream {
             needs_input: true,
             is_closing: false,
             has_received: false,
+            probe: Probe::Unsent,
             decoder: RequestDecoder::default(),
         }
     }
@@ -93,18 +104,45 @@ impl ClientStream {
 
     /// Writes as many bytes as the socket accepts. Returns 0 if the write would block.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.socket.try_write(bytes) {
-            Err(error) if is_temporary(&error) => Ok(0),
-            written => written,
-        }
+        self.write_with(bytes, Socket::try_write)
     }
 
     /// Writes the final bytes and shuts down the write half. If all are accepted, the client receives them together
     /// with EOF.
     pub(super) fn write_and_end(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.socket.write_and_end(bytes) {
-            Err(error) if is_temporary(&error) => Ok(0),
-            written => written,
+        self.write_with(bytes, Socket::write_and_end)
+    }
+
+    /// Writes only the first of `bytes`. The next write must begin with the same byte, and counts it as written.
+    pub(super) fn write_ahead(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.probe = match bytes.first() {
+            Some(&first) if self.write(&[first])? == 1 => Probe::Ahead(first),
+            _ => Probe::Done,
+        };
+        Ok(())
+    }
+
+    pub(super) fn is_probed(&self) -> bool {
+        self.probe != Probe::Unsent
+    }
+
+    fn write_with(
+        &mut self,
+        bytes: &[u8],
+        write: impl FnOnce(&mut Socket, &[u8]) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        let mut unsent = bytes;
+        if let Probe::Ahead(sent) = self.probe {
+            self.probe = Probe::Done;
+            // A grant that has expired meanwhile has become an error reply.
+            unsent =
+                bytes.strip_prefix(&[sent]).ok_or_else(|| io::Error::other("a partly written reply has changed"))?;
+        }
+
+        let skipped = bytes.len() - unsent.len();
+        match write(&mut self.socket, unsent) {
+            Err(error) if is_temporary(&error) => Ok(skipped),
+            written => written.map(|count| skipped + count),
         }
     }
 

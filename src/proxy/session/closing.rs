@@ -5,11 +5,12 @@
 //! while.
 //!
 //! A client that has sent EOF may have half-closed and be waiting for its replies, or it may be gone. The two cases
-//! look alike until the proxy writes something, which the host of a departed client answers with a reset. A lock
-//! granted to such a client is therefore not handed over immediately: it stays [`Unconfirmed`] during the lingering
-//! close, and is withdrawn if the connection is reset.
+//! look alike until the proxy writes something, which the host of a departed client answers with a reset. A reset
+//! after a grant proves nothing, because the client may have read the grant first. So the proxy probes with a single
+//! byte, and withdraws only grants that it has not written when the reset arrives.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -29,33 +30,11 @@ use crate::net::Socket;
 /// Size of the buffer into which discarded input is read.
 const DISCARD_BYTES: usize = 4 * 1024;
 
-/// Locks whose grant was written to a client that had already sent EOF, and so may be gone.
-///
-/// Dropping this value marks them as delivered, so that they stay held: a client that has read its grant relies on the
-/// lock, whatever happens to this task.
-#[derive(Debug, Default)]
-pub(super) struct Unconfirmed(Vec<Grant>);
+/// The longest wait for the reset of a departed client, which takes one round trip.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
-impl Unconfirmed {
-    pub(super) fn push(&mut self, grant: Grant) {
-        self.0.push(grant);
-    }
-
-    /// Releases the locks that were granted after the client's EOF, because a broken connection has shown that the
-    /// client was gone.
-    pub(super) fn withdraw(&mut self, service: &Service) {
-        for grant in self.0.drain(..) {
-            service.counters.rlock_abandoned.increment();
-            drop(grant);
-        }
-    }
-}
-
-impl Drop for Unconfirmed {
-    fn drop(&mut self) {
-        self.0.drain(..).for_each(Grant::hand_over);
-    }
-}
+/// That wait takes at most a grant's validity divided by this.
+const PROBE_VALIDITY_FRACTION: u32 = 10;
 
 impl Service {
     /// Releases the locks that the replies in `undelivered` would have granted, because those replies could not be
@@ -84,6 +63,36 @@ impl Session {
         if interest == Some(Interest::ERROR) {
             let error = self.client.socket.take_error().unwrap_or_else(Some);
             self.lose(&error.unwrap_or_else(|| io::ErrorKind::ConnectionReset.into()));
+        }
+    }
+
+    /// Returns how long to probe the client, if it has sent EOF and the next write would be the first to grant it a lock
+    /// since.
+    pub(super) fn probe_time(&self) -> Option<Duration> {
+        if !self.presence.has_left() || self.client.is_probed() {
+            return None;
+        }
+
+        let now = self.service.clock.now();
+        let grants =
+            self.replies.ready().filter(|reply| matches!(reply, LockReply::Granted { .. } | LockReply::Adopted(_)));
+        let validity = grants.filter_map(|reply| reply.validity(now)).min()?;
+        Some(PROBE_TIMEOUT.min(validity / PROBE_VALIDITY_FRACTION))
+    }
+
+    /// Writes the first byte of the pending replies, and waits for a reset, which makes the next write fail.
+    pub(super) async fn probe(&mut self, time: Duration) {
+        let now = self.service.clock.now();
+        if let Some(stale) = self.replies.take_stale(now) {
+            return self.refresh.start(stale, Arc::clone(&self.service));
+        }
+
+        let written = self.client.write_ahead(self.replies.fill(now));
+        // The grants are encoded again after the wait, with the validity that remains then.
+        self.replies.wrote(0, drop);
+        match written {
+            Ok(()) => drop(timeout(time, self.client.socket.ready(Interest::ERROR)).await),
+            Err(error) => self.lose(&error),
         }
     }
 
@@ -134,14 +143,12 @@ impl Session {
             return;
         }
         let result = match self.client.socket.shutdown_write() {
-            Ok(()) if self.presence.has_left() && self.unconfirmed.0.is_empty() => Ok(()),
-            Ok(()) if self.presence.has_left() => wait_for_reset(&self.client.socket).await,
+            Ok(()) if self.presence.has_left() => Ok(()),
             Ok(()) => self.linger().await,
             Err(error) => Err(error),
         };
         if let Err(error) = &result {
             tracing::debug!(%error, "the client disconnected before its last replies were delivered");
-            self.unconfirmed.withdraw(&self.service);
         }
     }
 
@@ -154,13 +161,6 @@ impl Session {
         }
         timeout(LINGERING_CLOSE, discard(socket)).await.unwrap_or(Ok(()))
     }
-}
-
-/// Waits a while for a TCP reset from a client that has sent EOF. Returns an error if one arrives, which shows that the
-/// client is gone rather than half-closed.
-async fn wait_for_reset(socket: &Socket) -> io::Result<()> {
-    let _ = timeout(LINGERING_CLOSE, socket.ready(Interest::ERROR)).await;
-    socket.take_error()?.map_or(Ok(()), Err)
 }
 
 /// Reads and discards input until EOF.

@@ -335,6 +335,12 @@ impl<T: Timed> ReplyQueue<T> {
         !self.output.is_empty() || self.is_next_settled()
     }
 
+    /// Returns the time-dependent replies that wait for no earlier command.
+    pub(super) fn ready(&self) -> impl Iterator<Item = &T> {
+        let settled = self.queue.iter().map_while(|slot| slot.settled.as_ref());
+        settled.filter_map(|settled| if let Settled::Timed(timed) = settled { Some(timed) } else { None })
+    }
+
     fn is_next_settled(&self) -> bool {
         let settled = self.queue.front().and_then(|slot| slot.settled.as_ref());
         settled.is_some_and(|settled| !matches!(settled, Settled::Nothing))

@@ -103,6 +103,28 @@ async fn half_closed_client_gets_its_replies_and_keeps_its_locks() {
 }
 
 #[tokio::test]
+async fn tcp_reset_withdraws_no_grant_that_the_client_has_read() {
+    let proxy = Proxy::start(|_| {}).await;
+    proxy.primaries.hold();
+    let mut client = proxy.connect().await;
+    client.send("RLOCK a 30000\r\nRLOCK b 30000\r\nRUNLOCK b x\r\n").await;
+    client.half_close().await;
+    proxy.primaries.wait_for("acquire b").await;
+    proxy.wait_for_earlier_events().await;
+
+    // The pending release keeps the connection open.
+    proxy.primaries.answer();
+    proxy.primaries.hold();
+    let token = client.expect_grant().await;
+    client.reset();
+    proxy.wait_for_earlier_events().await;
+
+    proxy.primaries.answer();
+    proxy.wait_until_no_clients().await;
+    assert_eq!(proxy.primaries.records("a"), [&token, &token, &token]);
+}
+
+#[tokio::test]
 async fn the_lock_of_a_client_that_is_gone_is_withdrawn() {
     let proxy = Proxy::start(|_| {}).await;
     proxy.primaries.hold();
