@@ -1,6 +1,7 @@
 //! The graceful shutdown signal.
 //!
-//! When the proxy is told to stop, it drains: it accepts no new connections or locks, and completes the work in flight.
+//! When the proxy is told to stop, it drains: it accepts no new connections, refuses `RLOCK` and `RMLOCK`, and completes
+//! the work in flight.
 //! [`Drain`] is the flag that all components check or await. `server` sets it and enforces `shutdown_grace_ms`.
 
 use std::future::poll_fn;

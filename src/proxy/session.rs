@@ -42,9 +42,7 @@ pub(crate) use self::accept::accept_loop;
 use self::adopted::Refresh;
 use self::client::{ClientStage, ClientStream, ClientTimer, earlier};
 use self::closing::Idle;
-use self::lock_commands::{
-    Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, refuse_while_draining,
-};
+use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
@@ -368,8 +366,9 @@ impl Session {
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());
             }
-            Route::Lock(command) if self.service.drain.has_begun() && command.takes() => {
-                self.reply(&refuse_while_draining(&command));
+            // A drain still grants adopted locks, because their libraries do not retry after an error.
+            Route::Lock(LockCommand::Rlock(_) | LockCommand::Rmlock(_)) if self.service.drain.has_begun() => {
+                self.reply(&shutting_down());
             }
             Route::Lock(LockCommand::Rprimaries) => self.reply(&local::primaries(&self.service.server_view(now))),
             Route::Lock(command) => self.enter(command, now),

@@ -196,22 +196,17 @@ async fn holder_of_a_plain_lock_can_release_it_well_into_the_drain() {
     ended(&proxy).await;
 }
 
-/// During shutdown, a client that polls for a lock gets one error and is then disconnected, so that it reconnects to
+/// During shutdown, a client that polls for a lock gets one refusal and is then disconnected, so that it reconnects to
 /// another proxy, which can grant the lock.
 #[tokio::test]
 async fn polling_client_is_refused_once_and_disconnected() {
     let kind = Kind::any();
     let (fleet, upstream) = (shared(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
     let upstream = upstream.address();
-    let refused_adopted = "TRYAGAIN the proxy is shutting down";
     for (arguments, command, refusal) in [
-        (&[][..], &["RLOCK", "KEY", "30000"][..], REFUSAL),
-        (&["--upstream", &upstream], &["RLOCK", "KEY", "30000"], REFUSAL),
-        (
-            &["--upstream", &upstream, "--set", "adopt=polled*"],
-            &["SET", "KEY", "v", "NX", "PX", "30000"],
-            refused_adopted,
-        ),
+        (&[][..], &["RLOCK", "KEY", "30000"][..], Some(REFUSAL)),
+        (&["--upstream", &upstream], &["RLOCK", "KEY", "30000"], Some(REFUSAL)),
+        (&["--upstream", &upstream, "--set", "adopt=polled*"], &["SET", "KEY", "v", "NX", "PX", "30000"], None),
     ] {
         let options = arguments.iter().fold(patient(fleet.addresses()), |options, word| options.argument(*word));
         let proxy = start(options.set("shutdown_grace_ms", 60_000)).await;
@@ -220,9 +215,31 @@ async fn polling_client_is_refused_once_and_disconnected() {
         assert!(!proxy.command(&command).await.is_null(), "it is free");
         let mut client = proxy.connect().await;
         assert!(client.call(&command).await.is_null());
-        assert_eq!(call_across_sigterm(&proxy, &mut client, &command).await, Value::error(refusal));
+        let reply = call_across_sigterm(&proxy, &mut client, &command).await;
+        assert!(refusal.map_or(reply.is_null(), |error| reply == Value::error(error)), "{reply:?}");
         assert!(client.has_ended(), "{command:?} with {arguments:?}");
         ended(&proxy).await;
+    }
+}
+
+#[tokio::test]
+async fn drain_grants_adopted_and_pending_locks() {
+    let fleet = shared(Kind::any(), 3).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let options = patient(fleet.addresses()).set("upstream", upstream.address()).set("shutdown_grace_ms", 600_000);
+    for setting in ["adopt", "adopt_pending"] {
+        let key = unique_key("drained");
+        let proxy = start(options.clone().set(setting, &key)).await;
+        let other = start(options.clone().set(setting, &key)).await;
+        let take = ["SET", &key, "me", "NX", "PX", "50000"];
+        let mut client = proxy.connect().await;
+        client.call(&["PING"]).await;
+        assert_eq!(call_across_sigterm(&proxy, &mut client, &take).await, Value::ok());
+
+        drop(client);
+        ended(&proxy).await;
+        assert_eq!(other.command(&["GET", &key]).await, Value::bulk("me"));
+        assert_eq!(other.command(&["DEL", &key]).await, Value::Integer(1));
     }
 }
 

@@ -110,8 +110,8 @@ impl Adopted {
         }
     }
 
-    /// Returns whether the request would acquire its lock if that were free. Such requests are rejected during
-    /// shutdown, for example. Always false for an `EXEC`, since its transaction has already begun.
+    /// Returns whether the request would acquire its lock if that were free. Such requests are dropped once
+    /// their client is gone. Always false for an `EXEC`, since its transaction has already begun.
     pub fn takes(&self) -> bool {
         if let Self::Pending(request, _) = self {
             return request.takes();

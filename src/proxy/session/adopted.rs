@@ -179,7 +179,7 @@ fn add(sum: Reply, next: Reply) -> Reply {
 
 /// Builds the error reply for a command that was not served. Client libraries resend it after `TRYAGAIN`, and report
 /// `NOQUORUM` to the application.
-pub(super) fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
+fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
     let reason = reason.to_string();
     let text = if may_be_resent {
         format!("TRYAGAIN {reason}")

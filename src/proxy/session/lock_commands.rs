@@ -18,7 +18,7 @@ use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, adopted, operators};
-use crate::command::adopt::{Adopted, DeferredWrite, KeyChange, LockCode};
+use crate::command::adopt::{Adopted, DeferredWrite, KeyChange};
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
 };
@@ -451,17 +451,6 @@ fn acquired<G>(acquired: Acquired<G>, granted: impl FnOnce(G) -> LockReply) -> S
 /// Returns the error reply to a request for a lock during a drain.
 pub(super) fn shutting_down() -> Reply {
     Reply::Error("ERR the proxy is shutting down".into())
-}
-
-/// Returns the error reply to a request for a lock during a drain. Commands on adopted locks get `TRYAGAIN`, which
-/// client libraries treat as retryable.
-pub(super) fn refuse_while_draining(command: &LockCommand) -> Reply {
-    match command {
-        LockCommand::Adopted(command) => {
-            adopted::failure("the proxy is shutting down", command.codes().iter().all(LockCode::may_be_resent))
-        }
-        _ => shutting_down(),
-    }
 }
 
 /// Returns the shortest of several locks' remaining validities, or `None` if there are none or any has run out (is
