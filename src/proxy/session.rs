@@ -655,6 +655,7 @@ impl Session {
 impl Session {
     /// Writes the replies that are ready, until none is left or the socket would block.
     fn write(&mut self) {
+        self.release_after_quit();
         while self.client.stage != ClientStage::Broken && self.replies.is_ready() {
             let now = self.service.clock.now();
             if let Some(stale) = self.replies.take_stale(now) {

@@ -87,9 +87,9 @@ impl Link {
     pub fn disconnect(&self, reason: &NoVoteReason) {
         self.inbox.disconnect(reason);
         self.settings.write_refusal.clear();
+        self.with_members(|known| known.lost(self.settings.node));
         self.log_no_vote(reason);
         self.tried.send_replace(true);
-        self.with_members(|known| known.lost(self.settings.node));
     }
 
     /// Records `reason`, why there is no connection to the primary, in the status that `INFO` shows. Logs a warning

@@ -176,6 +176,15 @@ impl LockSlots {
 }
 
 impl Session {
+    /// Releases the session locks once all commands before a QUIT have run. This precedes the reply, after which another
+    /// worker thread may serve a request for the same lock.
+    pub(super) fn release_after_quit(&self) {
+        let has_run_all = || self.in_flight == 0 && self.relay.as_ref().is_none_or(|relay| relay.has_run_all());
+        if self.locks.end == ClientEnd::Quit && has_run_all() {
+            self.locks.finish();
+        }
+    }
+
     /// Tells a NOTIFY client of its lost locks and of a shutdown, between two complete replies.
     pub(super) fn push_notices(&mut self) {
         let Some(lock_session) = &self.locks.lock_session else { return };

@@ -3,13 +3,13 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use support::{ByteClient, Kind, Value, eventually, unique_key};
+use support::{ByteClient, Kind, Server, ServerOptions, Value, eventually, shared, unique_key};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use crate::common::{
     LONGEST_TTL, Rig, SESSION_TTL, bind, bound, counted, every_primary_holds, granted, no_primary_holds, none_bound,
-    outlive, quit, releasing_on_close, start,
+    outlive, patient, quit, releasing_on_close, start,
 };
 
 /// Spawns a redis-cli that reads commands from its stdin.
@@ -270,4 +270,26 @@ async fn client_that_holds_a_session_lock_is_not_idle() {
     assert!(holder.is_quiet_for(Duration::from_millis(1)).await);
     assert_eq!(holder.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     holder.expect_eof().await;
+}
+
+#[tokio::test]
+async fn locks_are_free_once_quit_is_answered() {
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let options = patient(shared(Kind::any(), 3).await.addresses());
+    for options in [options.clone(), options.set("upstream", upstream.address())] {
+        let proxy = start(options).await;
+        let mut next = proxy.connect().await;
+        for _ in 0..20 {
+            // The newest lock is released last, so the others widen the race.
+            let keys: Vec<String> = (0..50).map(|_| unique_key("quit")).collect();
+            let mut holder = proxy.connect().await;
+            for key in &keys {
+                holder.send(&["RLOCK", key, LONGEST_TTL, "SESSION"]).await;
+            }
+            granted(&holder.read_replies(keys.len()).await[49]);
+
+            assert_eq!(holder.call(&["QUIT"]).await, Value::ok());
+            granted(&next.call(&["RLOCK", &keys[49], LONGEST_TTL]).await);
+        }
+    }
 }

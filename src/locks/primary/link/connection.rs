@@ -120,8 +120,9 @@ impl Connection {
             link,
             peer,
         };
-        connection.report_status();
+        // Another thread may submit operations as soon as it sees the status.
         connection.link.inbox.open();
+        connection.report_status();
         connection
     }
 

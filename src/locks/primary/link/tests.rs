@@ -1,6 +1,8 @@
-//! Tests that a panic in one link does not affect the others, using scripted servers.
+//! Tests of running links, using scripted servers.
 
-use std::sync::Mutex;
+use std::pin::pin;
+use std::sync::{Mutex, OnceLock};
+use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
 use support::{Action, ScriptedNode};
@@ -64,4 +66,29 @@ async fn panic_affects_only_one_link_which_reconnects() {
     support::eventually(async || primaries.voting() == 3, "the link to come back").await;
     round.ask(&*primaries.nodes()[0]);
     support::eventually(async || round.0.lock().expect("the mutex is not poisoned").len() == 3, "it to answer").await;
+}
+
+/// Observes a primary at the moment of a wake-up, as a task on another thread could.
+struct Observer {
+    primary: Arc<dyn LockNode>,
+    accepts_work: OnceLock<bool>,
+}
+
+impl Wake for Observer {
+    fn wake(self: Arc<Self>) {
+        self.accepts_work.get_or_init(|| self.primary.free_capacity().is_some());
+    }
+}
+
+#[tokio::test]
+async fn a_link_accepts_work_before_it_reports_its_start() {
+    let nodes = [ScriptedNode::start()];
+    let primaries = connect(&nodes);
+    let observer = Arc::new(Observer { primary: primaries.nodes().remove(0), accepts_work: OnceLock::new() });
+    let waker = Waker::from(Arc::clone(&observer));
+    let mut settled = pin!(primaries.settled());
+    assert!(settled.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+    primaries.settled().await;
+    assert_eq!(observer.accepts_work.get(), Some(&true));
 }
