@@ -15,6 +15,8 @@ use std::{fmt, io};
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::{TcpStream, UnixStream};
@@ -136,6 +138,30 @@ impl Socket {
     /// Whether a read may succeed, according to cached readiness. Makes no system call.
     pub fn is_readable(&self) -> bool {
         self.has_pending_input() || on_stream!(self, stream => stream.try_io(Interest::READABLE, || Ok(()))).is_ok()
+    }
+
+    /// Whether the kernel has data, EOF or an error for the next read.
+    ///
+    /// Cached readiness lags until a worker polls for events. A yield does not ensure that: it skips the poll while another
+    /// worker has the I/O driver.
+    pub fn has_unread_input(&self) -> bool {
+        self.has_event(PollFlags::IN)
+    }
+
+    /// Whether the kernel has received the peer's EOF or reset, even behind unread data.
+    pub fn has_peer_closed(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        let closed = PollFlags::RDHUP;
+        #[cfg(not(target_os = "linux"))]
+        let closed = PollFlags::HUP;
+        self.has_event(closed)
+    }
+
+    fn has_event(&self, event: PollFlags) -> bool {
+        let no_wait = Timespec::default();
+        on_stream!(self, stream => {
+            retry_on_intr(|| poll(&mut [PollFd::new(stream, event)], Some(&no_wait))) == Ok(1)
+        }, _ => false)
     }
 
     fn has_pending_input(&self) -> bool {

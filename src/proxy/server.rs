@@ -229,8 +229,6 @@ async fn finish(service: &Service, primaries: &Primaries, mut tasks: JoinSet<()>
     let ended = timeout(grace, async {
         while tasks.join_next().await.is_some() {}
         service.peers.leave();
-        // Lets the links write that notice.
-        tokio::task::yield_now().await;
         primaries.drained().await;
     });
     if ended.await.is_err() {

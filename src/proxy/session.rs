@@ -168,6 +168,7 @@ impl Session {
                 self.finish(completed);
             }
             self.read();
+            self.presence.check(|| self.client.socket.has_peer_closed());
             // After the read, so that a request that was sent after a reload is checked against the new users.
             if self.user_updates.is_pending() {
                 self.reload_users();
@@ -206,6 +207,7 @@ impl Session {
             tokio::select! {
                 biased;
                 completed = commands.next() => self.finish(completed),
+                () = check_wanted(&self.presence) => {}
                 () = ready(&self.client.socket, interest) => self.check_for_loss(interest),
                 () = self.locks.lock_lost() => {}
                 () = upstream::ready(self.relay.as_deref_mut(), self.service.limits.buffer_bytes) => {}
@@ -905,6 +907,11 @@ fn is_handshake(command: LocalCommand) -> bool {
             | Hello
             | Select
     )
+}
+
+/// Completes if a command that has just been polled needs to know whether its client is still connected.
+fn check_wanted(presence: &ClientPresence) -> impl Future<Output = ()> {
+    poll_fn(|_| if presence.wants_check() { Poll::Ready(()) } else { Poll::Pending })
 }
 
 /// Waits until the socket is ready for `interest`, or forever if that is `None`. Errors are ignored here: they surface

@@ -189,8 +189,18 @@ async fn only_records_in_the_owners_format_are_taken_over() {
 /// is never read.
 #[tokio::test]
 async fn no_take_over_after_the_clients_stream_has_ended() {
+    stream_ends_before_the_take_over(&[]).await;
+}
+
+/// A full pipeline keeps the session from reading, so only the kernel knows of the EOF.
+#[tokio::test]
+async fn no_take_over_after_an_eof_that_is_still_unread() {
+    stream_ends_before_the_take_over(&[("limits.pipeline_depth", 1)]).await;
+}
+
+async fn stream_ends_before_the_take_over(settings: &[(&str, u64)]) {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
-    let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
+    let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set_all(settings)).await;
     let own = "me:0123456789abcdef0123456789abcdef01234567";
     for (key, leaves) in [("stays", false), ("leaves", true)] {
         for node in &nodes {

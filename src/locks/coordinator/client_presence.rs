@@ -41,6 +41,8 @@ pub trait Identify: Debug + Send + Sync {
 pub struct ClientPresence {
     client: Option<Arc<dyn Identify>>,
     left: AtomicBool,
+    /// Whether an operation waits for the session to check its socket for EOF.
+    wants_check: AtomicBool,
     wait_cancelled: AtomicBool,
     notify: Notify,
     permit_scan: Mutex<()>,
@@ -92,14 +94,14 @@ impl ClientPresence {
         self.left.load(Ordering::Acquire)
     }
 
-    /// Returns whether the client has disconnected, after letting the session read all input that has arrived so far.
+    /// Returns whether the client has disconnected, after letting the session [check](Self::check) its socket.
     /// Must run in the client's own task.
     ///
     /// A request may have been delayed in a stalled load balancer, with the client's EOF directly behind it. Such a
     /// request must not take over a lock that the client has since acquired through another proxy.
     pub(super) async fn has_left_by_now(&self) -> bool {
-        // The runtime polls for I/O before it resumes a task that yielded. After the second yield, the task has read
-        // its socket.
+        self.wants_check.store(true, Ordering::Relaxed);
+        // A busy session may yield once itself before it gets to the check.
         for _ in 0..2 {
             if self.has_left() {
                 return true;
@@ -109,6 +111,23 @@ impl ClientPresence {
             FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
         }
         self.has_left()
+    }
+
+    /// Whether a [`check`](Self::check) is due. Only the session's own task makes it so, so no wake-up is needed.
+    pub fn wants_check(&self) -> bool {
+        self.wants_check.load(Ordering::Relaxed)
+    }
+
+    /// If an operation has asked for it, records whether the client `has_closed` its connection.
+    pub fn check(&self, has_closed: impl FnOnce() -> bool) {
+        if !self.wants_check() {
+            return;
+        }
+
+        self.wants_check.store(false, Ordering::Relaxed);
+        if has_closed() {
+            self.leave();
+        }
     }
 
     /// Cancels all of this client's current and future waits for a lock, because its connection is about to be closed.

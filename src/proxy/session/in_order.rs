@@ -100,7 +100,7 @@ impl Lobby {
     async fn empty(self: Arc<Self>) {
         let batch = LOBBY_BATCH * tokio::runtime::Handle::current().metrics().num_workers();
         loop {
-            // This resumes once the worker has run out of tasks, and has polled its sockets and timers.
+            // This resumes once the worker has run out of tasks, so that it or another worker can poll for events.
             tokio::task::yield_now().await;
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
             for next in std::iter::from_fn(|| waiting.pop_front()).take(batch) {

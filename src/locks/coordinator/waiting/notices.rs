@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::outsiders::CURRENT_PROXIES;
 use crate::coordinator::Coordinator;
@@ -17,15 +17,18 @@ use crate::lock::{Moment, NodeId, Resource, SafetyBounds};
 use crate::primary::operation::Announce;
 use crate::primary::{Notice, NoticeKind, NoticeReceiver};
 
+/// A timer that is later than this shows a stall. The listeners then get as long to read their sockets.
+const CATCH_UP: Duration = Duration::from_millis(5);
+
 /// Publishes the notices for one lock, until none is left to send. `changed` signals that one is due sooner.
 pub(super) async fn keep_announcing(coordinator: Weak<Coordinator>, resource: Resource, changed: Arc<Notify>) {
     while let Some(coordinator) = coordinator.upgrade() {
         let Some(due) = coordinator.publish_due(&resource) else { return };
-        let pause = due.since(coordinator.clock.now());
+        let deadline = Instant::now() + due.since(coordinator.clock.now());
         drop(coordinator);
-        if timeout(pause, changed.notified()).await.is_err() {
+        if timeout_at(deadline, changed.notified()).await.is_err() && deadline.elapsed() > CATCH_UP {
             // After a stall of this process, the answer to a roll call may be waiting in a socket.
-            tokio::task::yield_now().await;
+            sleep(CATCH_UP).await;
         }
     }
 }

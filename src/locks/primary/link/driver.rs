@@ -236,10 +236,17 @@ fn read(connection: &mut Connection, wire: &mut Wire) -> Result<bool, NoVoteReas
 }
 
 async fn on_timer(connection: &mut Connection, wire: &mut Wire) -> Result<(), NoVoteReason> {
-    // This process may have been paused while replies arrived, so read them before timing anything out. The runtime
-    // polls the sockets when a task yields, but not before it fires timers.
-    yield_now().await;
-    while read(connection, wire)? {}
-    connection.handle_timeout(Instant::now());
+    // This process may have been paused while replies arrived, so read all that arrived by `now` before timing anything
+    // out.
+    let now = Instant::now();
+    loop {
+        while read(connection, wire)? {}
+        if !wire.has_unread_input() {
+            break;
+        }
+        wire.ready(Interest::READABLE).await.map_err(|_| NoVoteReason::ConnectionLost)?;
+    }
+
+    connection.handle_timeout(now);
     Ok(())
 }

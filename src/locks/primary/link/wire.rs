@@ -104,6 +104,11 @@ impl Wire {
         self.0.transport.ready(interest)
     }
 
+    /// See [`Socket::has_unread_input`].
+    pub(crate) fn has_unread_input(&self) -> bool {
+        self.0.transport.socket.has_unread_input()
+    }
+
     /// Writes as much of the connection's output buffer as the socket accepts without blocking.
     pub(crate) fn write(&mut self) -> Result<(), NoVoteReason> {
         self.0.write().map_err(|error| lost(&error))
