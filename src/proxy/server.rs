@@ -134,11 +134,8 @@ impl Server {
         let _reports = start_reports(service.for_admin(&config), &primaries, admin);
 
         let mut shutdown = std::pin::pin!(shutdown);
-        // Let each link make one connection attempt before the first command arrives. Each attempt has its own timeout.
-        // A waiter that came before the subscriptions would miss the other proxies' queues.
-        let settled = primaries.settled().then(|()| primaries.max_ttl_stored()).then(|()| notices.settled());
         tokio::select! {
-            _ = timeout(config.connect_timeout, settled) => {}
+            () = settle(&primaries, &notices, config.connect_timeout) => {}
             () = &mut shutdown => return Ok(()),
         }
         let mut tasks = JoinSet::new();
@@ -183,6 +180,16 @@ impl Server {
         }
         outcome
     }
+}
+
+/// Lets each link make one connection attempt before the first command arrives.
+async fn settle(primaries: &Primaries, notices: &NoticeListeners, connect_timeout: Duration) {
+    // A waiter that came before the subscriptions would miss the other proxies' queues.
+    let everything = primaries.settled().then(|()| primaries.max_ttl_stored()).then(|()| notices.settled());
+    let _ = timeout(connect_timeout, everything).await;
+
+    // Further links to a multi-threaded server begin only during the first one's handshake, with a timeout of their own.
+    let _ = timeout(connect_timeout, primaries.settled()).await;
 }
 
 /// Returns the connections to the upstream's replicas, if a listener uses them.

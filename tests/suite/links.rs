@@ -359,3 +359,18 @@ async fn replies_that_arrive_during_a_freeze_do_not_time_out() {
         assert!(!froze_in_time || !replies.iter().any(Value::is_error), "{replies:?}");
     }
 }
+
+#[tokio::test]
+async fn first_requests_wait_for_every_link_to_a_threaded_server() {
+    let node = scripted();
+    node.set_info("thread_count", "4");
+    // One handshake fits into the timeout, but two in a row do not.
+    node.on("DELEX", Action::delay(Duration::from_millis(2_500)));
+    let proxy =
+        Proxy::start(PROXY, patient([node.address()]).set("connect_timeout_ms", 4_000).set("attempts", 1)).await;
+
+    let mut client = proxy.connect().await;
+    for number in 0..16 {
+        granted(&client.call(&["RLOCK", &format!("job{number}"), LONGEST_TTL]).await);
+    }
+}
