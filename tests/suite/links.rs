@@ -374,3 +374,26 @@ async fn first_requests_wait_for_every_link_to_a_threaded_server() {
         granted(&client.call(&["RLOCK", &format!("job{number}"), LONGEST_TTL]).await);
     }
 }
+
+#[tokio::test]
+async fn a_frozen_proxy_is_unsubscribed_from_dragonfly() {
+    const CLIENTS: &str = "id=901 name=application send-wait-time=60\nid=902 name=redlock-notices\n\
+        id=903 name=redlock-notices send-wait-time=0\nid=904 name=redlock-notices send-wait-time=60\n";
+    let node = scripted();
+    node.set_info("dragonfly_version", "df-v1.40.1");
+    node.on_call("CLIENT", |command| match command.argument(1).as_str() {
+        "LIST" => Action::bytes(format!("${}\r\n{CLIENTS}\r\n", CLIENTS.len())),
+        "KILL" => Action::bytes(":1\r\n"),
+        _ => Action::Execute,
+    });
+    let notice = format!("*3\r\n+message\r\n+channel\r\n$1000\r\n{}\r\n", "x".repeat(1_000));
+    node.once("SUBSCRIBE", Action::bytes(notice.repeat(300)));
+
+    let proxy = start(patient([node.address()])).await;
+    proxy.wait_for_log("does not read its notices").await;
+
+    let commands = node.commands_named("CLIENT");
+    assert!(commands.iter().any(|command| command.argument(2) == "redlock-notices"));
+    let kills = commands.iter().filter(|command| command.argument(1) == "KILL");
+    assert_eq!(kills.map(|kill| kill.argument(3)).collect::<Vec<_>>(), ["904"]);
+}

@@ -8,14 +8,18 @@
 //! An idle subscription looks the same as a dead one, so the `SUBSCRIBE` is repeated at the links' probe interval.
 //! Unlike `PING`, that needs no further ACL permission.
 
+mod stalled;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use futures_util::future::join;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
+use self::stalled::{SUBSCRIBER_NAME, StalledSubscribers};
 use crate::limits::HANDSHAKE_ROUND_TRIPS;
 use crate::primary::link::handshake::NO_NOTICE;
 use crate::primary::link::wire::Wire;
@@ -53,6 +57,7 @@ impl NoticeListeners {
             let listener = NoticeListener {
                 settings: settings.clone(),
                 channel: [&settings.keys.prefix[..], CHANNEL].concat(),
+                stalled: StalledSubscribers::default(),
                 key_bytes,
                 link: Arc::clone(&primary.inboxes[0].status),
                 receiver: Arc::clone(receiver) as Arc<dyn NoticeReceiver>,
@@ -72,6 +77,7 @@ impl NoticeListeners {
 struct NoticeListener {
     settings: Settings,
     channel: Vec<u8>,
+    stalled: StalledSubscribers,
     key_bytes: usize,
     /// Its round trip extends the timeouts, so that a slow primary still delivers notices.
     link: Arc<Status>,
@@ -79,8 +85,12 @@ struct NoticeListener {
 }
 
 impl NoticeListener {
+    async fn run(self, starting: Option<watch::Receiver<()>>) {
+        join(self.stay_subscribed(starting), self.stalled.watch(&self.settings, &self.link)).await;
+    }
+
     /// Subscribes and listens forever, reconnecting with exponential backoff.
-    async fn run(self, mut starting: Option<watch::Receiver<()>>) {
+    async fn stay_subscribed(&self, mut starting: Option<watch::Receiver<()>>) {
         let mut backoff = RECONNECT_BACKOFF;
         let mut is_logged = false;
         loop {
@@ -125,7 +135,12 @@ impl NoticeListener {
     async fn subscribe(&self) -> Result<(Wire, &'static [u8]), NoVoteReason> {
         let subscribe = async {
             let mut wire = Wire::connect(&self.settings).await?;
-            match wire.ask(&[b"SUBSCRIBE", &self.channel]).await? {
+            let set_name: &[&[u8]] = &[b"CLIENT", b"SETNAME", SUBSCRIBER_NAME.as_bytes()];
+            let subscribe: &[&[u8]] = &[b"SUBSCRIBE", &self.channel];
+            wire.pipeline(&[set_name, subscribe]);
+            // A server that refuses the name still delivers notices.
+            wire.answer_to(set_name).await?;
+            match wire.answer_to(subscribe).await? {
                 Answer::Error(error) if needs_shard_channel(&error) => {
                     wire.demand(&[b"SSUBSCRIBE", &self.channel]).await?;
                     Ok((wire, &b"SSUBSCRIBE"[..]))
@@ -163,6 +178,7 @@ impl NoticeListener {
     }
 
     fn on_message(&self, payload: &[u8]) {
+        self.stalled.count_notice(payload.len());
         if payload == NO_NOTICE {
             return;
         }
