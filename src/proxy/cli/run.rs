@@ -39,7 +39,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep, timeout};
 
-use self::command::{descendants, processes};
+use self::command::{descendants, processes, signal_with_group};
 pub(super) use self::keeper::keep;
 use self::keeper::{Order, Report, encode_arguments, send_streams};
 pub use self::options::RunArgs;
@@ -154,6 +154,7 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
         keeper,
         signals,
         history,
+        command: None,
         has_command_ended: false,
         has_notice: false,
     };
@@ -232,6 +233,8 @@ struct Supervision<'a> {
     keeper: KeeperProcess,
     signals: CommandSignals,
     history: SignalHistory,
+    /// The command's process, until it has exited or been killed, after which its ID may be reused.
+    command: Option<Pid>,
     /// Whether the user's command has exited, although some of its descendants are still running.
     has_command_ended: bool,
     /// Whether `run` has already printed a message to the user, such as why the command is being terminated. If so, it
@@ -250,16 +253,19 @@ impl Supervision<'_> {
         let mut kill_at = None;
         loop {
             let now = Clock::System.now();
-            // This deadline is only a fallback: the keeper kills the command earlier.
-            let left = self.until.before(self.times.margin() / 2).since(now);
+            // This deadline is only a fallback: the keeper kills the command earlier. The time for reports precedes it,
+            // since a short ttl has a smaller margin than that.
+            let left = self.until.before(self.times.margin() / 2 + RUN_CATCH_UP).since(now);
             let mut wake = now.after(left.min(RUN_POLL_INTERVAL));
             if left.is_zero() || self.keeper.has_ended {
                 wake = *kill_at.get_or_insert_with(|| now.after(backoff.next_delay()));
                 if now >= wake {
+                    // Kill first: the message may block on a full pipe.
+                    let has_survivors = self.kill_remaining();
                     if !self.has_notice {
                         self.report_keeper_failure("is unresponsive");
                     }
-                    if !self.kill_remaining() {
+                    if !has_survivors {
                         return LOST;
                     }
                     // Back off: a process may belong to another user, or be stuck in the kernel.
@@ -309,7 +315,11 @@ impl Supervision<'_> {
                 self.has_notice = true;
                 print_error(self.run, &text);
             }
-            Report::CommandExited => self.has_command_ended = true,
+            Report::Started { process } => self.command = Some(process),
+            Report::CommandExited => {
+                self.command = None;
+                self.has_command_ended = true;
+            }
             // Stop as well, so that the shell that runs this process in the foreground shows its prompt.
             Report::Stopped if self.has_terminal => stop_this_process(),
             Report::Ended(end) => return Some(end),
@@ -324,7 +334,12 @@ impl Supervision<'_> {
 
     /// Sends SIGKILL to the command and its descendants. This is the fallback for when the keeper has died or stalled.
     /// Returns whether any of them were still running.
-    fn kill_remaining(&self) -> bool {
+    fn kill_remaining(&mut self) -> bool {
+        // Reading the process list can take longer than the lock lasts.
+        if let Some(command) = self.command.take() {
+            signal_with_group(command, Signal::KILL);
+        }
+
         reap();
         // If the keeper has died, its children have been reparented to this process.
         let keeper = self.keeper.process;

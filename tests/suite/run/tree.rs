@@ -12,7 +12,7 @@ use support::{eventually, unique_key};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Ended, another_proxy, ended, lives, output, rig, run, signal};
+use super::{Ended, another_proxy, ended, lives, output, rig, run, signal, written};
 use crate::common::PROXY;
 
 /// A temporary directory with the script `tool`, which appends its events to the file `log`: `begun`, `told`
@@ -208,6 +208,29 @@ async fn stopped_keeper_ends_the_command_in_time() {
     assert_eq!(output(first).await.status, Some(70));
     kill(&keeper, Signal::CONT);
     eventually(async || !lives(&keeper), "the keeper to end").await;
+}
+
+/// The command hides `/proc` in a mount namespace of the job's own, so only a kill that needs no process list reaches it.
+#[tokio::test]
+async fn the_group_is_killed_without_reading_the_process_list() {
+    let rig = rig().await;
+    for stops_keeper in [true, false] {
+        let tools = Tools::new();
+        let script = r#"mount -t tmpfs none /proc || exit; sleep 120 & echo $! > "$0"; wait"#;
+        // Without a terminal, the command gets a process group of its own.
+        let mut command = Command::new("setsid");
+        command.args(["unshare", "--map-root-user", "--mount", PROXY, "run", "--ttl", "2s", &unique_key("run")]);
+        command.args(["sh", "-c", script, &log(&tools)]).env("REDLOCK_PROXY_URL", rig.proxy.address());
+        let mut first = command.stderr(Stdio::null()).kill_on_drop(true).spawn().expect("unshare (util-linux)");
+        let worker = written(&tools.file("log")).await;
+
+        if stops_keeper {
+            kill(&keeper(&first), Signal::STOP);
+        } else {
+            first.kill().await.expect("it runs");
+        }
+        eventually(async || !lives(&worker), "the worker to be killed").await;
+    }
 }
 
 fn log(tools: &Tools) -> String {

@@ -94,6 +94,19 @@ impl CommandTree {
         })
     }
 
+    pub(super) fn process(&self) -> Pid {
+        self.process
+    }
+
+    /// Stops the command's work without waiting for the process list, which is slow to read on a busy machine.
+    pub(super) fn halt(&self) {
+        // Once the command is reaped, its ID may be reused.
+        if !self.has_ended {
+            // SIGKILL would orphan its children in other groups, which would then pass for daemons.
+            signal_with_group(self.process, if self.ignores_daemons { Signal::STOP } else { Signal::KILL });
+        }
+    }
+
     /// Starts `program` alongside the user's command. It is waited for and killed together with that command's
     /// descendants.
     pub(super) fn spawn_companion(&mut self, program: &mut std::process::Command) -> io::Result<()> {
@@ -198,6 +211,13 @@ impl CommandTree {
             }
         }
     }
+}
+
+/// Sends `signal` to `process`, and to the process group that it has founded, if any.
+pub(super) fn signal_with_group(process: Pid, signal: Signal) {
+    // Either may be gone.
+    let _ = kill_process_group(process, signal);
+    let _ = kill_process(process, signal);
 }
 
 fn change(status: WaitStatus) -> Option<CommandChange> {

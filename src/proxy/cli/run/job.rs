@@ -89,6 +89,7 @@ impl<'a> Job<'a> {
     /// Supervises the user's command until it and all its descendants have exited, and terminates them if the lock is
     /// lost or `--timeout` expires. Returns how `run` must exit.
     pub(super) async fn follow(mut self, hold_end: Moment) -> RunEnd {
+        self.report(Report::Started { process: self.command.process() });
         loop {
             self.poll_command();
             let now = Clock::System.now();
@@ -189,6 +190,7 @@ impl<'a> Job<'a> {
     }
 
     fn kill(&mut self) {
+        self.command.halt();
         self.killed = Some(Clock::System.now());
         self.has_reported_stragglers = false;
     }

@@ -249,6 +249,8 @@ pub(super) enum Report {
     Invalid { reason: String },
     /// A message that `run` must show to the user.
     Notice { text: String },
+    /// The user's command has been started as this process.
+    Started { process: Pid },
     /// The user's command was suspended by a job control signal, such as Ctrl-Z.
     Stopped,
     /// The user's command has exited, but some of its descendants are still running.
@@ -307,6 +309,7 @@ impl Report {
             Self::Unavailable { reason } => text("unavailable", reason),
             Self::Invalid { reason } => text("wrong", reason),
             Self::Notice { text: notice } => text("notice", notice),
+            Self::Started { process } => format!("started {}\n", process.as_raw_nonzero()),
             Self::Stopped => "stopped\n".to_owned(),
             Self::CommandExited => "left\n".to_owned(),
             Self::Ended(RunEnd::Status(status)) => format!("ended status {status}\n"),
@@ -328,6 +331,7 @@ impl Report {
             ["unavailable", reason] => Self::Unavailable { reason: text(reason) },
             ["wrong", reason] => Self::Invalid { reason: text(reason) },
             ["notice", notice] => Self::Notice { text: text(notice) },
+            ["started", process] => Self::Started { process: Pid::from_raw(process.parse().ok()?)? },
             ["stopped"] => Self::Stopped,
             ["left"] => Self::CommandExited,
             ["ended", "status", status] => Self::Ended(RunEnd::Status(status.parse().ok()?)),

@@ -22,6 +22,7 @@ fn messages_round_trip() {
         Report::Unavailable { reason: "NOQUORUM 1 of 3; \u{fc}".to_owned() },
         Report::Invalid { reason: "ERR no\r\nrelease".to_owned() },
         Report::Notice { text: "two words".to_owned() },
+        Report::Started { process: Pid::INIT },
         Report::Stopped,
         Report::CommandExited,
         Report::Ended(RunEnd::Status(3)),
