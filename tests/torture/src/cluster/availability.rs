@@ -106,10 +106,6 @@ impl Observed {
             Some("the whole cluster was down")
         } else if !are_others_healthy(&reply.text, &fault.primaries) {
             None
-        } else if ["needed that agree", "needed that accept its number"].iter().any(|end| reply.text.contains(end)) {
-            // A contended lock may be granted by only two members. While one of them is unavailable, the other two
-            // disagree about it, so it cannot be extended, reported as released, or given its fencing number.
-            Some("the lock was on only one of the two other members")
         } else {
             let is_slow = reply.text.contains("NOQUORUM busy") || SLOW.iter().any(|slow| reply.text.contains(slow));
             (is_slow && is_near(&self.overloaded, LAG)).then_some("the machine was overloaded")

@@ -131,11 +131,11 @@ impl Holder {
     /// `deadline` came `lead` before the end of the last validity.
     fn lost(&self, deadline: Duration, lead: Duration, reply: String) -> Fate {
         let patience = match self.way {
-            Way::Rextend | Way::Adopted => Duration::from_millis(250),
+            Way::Rextend => Duration::from_millis(250),
             // A reply has the validity that is left, and `run` counts it from its request. So a delay shortens the
             // validity once, and two renewals must fit into the rest.
             Way::Run => (self.validity().saturating_sub(lead + RETRY_DELAY) / 3).min(LATEST_REPLY),
-            Way::Session | Way::RextendWithin => LATEST_REPLY,
+            Way::Session | Way::RextendWithin | Way::Adopted => LATEST_REPLY,
         };
         let confirmed = (deadline + lead).saturating_sub(self.validity());
         Fate::Lost(Loss { confirmed, deadline, ttl: self.ttl, patience }, reply)

@@ -192,8 +192,7 @@ impl Outages {
         if way == Way::Session && view.restarts.iter().any(|restart| restart.contains(&loss.deadline)) {
             return Ok(Excuse::NOT_RENEWING);
         }
-        let is_impatient = matches!(way, Way::Rextend | Way::Adopted);
-        let loss = &Loss { patience: if is_impatient { self.node_timeout } else { loss.patience }, ..*loss };
+        let loss = &Loss { patience: if way == Way::Rextend { self.node_timeout } else { loss.patience }, ..*loss };
         let mut schedule = Schedule { members: PRIMARIES, margin: margin(loss), impairments: view.absences.clone() };
         schedule.excuse(loss).or_else(|_| {
             schedule.impairments.extend_from_slice(&view.quarantines);

@@ -201,6 +201,15 @@ fn a_returning_proxy_repeats_only_the_quarantine_of_a_loss_without_a_trace() {
 }
 
 #[test]
+fn late_replies_excuse_only_a_plain_rextend() {
+    // A majority answers 550 ms late, which is beyond the node timeout.
+    let slow = outages(&[(Kind::SlowForMinutes, MAJORITY, &[], 3_000..20_000)]);
+    let loss = Loss { confirmed: ms(1_000), deadline: ms(11_000), ttl: ms(10_000), patience: ms(5_000) };
+    assert_eq!(slow.loss(0, Way::Rextend, &loss), Ok(Excuse::NO_MAJORITY));
+    assert!(slow.loss(0, Way::Adopted, &loss).is_err());
+}
+
+#[test]
 fn only_an_interrupted_repair_is_deferred() {
     let loss = Loss { confirmed: ms(8_000), deadline: ms(10_500), ttl: ms(2_500), patience: ms(5_000) };
     let holder = Observed { fates: vec![(0, Way::Session, Fate::Lost(loss, String::new()))], ..Observed::default() };
