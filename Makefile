@@ -123,8 +123,8 @@ compatibility: setup ## the previous release's own tests and packages against th
 	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/optimized/redlock-proxy" $(ONLY)
 
 .PHONY: torture
-torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
-	@scripts/tools redis valkey faketime
+torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
+	@scripts/tools redis valkey faketime python node go
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \
 	  $(SEED:%=--seed %) $(SERVER:%=--server %) $(ONLY:%=--only %) $(FORMER:%=--former-proxy %) \

@@ -13,7 +13,7 @@ use crate::record::{NoQuorum, Record};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The error that [`Line::call`] returns for a broken connection.
-const DISCONNECTED: &str = "DISCONNECTED";
+pub(crate) const DISCONNECTED: &str = "DISCONNECTED";
 
 /// A connection to one proxy.
 #[derive(Debug)]

@@ -12,7 +12,8 @@ use crate::record::Record;
 use crate::score::{Mode, Outcome};
 
 const TAKE: &str = "return redis.call('setnx', KEYS[1], ARGV[1]) == 1 and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
-const EXTEND: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
+pub(crate) const EXTEND: &str =
+    "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
 pub(crate) const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 const HOLDS: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and 1 or 0";
 

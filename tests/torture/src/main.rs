@@ -6,7 +6,8 @@
 //! The clients of [`clients`] run the workloads in [`workloads`]; their [`recorder`] logs the
 //! replies on their [`mod@line`]s. [`recovery`] checks the state after a fault phase; [`record`] holds the
 //! observations, [`score`] counts them, and [`report`] prints them. The clients of [`programs`] have their own adopted
-//! keys and checker, and [`oracles`] checks the guarantees to which faults make exceptions.
+//! keys and checker, and [`oracles`] checks the guarantees to which faults make exceptions. A third of the default
+//! run is [`routine`], in which one failure at a time must harm no client.
 //!
 //! The exit code is 0 if there was no violation. Otherwise it is 1, and the output shows the violation, the events
 //! around it, and how to repeat the run. The seed determines the choices, but their outcome also depends on the
@@ -49,6 +50,7 @@ mod record;
 mod report;
 mod rig;
 mod rolling;
+mod routine;
 mod run;
 mod score;
 mod faults;
@@ -132,6 +134,8 @@ enum Only {
     Crowd,
     /// Twelve distant proxies contend. Every null needs a reason, and no waiter may be overtaken
     Sites,
+    /// One failure at a time, under contended locks of every kind. No client may be harmed
+    Routine,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
@@ -214,6 +218,7 @@ async fn run_and_report(
     options: &RunOptions,
     report: &mut Report,
 ) -> (String, bool) {
+    let span = Duration::from_secs(60 * options.minutes);
     let (findings, has_passed) = match only {
         Some(Only::Keeping) => keeping::run(options, topology).await,
         Some(Only::Reclaim) => reclaim::run(options, false).await,
@@ -222,6 +227,11 @@ async fn run_and_report(
         Some(Only::Pauses) => Box::pin(scenes::run(options)).await,
         Some(Only::Crowd) => crowd::run(options, locks as usize).await,
         Some(Only::Sites) => sites::run(options).await,
+        Some(Only::Routine) => Box::pin(routine::run(options, span)).await,
+        // The routine guarantees are those of this release with its default settings.
+        None if options.settings.is_empty() && options.former_proxy.is_none() => {
+            return Box::pin(run_both_parts(options, span / 3, report)).await;
+        }
         _ => {
             Box::pin(run::run(options, report)).await;
             return (report.markdown(), report.violations.is_empty());
@@ -232,9 +242,25 @@ async fn run_and_report(
     let flags = std::env::var("REDLOCK_TEST_SERVER_ARGUMENTS")
         .map(|flags| format!("- servers: `{flags}`\n"))
         .unwrap_or_default();
-    let title = if matches!(only, Some(Only::Sites)) { "Contention between sites" } else { "Keeping locks" };
+    let title = match only {
+        Some(Only::Sites) => "Contention between sites",
+        Some(Only::Routine) => routine::TITLE,
+        _ => "Keeping locks",
+    };
     let head = format!("# {title}, {date} UTC\n\n**{verdict}.**\n\n- commit: {commit}\n- machine: {machine}\n");
     (format!("{head}- again: `{repeat}`\n{flags}{findings}"), has_passed)
+}
+
+/// Runs the routine part for `span`, and random faults for the rest of the time.
+async fn run_both_parts(options: &RunOptions, span: Duration, report: &mut Report) -> (String, bool) {
+    let (findings, has_passed) = routine::run(options, span).await;
+    let rest = RunOptions { minutes: options.minutes - span.as_secs() / 60, ..options.clone() };
+    run::run(&rest, report).await;
+
+    if !has_passed {
+        report.violations.push(format!("a client was harmed: see \"{}\" below", routine::TITLE));
+    }
+    (format!("{}\n## {}\n\n{findings}", report.markdown(), routine::TITLE), report.violations.is_empty())
 }
 
 /// Runs the test that restarts the primaries one after another under load, with one proxy whose defaults are overridden

@@ -1,0 +1,180 @@
+//! The servers, proxies and network of one round. Each member has a site, and proxy n is at site n, wrapping around.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use support::{Proxy, ProxyOptions, Relay, Server, ServerOptions};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::journal::{Cause, Journal};
+use super::plan::{LONG_TTL, Round};
+use crate::run::RunOptions;
+use crate::stepping::SteppingClock;
+
+pub(super) const PROXIES: usize = 4;
+/// The locks that begin on the upstream, until the operator moves them.
+pub(super) const MOVING: &str = "moving:*";
+/// Only guards against a subcommand that hangs.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) struct Member {
+    pub(super) server: Server,
+    pub(super) clock: SteppingClock,
+    /// One from each proxy, and a last one from `run --primary`.
+    pub(super) routes: Vec<Relay>,
+}
+
+pub(super) struct Deployment<'a> {
+    pub(super) run: &'a RunOptions,
+    pub(super) round: &'a Round,
+    pub(super) journal: &'a Arc<Journal>,
+    pub(super) proxies: Vec<Proxy>,
+    pub(super) proxy_clocks: Vec<SteppingClock>,
+    /// For libraries, which know one address. Each leads to its proxy, or to the next while that one fails.
+    pub(super) balancers: Vec<Relay>,
+    pub(super) members: Vec<Member>,
+    pub(super) upstream: Server,
+    /// A route between sites that never fails, on which R is measured.
+    pub(super) reference: Relay,
+    pub(super) max_ttl: Duration,
+    pub(super) has_moved: bool,
+}
+
+impl<'a> Deployment<'a> {
+    pub(super) async fn start(run: &'a RunOptions, round: &'a Round, journal: &'a Arc<Journal>) -> Self {
+        let upstream = Server::start(run.kind, ServerOptions::default()).await;
+        let mut deployment = Self {
+            run,
+            round,
+            journal,
+            proxies: Vec::new(),
+            proxy_clocks: (0..PROXIES).map(|_| SteppingClock::new()).collect(),
+            balancers: Vec::new(),
+            members: Vec::new(),
+            reference: Relay::start_distant(upstream.address(), round.seed, round.round_trip),
+            upstream,
+            max_ttl: 2 * LONG_TTL,
+            has_moved: false,
+        };
+        for _ in 0..round.members {
+            deployment.add_server().await;
+        }
+
+        for index in 0..PROXIES {
+            let options = deployment.options(index).set("new_set", "at_once").await_ready();
+            let proxy = Proxy::start(&run.proxy, options).await;
+            deployment.balancers.push(Relay::start(proxy.address()));
+            deployment.proxies.push(proxy);
+        }
+        deployment.wait_for_primaries(PROXIES - 1).await.expect("a new set becomes ready");
+        deployment.configure_jobs();
+        deployment
+    }
+
+    /// Starts a server at a new site. Proxies list it from their next start.
+    pub(super) async fn add_server(&mut self) {
+        let (server, clock) = SteppingClock::start(self.run.kind, ServerOptions::default()).await;
+        let route = |proxy| {
+            let is_local = self.site_of(proxy) == self.members.len();
+            let round_trip = if is_local { Duration::ZERO } else { self.round.round_trip };
+            Relay::start_distant(server.address(), self.round.seed, round_trip)
+        };
+        let routes = (0..=PROXIES).map(route).collect();
+        self.members.push(Member { server, clock, routes });
+    }
+
+    /// Returns the addresses of all proxies, beginning with `first`.
+    pub(super) fn addresses(&self, first: usize) -> Vec<String> {
+        self.proxies.iter().cycle().skip(first).take(PROXIES).map(Proxy::address).collect()
+    }
+
+    pub(super) fn site_of(&self, proxy: usize) -> usize {
+        proxy % self.round.members
+    }
+
+    /// Gives the current settings to all later `run --primary` jobs.
+    pub(super) fn configure_jobs(&self) {
+        let mut arguments = self.primaries(PROXIES);
+        arguments.push(format!("--set=max_ttl_ms={}", self.max_ttl.as_millis()));
+        self.journal.entries().direct_arguments = arguments;
+    }
+
+    /// Call this before the proxy fails.
+    pub(super) fn begin_outage(&self, proxy: usize, cause: Cause) {
+        self.journal.begin_outage(proxy, cause);
+        self.balancers[proxy].redirect(self.proxies[(proxy + 1) % PROXIES].address());
+    }
+
+    pub(super) fn end_outages(&self) {
+        for (balancer, proxy) in self.balancers.iter().zip(&self.proxies) {
+            balancer.redirect(proxy.address());
+        }
+        self.journal.end_outages();
+    }
+
+    /// Starts a proxy again, with the current settings.
+    pub(super) async fn start_proxy(&mut self, index: usize) {
+        let options = self.options(index);
+        self.proxies[index].reconfigure(options);
+        self.proxies[index].restart().await;
+    }
+
+    pub(super) fn check_proxies(&self) {
+        for proxy in &self.proxies {
+            let log = proxy.log();
+            if proxy.exit_status().is_some() || log.contains("panicked") {
+                self.journal
+                    .entries()
+                    .refusals
+                    .push((self.journal.now(), format!("a proxy panicked or exited:\n{log}")));
+            }
+        }
+    }
+
+    pub(super) async fn wait_for_primaries(&self, via: usize) -> Result<(), String> {
+        self.operate(via, &["primaries", "--wait", "30s"]).await
+    }
+
+    /// Runs a subcommand against a proxy. The error has its output.
+    pub(super) async fn operate(&self, via: usize, arguments: &[&str]) -> Result<(), String> {
+        let title = format!("`{}` at proxy {via}", arguments.join(" "));
+        let mut command = Command::new(&self.run.proxy);
+        command.args(arguments).env("REDLOCK_PROXY_URL", self.proxies[via].address()).kill_on_drop(true);
+
+        let output = timeout(OPERATOR_TIMEOUT, command.output()).await.map_err(|_| format!("{title} hangs"))?;
+        let output = output.expect("the proxy's binary runs");
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(format!("{title}:\n{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat())))
+    }
+
+    fn options(&self, proxy: usize) -> ProxyOptions {
+        let options = self.primaries(proxy).into_iter().fold(ProxyOptions::default(), ProxyOptions::argument);
+        let options = self.proxy_clocks[proxy]
+            .drive(options)
+            .set("upstream", self.upstream.address())
+            .set("max_ttl_ms", self.max_ttl.as_millis());
+        let options = if self.has_moved {
+            options.set("adopt", format!("['adopted:*', '{MOVING}']"))
+        } else {
+            options.set("adopt", "adopted:*").set("adopt_pending", MOVING)
+        };
+        self.run.settings.iter().fold(options, |options, (key, value)| options.set(key, value))
+    }
+
+    fn primaries(&self, route: usize) -> Vec<String> {
+        let flag = |member: &Member| {
+            format!("--primary={{address: '{}', name: '{}'}}", member.routes[route].address(), member.name())
+        };
+        self.members.iter().map(flag).collect()
+    }
+}
+
+impl Member {
+    /// The same at all sites, and after a failover.
+    pub(super) fn name(&self) -> String {
+        self.routes[0].address()
+    }
+}

@@ -1,0 +1,248 @@
+//! Brings about each event, ends it, and waits as an operator would.
+
+use std::time::{Duration, Instant};
+
+use support::resp::encode_command;
+use support::{Fault, Kind, Random, Relay, Server, ServerOptions, TIMEOUT};
+use tokio::time::sleep;
+
+use super::deployment::{Deployment, MOVING, Member, PROXIES};
+use super::journal::{Cause, Occurrence};
+use super::plan::{Client, Event, Operator, Primary, Proxy, SHORT_TTL};
+use crate::stepping::SteppingClock;
+
+/// The proxy's default. A slower member does not count for R.
+const NODE_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl Deployment<'_> {
+    /// Returns when the next event may follow. The error is the output of an operator's command that failed.
+    pub(super) async fn undergo(&mut self, event: Event, random: &mut Random) -> Result<(), String> {
+        // Consecutive failures of different members are the dangerous ones.
+        let member = self.journal.entries().events.len() % self.members.len();
+        let proxy = random.below(PROXIES);
+        let span = Duration::from_millis(random.between(1_000, 7_000));
+        let start = self.journal.now();
+        println!("  {start:.1?}: {event:?} (member {member}, proxy {proxy}, {span:.1?})");
+        self.check_proxies();
+
+        let mut outcome = Ok(());
+        match event {
+            Event::Primary(failure) => self.fail_primary(failure, member, span, random).await,
+            Event::Proxy(failure) => outcome = self.fail_proxy(failure, proxy, span).await,
+            Event::Site => self.fail_site(member, span).await,
+            Event::Client(failure) => self.fail_clients(failure, proxy, span).await,
+            Event::Operator(procedure) => outcome = self.follow(procedure, proxy).await,
+        }
+
+        let end = self.journal.now();
+        if outcome.is_ok() {
+            outcome = self.wait_for_primaries(proxy).await;
+        }
+        self.end_outages();
+
+        let member = matches!(event, Event::Primary(_) | Event::Site).then_some(member);
+        let waited = self.journal.now().saturating_sub(end);
+        self.journal.entries().events.push(Occurrence { event, member, during: start..end, waited });
+        outcome
+    }
+
+    async fn fail_primary(&mut self, failure: Primary, index: usize, span: Duration, random: &mut Random) {
+        let Member { server, clock, routes } = &mut self.members[index];
+        match failure {
+            Primary::Restarts => server.restart().await,
+            Primary::Killed => {
+                server.kill();
+                sleep(span).await;
+                server.restart().await;
+            }
+            Primary::StopsWithData => {
+                server.save().await;
+                server.shut_down().await;
+                sleep(span).await;
+                server.restart().await;
+            }
+            Primary::Flushed => server.flushall().await,
+            Primary::Freezes => {
+                server.pause();
+                sleep(span).await;
+                server.resume();
+            }
+            Primary::Slow => {
+                let delay = Duration::from_millis(random.pick(&[100, 220, 400, 1_500]));
+                let reference = (delay < NODE_TIMEOUT).then_some(&self.reference);
+                impair(routes.iter().chain(reference), Fault::latency(delay / 2), span).await;
+                // The event lasts until the last late reply has arrived.
+                sleep(delay).await;
+            }
+            Primary::RefusesWrites => refuse_writes(server, span, random).await,
+            Primary::FailsOver => fail_over(&mut self.members[index]).await,
+            Primary::CutOff => impair(routes.iter(), Fault::Stall, span).await,
+            Primary::PartlyCutOff => impair(routes.iter().skip(random.below(2)).step_by(2), Fault::Stall, span).await,
+            Primary::ClockSteps => clock.step(Duration::from_millis(random.pick(&[300, 3_000, 400_000]))),
+        }
+    }
+
+    async fn fail_proxy(&mut self, failure: Proxy, index: usize, span: Duration) -> Result<(), String> {
+        match failure {
+            Proxy::Restarts => self.restart_proxy(index).await?,
+            Proxy::Killed => {
+                self.begin_outage(index, Cause::Crash);
+                self.proxies[index].kill();
+                sleep(span).await;
+                self.start_proxy(index).await;
+            }
+            Proxy::Freezes | Proxy::ClockStops => {
+                self.begin_outage(index, Cause::Isolation);
+                self.proxies[index].pause();
+                sleep(span).await;
+                if failure == Proxy::ClockStops {
+                    // Some threads stop later than the first, and their clock must not run backwards.
+                    self.proxy_clocks[index].hold_back(span * 19 / 20);
+                }
+                self.proxies[index].resume();
+            }
+            Proxy::CutOff => {
+                self.begin_outage(index, Cause::Isolation);
+                impair(self.members.iter().map(|member| &member.routes[index]), Fault::Stall, span).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn fail_site(&mut self, site: usize, span: Duration) {
+        let proxies: Vec<_> = (0..PROXIES).filter(|proxy| self.site_of(*proxy) == site).collect();
+        for &proxy in &proxies {
+            self.begin_outage(proxy, Cause::Crash);
+            self.proxies[proxy].kill();
+        }
+        self.members[site].server.kill();
+        sleep(span).await;
+
+        self.members[site].server.restart().await;
+        for proxy in proxies {
+            self.start_proxy(proxy).await;
+        }
+    }
+
+    async fn fail_clients(&self, failure: Client, proxy: usize, span: Duration) {
+        let span = match failure {
+            Client::StopsReading => return self.stop_reading(proxy, span).await,
+            Client::HoldsLong => SHORT_TTL + span / 2,
+            // Most locks are spared, and so stay covered.
+            Client::Crashes => Duration::from_millis(500),
+            Client::Resets => span,
+        };
+        self.journal.entries().misbehaviour = Some((failure, proxy));
+        sleep(span).await;
+        self.journal.entries().misbehaviour = None;
+    }
+
+    /// Requests locks between replies that fill the socket's buffers.
+    async fn stop_reading(&self, proxy: usize, span: Duration) {
+        self.upstream.command(&["SET", "large", &"x".repeat(1 << 20)]).await;
+        let pair = [encode_command(&["GET", "large"]), encode_command(&["RLOCK", "unread", "10000", "SHARED"])];
+
+        let mut client = self.proxies[proxy].connect().await;
+        client.send_raw(pair.concat().repeat(16)).await;
+        sleep(span).await;
+    }
+
+    async fn follow(&mut self, procedure: Operator, via: usize) -> Result<(), String> {
+        match procedure {
+            Operator::RaisesTtl => {
+                self.max_ttl *= 2;
+                self.roll_out().await
+            }
+            Operator::ChangesMembers if self.members.len() == 3 => {
+                self.add_server().await;
+                self.roll_out().await?;
+                self.operate(via, &["primaries", "apply"]).await
+            }
+            Operator::ChangesMembers => {
+                let last = self.members.last().expect("there are five").name();
+                self.operate(via, &["primaries", "apply", "--without", &last]).await?;
+
+                // The server stops once no proxy lists it.
+                let _removed = self.members.pop();
+                self.roll_out().await
+            }
+            Operator::Adopts => {
+                // It fails for as long as a lock is left on the upstream.
+                self.poll(via, &["adopt", "switch", MOVING, "--yes"]).await?;
+                self.has_moved = true;
+                self.roll_out().await?;
+                self.operate(via, &["adopt", "clear", MOVING, "--yes"]).await
+            }
+        }
+    }
+
+    /// Repeats a subcommand until it succeeds, where the manual has the operator do so.
+    async fn poll(&self, via: usize, arguments: &[&str]) -> Result<(), String> {
+        let began = Instant::now();
+        loop {
+            let outcome = self.operate(via, arguments).await;
+            if outcome.is_ok() || began.elapsed() > TIMEOUT {
+                return outcome;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Restarts the proxies one by one, as an upgrade does.
+    async fn roll_out(&mut self) -> Result<(), String> {
+        self.configure_jobs();
+        for index in 0..PROXIES {
+            self.restart_proxy(index).await?;
+        }
+        Ok(())
+    }
+
+    async fn restart_proxy(&mut self, index: usize) -> Result<(), String> {
+        self.begin_outage(index, Cause::Drain);
+        self.proxies[index].terminate();
+        let status = self.proxies[index].wait_exit().await;
+        let log = self.proxies[index].log();
+
+        self.start_proxy(index).await;
+        let readiness = self.poll(index, &["ping", "--ready"]).await;
+        self.end_outages();
+        if !status.success() || log.contains("panicked") {
+            return Err(format!("proxy {index} did not shut down cleanly ({status}):\n{log}"));
+        }
+        readiness
+    }
+}
+
+async fn impair(routes: impl Iterator<Item = &Relay> + Clone, fault: Fault, span: Duration) {
+    routes.clone().for_each(|route| route.set_both(fault));
+    sleep(span).await;
+    routes.for_each(Relay::heal);
+}
+
+async fn refuse_writes(server: &mut Server, span: Duration, random: &mut Random) {
+    // Dragonfly lacks `min-replicas-to-write`, but a replica refuses writes too.
+    if server.kind() == Kind::Dragonfly {
+        let master = Server::start(server.kind(), ServerOptions::default()).await;
+        server.replicate(&master).await;
+        sleep(span).await;
+        return server.promote().await;
+    }
+
+    let setting = random.pick(&["maxmemory", "min-replicas-to-write"]);
+    server.config_set(setting, "1").await;
+    sleep(span).await;
+    server.config_set(setting, "0").await;
+}
+
+/// Promotes a replica behind the same address, and kills the previous server.
+async fn fail_over(member: &mut Member) {
+    let (mut successor, clock) = SteppingClock::start(member.server.kind(), ServerOptions::default()).await;
+    successor.replicate(&member.server).await;
+    successor.promote().await;
+
+    for route in &member.routes {
+        route.redirect(successor.address());
+    }
+    member.server = successor;
+    member.clock = clock;
+}
