@@ -1,7 +1,7 @@
 //! Links to the primaries: their number, timeouts and reconnection.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use support::{
     Action, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Server, Value, eventually,
@@ -329,34 +329,6 @@ async fn every_script_requests_atomic_execution() {
         for text in loaded.iter().chain(&run) {
             assert!(text.starts_with("--!df flags=\n"), "{text}");
         }
-    }
-}
-
-#[tokio::test]
-async fn replies_that_arrive_during_a_freeze_do_not_time_out() {
-    const NODE_TIMEOUT_MS: u64 = 500;
-    let settings = [("node_timeout_ms", NODE_TIMEOUT_MS), ("attempts", 1), ("links_per_primary", 4)];
-    let rig = Rig::relayed(Kind::any(), 1, &settings).await;
-    let mut client = rig.proxy.connect().await;
-    for _ in 0..6 {
-        let keys: Vec<String> = (0..8).map(|_| unique_key("frozen")).collect();
-        rig.relays[0].set(Direction::ToClient, Fault::Hold);
-        let sent = Instant::now();
-        for key in &keys {
-            client.send(&["RLOCK", key, LONGEST_TTL]).await;
-        }
-        for key in &keys {
-            eventually(async || rig.fleet.holding(key).await == 1, "the lock to be set").await;
-        }
-
-        rig.proxy.pause();
-        let froze_in_time = sent.elapsed() < Duration::from_millis(NODE_TIMEOUT_MS);
-        rig.relays[0].heal();
-        tokio::time::sleep(Duration::from_millis(NODE_TIMEOUT_MS)).await;
-        rig.proxy.resume();
-
-        let replies = client.read_replies(keys.len()).await;
-        assert!(!froze_in_time || !replies.iter().any(Value::is_error), "{replies:?}");
     }
 }
 

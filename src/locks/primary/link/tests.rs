@@ -32,12 +32,16 @@ impl Ballot<AcquireVote> for Fragile {
 
 impl Fragile {
     fn ask(self: &Arc<Self>, primary: &dyn LockNode) {
+        self.ask_within(primary, Duration::from_secs(60));
+    }
+
+    fn ask_within(self: &Arc<Self>, primary: &dyn LockNode, timeout: Duration) {
         let resource = Resource::new(Bytes::from_static(b"job"), 64).expect("a name");
         let token = Token::new(Bytes::from_static(b"T1")).expect("a token");
         let ticket = Ticket::new(Arc::clone(self) as Arc<dyn Ballot<AcquireVote>>, NodeId::new(0).expect("the first"));
         let ttl = Ttl::from_millis(30_000).expect("in range");
         let acquire = Acquire { resource, token, ttl, raise: None, wants_ttl: false, ticket };
-        primary.submit(acquire.into(), Duration::from_secs(60));
+        primary.submit(acquire.into(), timeout);
     }
 }
 
@@ -91,4 +95,27 @@ async fn a_link_accepts_work_before_it_reports_its_start() {
 
     primaries.settled().await;
     assert_eq!(observer.accepts_work.get(), Some(&true));
+}
+
+/// With one event per poll, the runtime's view of the sockets lags, as it does while another worker has the I/O driver.
+#[test]
+fn replies_that_arrive_during_a_stall_do_not_time_out() {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_io_events_per_tick(1).build();
+    runtime.expect("a runtime can be made").block_on(async {
+        let nodes: [ScriptedNode; 9] = std::array::from_fn(|_| ScriptedNode::start());
+        let primaries = connect(&nodes);
+        support::eventually(async || primaries.voting() == nodes.len(), "every link").await;
+
+        let round = Arc::new(Fragile::default());
+        for (node, primary) in nodes.iter().zip(primaries.nodes()) {
+            node.on("SET", Action::DelayReply(TIMEOUT / 10));
+            round.ask_within(&*primary, TIMEOUT);
+        }
+        support::eventually(async || nodes.iter().all(|node| node.get("job").is_some()), "every request").await;
+        std::thread::sleep(TIMEOUT);
+
+        primaries.drained().await;
+        assert_eq!(*round.0.lock().expect("the mutex is not poisoned"), vec![AcquireVote::Granted; nodes.len()]);
+    });
 }
