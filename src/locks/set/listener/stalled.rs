@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::LOG_TARGET;
 use crate::limits::REFILL_REPLY_BYTES;
 use crate::lock::SafetyBounds;
 use crate::primary::NoVoteReason;
@@ -18,6 +17,8 @@ use crate::primary::link::wire::Wire;
 use crate::primary::reason::unexpected;
 use crate::primary::status::Status;
 use crate::protocol::Answer;
+
+const LOG_TARGET: &str = "redlock_proxy::primary::listener";
 
 /// The name of a proxy's subscription in `CLIENT LIST`. No other connection is ever closed.
 pub(super) const SUBSCRIBER_NAME: &str = "redlock-notices";
