@@ -248,36 +248,25 @@ async fn take_over_is_not_resent_after_the_attempt_has_failed() {
             }
             counts
         };
-        let is_abandoned = async || {
-            let key = unique_key("forgotten");
-            let mut client = rig.proxy.connect().await;
-            let rlock = ["RLOCK", &key, "30000", "OWNER", "me"];
-            let lock = granted(&client.call(&rlock).await);
-            eventually(async || rig.fleet.holding(&key).await == 3, "all to hold it").await;
-            for server in rig.fleet.iter() {
-                assert_eq!(server.command(&["SCRIPT", "FLUSH"]).await, Value::ok());
-            }
-            let before = noscript_errors().await;
-            // Delay the replies, so that they are still in flight when the relays start to hold them.
-            let late = Fault::latency(Duration::from_millis(200));
-            rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, late));
-            client.send(&rlock).await;
-            // The take-over is sent only to a quorum.
-            let refused =
-                async || noscript_errors().await.iter().zip(&before).filter(|(now, before)| now != before).count();
-            eventually(async || refused().await >= 2, "a quorum to miss the script").await;
-            rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
-            let reply = client.read_reply().await;
-            rig.relays.iter().for_each(Relay::heal);
-            if !reply.is_error_with("NOQUORUM") {
-                return false;
-            }
-            rig.settled().await;
-            assert_eq!(rig.fleet.get(&key).await, vec![Some(lock.token.clone()); 3], "{kind}");
-            assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
-            true
-        };
-        // Retry, because on a busy machine a reply sometimes gets through before it is held.
-        eventually(is_abandoned, "an attempt to be abandoned after its take-over").await;
+        let key = unique_key("forgotten");
+        let mut client = rig.proxy.connect().await;
+        let rlock = ["RLOCK", &key, "30000", "OWNER", "me"];
+        let lock = granted(&client.call(&rlock).await);
+        rig.settled().await;
+        for server in rig.fleet.iter() {
+            assert_eq!(server.command(&["SCRIPT", "FLUSH"]).await, Value::ok());
+        }
+        let before = noscript_errors().await;
+
+        // Only the take-over contains the previous token.
+        rig.relays.iter().for_each(|relay| relay.hold_from(&lock.token));
+        assert!(client.call(&rlock).await.is_error_with("NOQUORUM"));
+        rig.relays.iter().for_each(Relay::heal);
+        rig.settled().await;
+
+        // The take-over is sent only to a quorum.
+        assert!(noscript_errors().await.iter().zip(&before).filter(|(now, before)| now != before).count() >= 2);
+        assert_eq!(rig.fleet.get(&key).await, vec![Some(lock.token.clone()); 3], "{kind}");
+        assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     }
 }
