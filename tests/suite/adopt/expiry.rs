@@ -20,6 +20,24 @@ async fn pttl_never_exceeds_the_ttl() {
 }
 
 #[tokio::test]
+async fn a_slow_pttl_does_not_show_the_margin_of_a_slow_take() {
+    let fleet = Fleet::start(Kind::any(), 2).await;
+    let relay = Relay::start(fleet[0].address());
+    let proxy = start(adopting([relay.address()], &fleet[1])).await;
+    relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(200)));
+    assert_eq!(take(&proxy, "lock:slow", "me").await, Value::ok());
+
+    // The first read confirms the lock, which takes several round trips.
+    relay.heal();
+    proxy.command(&["GET", "lock:slow"]).await;
+
+    // The primary reads the record within the margin, but its reply arrives after it.
+    relay.set(Direction::ToClient, Fault::latency(Duration::from_secs(2)));
+    let left = proxy.command(&["PTTL", "lock:slow"]).await.integer();
+    assert!((1..=50_000).contains(&left), "{left}");
+}
+
+#[tokio::test]
 async fn a_release_that_meets_the_expiry_is_no_error() {
     let front = Front::start(Kind::any()).await;
     let mut client = front.proxy.connect().await;

@@ -84,16 +84,16 @@ impl AdoptedLock {
 }
 
 /// The versions to which this proxy has given more than the usual margin, with the requested ttl and the time of the write.
-/// Each is kept for as long as `PTTL` would exceed that ttl.
+/// Each is kept for as long as `PTTL` would exceed that ttl, and then until the reads from that time are answered.
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct Prolonged(Arc<DashMap<Bytes, (u64, Moment)>>);
 
 impl Prolonged {
-    fn insert(&self, version: Bytes, lock: &AdoptedLock) {
+    fn insert(&self, version: Bytes, lock: &AdoptedLock, read_time: Duration) {
         let entry = (lock.expiry.asked_ms, lock.window.started);
         self.0.insert(version.clone(), entry);
         let versions = Arc::clone(&self.0);
-        let used_up = sleep(lock.spare());
+        let used_up = sleep(lock.spare() + read_time);
         tokio::spawn(async move {
             used_up.await;
             versions.remove_if(&version, |_, current| *current == entry);
@@ -249,7 +249,7 @@ impl Coordinator {
         if lock.window.ttl.as_millis() > self.rules.drift.life_for(expiry.asked_ms, ADOPTED_ACQUIRE_MS)
             && let Some(record) = AdoptedRecord::of_token(lock.grant.token())
         {
-            self.prolonged.insert(record.version_id(), &lock);
+            self.prolonged.insert(record.version_id(), &lock, self.rules.node_timeout);
         }
         if is_whole { Ok(Some(lock)) } else { Err(lock.too_late()) }
     }
