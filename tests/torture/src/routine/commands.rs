@@ -191,13 +191,14 @@ impl Commands {
         let key = &claim.keys[0];
         let value = &self.owner;
         let ttl = claim.ttl.as_millis();
+        let is_valid = self.journal.now() + MAX_DELAY < claim.valid_until;
         let script = match (step, self.kind) {
             (Step::Take(_) | Step::TakeFree, Kind::Hash) => HASH_TAKE,
             (Step::Take(_) | Step::TakeFree, _) => return (None, format!("SET {key} {value} NX PX {ttl}")),
             (Step::Renew | Step::Revive, Kind::Hash) => HASH_EXTEND,
             (Step::Renew | Step::Revive, _) => EXTEND,
-            // Only once: a second `DEL` could hit the next holder on one server too.
-            (Step::Release, Kind::Deleted) => return (None, format!("DEL {key}")),
+            // A late or repeated `DEL` could hit the next holder on one server too.
+            (Step::Release, Kind::Deleted) if is_valid => return (None, format!("DEL {key}")),
             (Step::Release | Step::ReleaseAgain, Kind::Hash) => HASH_RELEASE,
             (Step::Release | Step::ReleaseAgain, _) => RELEASE,
         };

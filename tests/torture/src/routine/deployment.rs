@@ -52,7 +52,7 @@ impl<'a> Deployment<'a> {
             proxy_clocks: (0..PROXIES).map(|_| SteppingClock::new()).collect(),
             balancers: Vec::new(),
             members: Vec::new(),
-            reference: Relay::start_distant(upstream.address(), round.seed, round.round_trip),
+            reference: Relay::start_distant(upstream.address(), round.seed, round.distance),
             upstream,
             max_ttl: 2 * LONG_TTL,
             has_moved: false,
@@ -77,7 +77,7 @@ impl<'a> Deployment<'a> {
         let (server, clock) = SteppingClock::start(self.run.kind, ServerOptions::default()).await;
         let route = |proxy| {
             let is_local = self.site_of(proxy) == self.members.len();
-            let round_trip = if is_local { Duration::ZERO } else { self.round.round_trip };
+            let round_trip = if is_local { Duration::ZERO } else { self.round.distance };
             Relay::start_distant(server.address(), self.round.seed, round_trip)
         };
         let routes = (0..=PROXIES).map(route).collect();

@@ -12,7 +12,7 @@ use super::plan::{Client, Event, Operator, Primary, Proxy, SHORT_TTL};
 use crate::stepping::SteppingClock;
 
 /// The proxy's default. A slower member does not count for R.
-const NODE_TIMEOUT: Duration = Duration::from_millis(250);
+const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Deployment<'_> {
     /// Returns when the next event may follow. The error is the output of an operator's command that failed.
@@ -29,7 +29,7 @@ impl Deployment<'_> {
         match event {
             Event::Primary(failure) => self.fail_primary(failure, member, span, random).await,
             Event::Proxy(failure) => outcome = self.fail_proxy(failure, proxy, span).await,
-            Event::Site => self.fail_site(member, span).await,
+            Event::Site => outcome = self.fail_site(member, span).await,
             Event::Client(failure) => self.fail_clients(failure, proxy, span).await,
             Event::Operator(procedure) => outcome = self.follow(procedure, proxy).await,
         }
@@ -68,7 +68,7 @@ impl Deployment<'_> {
                 server.resume();
             }
             Primary::Slow => {
-                let delay = Duration::from_millis(random.pick(&[100, 220, 400, 1_500]));
+                let delay = Duration::from_millis(random.pick(&[100, 400, 700, 1_500]));
                 let reference = (delay < NODE_TIMEOUT).then_some(&self.reference);
                 impair(routes.iter().chain(reference), Fault::latency(delay / 2), span).await;
                 // The event lasts until the last late reply has arrived.
@@ -89,7 +89,7 @@ impl Deployment<'_> {
                 self.begin_outage(index, Cause::Crash);
                 self.proxies[index].kill();
                 sleep(span).await;
-                self.start_proxy(index).await;
+                self.bring_back(&[index]).await?;
             }
             Proxy::Freezes | Proxy::ClockStops => {
                 self.begin_outage(index, Cause::Isolation);
@@ -109,7 +109,7 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    async fn fail_site(&mut self, site: usize, span: Duration) {
+    async fn fail_site(&mut self, site: usize, span: Duration) -> Result<(), String> {
         let proxies: Vec<_> = (0..PROXIES).filter(|proxy| self.site_of(*proxy) == site).collect();
         for &proxy in &proxies {
             self.begin_outage(proxy, Cause::Crash);
@@ -119,9 +119,7 @@ impl Deployment<'_> {
         sleep(span).await;
 
         self.members[site].server.restart().await;
-        for proxy in proxies {
-            self.start_proxy(proxy).await;
-        }
+        self.bring_back(&proxies).await
     }
 
     async fn fail_clients(&self, failure: Client, proxy: usize, span: Duration) {
@@ -203,13 +201,21 @@ impl Deployment<'_> {
         let status = self.proxies[index].wait_exit().await;
         let log = self.proxies[index].log();
 
-        self.start_proxy(index).await;
-        let readiness = self.poll(index, &["ping", "--ready"]).await;
-        self.end_outages();
+        self.bring_back(&[index]).await?;
         if !status.success() || log.contains("panicked") {
             return Err(format!("proxy {index} did not shut down cleanly ({status}):\n{log}"));
         }
-        readiness
+        Ok(())
+    }
+
+    /// Starts proxies again. Their clients return as soon as they are ready.
+    async fn bring_back(&mut self, proxies: &[usize]) -> Result<(), String> {
+        for &index in proxies {
+            self.start_proxy(index).await;
+            self.poll(index, &["ping", "--ready"]).await?;
+        }
+        self.end_outages();
+        Ok(())
     }
 }
 

@@ -73,7 +73,7 @@ impl Load {
 
         drop(self.probing);
         for (target, pings) in self.probes.join_all().await {
-            add_probes(&mut deployment.journal.entries(), target, pings, deployment.round.round_trip);
+            add_probes(&mut deployment.journal.entries(), target, pings, deployment.round.distance);
         }
     }
 }

@@ -98,7 +98,8 @@ pub(super) struct Round {
     pub(super) number: usize,
     pub(super) seed: u64,
     pub(super) members: usize,
-    pub(super) round_trip: Duration,
+    /// The round trip between two sites.
+    pub(super) distance: Duration,
     /// That of the contended locks.
     pub(super) ttl: Duration,
     pub(super) events: Vec<Event>,
@@ -106,8 +107,8 @@ pub(super) struct Round {
 
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { number, members, round_trip, ttl, .. } = self;
-        write!(f, "round {number}: {members} members, {round_trip:?} apart, ttl {ttl:?}")
+        let Self { number, members, distance, ttl, .. } = self;
+        write!(f, "round {number}: {members} members, {distance:?} apart, ttl {ttl:?}")
     }
 }
 
@@ -121,7 +122,7 @@ pub(super) fn rounds(seed: u64) -> impl Iterator<Item = Round> {
         events.sort_by_key(|event| *event == Event::Operator(Operator::ChangesMembers));
 
         let (members, round_trip_ms) = LAYOUTS[number % LAYOUTS.len()];
-        Round { number, seed: seeds.random(), members, round_trip: Duration::from_millis(round_trip_ms), ttl, events }
+        Round { number, seed: seeds.random(), members, distance: Duration::from_millis(round_trip_ms), ttl, events }
     })
 }
 

@@ -139,6 +139,7 @@ impl Worker {
             let is_due = self.journal.now() + self.ttl >= claim.valid_until + SHORT_TTL / 3;
             let renews = !self.renews_itself() && (is_due || !holds_on);
             if renews && self.call_anywhere(Step::Renew, claim).await != Reply::Yes {
+                claim.valid_until = claim.valid_until.min(self.journal.now());
                 return;
             }
         }
