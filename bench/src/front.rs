@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::others::Other;
 use crate::programs::release_build;
-use crate::stand::Used;
+use crate::stand::{Used, as_shipped};
 
 /// The way by which a benchmark client reaches the upstream Redis server.
 #[derive(Clone, Copy)]
@@ -55,7 +55,8 @@ impl Front {
         let (upstream, proxy, adopting, sharing, splice) = runtime.block_on(async {
             let max_clients = Some(10_000);
             let upstream = Server::start(kind, ServerOptions { max_clients, ..ServerOptions::default() }).await;
-            let options = ProxyOptions::new([upstream.address()]).argument("--upstream").argument(upstream.address());
+            let options =
+                as_shipped(ProxyOptions::new([upstream.address()])).argument("--upstream").argument(upstream.address());
             let options = options.await_ready();
             let proxy = Proxy::start(binary, options.clone()).await;
             let adopting = Proxy::start(binary, options.clone().set("adopt", "lock:*")).await;

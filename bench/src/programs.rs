@@ -69,3 +69,11 @@ pub fn with_stderr(reason: &str, errors: &NamedTempFile, lines: usize) -> String
     let last = stderr_text[stderr_text.len().saturating_sub(lines)..].join("; ");
     if last.is_empty() { reason.to_owned() } else { format!("{reason} ({last})") }
 }
+
+/// Builds the Go program in this folder of `bench/etcd`, and returns its path.
+pub async fn go_build(name: &str) -> PathBuf {
+    let module = concat!(env!("CARGO_MANIFEST_DIR"), "/etcd");
+    output("go", &["build", "-C", module, "-buildvcs=false", "-o", "build/", &format!("./{name}")], Stdio::null())
+        .await;
+    Path::new(module).join("build").join(name)
+}

@@ -151,7 +151,12 @@ async fn start(parts: &Parts, unix_address: String) -> (Fleet, Delete, Option<Th
     let delete = Delete::found_on(&fleet).await;
     let throttled = parts.bytes_per_second.map(|width| ThrottledLinks::to(fleet.addresses(), width));
     let options = ProxyOptions::new(throttled.as_ref().map_or_else(|| fleet.addresses(), ThrottledLinks::addresses));
-    let options = parts.settings.iter().fold(options, |options, (key, value)| options.set(key, value));
+    let options = parts.settings.iter().fold(as_shipped(options), |options, (key, value)| options.set(key, value));
     let proxy = Proxy::start(&parts.proxy, options.argument("--listen").argument(unix_address).await_ready()).await;
     (fleet, delete, throttled, proxy)
+}
+
+/// Restores the proxy's default number of threads, which the harness raises for tests.
+pub fn as_shipped(options: ProxyOptions) -> ProxyOptions {
+    options.set("worker_threads", 0)
 }

@@ -11,7 +11,7 @@ use crate::load::Pace;
 use crate::pairs::{Pairs, Verb};
 use crate::results::{Section, markdown};
 use crate::series::{Run, Series};
-use crate::stand::{self, Parts, Stand, TTL_MS, Used};
+use crate::stand::{self, Parts, Stand, TTL_MS, Used, as_shipped};
 
 const SHARDS: usize = 3;
 const STANDALONE: &str = "proxy, standalone servers";
@@ -27,7 +27,7 @@ enum Primaries {
 pub fn measure(parts: &Parts, plan: &Plan) -> Section {
     let stand = Stand::start(&Parts { primaries: SHARDS, ..parts.clone() });
     let cluster = stand.wait(Cluster::start(parts.kind, SHARDS, 0));
-    let options = ProxyOptions::cluster(cluster.seeds()).await_ready();
+    let options = as_shipped(ProxyOptions::cluster(cluster.seeds())).await_ready();
     let options = parts.settings.iter().fold(options, |options, (key, value)| options.set(key, value));
     let proxy = stand.wait(Proxy::start(&parts.proxy, options));
 

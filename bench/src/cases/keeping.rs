@@ -15,9 +15,9 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::etcd::{Etcd, Storage};
-use crate::programs::output;
+use crate::programs::go_build;
 use crate::results::{Section, markdown};
-use crate::stand::Parts;
+use crate::stand::{Parts, as_shipped};
 
 /// Longer than the holders' ttl of 15 s, so that a lock that is no longer renewed has expired.
 const AFTERMATH: Duration = Duration::from_secs(20);
@@ -54,13 +54,7 @@ const SERVICES: [&str; 4] = ["proxy", TRUSTING, "etcd", "redsync"];
 /// Counts the locks that are kept through each trouble.
 pub fn measure(parts: &Parts) -> Section {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
-    let module = concat!(env!("CARGO_MANIFEST_DIR"), "/etcd");
-    runtime.block_on(output(
-        "go",
-        &["build", "-C", module, "-buildvcs=false", "-o", "build/", "./holder"],
-        Stdio::null(),
-    ));
-    let holder = Path::new(module).join("build/holder");
+    let holder = runtime.block_on(go_build("holder"));
     let mut rows = TROUBLES.map(|(name, _)| vec![name.to_owned()]);
     for service in SERVICES {
         let cells = TROUBLES.map(|(_, trouble)| Box::pin(kept(parts, &holder, service, trouble)));
@@ -84,7 +78,8 @@ async fn kept(parts: &Parts, holder: &Path, service: &str, trouble: Trouble) -> 
     let (mut addresses, mut proxies): (Vec<_>, _) = (links.iter().map(Relay::address).collect(), Vec::new());
     let (trust_disk, service) = if service == TRUSTING { (true, "proxy") } else { (false, service) };
     if service == "proxy" {
-        let options = ProxyOptions::new(&addresses).set_all(trust_disk.then_some(("trust_disk", "on")).as_slice());
+        let options =
+            as_shipped(ProxyOptions::new(&addresses)).set_all(trust_disk.then_some(("trust_disk", "on")).as_slice());
         for _ in 0..2 {
             proxies.push(Proxy::start(&parts.proxy, options.clone().await_ready()).await);
         }

@@ -17,7 +17,7 @@ use crate::etcd::Etcd;
 use crate::numbers::median;
 use crate::peers::Peer;
 use crate::results::{Section, markdown};
-use crate::stand::{Parts, Stand};
+use crate::stand::{Parts, Stand, as_shipped};
 
 /// The number of waiters that take turns, and of etcd's clients.
 const CLIENTS: usize = 12;
@@ -130,7 +130,7 @@ impl Layout<'_> {
         let title = self.announce(&format!("{count} proxies"));
         let mut sites = Sites::new(stand.wait(Fleet::start(parts.kind, 3)), &RoundTrips::triangle(self.round_trips_ms));
         let configure = |options: ProxyOptions| {
-            parts.settings.iter().fold(options, |options, (key, value)| options.set(key, value))
+            parts.settings.iter().fold(as_shipped(options), |options, (key, value)| options.set(key, value))
         };
         stand.wait(sites.add_proxies(&parts.proxy, count, configure));
         let ports: Vec<_> = sites.proxies.iter().map(Proxy::port).collect();
