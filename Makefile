@@ -134,7 +134,7 @@ torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valk
 bench: ## benchmark locks and the relay against baselines, Redlock libraries and etcd (37 min); QUICK=1 is a smoke test (3 min)
 	@scripts/tools redis valkey node go java etcd strace valgrind
 	$(test_environment) $(CARGO) run --locked --release --package bench -- \
-	  $(if $(QUICK),--rounds 1 --seconds 0.3 --print-only)
+	  $(if $(QUICK),--rounds 1 --seconds 0.3 --failures 1 --print-only)
 
 .PHONY: dist
 dist: static_target = $(shell uname -m)-unknown-linux-musl

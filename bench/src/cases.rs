@@ -23,6 +23,7 @@ pub mod peers;
 pub mod redisson;
 pub mod relay;
 pub mod renewals;
+pub mod routine;
 pub mod sites;
 pub mod trouble;
 

@@ -96,6 +96,11 @@ impl Etcd {
         self.kill(self.addresses[index].client);
     }
 
+    /// Returns a member, which must be running.
+    pub fn member(&self, index: usize) -> &Listening {
+        self.members.iter().find(|member| member.port() == self.addresses[index].client).expect("it is running")
+    }
+
     /// Returns the running members.
     pub fn members(&self) -> &[Listening] {
         &self.members

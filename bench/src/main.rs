@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bench::cases::{
     Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping, memory,
-    options, overload, peers, redisson, relay, renewals, sites, trouble,
+    options, overload, peers, redisson, relay, renewals, routine, sites, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -38,6 +38,9 @@ struct Arguments {
     waiters: Vec<u16>,
     #[command(flatten)]
     sites: sites::Selection,
+    /// For `routine`: the number of failures of each kind
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..=18))]
+    failures: u8,
     /// Run only this contestant, for profiling
     #[arg(long, requires = "print_only")]
     only: Option<Contestant>,
@@ -101,6 +104,8 @@ enum Case {
     Sites,
     /// Locks kept through troubles, with the proxy, etcd and redsync
     Keeping,
+    /// Errors, lost and blocked locks while one server at a time fails, against etcd
+    Routine,
     /// Commands and system calls of a lock
     Counts,
     /// GET and SET through the proxy and through a raw copy
@@ -146,7 +151,7 @@ fn main() -> ExitCode {
     drop(stand);
     let mut has_failed = false;
     for &case in if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases } {
-        let rounds = if matches!(case, Case::Sites | Case::Keeping) {
+        let rounds = if matches!(case, Case::Sites | Case::Keeping | Case::Routine) {
             "one run"
         } else {
             &format!("{} rounds", arguments.rounds)
@@ -190,6 +195,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Etcd => etcd::measure(parts, plan),
         Case::Sites => vec![sites::measure(parts, plan, &arguments.sites)],
         Case::Keeping => vec![keeping::measure(parts)],
+        Case::Routine => vec![routine::measure(parts, arguments.failures.into())],
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
         Case::Relay => relay::measure(&front(), plan),
         Case::FanIn => [fan_in::measure, fan_in::beside_a_slow_reader].map(|case| case(&front(), plan)).into(),
