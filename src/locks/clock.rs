@@ -2,10 +2,12 @@
 //!
 //! No other module reads a clock for those. Production uses a system clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME` on Linux), because a proxy that resumes must know how much of a lock's validity has elapsed. The
-//! simulation uses tokio's paused clock, which advances only when every task is idle.
+//! simulation derives each proxy's clock from tokio's paused one, which advances only when every task is idle.
 
 use std::cell::Cell;
+use std::fmt::Debug;
 
+use futures_util::future::{BoxFuture, Either};
 use tokio::time::Instant;
 
 use crate::lock::Moment;
@@ -17,6 +19,15 @@ pub enum Clock {
     System,
     /// Time is read from tokio's clock, which tests can pause, and is measured from this instant.
     Runtime(Instant),
+    Simulated(&'static dyn Machine),
+}
+
+/// A proxy's machine in the simulation, which can freeze its tasks and stop its clock.
+pub trait Machine: Debug + Sync {
+    fn now(&self) -> Moment;
+
+    /// Returns `task`, which is then not polled while the machine is frozen.
+    fn host(&'static self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
 }
 
 impl Clock {
@@ -29,6 +40,15 @@ impl Clock {
         match self {
             Self::System => BATCH.with(|batch| batch.read(&batch.moment, system_now)),
             Self::Runtime(start) => Moment::from_micros(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)),
+            Self::Simulated(machine) => machine.now(),
+        }
+    }
+
+    /// Ties a task that is about to be spawned to this clock's machine.
+    pub fn host(self, task: impl Future<Output = ()> + Send + 'static) -> impl Future<Output = ()> + Send {
+        match self {
+            Self::Simulated(machine) => Either::Left(machine.host(Box::pin(task))),
+            Self::System | Self::Runtime(_) => Either::Right(task),
         }
     }
 }

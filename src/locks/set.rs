@@ -145,19 +145,21 @@ impl Primaries {
             // Every round goes to all primaries, so their links share a task that is woken once for all of them.
             let drive = |of_primary: &Vec<Arc<Link>>| Driver::new(Arc::clone(&of_primary[index])).run(index);
             let mut drivers: FuturesUnordered<_> = links.iter().map(drive).collect();
-            primaries.tasks.spawn(async move { while drivers.next().await.is_some() {} });
+            primaries.tasks.spawn(clock.host(async move { while drivers.next().await.is_some() {} }));
         }
-        primaries.tasks.extend(primaries.all.iter().cloned().map(Primary::keep_refilled));
-        primaries.tasks.extend(primaries.all.iter().filter_map(|primary| primary.sealer.clone()).map(Sealer::run));
+        for primary in &primaries.all {
+            primaries.tasks.spawn(clock.host(Arc::clone(primary).keep_refilled()));
+            primaries.tasks.extend(primary.sealer.clone().map(|sealer| clock.host(sealer.run())));
+        }
         let search =
             (config.quarantine == Quarantine::Auto).then(|| Search::new(config, Arc::clone(&primaries.refusal)));
         let follower = cluster::Follower::new(primaries.servers.iter().map(|settings| &settings.locator), search);
-        primaries.tasks.extend(follower.map(cluster::Follower::run));
+        primaries.tasks.extend(follower.map(|follower| clock.host(follower.run())));
         for settings in primaries.servers.iter() {
-            primaries.tasks.spawn(sentinel::follow(settings.clone(), clock));
-            primaries.tasks.spawn(names::follow(settings.clone()));
+            primaries.tasks.spawn(clock.host(sentinel::follow(settings.clone(), clock)));
+            primaries.tasks.spawn(clock.host(names::follow(settings.clone())));
             if let Some(members) = settings.members.clone().filter(|_| config.refill == Refill::Off) {
-                primaries.tasks.spawn(publish_off(settings.clone(), members));
+                primaries.tasks.spawn(clock.host(publish_off(settings.clone(), members)));
             }
         }
         primaries

@@ -1,5 +1,6 @@
 //! Clients, which call a proxy's engine as its sessions do, and enter every reply in the ledger.
 
+mod commands;
 mod holder;
 mod programs;
 mod request;
@@ -17,7 +18,7 @@ use self::request::{Attempt, Held};
 use crate::hosts::FIRST_PROXY;
 use crate::oracles::{Key, Reply};
 use crate::schedule::Ms;
-use crate::world::{Proxy, World, sleep, with};
+use crate::world::{Proxy, World, now, sleep, with};
 
 pub(crate) const PERMITS: u16 = 2;
 
@@ -51,6 +52,10 @@ pub(crate) struct Client {
     pub(crate) pause: (Ms, Ms),
     /// What it adds to `lock` for each repetition.
     pub(crate) stride: usize,
+    /// Each pause ends at a multiple of this, so that rivals race.
+    pub(crate) beat: Ms,
+    /// Whether all its adopted locks have one value, such as its host's name.
+    pub(crate) reuses_value: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -94,6 +99,8 @@ struct Actor {
     presence: Arc<ClientPresence>,
     /// Its open connections that have had a session lock.
     sessions: Vec<(Proxy, Arc<LockSession>)>,
+    /// The process that has last failed one of its commands.
+    avoided: Option<usize>,
 }
 
 impl Kind {
@@ -116,7 +123,10 @@ impl Client {
 
     pub(crate) fn start(self, world: &mut World) {
         let random = Random::stream(world.setup.seed, self.seed << 32 | self.lock as u64);
-        spawn(world, Actor { client: self, random, presence: Arc::default(), sessions: Vec::new() }.live());
+        spawn(
+            world,
+            Actor { client: self, random, presence: Arc::default(), sessions: Vec::new(), avoided: None }.live(),
+        );
     }
 }
 
@@ -155,6 +165,7 @@ impl Actor {
             self.client.lock += self.client.stride;
             if left > 0 && !is_over() {
                 sleep(self.random.between(self.client.pause.0, self.client.pause.1)).await;
+                sleep(now().next_multiple_of(self.client.beat.max(1)) - now()).await;
             }
             if is_over() {
                 return;
@@ -163,11 +174,25 @@ impl Actor {
     }
 
     fn proxy(&mut self) -> Option<Proxy> {
-        if self.client.is_balanced { self.any_proxy() } else { connect(self.client.proxy) }
+        let own = connect(self.client.proxy).filter(|proxy| !self.client.is_balanced && !self.avoids(proxy));
+        own.or_else(|| self.any_proxy())
+    }
+
+    fn avoids(&self, proxy: &Proxy) -> bool {
+        self.avoided == Some(proxy.process) && proxy.is_failing()
+    }
+
+    /// Takes note of a command that has failed. Returns whether the proxy has, so that the client turns to another.
+    fn fails_over(&mut self, proxy: &Proxy) -> bool {
+        if proxy.is_failing() {
+            self.avoided = Some(proxy.process);
+        }
+        self.avoids(proxy)
     }
 
     fn any_proxy(&mut self) -> Option<Proxy> {
         let mut all = with(|world| world.proxies(world.setup.proxies[self.client.proxy].set));
+        all.retain(|proxy| !self.avoids(proxy));
         (!all.is_empty()).then(|| all.swap_remove(self.random.below(all.len())))
     }
 
@@ -175,16 +200,22 @@ impl Actor {
     async fn take(&mut self) -> Option<Held> {
         let (mut proxy, mut patience, command) = (self.proxy()?, self.client.patience, self.random.bits());
         loop {
-            let attempt = Attempt::new(self.client, proxy, Arc::clone(&self.presence), command);
+            let attempt = Attempt::new(self.client, proxy.clone(), Arc::clone(&self.presence), command);
             let mut reply = tokio::spawn(attempt.clone().run());
             let limit = patience.take().map_or(Duration::MAX, Duration::from_millis);
-            let held = match timeout(limit, &mut reply).await {
-                Ok(held) => held.ok()?,
-                Err(_) if self.client.kind == Kind::Adopted => match attempt.read_back(self.any_proxy()?).await {
+            let outcome = tokio::select! {
+                            biased;
+                            outcome = timeout(limit, &mut reply) => Some(outcome),
+                            () = proxy.times_out() => None,
+            };
+            let held = match outcome {
+                Some(Ok(held)) => held.ok()?,
+                Some(Err(_)) if self.client.kind == Kind::Adopted => match attempt.read_back(self.any_proxy()?).await {
                     None => reply.await.ok()?,
                     held => held,
                 },
-                Err(_) => {
+                Some(Err(_)) | None => {
+                    self.fails_over(&proxy);
                     std::mem::take(&mut self.presence).leave();
                     None
                 }

@@ -39,6 +39,8 @@ pub(crate) const ONCE: Client = Client {
     repeats: 0,
     pause: (0, 0),
     stride: 0,
+    beat: 0,
+    reuses_value: false,
 };
 /// Keeps it until its validity or the schedule ends.
 pub(crate) const HOLDER: Client = Client { hold: (EVER, EVER), ..ONCE };

@@ -4,6 +4,7 @@
 //! Groce et al., ISSTA 2012). With all of them at once, no lock would live long enough for a deep fault.
 
 mod deployment;
+mod routine;
 mod troubles;
 
 use support::Random;
@@ -16,6 +17,10 @@ use crate::schedule::{EVER, Event, Ms, Old, Schedule, Setup};
 pub(crate) fn generate(seed: u64) -> Schedule {
     let random = &mut Random::stream(seed, 2);
     let mut setup = deployment::setup(seed, random);
+    if is_routine(seed) {
+        return routine::schedule(setup, random);
+    }
+
     let span = random.pick(&[10_000, 20_000, 40_000]);
     let mut troubles = Troubles::new(&setup, Random::new(random.bits()));
     let kinds: Vec<_> = (0..random.pick(&[1, 2, 3, 3, 4, 4, 6])).map(|_| troubles.draw()).collect();
@@ -40,6 +45,11 @@ pub(crate) fn generate(seed: u64) -> Schedule {
     events.extend(clients(&setup, &times, random));
     events.sort_by_key(|(at, _)| *at);
     Schedule { setup, events, length }
+}
+
+/// Whether the seed's world has only one failure at a time.
+pub(crate) fn is_routine(seed: u64) -> bool {
+    seed.is_multiple_of(3)
 }
 
 fn weighted<T: Copy>(random: &mut Random, choices: &[(usize, T)]) -> T {

@@ -13,6 +13,7 @@ mod ledger;
 mod pauses;
 mod records;
 mod recovery;
+mod routine;
 mod truth;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub(crate) use self::keeping::Renewer;
 pub(crate) use self::ledger::{Key, Ledger, Lock, Reply, Request};
 pub(crate) use self::records::Writer;
 pub(crate) use self::recovery::conclude;
+pub(crate) use self::routine::Call;
 pub(crate) use self::truth::{Loss, Sight, Standing, Truth};
 use crate::history::note;
 use crate::schedule::Ms;
@@ -37,6 +39,10 @@ pub(crate) enum Oracle {
     Fencing,
     /// A holder that renews keeps its lock, and is not told otherwise.
     Keeping,
+    /// Through one failure, no command fails or is late.
+    Service,
+    /// `primaries --wait` returns, and no sooner than a restart is harmless.
+    Restart,
     /// A held lock is written to the members that lack it.
     Repair,
     Pauses,
@@ -92,6 +98,7 @@ impl World {
         excuse: Option<Excuse>,
         what: impl fmt::Display,
     ) {
+        let excuse = if self.setup.is_routine { self.routine_excuse(oracle, lock, excuse) } else { excuse };
         note(lock, || {
             format!("! {oracle:?}: {what}{}", excuse.map(|it| format!(" (excused: {it:?})")).unwrap_or_default())
         });

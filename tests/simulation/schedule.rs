@@ -28,6 +28,8 @@ pub(crate) struct Setup {
     /// Decides tokens, jitter, and the values within the ranges below.
     pub(crate) seed: u64,
     pub(crate) canary: Option<Canary>,
+    /// Whether there is only one failure at a time, which must harm no client.
+    pub(crate) is_routine: bool,
     pub(crate) members: usize,
     pub(crate) max_ttl: Ms,
     pub(crate) members_memory: Ms,
@@ -73,6 +75,10 @@ pub(crate) enum Event {
     /// Stops servers, sentinels or proxies.
     Stop(Hosts, How, Ms),
     Start(Hosts),
+    /// These proxies do not run. Requests and replies wait in their sockets.
+    Freeze(Hosts, Ms),
+    /// Likewise, and their clocks stand still, as in a paused virtual machine.
+    Pause(Hosts, Ms),
 
     /// No packet passes between the two groups. Those that were sent arrive afterwards.
     Cut(Hosts, Hosts, Ms),
@@ -116,6 +122,9 @@ pub(crate) enum Event {
     /// When the next request with this command or script reaches one of these servers, it is held up for this long, and
     /// the events happen.
     Before(&'static str, Hosts, Ms, Vec<Event>),
+    /// Happens after the previous event of this kind has ended, and `primaries --wait` has returned. With a command or
+    /// script, it then waits a moment for one to reach a server. The schedule lasts until the last has been waited for.
+    Alone(Option<&'static str>, Box<Event>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,6 +150,7 @@ impl Default for Setup {
         Self {
             seed: 0,
             canary: None,
+            is_routine: false,
             members: 3,
             max_ttl: 60_000,
             members_memory: 600_000,

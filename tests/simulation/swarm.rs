@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use support::from_environment;
 
-use crate::generator::generate;
+use crate::generator::{generate, is_routine};
 use crate::oracles::Verdict;
 use crate::report::explain;
 use crate::world::run;
@@ -48,7 +48,8 @@ fn verdict(seed: u64) -> Verdict {
 }
 
 fn verdicts(seeds: Range<u64>) -> BTreeMap<u64, Verdict> {
-    let seeds = Mutex::new(seeds);
+    let only = from_environment("REDLOCK_ROUTINE").map(|value| value != 0);
+    let seeds = Mutex::new(seeds.filter(|seed| only.is_none_or(|only| only == is_routine(*seed))));
     let next = || seeds.lock().expect("no world runs under the lock").next();
     let work = || std::iter::from_fn(next).map(|seed| (seed, verdict(seed))).collect::<Vec<_>>();
     std::thread::scope(|scope| {
@@ -76,6 +77,9 @@ fn random_worlds_keep_every_guarantee() {
             println!("{}", explain(&generate(*seed), violation));
             panic!("{violation}\nagain: {again}");
         }
+    }
+    if from_environment("REDLOCK_ROUTINE").is_some() {
+        return;
     }
     if verdicts.len() as u64 >= WORLDS {
         let is_reached = |transition: &_| verdicts.values().any(|it| it.transitions.contains(transition));

@@ -4,10 +4,12 @@
 //! randomness are replaced. Everything else is this module's state, which belongs to the thread, as the runtime does.
 
 mod events;
+mod machine;
 mod monitors;
 mod network;
 mod operator;
 mod proxy;
+mod routine;
 mod serving;
 
 use std::cell::{Cell, RefCell};
@@ -87,6 +89,7 @@ pub(crate) struct Condition {
 enum Due {
     Event(Box<Event>),
     Start(Host),
+    Thaw(usize),
     Delivery(usize, Direction),
     Writable(usize),
     Tick,
@@ -175,7 +178,13 @@ async fn play(schedule: &Schedule) {
     for (at, event) in schedule.events.iter().filter(|(at, _)| *at < schedule.length) {
         with(|world| world.plan(world.now + at, Due::Event(Box::new(event.clone()))));
     }
-    sleep(schedule.length).await;
+    for (at, event) in &schedule.events {
+        if let Event::Alone(trigger, failure) = event {
+            sleep(with(|world| (world.began + at).saturating_sub(world.now))).await;
+            routine::play(*trigger, failure).await;
+        }
+    }
+    sleep(with(|world| (world.began + schedule.length).saturating_sub(world.now))).await;
     with(World::heal);
     oracles::conclude().await;
 }
@@ -252,6 +261,7 @@ impl World {
             match first.remove() {
                 Due::Event(event) => self.apply(*event),
                 Due::Start(host) => self.start(host),
+                Due::Thaw(process) => self.thaw(process),
                 Due::Delivery(connection, direction) => self.deliver(connection, direction),
                 Due::Writable(connection) => self.network.connections[connection].wake(),
                 Due::Tick => {

@@ -62,7 +62,7 @@ impl NoticeListeners {
                 link: Arc::clone(&primary.inboxes[0].status),
                 receiver: Arc::clone(receiver) as Arc<dyn NoticeReceiver>,
             };
-            tasks.spawn(listener.run(Some(starting.subscribe())));
+            tasks.spawn(primary.inboxes[0].clock.host(listener.run(Some(starting.subscribe()))));
         }
         Self { _tasks: tasks, starting }
     }

@@ -24,17 +24,13 @@ use super::proxy::{Proxy, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
 use crate::limits::{PING_TIMEOUT, REHEARSAL_TIMEOUT};
-use crate::primary::health::{self, Cause, Obstacle, Voter};
+use crate::primary::health::{self, Cause, Obstacle, RestartWait, Voter};
 use crate::primary::members::BEGIN_NOW;
 use crate::protocol::{Answer, info_field};
 
 /// It lacks the prefix `REDLOCK_PROXY_`, under which a proxy rejects unknown names.
 const ACCEPT_VARIABLE: &str = "REDLOCK_ACCEPT";
-/// How long the primaries must stay healthy (able to keep a quorum if one is restarted) for `--wait` to succeed. This
-/// is longer than the proxy takes to notice a failure, unless its probe interval has been raised.
-const HEALTHY_FOR: Duration = Duration::from_secs(3);
-/// Interval between requests to the proxy while `redlock-proxy primaries` waits for the primaries to become healthy or
-/// for a membership change to finish.
+/// Interval between the requests of `primaries apply`.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `primaries apply` retries while the proxy reports that the membership change is blocked. That can be
 /// transient, just after another membership change or a lost connection to a primary.
@@ -77,18 +73,18 @@ fn accepted_causes(args: &PrimariesArgs) -> Result<Vec<String>, String> {
 }
 
 /// Queries the state of the primaries and prints it. With `--wait`, first polls until it has been safe to restart a
-/// primary for `HEALTHY_FOR`, or the wait times out.
+/// primary for a while, or the wait times out.
 async fn watch(args: &PrimariesArgs, accepted: &[String], proxies: &mut Proxies) -> Exit {
     let began = Instant::now();
     let mut next_line = began;
-    let mut healthy_since: Option<Instant> = None;
+    let mut restart_wait = RestartWait::default();
     loop {
         let proxy = proxies.choose().await;
         let asked = Instant::now();
         let found = fetch_set(proxy).await;
         let is_healthy_now = found.as_ref().is_ok_and(|set| set.obstacle(accepted).is_none());
-        healthy_since = healthy_since.or_else(|| Some(Instant::now())).filter(|_| is_healthy_now);
-        let is_healthy = healthy_since.is_some_and(|since| args.wait.is_none() || since.elapsed() >= HEALTHY_FOR);
+        let has_stayed_healthy = restart_wait.handle_check(is_healthy_now, began.elapsed());
+        let is_healthy = if args.wait.is_some() { has_stayed_healthy } else { is_healthy_now };
         if is_healthy || args.wait.is_none_or(|wait| began.elapsed() >= wait) {
             return report(&proxy.address, found, accepted, is_healthy);
         }
@@ -99,13 +95,13 @@ async fn watch(args: &PrimariesArgs, accepted: &[String], proxies: &mut Proxies)
                 next_line = Instant::now() + (began.elapsed() / 10).max(Duration::from_secs(1));
             }
         }
-        sleep(POLL_INTERVAL.max(asked.elapsed())).await;
+        sleep(RestartWait::pause(asked.elapsed())).await;
     }
 }
 
 /// Prints the table of primaries and whether one may be restarted, and returns the exit code. `found` is the result of
 /// querying the proxy at `address`. `is_healthy` is true if a restart is safe now and, with `--wait`, has been for
-/// `HEALTHY_FOR`.
+/// a while.
 fn report(address: &Address, found: io::Result<Set>, accepted: &[String], is_healthy: bool) -> Exit {
     let set = match found {
         Ok(found) => found,
@@ -223,9 +219,9 @@ impl ListedPrimary {
 impl Set {
     /// Returns the first obstacle that the operator has not accepted, by a flag or in the configuration.
     fn obstacle(&self, accepted: &[String]) -> Option<&Obstacle> {
-        self.obstacles.iter().find(|Obstacle { cause, .. }| {
-            !matches!(cause, Cause::RefillOff | Cause::SyncUnknown) && !accepted.iter().any(|name| name == cause.name())
-        })
+        self.obstacles
+            .iter()
+            .find(|Obstacle { cause, .. }| cause.forbids_restart() && !accepted.iter().any(|name| name == cause.name()))
     }
 }
 

@@ -6,28 +6,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlock_locks::coordinator::{
-    Binding, Extended, ExtendedSeveral, Extension, LockSession, Released, ReleasedSeveral, Served, Within,
-};
-use redlock_locks::lock::{Moment, Token, Ttl, Validity};
-use redlock_locks::protocol::Reply;
+use redlock_locks::coordinator::{ClientPresence, LockSession};
+use redlock_locks::lock::Ttl;
 use tokio::time::timeout;
 
-use super::request::{Held, serve};
+use super::commands::{Command, Renewed};
+use super::request::Held;
 use super::{Actor, Client, Ending, Kind, Renewal, connect, is_over};
 use crate::canaries::Canary;
-use crate::oracles::Renewer;
+use crate::oracles::{Call, Renewer};
 use crate::schedule::Ms;
 use crate::world::{Proxy, now, sleep, with};
 
-const RENEW: &[u8] = b"return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
-const DELETE: &[u8] = b"return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
-
-/// The definite replies to an extension.
-enum Renewed {
-    For(Ms),
-    Lost,
-}
+/// The pause before a client in a routine world repeats a renewal.
+const RETRY_DELAY: Ms = 100;
+const NO_REPLY: &str = "no reply";
 
 impl Held {
     fn until(&self) -> Ms {
@@ -37,17 +30,20 @@ impl Held {
     fn is_alive(&self) -> bool {
         with(|world| !world.ledger.grants[self.grant].is_lost && world.ledger.grants[self.grant].ended.is_none())
     }
-
-    async fn evaluate(&self, proxy: &Proxy, script: &[u8]) -> Option<Served> {
-        let (value, ttl) = (Token::value_in(self.token.as_bytes())?, self.ttl.to_string());
-        serve(proxy, &[b"EVAL", script, b"1", self.resources[0].as_bytes(), value, ttl.as_bytes()]).await.ok()
-    }
 }
 
 impl Actor {
     pub(super) async fn hold(&mut self, mut held: Held) {
         let Client { hold, renewal, .. } = self.client;
         let mut end = now() + self.random.between(hold.0, hold.1);
+        if with(|world| world.setup.is_routine) && renewal != Renewal::Never && self.random.percent(50) {
+            // Long ttls would leave no renewal to meet a young lock.
+            sleep(self.random.between(0, 500)).await;
+            if let Some(proxy) = self.proxy().filter(|_| held.session.is_none()) {
+                let ttl = held.ttl;
+                self.extend(&mut held, &proxy, renewal, ttl).await;
+            }
+        }
         while now() < end && !is_over() {
             self.renew(&mut held).await;
             if renewal != Renewal::Never && now() >= held.until() && held.is_alive() {
@@ -116,6 +112,11 @@ impl Actor {
 
     async fn renew(&mut self, held: &mut Held) {
         let renewal = self.client.renewal;
+        if let Some((proxy, session)) = held.session.take_if(|(proxy, _)| proxy.is_unresponsive()) {
+            self.fails_over(&proxy);
+            proxy.coordinator.abandon_all(&session);
+            with(|world| world.renewing(held.grant, None));
+        }
         if let Some((proxy, session)) = held.session.clone().filter(|(proxy, _)| !proxy.has_ended()) {
             proxy.coordinator.record_activity(&session);
             return self.poll(held, &proxy).await;
@@ -136,14 +137,14 @@ impl Actor {
             let is_old = lifetime.is_some_and(|it| world.ledger.grants[held.grant].started + it < world.now + held.ttl);
             world.renewing(held.grant, (!is_old).then_some(Renewer { process: proxy.process, is_patient: true }));
             match until {
-                Some(until) => world.told(held.grant, proxy.process, until.as_micros() / 1_000),
+                Some(until) => world.told(held.grant, proxy.process, proxy.machine.time_of(until)),
                 None if is_old => world.ledger.grants[held.grant].is_lost = true,
                 None => world.denied(held.grant, world.grounds_for_denial(held.grant, proxy.process)),
             }
             world.setup.canary
         });
         if until.is_none() && canary == Some(Canary::LostSessionLockDeleted) {
-            self.release(held, proxy).await;
+            let _ = self.command(held, proxy.clone(), Arc::default()).release().await;
         }
     }
 
@@ -151,53 +152,47 @@ impl Actor {
         let (grant, process) = (held.grant, proxy.process);
         let (grounds, released) =
             with(|world| (world.grounds_for_denial(grant, process), world.ledger.grants[grant].released));
-        let renewed = proxy.run(Box::pin(self.ask_extension(held, proxy, renewal, Ttl::clamped(ttl)))).await.flatten();
+        let call = Call { name: "a renewal", lock: self.client.lock, process, asked: now(), wait: 0 };
+        let may_repeat = renewal == Renewal::Plain && self.client.kind != Kind::Adopted;
+        let renewed = loop {
+            let renewed = self.ask_extension(held, proxy, renewal, Ttl::clamped(ttl)).await;
+            if renewed.is_ok() || self.fails_over(proxy) || !may_repeat || !with(|world| world.has_time(call)) {
+                break renewed;
+            }
+            sleep(RETRY_DELAY).await;
+        };
+
+        with(|world| world.check_reply(call, renewed.as_ref().err()));
         with(|world| match (renewed, released) {
-            (Some(Renewed::For(_)), Some(_)) => world.revived(grant, "is extended"),
-            (Some(Renewed::For(validity)), None) => world.told(grant, process, world.now + validity),
-            (Some(Renewed::Lost), None) => world.denied(grant, grounds.or(world.grounds_for_denial(grant, process))),
+            (Ok(Renewed::For(_)), Some(_)) => world.revived(grant, "is extended"),
+            (Ok(Renewed::For(validity)), None) => world.told(grant, process, world.now + validity),
+            (Ok(Renewed::Lost), None) => world.denied(grant, grounds.or(world.grounds_for_denial(grant, process))),
             _ => {}
         });
     }
 
-    async fn ask_extension(&mut self, held: &mut Held, proxy: &Proxy, renewal: Renewal, ttl: Ttl) -> Option<Renewed> {
-        let (coordinator, clock, token) =
-            (|| Arc::clone(&proxy.coordinator), proxy.coordinator.clock(), held.token.clone());
-        if self.client.kind == Kind::Adopted {
-            let Some(lock) = held.evaluate(proxy, RENEW).await?.lock else { return Some(Renewed::Lost) };
-            return lock.is_whole(clock.now()).then(|| lock.into_grant().hand_over()).map(|()| Renewed::For(held.ttl));
-        }
-        let deadline = Moment::from_micros(held.until() * 1_000);
-        let within =
-            (renewal != Renewal::Plain && clock.now() < deadline).then(|| Within { deadline, client: Arc::default() });
-        let validity =
-            |all: &[Extension]| all.iter().map(|it| it.validity(clock.now()).map(Validity::as_millis)).min()?;
-        let [resource] = &held.resources[..] else {
-            return match coordinator().extend_several(None, Arc::clone(&held.resources), token, ttl, within).await {
-                ExtendedSeveral::Extended(all) => validity(&all).map(Renewed::For),
-                ExtendedSeveral::Lost => Some(Renewed::Lost),
-                ExtendedSeveral::NoQuorum(_) => None,
-            };
-        };
+    async fn ask_extension(
+        &mut self,
+        held: &mut Held,
+        proxy: &Proxy,
+        renewal: Renewal,
+        ttl: Ttl,
+    ) -> Result<Renewed, String> {
+        let validity = held.until().saturating_sub(now());
+        let within = (renewal != Renewal::Plain && validity > 0).then(|| Duration::from_millis(validity));
+
         let may_resume = with(|world| !world.processes[proxy.process].settings.release_on_close);
-        let session =
-            (renewal == Renewal::Session && may_resume).then(|| (proxy.clone(), LockSession::new(now(), clock.now())));
-        self.sessions.extend(session.clone());
-        let extended = match session.clone() {
-            Some((_, it)) => coordinator()
-                .resume(resource.clone(), token, ttl, within, (it, Binding { notify: false }))
-                .await
-                .ok()?,
-            None => coordinator().extend(resource.clone(), token, ttl, within).await,
-        };
-        match extended {
-            Extended::Extended(extension) => {
-                held.session = session.or(held.session.take());
-                validity(&[extension]).map(Renewed::For)
-            }
-            Extended::Lost => Some(Renewed::Lost),
-            Extended::NoQuorum(_) => None,
+        let resumes = renewal == Renewal::Session && may_resume && held.resources.len() == 1;
+        let session = resumes.then(|| LockSession::new(now(), proxy.coordinator.clock().now()));
+        let connection = session.clone().map(|session| (proxy.clone(), session));
+        self.sessions.extend(connection.clone());
+
+        let extend = |proxy, client| self.command(held, proxy, client).extend(ttl, within, session);
+        let renewed = proxy.call(extend).await.ok_or(NO_REPLY)??;
+        if matches!(renewed, Renewed::For(_)) {
+            held.session = connection.or(held.session.take());
         }
+        Ok(renewed)
     }
 
     async fn end(&mut self, mut held: Held) {
@@ -226,10 +221,16 @@ impl Actor {
             before.or(world.grounds_for_denial(held.grant, proxy.process).filter(|_| has_changed))
         };
         with(|world| world.releasing(held.grant, proxy.process));
-        match proxy.run(Box::pin(self.release(&held, &proxy))).await.flatten() {
+        match self.release(&held, &proxy).await {
             Some(true) => with(|world| world.released(held.grant)),
             Some(false) => return with(|world| world.denied(held.grant, grounds(world))),
-            None => return,
+            None => {
+                // The first try may have had its effect, so any reply to the second is right.
+                if let Some(other) = self.fails_over(&proxy).then(|| self.any_proxy()).flatten() {
+                    self.release(&held, &other).await;
+                }
+                return;
+            }
         }
         if matches!(self.client.ending, Ending::ReleaseAt(_)) && !is_over() {
             let ttl = held.ttl;
@@ -240,20 +241,15 @@ impl Actor {
 
     /// Returns whether the lock was held, or `None` after an error.
     async fn release(&self, held: &Held, proxy: &Proxy) -> Option<bool> {
-        if self.client.kind == Kind::Adopted {
-            return Some(held.evaluate(proxy, DELETE).await?.evaluated.replies == [Reply::Integer(1)]);
-        }
-        let session = held.session.clone().filter(|(own, _)| own.process == proxy.process).map(|(_, session)| session);
-        let (coordinator, token) = (Arc::clone(&proxy.coordinator), held.token.clone());
-        if let [resource] = &held.resources[..] {
-            return match coordinator.release_on(session, resource.clone(), token).await {
-                Released::NoQuorum(_) => None,
-                released => Some(matches!(released, Released::Released)),
-            };
-        }
-        match coordinator.release_several(session, Arc::clone(&held.resources), token).await {
-            ReleasedSeveral::Released(count) => Some(count == held.resources.len()),
-            ReleasedSeveral::NoQuorum(_) => None,
-        }
+        let call = Call { name: "a release", lock: self.client.lock, process: proxy.process, asked: now(), wait: 0 };
+        let reply = proxy.call(|proxy, client| self.command(held, proxy, client).release()).await;
+        let reply = reply.unwrap_or_else(|| Err(NO_REPLY.to_owned()));
+
+        with(|world| world.check_reply(call, reply.as_ref().err()));
+        reply.ok()
+    }
+
+    fn command(&self, held: &Held, proxy: Proxy, client: Arc<ClientPresence>) -> Command {
+        Command { held: held.clone(), kind: self.client.kind, proxy, client }
     }
 }

@@ -30,6 +30,7 @@ pub(super) struct Attempt {
 }
 
 /// A lock that a client relies on.
+#[derive(Clone)]
 pub(super) struct Held {
     pub(super) grant: usize,
     pub(super) resources: Arc<[Resource]>,
@@ -124,12 +125,16 @@ impl Attempt {
     /// The client counts on its whole ttl from the reply.
     async fn set(&self) -> Result<Option<Held>, Reply> {
         let (key, ttl) = (Key::of(self.client.lock).resource(), self.ttl.to_string());
-        let served =
-            serve(&self.proxy, &[b"SET", key.as_bytes(), self.value().as_bytes(), b"NX", b"PX", ttl.as_bytes()]).await;
+        let served = serve(
+            &self.proxy,
+            &self.presence,
+            &[b"SET", key.as_bytes(), self.value().as_bytes(), b"NX", b"PX", ttl.as_bytes()],
+        )
+        .await;
         let lock = served.map_err(|error| Reply::Error(format!("{error:?}")))?.lock.ok_or(Reply::Null)?;
         let (is_whole, grant) = (lock.is_whole(self.proxy.coordinator.clock().now()), lock.into_grant());
         let id = with(|world| world.granted(self.request, &grant));
-        Ok(is_whole.then(|| {
+        Ok((is_whole && !self.presence.has_left()).then(|| {
             grant.hand_over();
             self.rely(id, now() + self.ttl)
         }))
@@ -138,7 +143,7 @@ impl Attempt {
     /// If the key has its value, the client counts on its ttl from when it sent the `SET`.
     pub(super) async fn read_back(&self, proxy: Proxy) -> Option<Held> {
         let (key, value) = (Key::of(self.client.lock).resource(), self.value());
-        let served = proxy.run(serve(&proxy, &[b"GET", key.as_bytes()])).await?.ok()?;
+        let served = proxy.run(serve(&proxy, &Arc::default(), &[b"GET", key.as_bytes()])).await?.ok()?;
         (served.evaluated.replies == [protocol::Reply::Bulk(value.clone().into())]).then_some(())?;
         let (grant, asked) =
             with(|world| (world.shown(self.request, value.as_bytes()), world.ledger.requests[self.request].asked));
@@ -146,7 +151,11 @@ impl Attempt {
     }
 
     fn value(&self) -> String {
-        format!("value-{}", self.request)
+        if self.client.reuses_value {
+            format!("client-{}", self.client.seed)
+        } else {
+            format!("value-{}", self.request)
+        }
     }
 
     fn rely(&self, id: usize, until: Ms) -> Held {
@@ -164,8 +173,8 @@ pub(super) fn adopt() -> Adopt {
 }
 
 /// Runs a command on an adopted key.
-pub(super) async fn serve(proxy: &Proxy, words: &[&[u8]]) -> Result<Served, Unserved> {
+pub(super) async fn serve(proxy: &Proxy, client: &Arc<ClientPresence>, words: &[&[u8]]) -> Result<Served, Unserved> {
     let words: Vec<Bytes> = words.iter().copied().map(Bytes::copy_from_slice).collect();
     let code = adopt().read(&words, 64, &ScriptTexts::default()).expect("lock code");
-    Box::pin(proxy.coordinator.serve(&code, proxy.max_ttl.ttl(), &Arc::default())).await
+    Box::pin(proxy.coordinator.serve(&code, proxy.max_ttl.ttl(), client)).await
 }

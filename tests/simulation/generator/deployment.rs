@@ -28,6 +28,7 @@ pub(super) fn setup(seed: u64, random: &mut Random) -> Setup {
     Setup {
         seed,
         canary: None,
+        is_routine: false,
         proxies: (0..count).map(proxy).collect(),
         late: if count > sets && random.percent(20) { Hosts::proxy(count - 1) } else { NONE },
         members: weighted(random, &[(1, 1), (1, 2), (24, 3), (3, 4), (4, 5)]),

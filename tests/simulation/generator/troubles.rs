@@ -11,13 +11,14 @@ use crate::server::{Disk, Eviction, Product};
 pub(super) type Trouble = fn(&mut Troubles) -> Event;
 
 /// Returns each trouble with its weight, which is higher if the deployment has a feature that it concerns.
-fn all(setup: &Setup) -> [(usize, Trouble); 25] {
+fn all(setup: &Setup) -> [(usize, Trouble); 26] {
     let finds_by = |discovery| usize::from(setup.discovery.contains(&discovery));
     let (names, monitors) = (finds_by(Discovery::Name), finds_by(Discovery::Sentinel) + finds_by(Discovery::Cluster));
     let (disks, evicts) = (usize::from(setup.proxies[0].trust_disk), usize::from(setup.eviction != Eviction::Never));
     [
         (10, |it| Event::Stop(it.members(), it.how(), it.time())),
         (5, |it| Event::Stop(it.proxies(), it.how(), it.time())),
+        (4, |it| Event::Freeze(it.proxies(), it.time())),
         (3 * monitors, |it| Event::Stop(it.some(SENTINELS | it.members.standbys()), How::Crash, it.time())),
         (4, |it| Event::Stop(it.proxies, it.how(), it.random.between(5_000, 30_000))),
         (3 + 12 * disks, Troubles::stop_everything),
@@ -43,6 +44,27 @@ fn all(setup: &Setup) -> [(usize, Trouble); 25] {
         (3, |it| Event::RaiseMaxTtl(it.random.between(1, 5_000))),
         (2, Troubles::change_members),
         (1, |it| Event::Break(10 * it.random.below(3))),
+    ]
+}
+
+/// Returns the troubles that are one failure, or one step of an operator's procedure.
+fn single() -> [(usize, Trouble); 15] {
+    [
+        (8, |it| Event::Stop(it.member(), it.how(), it.outage())),
+        (2, |it| Event::Call(it.member(), "FLUSHALL")),
+        (3, |it| Event::Isolate(it.member(), it.outage())),
+        (3, |it| Event::Cut(it.proxies(), it.member(), it.outage())),
+        (2, |it| Event::Slow(it.proxies, it.member(), it.random.pick(&[100, 600, 2_000]), it.outage())),
+        (2, |it| Event::FillMemory(it.member(), it.outage())),
+        (2, |it| Event::Failover(it.member(), it.random.pick(&[Old::Stops, Old::Follows]))),
+        (2, |it| Event::Step(it.member(), it.random.pick(&[-3_000, 300, 1_500, 20_000, 3_600_000]))),
+        (3, |it| Event::Stop(it.proxy(), it.how(), it.outage())),
+        (3, |it| Event::Freeze(it.proxy(), it.outage())),
+        (2, |it| Event::Pause(it.proxy(), it.outage())),
+        (2, |it| Event::Isolate(it.proxy(), it.outage())),
+        (2, |it| Event::Stop(it.member() | it.proxy(), it.how(), it.outage())),
+        (1, |it| Event::Isolate(it.member() | it.proxy(), it.outage())),
+        (1, |it| Event::RaiseMaxTtl(it.random.between(1, 5_000))),
     ]
 }
 
@@ -85,7 +107,7 @@ impl Troubles {
             setup.late.iter().map(|proxy| (random.between(0, 30_000), Event::Start(Hosts::one(proxy)))).collect();
         Self {
             events,
-            all: all(setup).into(),
+            all: if setup.is_routine { single().into() } else { all(setup).into() },
             changes: changes(setup),
             random,
             members,
@@ -119,6 +141,14 @@ impl Troubles {
         self.random.pick(&[one, hosts, if one == hosts { one } else { hosts & !one }])
     }
 
+    fn member(&mut self) -> Hosts {
+        self.one(self.members)
+    }
+
+    fn proxy(&mut self) -> Hosts {
+        self.one(self.proxies)
+    }
+
     fn members(&mut self) -> Hosts {
         self.some(self.members)
     }
@@ -135,6 +165,12 @@ impl Troubles {
     fn time(&mut self) -> Ms {
         let bounds = [100, 500, 500, 1_000, 1_000, 2_000, 5_000, 10_000, 15_000, self.max_ttl / 3, self.max_ttl];
         self.random.pick(&bounds) * self.random.between(50, 130) / 100
+    }
+
+    /// Like `time`, but a routine world's heavy load is too costly to simulate for a whole ttl every time.
+    fn outage(&mut self) -> Ms {
+        weighted(&mut self.random, &[(4, 400), (4, 1_500), (6, 4_000), (1, 15_000)]) * self.random.between(50, 130)
+            / 100
     }
 
     /// Everything stops in any order and with gaps, and starts again likewise.
@@ -207,7 +243,7 @@ impl Troubles {
     }
 
     /// Adds a member, removes one, or does both.
-    fn change_members(&mut self) -> Event {
+    pub(super) fn change_members(&mut self) -> Event {
         let added = self.one(MASTERS & !self.members);
         let removed = if self.members.count() > 2 { self.one(self.members) } else { NONE };
         self.members =

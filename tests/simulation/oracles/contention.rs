@@ -45,8 +45,11 @@ impl World {
                 && set.members[it].recovered_at.max(set.listed_at) < recent
         };
         let present = (sight.prompt & set.at_least(Standing::Sound)).filter(is_back);
-        let is_troubled =
-            present.count() < self.quorum(process) || sight.troubled_at >= recent || !process.is_serving();
+        let is_troubled = if self.setup.is_routine {
+            process.has_failed(self.now, self.now)
+        } else {
+            present.count() < self.quorum(process) || sight.troubled_at >= recent || !process.is_serving()
+        };
         let request = &mut self.ledger.requests[id];
         request.round_trip = request.round_trip.max(sight.round_trip);
         request.absent = request.absent | set.listed & !present;
@@ -66,7 +69,9 @@ impl World {
             request.client.kind == Kind::Permit && self.ledger.requests_for(request.client.lock).any(is_dropped);
         let allowed = allowed + if awaits_turn { 2 * process.settings.node_timeout } else { 0 };
         let took = self.now - request.asked;
-        if wait > 0 && (took > wait + allowed || took < wait && request.reply == Reply::Null) {
+        // A frozen proxy answers when it wakes.
+        let is_timed = wait > 0 && !process.has_failed(request.asked, self.now);
+        if is_timed && (took > wait + allowed || took < wait && request.reply == Reply::Null) {
             self.judge(
                 Oracle::Deadline,
                 Some(request.client.lock),

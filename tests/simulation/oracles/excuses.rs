@@ -13,6 +13,9 @@ macro_rules! excuses {
 }
 
 excuses! {
+    OwnProxyFailed = "The failed proxy's own clients lose their connections or time out, and retry elsewhere.",
+    Orphan = "A request whose client or proxy fails before the reply may block its lock until its ttl ends",
+
     Broken = "Another client ends the lock: with `RBREAK`",
     UnseenStep = "a clock step while no proxy runs",
     UnnoticedLoss = "A data loss [goes unnoticed]",

@@ -162,7 +162,7 @@ impl World {
         having | set.listed.filter(|member| has_source && set.members[member].standing == Standing::Overdue)
     }
 
-    fn storing(&self, id: usize) -> Hosts {
+    pub(super) fn storing(&self, id: usize) -> Hosts {
         let members = |key| self.copies(id, key).map(|copy| copy.server % MEMBERS).collect();
         self.ledger.grants[id].keys.iter().fold(MASTERS, |all, key| all & members(*key))
     }

@@ -219,14 +219,16 @@ impl World {
         self.ledger.open.remove(&id);
         (self.ledger.requests[id].answered, self.ledger.requests[id].reply) = (self.now, reply);
         self.check_deadline(id);
+        self.check_acquisition(id);
     }
 
     /// Records a grant that its client has yet to receive.
     pub(crate) fn granted(&mut self, request: usize, grant: &coordinator::Grant) -> usize {
         let keys = grant.resources().map(|it| Key::parse(it.as_bytes()).expect("a lock's name")).collect();
         let id = self.add_grant(request, keys, grant.token().clone());
-        (self.ledger.grants[id].fence, self.ledger.grants[id].started) =
-            (grant.fence(), grant.started().as_micros() / 1_000);
+        let machine = self.processes[self.ledger.requests[request].process].machine;
+        self.ledger.grants[id].fence = grant.fence();
+        self.ledger.grants[id].started = machine.time_of(grant.started());
         self.processes[self.ledger.requests[request].process].sight.owed_since = self.now;
         self.answered(request, Reply::Granted(id));
         self.check_order(id);
@@ -299,7 +301,7 @@ impl World {
         let grant = &mut self.ledger.grants[id];
         note(Some(grant.lock()), || format!("{grant} is given up at {:?}", Hosts::one(self.processes[process].host)));
         grant.ended.get_or_insert(self.now);
-        grant.released_through = Some(process);
+        grant.released_through.get_or_insert(process);
     }
 
     /// A release has answered 1.

@@ -13,7 +13,7 @@ use crate::server::resp::Command;
 
 impl World {
     pub(crate) fn apply(&mut self, event: Event) {
-        if !matches!(event, Event::Run(_) | Event::Before(..)) {
+        if !matches!(event, Event::Run(_) | Event::Before(..) | Event::Alone(..)) {
             note(None, || format!("* {event}"));
         }
         let now = self.now;
@@ -22,6 +22,16 @@ impl World {
             Event::RunPrograms(programs) => programs.start(self),
             Event::Stop(hosts, how, down) => self.running(hosts).iter().for_each(|host| self.stop(host, how, down)),
             Event::Start(hosts) => self.locate(hosts).iter().for_each(|host| self.start(host)),
+            Event::Freeze(proxies, lasts) => self.freeze(proxies, now + lasts),
+            Event::Pause(proxies, lasts) => {
+                self.processes
+                    .iter()
+                    .filter(|it| proxies.has(it.host) && it.is_serving())
+                    .for_each(|it| it.machine.stop_clock());
+                self.freeze(proxies, now + lasts);
+            }
+            // `play` does it.
+            Event::Alone(..) => return,
             Event::Cut(ones, others, lasts) => self.cut(ones, others, now + lasts),
             Event::Isolate(hosts, lasts) => self.cut(hosts, !hosts, now + lasts),
             Event::Hold(from, to, lasts) => self.hold(self.locate(from), self.locate(to), now + lasts),
@@ -176,6 +186,7 @@ impl World {
         self.traps.clear();
         self.agenda.retain(|_, due| !matches!(due, Due::Start(_) | Due::Event(_)));
         self.heal_network();
+        (0..self.processes.len()).for_each(|process| self.thaw(process));
         for (condition, server) in self.conditions.iter_mut().zip(&self.servers) {
             condition.memory_full_until = 0;
             if server.config.saves_periodically || server.file.saves_periodically {

@@ -16,7 +16,7 @@ use crate::schedule::{How, Ms};
 /// Long enough for seals, and for a proxy's first second.
 const WARM_UP: Ms = 4_000;
 
-fn all(world: &World, wanted: impl Fn(&super::Process) -> bool) -> Vec<(Proxy, Arc<Primaries>)> {
+pub(super) fn all(world: &World, wanted: impl Fn(&super::Process) -> bool) -> Vec<(Proxy, Arc<Primaries>)> {
     let processes = world.processes.iter().filter(|process| wanted(process));
     processes.filter_map(|process| process.connect().zip(process.primaries().cloned())).collect()
 }
@@ -90,7 +90,7 @@ fn add_present_members(world: &mut World, set: usize) {
     }
 }
 
-async fn apply(set: usize, members: Hosts) {
+pub(super) async fn apply(set: usize, members: Hosts) {
     let mut shown = "";
     loop {
         sleep(1_000).await;

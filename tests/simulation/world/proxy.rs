@@ -1,10 +1,11 @@
 //! Starts and stops proxies: the lock engine, wired up as the program does it.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redlock_locks::clock::Clock;
-use redlock_locks::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
+use redlock_locks::coordinator::{ClientPresence, Coordinator, QueueLimits, Rules, SessionRules};
 use redlock_locks::counters::Counters;
 use redlock_locks::entropy::Entropy;
 use redlock_locks::limits;
@@ -14,19 +15,22 @@ use redlock_locks::primary::MaxTtl;
 use redlock_locks::set::{NoticeListeners, Primaries};
 use redlock_locks::settings::{EvictionCheck, NewSet, PrimariesConfig, PrimaryAddress, Quarantine, Refill};
 use support::Random;
-use tokio::sync::SetOnce;
+use tokio::sync::{Notify, SetOnce};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::machine::Machine;
 use super::monitors::SLOTS;
 use super::network::{FIRST_PORT, floating_ip, ip};
-use super::{World, sleep, with};
+use super::{Due, World, sleep, with};
 use crate::canaries::{self, Canary};
 use crate::history::note;
 use crate::hosts::{FIRST_PROXY, Host, Hosts, MASTERS, MEMBER_NAMES, NONE, SENTINELS};
 use crate::oracles::Sight;
 use crate::schedule::{Discovery, How, Ms};
 
+/// How long clients wait for a proxy that has failed.
+const CLIENT_TIMEOUT: Ms = 1_000;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// The settings in which proxies may differ. Most are named after their configuration keys.
@@ -99,6 +103,12 @@ pub(crate) struct Process {
     pub(crate) stopped: Option<Ms>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) sight: Sight,
+    pub(crate) machine: &'static Machine,
+    /// When it was frozen or, in a routine world, was the one failure.
+    pub(crate) failures: Vec<Range<Ms>>,
+    frozen_until: Ms,
+    /// Wakes its clients when a failure begins.
+    failed: Arc<Notify>,
     /// Whether it has opened its port.
     is_ready: bool,
     engine: Option<(Proxy, Arc<Primaries>, JoinSet<()>)>,
@@ -112,6 +122,9 @@ pub(crate) struct Proxy {
     /// For requests without `WAIT`. Only a canary makes this another one.
     pub(crate) for_newcomers: Arc<Coordinator>,
     pub(crate) max_ttl: MaxTtl,
+    pub(crate) machine: &'static Machine,
+    /// The time that the machine's clock had lost when the client connected.
+    lost: Ms,
     ended: Arc<SetOnce<()>>,
 }
 
@@ -119,10 +132,58 @@ impl Proxy {
     /// Returns `None` if the process ends before `command` does.
     pub(crate) async fn run<T>(&self, command: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
-            biased;
-            () = self.ended.wait() => None,
-            reply = command => Some(reply),
+                    biased;
+                    () = self.ended.wait() => None,
+                    reply = self.machine.run(command) => Some(reply),
         }
+    }
+
+    /// Like `run`, for a client that [gives up](Self::times_out) and disconnects. The command then goes on without it.
+    pub(crate) async fn call<T, F>(&self, command: impl FnOnce(Self, Arc<ClientPresence>) -> F) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let client = Arc::<ClientPresence>::default();
+        let command = Box::pin(command(self.clone(), Arc::clone(&client)));
+        let proxy = self.clone();
+        let mut running = Box::pin(async move { proxy.run(command).await });
+
+        tokio::select! {
+                        biased;
+                        reply = &mut running => return reply,
+                        () = self.times_out() => {}
+        }
+        client.leave();
+        tokio::spawn(running);
+        None
+    }
+
+    /// Completes when a client gives up on a request, because the proxy has failed.
+    pub(crate) async fn times_out(&self) {
+        let failed = with(|world| Arc::clone(&world.processes[self.process].failed));
+        loop {
+            if !self.is_failing() {
+                failed.notified().await;
+                // These clients count a validity from the reply, which a clock that stops before then would falsify.
+                if self.machine.is_clock_stopped() {
+                    return;
+                }
+            }
+            sleep(CLIENT_TIMEOUT).await;
+            if self.is_failing() {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        with(|world| world.processes[self.process].has_failed(world.now, world.now))
+    }
+
+    /// Whether a client that pings over this connection would close it.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        self.is_failing() || self.machine.lost() != self.lost
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -140,7 +201,17 @@ impl Process {
     }
 
     pub(crate) fn connect(&self) -> Option<Proxy> {
-        self.engine.as_ref().filter(|_| self.is_ready && self.is_serving()).map(|(proxy, ..)| proxy.clone())
+        let (proxy, ..) = self.engine.as_ref().filter(|_| self.is_ready && self.is_serving())?;
+        Some(Proxy { lost: self.machine.lost(), ..proxy.clone() })
+    }
+
+    pub(crate) fn has_failed(&self, from: Ms, until: Ms) -> bool {
+        self.failures.iter().any(|failure| failure.start <= until && from < failure.end)
+    }
+
+    fn fail(&mut self, during: Range<Ms>) {
+        self.failures.push(during);
+        self.failed.notify_waiters();
     }
 
     pub(crate) fn primaries(&self) -> Option<&Arc<Primaries>> {
@@ -179,7 +250,8 @@ impl World {
         let (process, settings) = (self.processes.len(), self.setup.proxies[host - FIRST_PROXY]);
         let port = FIRST_PORT + u16::try_from(process).expect("few restarts");
         note(None, || format!("{:?} starts, and uses port {port}", Hosts::one(host)));
-        let (config, clock, counters) = (self.config(settings, port), Clock::Runtime(self.origin), Arc::default());
+        let machine = self.new_machine(port);
+        let (config, clock, counters) = (self.config(settings, port), Clock::Simulated(machine), Arc::default());
         let entropy: Arc<dyn Entropy> = Arc::new(Seeded(Random::stream(self.setup.seed, port.into()).into()));
         let primaries = Arc::new(Primaries::connect_with(&config, clock, &entropy, &counters));
         let attempts = if self.setup.canary == Some(Canary::TwoAttempts) { 2 } else { settings.attempts };
@@ -194,8 +266,8 @@ impl World {
         let for_newcomers = if has_two { new_coordinator() } else { Arc::clone(&coordinator) };
         let notices = NoticeListeners::start(config.clone(), &primaries, &coordinator);
         let (mut tasks, starting) = (JoinSet::new(), Arc::clone(&primaries));
-        tasks.spawn(Arc::clone(&coordinator).run_renewals());
-        tasks.spawn(async move {
+        tasks.spawn(clock.host(Arc::clone(&coordinator).run_renewals()));
+        tasks.spawn(clock.host(async move {
             let settled = async {
                 starting.settled().await;
                 starting.max_ttl_stored().await;
@@ -206,9 +278,16 @@ impl World {
             starting.report_waits().await;
             // The subscriptions last as long as this task.
             std::future::pending::<()>().await;
-        });
-        let proxy =
-            Proxy { process, coordinator, for_newcomers, max_ttl: primaries.max_ttl_limit(), ended: Arc::default() };
+        }));
+        let proxy = Proxy {
+            process,
+            coordinator,
+            for_newcomers,
+            max_ttl: primaries.max_ttl_limit(),
+            machine,
+            lost: 0,
+            ended: Arc::default(),
+        };
         self.processes.push(Process {
             host,
             settings,
@@ -217,9 +296,54 @@ impl World {
             stopped: None,
             counters,
             sight: Sight::default(),
+            machine,
+            failures: Vec::new(),
+            frozen_until: 0,
+            failed: Arc::default(),
             is_ready: false,
             engine: Some((proxy, primaries, tasks)),
         });
+    }
+
+    /// Its clock is within the allowed drift of the clients' and of all servers'.
+    fn new_machine(&self, port: u16) -> &'static Machine {
+        let mut random = Random::stream(self.setup.seed, u64::from(port) << 16);
+        let offset = random.between(0, self.setup.clock_offset) * 1_000;
+        Machine::new(self.origin, offset, random.between(1_000, self.setup.clock_rate.0.max(1_000)))
+    }
+
+    pub(super) fn freeze(&mut self, proxies: Hosts, until: Ms) {
+        for number in 0..self.processes.len() {
+            let process = &mut self.processes[number];
+            if !proxies.has(process.host) || !process.is_serving() {
+                continue;
+            }
+
+            process.machine.freeze();
+            process.frozen_until = process.frozen_until.max(until);
+            process.fail(self.now..until);
+            self.network.disturb(Hosts::one(process.host), !NONE, until);
+            self.plan(until, Due::Thaw(number));
+        }
+    }
+
+    pub(super) fn thaw(&mut self, number: usize) {
+        let process = &mut self.processes[number];
+        if process.frozen_until.min(self.healed_at) <= self.now {
+            process.machine.thaw();
+            process.failures.iter_mut().for_each(|failure| failure.end = failure.end.min(self.healed_at));
+        }
+    }
+
+    /// The proxies among `hosts` count as failed from now on.
+    pub(super) fn begin_failure(&mut self, hosts: Hosts) {
+        let failing = self.processes.iter_mut().filter(|it| hosts.has(it.host) && it.is_serving());
+        failing.for_each(|process| process.fail(self.now..Ms::MAX));
+    }
+
+    pub(super) fn end_failure(&mut self) {
+        let failures = self.processes.iter_mut().flat_map(|process| &mut process.failures);
+        failures.for_each(|failure| failure.end = failure.end.min(self.now));
     }
 
     pub(super) fn stop_proxy(&mut self, host: Host, how: How) {

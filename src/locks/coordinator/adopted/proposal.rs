@@ -335,10 +335,10 @@ impl Coordinator {
                     let lock =
                         Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() };
                     let round = Arc::clone(&round);
-                    tokio::spawn(async move {
+                    tokio::spawn(self.clock.host(async move {
                         round.complete().await;
                         lock.repair(round.with(|votes| votes.rejected), None);
-                    });
+                    }));
                 }
                 return Ok(Some(round));
             }
@@ -426,7 +426,7 @@ impl Coordinator {
     /// have shortened the lock, so that `sighting` proves nothing.
     fn delete_leftovers(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord, sighting: Sighting) {
         let (coordinator, resource, record) = (Arc::clone(self), resource.clone(), record.clone());
-        tokio::spawn(async move {
+        tokio::spawn(self.clock.host(async move {
             let read = coordinator.read_key(&resource).await;
             coordinator.await_rest(&read, None).await;
             let found = read.with(|records| records.inspect.clone());
@@ -441,7 +441,7 @@ impl Coordinator {
                     coordinator.submit_releases(once(node), (&resource, &left.token()), reason, WakeWaiters::No);
                 }
             }
-        });
+        }));
     }
 
     /// Sends each primary the conditional write to the lock's record that `revision` returns for it, if any. Returns

@@ -117,7 +117,7 @@ impl Repairable {
         let repair = number.map(|number| Repair { lock: self, name, number, origin, timeout });
         // Votes are also cast while the runtime is dropped.
         if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {
-            runtime.spawn(repair.run());
+            runtime.spawn(repair.lock.coordinator.clock.host(repair.run()));
         }
     }
 }

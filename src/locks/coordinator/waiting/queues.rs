@@ -73,7 +73,7 @@ impl WaitQueues {
         let state = AllQueues {
             queues: QueueOrder::new(rules.queues),
             arrivals: ArrivalClock::default(),
-            remote: Remote::new(coordinator, rules),
+            remote: Remote::new(coordinator, rules, clock),
             older: RemoteWaiters::new(),
             pending_answers: HashMap::new(),
             to_notify: Vec::new(),

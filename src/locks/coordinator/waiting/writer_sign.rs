@@ -55,7 +55,7 @@ impl Coordinator {
         if now.as_micros() >= next.load(Ordering::Relaxed) {
             next.store(now.after(READ_INTERVAL).as_micros(), Ordering::Relaxed);
             for lock in locks.filter(|lock| self.signs.watched().insert((*lock).clone())) {
-                tokio::spawn(Arc::clone(self).watch_sign(lock.clone()));
+                tokio::spawn(self.clock.host(Arc::clone(self).watch_sign(lock.clone())));
             }
         }
     }

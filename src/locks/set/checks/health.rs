@@ -4,6 +4,7 @@
 
 use std::fmt::{self, Write as _};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use crate::lock::Quorum;
 use crate::primary::members::SetWait;
@@ -144,8 +145,39 @@ impl Cause {
         !matches!(self, Self::FewVotes | Self::RefillOff)
     }
 
+    /// Whether it forbids a restart unless the operator accepts it. The configuration has accepted the others.
+    pub const fn forbids_restart(self) -> bool {
+        !matches!(self, Self::RefillOff | Self::SyncUnknown)
+    }
+
     pub(crate) fn because(self, text: String) -> Obstacle {
         Obstacle { cause: self, text }
+    }
+}
+
+/// Decides when `primaries --wait` allows a restart. Times count from the start of the wait.
+#[derive(Debug, Default)]
+pub struct RestartWait {
+    healthy_since: Option<Duration>,
+}
+
+impl RestartWait {
+    /// Longer than a proxy takes to notice a failure, unless its probe interval has been raised.
+    const HEALTHY_FOR: Duration = Duration::from_secs(3);
+
+    /// Takes the result of a check that ended at `now`, and returns whether the wait is over.
+    pub fn handle_check(&mut self, is_healthy: bool, now: Duration) -> bool {
+        if !is_healthy {
+            self.healthy_since = None;
+            return false;
+        }
+
+        now >= *self.healthy_since.get_or_insert(now) + Self::HEALTHY_FOR
+    }
+
+    /// Returns the pause after a check that `took` this long, so that checks load the primaries half of the time at most.
+    pub fn pause(took: Duration) -> Duration {
+        took.max(Duration::from_millis(250))
     }
 }
 

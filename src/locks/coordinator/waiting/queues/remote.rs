@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::{AllQueues, QueuePosition, WaitQueues};
+use crate::clock::Clock;
 use crate::coordinator::waiting::notices::keep_announcing;
 use crate::coordinator::waiting::order::WaiterId;
 use crate::coordinator::waiting::outsiders::{Outsiders, Streak};
@@ -25,6 +26,7 @@ pub(super) struct Remote {
     /// Boxed, because the map has many spare slots.
     locks: BTreeMap<Resource, Box<Contended>>,
     coordinator: Weak<Coordinator>,
+    clock: Clock,
     sender: u64,
     needed: usize,
     /// The primaries on which this proxy is subscribed, and since when on any.
@@ -61,10 +63,11 @@ enum Handover {
 }
 
 impl Remote {
-    pub(super) fn new(coordinator: Weak<Coordinator>, rules: &Rules) -> Self {
+    pub(super) fn new(coordinator: Weak<Coordinator>, rules: &Rules, clock: Clock) -> Self {
         Self {
             locks: BTreeMap::new(),
             coordinator,
+            clock,
             sender: rules.sender,
             needed: rules.quorum.needed(),
             subscribed: NodeSet::EMPTY,
@@ -427,7 +430,8 @@ impl AllQueues {
             (None, Some(_)) => {
                 let Ok(runtime) = Handle::try_current() else { return };
                 let (changed, _) = lock.task.insert((Arc::default(), now));
-                runtime.spawn(keep_announcing(self.remote.coordinator.clone(), resource.clone(), Arc::clone(changed)));
+                let task = keep_announcing(self.remote.coordinator.clone(), resource.clone(), Arc::clone(changed));
+                runtime.spawn(self.remote.clock.host(task));
             }
             _ => {}
         }

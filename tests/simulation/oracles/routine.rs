@@ -1,0 +1,133 @@
+//! "One failure at a time harms no client."
+//!
+//! In a routine world, errors and late replies are violations too, and the only excuses for a wrong reply are the
+//! exceptions of that promise. They are fixed: a failure here is never answered with a new one.
+
+use redlock_locks::lock::Token;
+use redlock_locks::set::health::Obstacle;
+
+use super::records::Record;
+use super::{Excuse, Key, Lock, Oracle, Reply};
+use crate::hosts::NONE;
+use crate::schedule::Ms;
+use crate::world::World;
+
+/// "No lock command fails, and none is more than 3 s later than it would have been."
+const DELAY: Ms = 3_000;
+/// What a command takes without a failure: an adopted lock's release, or a race.
+const ROUND_TRIPS: u64 = 4;
+
+/// One lock command.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Call {
+    pub(crate) name: &'static str,
+    pub(crate) lock: usize,
+    pub(crate) process: usize,
+    pub(crate) asked: Ms,
+    pub(crate) wait: Ms,
+}
+
+impl World {
+    /// Whether this is a routine world, in which a reply to `call` would still be in time.
+    pub(crate) fn has_time(&self, call: Call) -> bool {
+        let round_trip = self.setup.round_trip.1 + 2 * self.setup.jitter;
+        self.setup.is_routine && self.now <= call.asked + call.wait + ROUND_TRIPS * round_trip + DELAY
+    }
+
+    pub(crate) fn check_reply(&mut self, call: Call, error: Option<&String>) {
+        if !self.setup.is_routine {
+            return;
+        }
+        if error.is_none() && self.has_time(call) {
+            return self.verdict.count("routine replies");
+        }
+
+        let Call { name, lock, process, asked, .. } = call;
+        let excuse = Excuse::first([
+            (self.processes[process].has_failed(asked, self.now), Excuse::OwnProxyFailed),
+            (self.has_orphan(lock, asked), Excuse::Orphan),
+        ]);
+        let outcome = error.map_or("too late", String::as_str);
+        self.judge(
+            Oracle::Service,
+            Some(lock),
+            excuse,
+            format!("{name} ends after {} ms: {outcome}", self.now - asked),
+        );
+    }
+
+    pub(super) fn check_acquisition(&mut self, id: usize) {
+        let request = &self.ledger.requests[id];
+        let call = Call {
+            name: "an acquisition",
+            lock: request.client.lock,
+            process: request.process,
+            asked: request.asked,
+            wait: request.client.wait,
+        };
+        let error = if let Reply::Error(error) = &request.reply { Some(error.clone()) } else { None };
+        self.check_reply(call, error.as_ref());
+    }
+
+    /// Replaces an excuse that needs more than one failure.
+    pub(super) fn routine_excuse(&self, oracle: Oracle, lock: Option<usize>, excuse: Option<Excuse>) -> Option<Excuse> {
+        match (oracle, excuse?) {
+            (Oracle::Exclusion | Oracle::Fencing | Oracle::Recovery, _) => None,
+            // The first three judge records and opportunities, not replies.
+            (Oracle::Repair | Oracle::Cleanup | Oracle::Pauses, _)
+            | (_, Excuse::OwnProxyFailed | Excuse::Orphan)
+            | (Oracle::Order, Excuse::TakeOver | Excuse::YoungProxy | Excuse::SparePermits)
+            | (Oracle::Order | Oracle::TrueNull, Excuse::ProxyInTrouble) => excuse,
+            _ => self.has_orphan(lock?, self.now.saturating_sub(DELAY)).then_some(Excuse::Orphan),
+        }
+    }
+
+    /// `primaries --wait` has returned, so the locks that were held when it `began` must be on all members.
+    pub(crate) fn restart_allowed(&mut self, began: Ms) {
+        self.verdict.count("routine failures");
+        for id in self.ledger.held.clone() {
+            let grant = &self.ledger.grants[id];
+            let lacking = self.truth.sets[0].listed & !self.storing(id);
+            let is_old = self.ledger.request_of(id).answered + DELAY < self.now;
+            let is_lasting = grant.is_relied_on(self.now + DELAY) && !grant.is_lost;
+
+            if is_old && is_lasting && lacking != NONE {
+                let excuse = self.has_orphan(grant.lock(), began).then_some(Excuse::Orphan);
+                let what = format!("a restart is allowed while {lacking:?} lacks {grant}");
+                self.judge(Oracle::Restart, Some(grant.lock()), excuse, what);
+            }
+        }
+    }
+
+    pub(crate) fn restart_refused(&mut self, began: Ms, obstacles: &[Obstacle]) {
+        let names_locks = obstacles.iter().all(|obstacle| obstacle.cause.name() == "unrepaired");
+        let has_orphan = self.ledger.locks.keys().any(|key| self.has_orphan(key.lock, began + DELAY));
+        let excuse = (names_locks && has_orphan).then_some(Excuse::Orphan);
+        self.judge(Oracle::Restart, None, excuse, format!("`primaries --wait` does not return: {obstacles:?}"));
+    }
+
+    /// Whether a key that this lock's clients need has had an orphan's record at some time since `since`.
+    fn has_orphan(&self, lock: usize, since: Ms) -> bool {
+        let end = self.ledger.requests_for(lock).map(|(_, it)| it.client.locks().end).max().unwrap_or(lock + 1);
+        self.ledger.locks.range(Key::of(lock)..Key::of(end)).any(|(_, lock)| {
+            let mut records = lock.all_records().filter(|it| it.from <= self.now && since <= it.until);
+            records.any(|record| self.is_orphan(lock, record))
+        })
+    }
+
+    /// Whether `record` is left from an acquisition or a release that its proxy's failure has interrupted.
+    fn is_orphan(&self, lock: &Lock, record: &Record) -> bool {
+        let grant = self.ledger.grant_of(&record.value).map(|id| &self.ledger.grants[id]);
+        if let Some(grant) = grant.filter(|grant| grant.until > 0) {
+            let Some((process, ended)) = grant.released_through.zip(grant.ended) else { return false };
+            return ended <= self.now && self.processes[process].has_failed(ended, record.until.min(ended + DELAY));
+        }
+
+        // It may be a refill's copy.
+        let mut originals =
+            lock.all_records().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&record.value));
+        originals.any(|it| {
+            it.writer.is_some_and(|by| self.processes[by.process].has_failed(it.from, it.until.min(it.from + DELAY)))
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Plays failures one at a time: the next begins when the last has ended, and `primaries --wait` has returned.
+
+use std::time::Duration;
+
+use redlock_locks::set::health::{Obstacle, RestartWait};
+
+use super::{World, millis, now, operator, sleep, with};
+use crate::history::note;
+use crate::hosts::{Hosts, NONE, PROXIES};
+use crate::schedule::{Event, How, Ms};
+
+/// "`primaries --wait` returns within 30 s of the event's end."
+const LONGEST_WAIT: Ms = 30_000;
+/// How long a failure waits for the request that is to trigger it.
+const TRIGGER_TIMEOUT: Ms = 1_500;
+
+pub(super) async fn play(trigger: Option<&'static str>, event: &Event) {
+    if let Event::ChangeMembers(members, _) = event {
+        return change_members(*members).await;
+    }
+
+    if let Some(command) = trigger {
+        let struck = with(|world| {
+            world.apply(Event::Before(command, world.configured, 0, Vec::new()));
+            world.struck.clone()
+        });
+        let _ = tokio::time::timeout(Duration::from_millis(TRIGGER_TIMEOUT), struck.notified()).await;
+    }
+    fail(event.clone()).await;
+}
+
+async fn fail(event: Event) {
+    let (hosts, lasts) = match event {
+        Event::Stop(hosts, _, lasts)
+        | Event::Isolate(hosts, lasts)
+        | Event::Freeze(hosts, lasts)
+        | Event::Pause(hosts, lasts) => (hosts, lasts),
+        Event::Cut(.., lasts) | Event::Slow(.., lasts) | Event::FillMemory(_, lasts) => (NONE, lasts),
+        _ => (NONE, 0),
+    };
+
+    with(|world| {
+        world.begin_failure(hosts);
+        world.apply(event);
+    });
+    sleep(lasts + 1).await;
+    wait_for_primaries().await;
+    with(World::end_failure);
+}
+
+/// Restarts each proxy with both the present and the new members, and then applies the change.
+async fn change_members(members: Hosts) {
+    with(|world| world.configured = world.configured | members);
+    for proxy in with(|world| world.up & PROXIES).iter() {
+        fail(Event::Stop(Hosts::one(proxy), How::Clean, 0)).await;
+    }
+
+    with(|world| world.truth.sets[0].is_changing = true);
+    operator::apply(0, members).await;
+    wait_for_primaries().await;
+}
+
+/// `primaries --wait`, through any one proxy.
+async fn wait_for_primaries() {
+    let host = with(|world| world.random.pick(&(world.up & PROXIES).iter().collect::<Vec<_>>()));
+    let began = now();
+    let since = |at: Ms| Duration::from_millis(now() - at);
+    let mut wait = RestartWait::default();
+
+    loop {
+        let asked = now();
+        let obstacles = check(host).await;
+        if wait.handle_check(obstacles.as_ref().is_some_and(Vec::is_empty), since(began)) {
+            note(None, || "* `primaries --wait` returns".to_owned());
+            return with(|world| world.restart_allowed(began));
+        }
+        if now() > began + LONGEST_WAIT {
+            return with(|world| world.restart_refused(began, &obstacles.unwrap_or_default()));
+        }
+        sleep(millis(RestartWait::pause(since(asked)))).await;
+    }
+}
+
+/// Returns the obstacles that forbid a restart, or `None` if the proxy does not answer.
+async fn check(host: usize) -> Option<Vec<Obstacle>> {
+    let (proxy, primaries) = with(|world| operator::all(world, |process| process.host == host)).pop()?;
+    let mut obstacles = proxy.run(Box::pin(primaries.rehearse())).await?;
+    obstacles.retain(|obstacle| obstacle.cause.forbids_restart());
+    Some(obstacles)
+}
