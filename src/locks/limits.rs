@@ -48,8 +48,8 @@ pub const LOSS_LOG_LINES: u64 = 100;
 pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the count of reclaimed locks is read in a grace period.
 pub const GRACE_COUNT_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of locks under repair. A lock beyond that is repaired after a later renewal.
-pub const REPAIRS: usize = 32_768;
+/// Maximum number of locks under repair or queued for it. A lock beyond that is repaired after a later renewal.
+pub const REPAIRS: usize = 1_000_000;
 /// Number of recent releases that are remembered, to spare their locks a repair. It is far above the number of locks
 /// whose last vote a stalled primary can hold back, and takes 1 MB.
 pub const REPAIR_RELEASES: usize = 262_144;
@@ -58,7 +58,11 @@ pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
 /// For how long after a grant a repair waits for another holder's record to go away.
 pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of Paxos proposals with which a repair tries to confirm an adopted lock.
-pub const REPAIR_PROPOSALS: usize = 8;
+pub const REPAIR_PROPOSALS: usize = 10;
+/// For how long a rescue tries, and a command or `RPRIMARIES CHECK` waits for a repair.
+pub const RESCUE_TIME: Duration = Duration::from_secs(3);
+/// Number of locks that `RPRIMARIES CHECK` reads concurrently.
+pub const CHECKED_LOCKS: usize = 1_024;
 /// Number of round trips that the handshake with a slow primary may take.
 pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
 
@@ -197,6 +201,10 @@ pub const ATTEMPTS_DEFAULT: u64 = 3;
 pub const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
 /// A rehearsal reads every key, so the pause after it is this many times its duration.
 pub const REHEARSAL_PAUSE_FACTOR: u32 = 100;
+/// After this long, a rehearsal stops reading a primary whose keys are mostly fencing counters.
+pub const REHEARSAL_COUNTERS_TIME: Duration = Duration::from_secs(10);
+/// Number of keys per `SCAN` while most are fencing counters, of which only the names are read.
+pub const COUNTERS_SCAN_BATCH: usize = 4_000;
 /// How long a rehearsal may read keys.
 pub const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How soon a new obstacle to a restart is logged.

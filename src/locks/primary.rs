@@ -90,6 +90,8 @@ pub trait LockNode: Send + Sync + 'static {
     /// Whether a missing record is worth writing now: the primary is connected, and no refill is about to write it.
     fn takes_repairs(&self) -> bool;
 
+    fn is_being_refilled(&self) -> bool;
+
     /// How long the primary has sent nothing while requests to it were outstanding.
     fn silent_for(&self) -> Duration;
 

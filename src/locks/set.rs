@@ -522,10 +522,11 @@ impl LockNode for Primary {
     }
 
     fn takes_repairs(&self) -> bool {
-        match self.state() {
-            PrimaryState::Quarantined => !matches!(self.refill_status(), Some(RefillStatus::Running(_))),
-            state => state == PrimaryState::Up,
-        }
+        matches!(self.state(), PrimaryState::Up | PrimaryState::Quarantined) && !self.is_being_refilled()
+    }
+
+    fn is_being_refilled(&self) -> bool {
+        self.state() == PrimaryState::Quarantined && matches!(self.refill_status(), Some(RefillStatus::Running(_)))
     }
 
     fn silent_for(&self) -> Duration {

@@ -28,7 +28,7 @@ pub enum DeleteReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Premature(());
 
-/// The knowledge that a quorum keeps a lock's records until some time, unless they are deleted.
+/// The knowledge that some members keep a lock's records until some time, unless they are deleted.
 #[derive(Debug, Clone, Copy)]
 pub struct Sighting {
     quorum: Quorum,
@@ -36,16 +36,17 @@ pub struct Sighting {
 }
 
 impl Sighting {
-    /// `left` is how long `quorum` had yet to keep the records, in reply to a request sent at `asked`.
+    /// `left` is how long those members of `quorum` had yet to keep the records, in reply to a request sent at `asked`.
     pub fn new(quorum: Quorum, asked: Moment, left: Duration, drift: Drift) -> Self {
         let margin = drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS);
         Self { quorum, until: asked.after(left.saturating_sub(margin)) }
     }
 
-    /// Takes a later read, answered by `now`, in which too many members of `quorum` lacked the lock for it to be held.
+    /// Takes a later read, answered by `now`, in which a member of the sighting lacked the lock. That is so whenever too
+    /// many lacked it for it to be held.
     ///
-    /// If the members and their data are still the same, one of them was in the sighting. If its record cannot have
-    /// expired yet, it was deleted, so it does not matter at which moment each member was read.
+    /// If the members and their data are still the same, and its record cannot have expired yet, it was deleted. So it
+    /// does not matter at which moment each member was read.
     pub fn explain_absence(self, quorum: Quorum, now: Moment) -> Option<DeleteReason> {
         (quorum == self.quorum && now < self.until).then_some(DeleteReason::DeletedElsewhere(Premature(())))
     }

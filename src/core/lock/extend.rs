@@ -106,6 +106,12 @@ impl ExtendTally {
         self.voters(|vote| vote == ExtendVote::LackingInQuarantine)
     }
 
+    /// Whether a quorum has answered, but disagrees, so that the verdict depends on the others.
+    pub fn is_split(&self) -> bool {
+        let is_open = self.extended().len() < self.quorum.needed() && self.lacking().len() < self.quorum.blocking();
+        is_open && self.answered().len() >= self.quorum.needed()
+    }
+
     /// Whether a primary has failed to vote, which a second round may change.
     pub fn has_failure(&self) -> bool {
         self.votes.iter().flatten().any(|vote| matches!(vote, ExtendVote::Unknown | ExtendVote::LackingInQuarantine))

@@ -89,6 +89,33 @@ impl KeyState {
     /// A proxy of version 0.2 or 0.3 renews a lock by writing the client's value with a new random suffix, so its
     /// records with the same value may belong to this acquisition.
     pub fn rules_out(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> bool {
+        Self::lacking(inspect, quorum, record) >= quorum.blocking()
+    }
+
+    /// Returns the latest record of each acquisition that may be held, and its time to live.
+    ///
+    /// The members that have it or lack it must be a quorum, so that one of them has taken part in any chosen proposal.
+    /// A member with a blocker may have forgotten one.
+    pub fn candidates(inspect: &InspectTally, quorum: Quorum) -> Vec<(AdoptedRecord, Duration)> {
+        let stored = |node| match inspect.vote(node) {
+            InspectVote::Held(Holder::Value(bytes), Some(left)) => Some((AdoptedRecord::parse(bytes)?, *left)),
+            _ => None,
+        };
+        let mut records: Vec<_> = quorum.nodes().filter_map(stored).collect();
+        records.retain(|(record, _)| !record.is_blocker() && !record.is_legacy());
+        records.sort_by_key(|(record, left)| (record.grant().to_vec(), recency(record), *left));
+
+        let grants = records.chunk_by(|(one, _), (other, _)| one.grant() == other.grant());
+        let candidate = |replicas: &[(AdoptedRecord, Duration)]| {
+            let latest = replicas.last()?;
+            let lacking = Self::lacking(inspect, quorum, &latest.0);
+            let may_be_held = lacking < quorum.blocking() && replicas.len() + lacking >= quorum.needed();
+            may_be_held.then(|| latest.clone())
+        };
+        grants.filter_map(candidate).collect()
+    }
+
+    fn lacking(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> usize {
         let may_be_same = |other: AdoptedRecord| {
             other.grant() == record.grant()
                 || other.as_bytes() == KEY_BLOCKER.as_bytes()
@@ -99,7 +126,7 @@ impl KeyState {
             InspectVote::Held(..) | InspectVote::Free => true,
             InspectVote::Quarantined | InspectVote::Unknown => false,
         };
-        quorum.nodes().filter(lacks).count() >= quorum.blocking()
+        quorum.nodes().filter(lacks).count()
     }
 
     /// Whether the replies in `inspect` already determine the key's state. While the primaries' records of one
@@ -125,9 +152,7 @@ impl GrantState {
         let is_of_grant = |other: &&Replica| other.record.grant() == record.grant() && !other.record.is_blocker();
         let replicas: Vec<_> = all.iter().filter(is_of_grant).cloned().collect();
         let records = replicas.iter().map(|replica| &replica.record);
-        let latest = records
-            .max_by_key(|record| (record.accepted(), !record.is_released(), core::cmp::Reverse(record.promised())))?
-            .clone();
+        let latest = records.max_by_key(|record| recency(record))?.clone();
         (replicas.len() >= quorum.needed()).then_some(Self { quorum, latest, replicas })
     }
 
@@ -203,6 +228,11 @@ impl GrantState {
     fn latest_count(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.record.accepted() == self.latest.accepted()).count()
     }
+}
+
+/// The order by which one record of a grant is its [latest](GrantState::latest).
+fn recency(record: &AdoptedRecord) -> impl Ord + use<> {
+    (record.accepted(), !record.is_released(), core::cmp::Reverse(record.promised()))
 }
 
 /// Given a key's time to live on each primary, returns how long a quorum will keep it. `None` means no expiry.

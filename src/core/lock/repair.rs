@@ -14,6 +14,9 @@
 //! - A release that took longer than the wait allows for *bars* repairs on a quorum.
 //! - A take-over *revokes* the claims for its owner's previous tokens, since its own release would not delete them.
 //!
+//! A *rescue* is the repair of a lock that [may be held](RepairTally::may_be_held_for), although no quorum is known to have
+//! it: a race's winner, one of whose granters has failed. It fills only the empty keys of sound members.
+//!
 //! The tests search all interleavings, and show that each step is needed.
 
 use core::time::Duration;
@@ -106,10 +109,30 @@ impl RepairTally {
         times[PRIMARIES - self.quorum.needed()]
     }
 
+    /// Returns how long some member keeps the record, if a quorum has answered and the lock may be held.
+    pub fn may_be_held_for(&self) -> Option<Duration> {
+        let informed = self.keeping(Duration::ZERO).union(self.lacking());
+        if informed.len() < self.quorum.needed() || self.is_gone() {
+            return None;
+        }
+
+        self.quorum.nodes().filter_map(|node| self.left_on(node)).max()
+    }
+
+    /// The members that keep the record for at least `time`.
+    pub fn keeping(&self, time: Duration) -> NodeSet {
+        self.quorum.nodes().filter(|node| self.left_on(*node) >= Some(time)).collect()
+    }
+
+    /// The members that lack the record, and cannot have lost it.
+    pub fn lacking(&self) -> NodeSet {
+        self.voters([RepairVote::Vacant, RepairVote::Occupied])
+    }
+
     /// Whether too many primaries lacked the record for a quorum. That alone is [no reason](super::DeleteReason) to delete
     /// the rest.
     pub fn is_gone(&self) -> bool {
-        self.voters([RepairVote::Vacant, RepairVote::Occupied]).len() >= self.quorum.blocking()
+        self.lacking().len() >= self.quorum.blocking()
     }
 
     /// The primaries on which the record can be written.
@@ -117,9 +140,18 @@ impl RepairTally {
         self.voters([RepairVote::Vacant, RepairVote::VacantAfterLoss])
     }
 
+    /// The members that have another holder's record.
+    pub fn occupied(&self) -> NodeSet {
+        self.lacking().without(self.vacant())
+    }
+
     /// Whether another record is in the way on some primary.
     pub fn is_obstructed(&self) -> bool {
         !self.voters([RepairVote::Occupied, RepairVote::Related]).is_empty()
+    }
+
+    fn left_on(&self, node: NodeId) -> Option<Duration> {
+        if let RepairVote::Present(left) = self.votes[node.index()] { Some(left) } else { None }
     }
 
     fn voters(&self, votes: [RepairVote; 2]) -> NodeSet {

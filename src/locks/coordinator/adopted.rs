@@ -11,6 +11,7 @@
 //! | `last_write` | skips the read if this proxy wrote the record, which it keeps in a `recent` cache |
 //! | `patience` | waits for slow and absent primaries |
 //! | `doubt` | finds out whether a proposal without a verdict has taken effect |
+//! | `minority` | serves a grant that may be held, although no quorum is known to have it |
 //! | `polling` | lets the waiters for a hash lock share their reads |
 //! | `watch` | tells the watchers of a free key that it was taken |
 //! | `expiry` | makes the records outlive what the client was promised |
@@ -22,6 +23,7 @@ mod doubt;
 mod expiry;
 mod key_queue;
 mod last_write;
+mod minority;
 mod patience;
 mod polling;
 mod proposal;
@@ -42,6 +44,7 @@ use self::expiry::about_to_expire;
 use self::key_queue::KeyGuard;
 pub(super) use self::key_queue::KeyQueues;
 pub(super) use self::last_write::LastWrite;
+use self::minority::Candidates;
 use self::patience::Patience;
 pub(super) use self::polling::Polled;
 use self::proposal::{Proposal, Proposed, Source};
@@ -134,6 +137,7 @@ impl Coordinator {
             backoff: Backoff::new(ADOPTED_BACKOFF),
             membership_backoff: MembershipBackoff::default(),
             obstacle: None,
+            candidates: Candidates::default(),
             guard: None,
             refusal: None,
             registered: None,
@@ -203,6 +207,7 @@ struct Execution<'a> {
     /// The distinct lock records read while waiting for another proxy's write to finish, and when the newest of them
     /// was first seen. Used to detect that the writer has stalled. `None` until the command has had to wait.
     obstacle: Option<(Vec<Bytes>, Moment)>,
+    candidates: Candidates,
     /// The guard of this proxy's mutex for the lock key, or `None` while it is not held. It is taken before the first
     /// Paxos proposal, so that this proxy's clients do not preempt each other's proposals.
     guard: Option<KeyGuard<'a>>,
@@ -585,6 +590,9 @@ impl Execution<'_> {
         let reason = self.coordinator.explain_round(read);
         if reason.is_transient() {
             return if self.membership_backoff.pause().await { Ok(None) } else { Err(Unserved::NotRun(reason)) };
+        }
+        if let Some(tried) = Box::pin(self.try_on_minority(read)).await {
+            return tried;
         }
         if answered.len() < read.quorum.needed() || self.is_stalled(read, Duration::MAX) {
             return Err(Unserved::NotRun(reason));

@@ -12,3 +12,4 @@ pub(super) mod reclaim;
 pub(super) mod renewals;
 pub(super) mod repair;
 pub(super) mod resume;
+mod restart;

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 
 use super::acquire::KeyAttempt;
 use super::reporting::holds::Releaser;
+use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
 use crate::clock;
 use crate::lock::{
@@ -25,6 +26,22 @@ pub enum Released {
     Released,
     NotHeld,
     NoQuorum(NoQuorum),
+}
+
+impl Released {
+    fn verdict(&self) -> ReleaseVerdict {
+        match self {
+            Self::Released => ReleaseVerdict::Released,
+            Self::NotHeld => ReleaseVerdict::NotHeld,
+            Self::NoQuorum(_) => ReleaseVerdict::NoQuorum,
+        }
+    }
+}
+
+impl From<Result<(), NoQuorum>> for Released {
+    fn from(deleted: Result<(), NoQuorum>) -> Self {
+        deleted.map_or_else(Self::NoQuorum, |()| Self::Released)
+    }
 }
 
 /// The result of [`Coordinator::release_several`].
@@ -129,14 +146,46 @@ impl Coordinator {
     pub(super) async fn release_records(&self, resource: Resource, token: Token, by: Releaser<'_>) -> Released {
         let started = self.clock.now();
         let (verdict, round) = self.release_round(&resource, &token).await;
+        if verdict == ReleaseVerdict::NoQuorum {
+            let released = Box::pin(self.settle_release(&resource, &token, round)).await;
+            self.note_release(&resource, token.as_bytes(), started, released.verdict(), by);
+            return released;
+        }
+
         self.note_release(&resource, token.as_bytes(), started, verdict, by);
-        match verdict {
-            ReleaseVerdict::Released => self
-                .make_final(&resource, &token, started)
-                .await
-                .map_or_else(Released::NoQuorum, |()| Released::Released),
-            ReleaseVerdict::NotHeld => Released::NotHeld,
-            ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),
+        if verdict == ReleaseVerdict::NotHeld {
+            return Released::NotHeld;
+        }
+        self.make_final(&resource, &token, started).await.into()
+    }
+
+    /// Continues a release whose first `round` has no verdict.
+    ///
+    /// If the members that answered disagree, the token is taken to have held the lock: a race's winner needs only one
+    /// failure to look like that. The lock is free afterwards either way.
+    async fn settle_release(
+        &self,
+        resource: &Resource,
+        token: &Token,
+        mut round: Arc<SingleRound<ReleaseTally>>,
+    ) -> Released {
+        let mut backoff = MembershipBackoff::default();
+        loop {
+            let reason = self.explain(round.report());
+            let has_quorum = round.with(ReleaseTally::answered).len() >= round.quorum.needed();
+            let has_deleted = !round.with(ReleaseTally::deleted).is_empty();
+            if has_deleted && (has_quorum || reason.is_transient()) {
+                return self.delete_and_bar(resource, token).await.into();
+            }
+            if !reason.is_transient() || !backoff.pause().await {
+                return Released::NoQuorum(reason);
+            }
+
+            let (verdict, retry) = self.release_round(resource, token).await;
+            if verdict == ReleaseVerdict::NotHeld {
+                return Released::NotHeld;
+            }
+            round = retry;
         }
     }
 

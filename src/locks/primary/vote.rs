@@ -39,11 +39,22 @@ pub trait Vote: Sized {
     fn counts_late(&self) -> bool {
         false
     }
+
+    /// Returns the vote to cast instead of this one if the members or their markers have just changed.
+    #[must_use]
+    fn voided(self) -> Self {
+        Self::SILENT
+    }
 }
 
 impl Vote for AcquireVote {
     const SILENT: Self = Self::Silent;
     const UNSENT: Self = Self::Unsent;
+
+    /// A refusal still shows that the attempt has had no effect there.
+    fn voided(self) -> Self {
+        if matches!(self, Self::Held(_)) { Self::Unsent } else { Self::Silent }
+    }
 
     fn counts_late(&self) -> bool {
         true
@@ -125,6 +136,11 @@ impl Vote for PaxosStateVote {
 impl Vote for ReleaseVote {
     const SILENT: Self = Self::Unknown;
     const UNSENT: Self = Self::Unknown;
+
+    /// A deletion grants nothing, and a retry could not find out about it.
+    fn voided(self) -> Self {
+        if self == Self::Deleted { self } else { Self::Unknown }
+    }
 }
 
 /// The receiving end of a round. Each primary's `Ticket` reports its vote through this trait.

@@ -22,6 +22,7 @@
 //! This module does no I/O: `servers` sends the requests.
 
 mod calls;
+mod census;
 mod counters;
 mod dispute;
 mod dry_run;
@@ -41,6 +42,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use tokio::time::sleep;
 
+pub(crate) use self::census::Census;
 use self::counters::CountersCopied;
 use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
 pub use self::scope::RefillScope;
@@ -330,7 +332,7 @@ impl Refiller {
     /// Has the target marked anew, unless its refill would then fail. The next attempt copies.
     async fn prepare(&self, order: &RefillOrder, members: &[NodeId]) -> Refilled<()> {
         if order.marker.is_in_grace {
-            self.rehearse(members, order.quarantine).await?;
+            self.rehearse(members, order.quarantine, None).await?;
         } else {
             self.set.check_users(members).await?;
         }
@@ -401,7 +403,8 @@ impl Attempt<'_> {
             });
             let (steps, ()) = try_join(try_join_all(steps), self.require_locks(&suspects)).await?;
             suspects.clear();
-            for ((_, page), (next, found)) in scans.iter_mut().zip(steps) {
+            for ((scan, page), (next, found)) in scans.iter_mut().zip(steps) {
+                scan.skim_counters(&next);
                 *page = next;
                 suspects.extend(checked.retain_new(found));
             }

@@ -214,7 +214,8 @@ pub struct PrimariesArgs {
 }
 
 /// The obstacles to a restart that an operator may accept.
-pub(super) const ACCEPTABLE: [&str; 3] = [Cause::SharedHost.name(), Cause::NoRefill.name(), Cause::NoSync.name()];
+pub(super) const ACCEPTABLE: [&str; 4] =
+    [Cause::SharedHost.name(), Cause::NoRefill.name(), Cause::NoSync.name(), Cause::Unrepaired.name()];
 
 /// The subcommands of `primaries`.
 #[derive(Debug, Subcommand)]

@@ -51,7 +51,7 @@ pub(super) async fn check_primaries(service: &Service) -> Reply {
     let Some(primaries) = &service.applicable else { return Reply::Error(NO_PRIMARIES.into()) };
     let pair =
         |Obstacle { cause, text }| Reply::Array(vec![Reply::Bulk(cause.name().into()), Reply::Bulk(text.into())]);
-    Reply::Array(Box::pin(primaries.rehearse()).await.into_iter().map(pair).collect())
+    Reply::Array(Box::pin(service.coordinator.check_restart(primaries)).await.into_iter().map(pair).collect())
 }
 
 /// Runs RBREAK, which ends another client's lock, and logs the outcome.

@@ -88,6 +88,10 @@ impl LockNode for Faulty {
         self.canary != Canary::NoRepair && self.node.takes_repairs()
     }
 
+    fn is_being_refilled(&self) -> bool {
+        self.canary != Canary::NoRepair && self.node.is_being_refilled()
+    }
+
     fn window(&self) -> Option<usize> {
         match self.canary {
             Canary::FixedWindow => Some(128),

@@ -4,7 +4,7 @@
 //! exceptions of that promise. They are fixed: a failure here is never answered with a new one.
 
 use redlock_locks::lock::Token;
-use redlock_locks::set::health::Obstacle;
+use redlock_locks::set::health::{Cause, Obstacle};
 
 use super::records::Record;
 use super::{Excuse, Key, Lock, Oracle, Reply};
@@ -100,7 +100,7 @@ impl World {
     }
 
     pub(crate) fn restart_refused(&mut self, began: Ms, obstacles: &[Obstacle]) {
-        let names_locks = obstacles.iter().all(|obstacle| obstacle.cause.name() == "unrepaired");
+        let names_locks = obstacles.iter().all(|obstacle| obstacle.cause == Cause::Unrepaired);
         let has_orphan = self.ledger.locks.keys().any(|key| self.has_orphan(key.lock, began + DELAY));
         let excuse = (names_locks && has_orphan).then_some(Excuse::Orphan);
         self.judge(Oracle::Restart, None, excuse, format!("`primaries --wait` does not return: {obstacles:?}"));

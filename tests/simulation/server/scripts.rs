@@ -240,7 +240,7 @@ impl Generator {
                 let millis = if step == "write" { (self.random.pick(&[-7, 2, 4]) * STEP).to_string() } else { ttl };
                 (
                     &["a", "guard", self.random.pick(&["guard", "owner"]), "marker"],
-                    &[step, &token, kind, "7", &{ millis }],
+                    &[step, &token, kind, self.random.pick(&["7", "7", "7", "-7"]), &{ millis }],
                 )
             }
             "reclaim" => {

@@ -84,7 +84,7 @@ async fn wait_for_primaries() {
 /// Returns the obstacles that forbid a restart, or `None` if the proxy does not answer.
 async fn check(host: usize) -> Option<Vec<Obstacle>> {
     let (proxy, primaries) = with(|world| operator::all(world, |process| process.host == host)).pop()?;
-    let mut obstacles = proxy.run(Box::pin(primaries.rehearse())).await?;
+    let mut obstacles = proxy.run(Box::pin(proxy.coordinator.check_restart(&primaries))).await?;
     obstacles.retain(|obstacle| obstacle.cause.forbids_restart());
     Some(obstacles)
 }

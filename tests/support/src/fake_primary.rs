@@ -54,6 +54,10 @@ macro_rules! fake_primary {
 
         fn widen_window(&self, _: usize) {}
 
+        fn is_being_refilled(&self) -> bool {
+            false
+        }
+
         fn takes_repairs(&self) -> bool {
             false
         }

@@ -15,8 +15,8 @@ use crate::backoff::Backoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{
-    AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, Moment, NodeId, Quorum, Race,
-    RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token,
+    AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
+    Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token,
 };
 use crate::primary::Voters;
 
@@ -63,7 +63,7 @@ impl Contest {
 }
 
 /// Identifies the attempt that wrote `record`, although renewals rewrite the record of an adopted lock.
-pub(super) fn record_id(record: &[u8]) -> u64 {
+pub(crate) fn record_id(record: &[u8]) -> u64 {
     xxh64(if Token::value_in(record).is_some() { Token::grant_in(record) } else { record }, 0)
 }
 
@@ -105,7 +105,13 @@ impl Coordinator {
             RaceStep::Refuse
         };
         loop {
-            let (RaceStep::Attempt(delay) | RaceStep::Read(delay)) = step else { return Some(Decided::Held) };
+            let (RaceStep::Attempt(delay) | RaceStep::Read(delay)) = step else {
+                // Further attempts would get in the way of the holder's rescue.
+                if !self.rules.limits_attempts() {
+                    self.hints.read_first.insert(hash_keys(request.resources.iter()));
+                }
+                return Some(Decided::Held);
+            };
             if !self.rules.limits_attempts() && self.clock.now().after(delay) > contest.deadline() {
                 return Some(Decided::no_quorum(NoQuorum::contended()));
             }
@@ -160,7 +166,12 @@ impl Coordinator {
             // As on one server, only a holder refuses lock code.
             let is_holder = |record: &[u8]| self.is_granted(record) && !AdoptedRecord::marks_release(record);
             let read = self.read_records(request.resource(), agree, Voters::Sound);
-            read.answer(|records| records.inspect.holder().is_some_and(is_holder)).await
+            let seen = read.answer(|records| records.inspect.clone()).await;
+            let is_lasting = |record: &AdoptedRecord| {
+                !record.is_released() && self.hints.lasting.contains(record_id(record.as_bytes()))
+            };
+            seen.holder().is_some_and(is_holder)
+                || KeyState::candidates(&seen, read.quorum).iter().any(|(record, _)| is_lasting(record))
         } else {
             self.read_for(&mut Contest::new(self.clock.now()), request).await == RaceStep::Refuse
         };

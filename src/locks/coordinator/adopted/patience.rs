@@ -17,7 +17,7 @@ use crate::coordinator::inspect::Records;
 use crate::coordinator::keeping::extend::Widening;
 use crate::coordinator::reporting::no_quorum::Outlook;
 use crate::coordinator::{Coordinator, NoQuorum};
-use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, ADOPTED_STALL_TIME, RECONNECT_MAX};
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, ADOPTED_STALL_TIME, RECONNECT_MAX, REPAIR_DELAY};
 use crate::lock::{AdoptedRecord, KeyState, Moment, NodeSet, ReleaseTally, SafetyBounds};
 use crate::primary::{Count, SingleRound};
 
@@ -53,6 +53,11 @@ impl Patience {
         let early = last_write.iter().map(|last| last.record.clone()).collect();
         Self { began, is_delayed: false, early, ttl: last_write.map(|last| last.window.ttl.as_duration()) }
     }
+
+    /// Whether this proxy has granted or renewed the grant of `record`.
+    pub(super) fn has_written(&self, record: &AdoptedRecord) -> bool {
+        self.ttl.is_some() && self.early.first().is_some_and(|last| last.grant() == record.grant())
+    }
 }
 
 impl Coordinator {
@@ -66,7 +71,7 @@ impl Coordinator {
         ADOPTED_RETRY_TIME.max(4 * self.rules.node_timeout)
     }
 
-    fn prompt_time(&self) -> Duration {
+    pub(super) fn prompt_time(&self) -> Duration {
         self.rules.node_timeout.max(SafetyBounds::PROMPT)
     }
 
@@ -104,7 +109,9 @@ impl Execution<'_> {
         let read = coordinator.submit_read(resource);
         let asked = read.with(|records| records.asked);
         let is_slow = || coordinator.clock.now().since(asked) > coordinator.prompt_time();
-        let is_decided = timeout(coordinator.rules.node_timeout, read.answer(|_| ())).await.is_ok();
+        // An earlier read has already waited for the silent members.
+        let patience = if self.candidates.is_empty() { coordinator.rules.node_timeout } else { REPAIR_DELAY };
+        let is_decided = timeout(patience, read.answer(|_| ())).await.is_ok();
         if !self.patience.is_delayed {
             for record in read.with(|records| records.inspect.values()).iter().filter_map(AdoptedRecord::parse) {
                 if !self.patience.early.contains(&record) {
@@ -131,7 +138,7 @@ impl Execution<'_> {
         }
     }
 
-    fn note_delay(&mut self) {
+    pub(super) fn note_delay(&mut self) {
         self.patience.is_delayed = true;
         let deadline = self.coordinator.clock.now().after(self.coordinator.contention_time());
         self.deadline = self.deadline.max(deadline.min(self.horizon(Outlook::Stall)));

@@ -60,6 +60,18 @@ impl Proposed {
     }
 }
 
+/// Why no quorum is known to have accepted a proposal.
+enum Unaccepted {
+    /// See [`is_split`].
+    Split(NoQuorum),
+    NoQuorum(NoQuorum),
+}
+
+/// Whether a quorum has answered, and the silent members would complete a quorum with those that have `applied` a write.
+fn is_split(applied: NodeSet, answered: NodeSet, quorum: Quorum) -> bool {
+    answered.len() >= quorum.needed() && answered.without(applied).len() < quorum.blocking()
+}
+
 /// How a proposer knows the state on which it builds.
 #[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
@@ -196,10 +208,19 @@ impl Coordinator {
                         Proposed::Chosen(None)
                     }
                     Ok(None) => Proposed::Lost,
-                    Err(reason) => Proposed::unknown(reason, record, None),
+                    Err(Unaccepted::Split(_)) => self.finish_release(resource, record).await,
+                    Err(Unaccepted::NoQuorum(reason)) => Proposed::unknown(reason, record, None),
                 }
             }
         })
+    }
+
+    /// Completes a release that a quorum has promised, but that one of them has failed to accept.
+    async fn finish_release(&self, resource: &Resource, record: AdoptedRecord) -> Proposed {
+        match self.delete_and_bar(resource, &record.token()).await {
+            Ok(()) => Proposed::Chosen(None),
+            Err(reason) => Proposed::unknown(reason, record, None),
+        }
     }
 
     /// Runs Paxos phase 2 for a new value and expiry.
@@ -219,7 +240,9 @@ impl Coordinator {
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }
             Ok(None) => Proposed::Lost,
-            Err(reason) => Proposed::unknown(reason, record, Some((window, expiry))),
+            Err(Unaccepted::Split(reason) | Unaccepted::NoQuorum(reason)) => {
+                Proposed::unknown(reason, record, Some((window, expiry)))
+            }
         }
     }
 
@@ -245,6 +268,7 @@ impl Coordinator {
         record: &AdoptedRecord,
     ) -> Option<AdoptedRecord> {
         let mut backoff = Backoff::new(ADOPTED_BACKOFF);
+        let mut unchanged = None;
         for _ in 0..REPAIR_PROPOSALS {
             let turn = self.adopted_queues.lock(resource).await;
             let read = self.read_key(resource).await;
@@ -254,8 +278,12 @@ impl Coordinator {
             if state.latest().grant() != record.grant() || state.shows_release() {
                 return None;
             }
-            // A client's proposal is never preempted, since the client would get an error.
-            if state.is_idle()
+            // A client's proposal is preempted only once it has stalled, since the client may get an error.
+            let ballots = (state.latest().clone(), state.next_ballot());
+            unchanged.take_if(|(earlier, _)| *earlier != ballots);
+            let (_, since) = unchanged.get_or_insert((ballots, self.clock.now()));
+            let has_stalled = self.clock.now().since(*since) >= self.prompt_time();
+            if (state.is_idle() || has_stalled)
                 && let Proposed::Chosen(_) =
                     self.propose(resource, &state, Source::Read(&read), Proposal::Confirm, None).await.ok()?
             {
@@ -292,7 +320,9 @@ impl Coordinator {
         // Behind a balancer, the last write is often outdated. A silent member must not delay the read that follows.
         let is_outdated = matches!(source, Source::LastWrite(..))
             && round.with(|votes| votes.rejected.len()) >= state.quorum().blocking();
-        if !is_outdated {
+        let has_waited = self.clock.now().since(started) >= self.rules.node_timeout;
+        let has_quorum = round.with(Answers::answered).len() >= state.quorum().needed();
+        if !(is_outdated || has_waited && has_quorum) {
             self.await_rest(&round, give_up).await;
         }
         // Other proposers wait for a promise that is left behind. Rivals write the same record for the same ballot, so
@@ -323,7 +353,7 @@ impl Coordinator {
         record: &AdoptedRecord,
         ttl: impl Fn(NodeId) -> Ttl,
         Basis { started, sighting, give_up }: Basis,
-    ) -> Result<Option<Arc<SingleRound<RevisionTally>>>, NoQuorum> {
+    ) -> Result<Option<Arc<SingleRound<RevisionTally>>>, Unaccepted> {
         let mut membership_backoff = MembershipBackoff::default();
         let mut is_first = true;
         loop {
@@ -351,7 +381,8 @@ impl Coordinator {
             let reason = self.explain_round(&round);
             if !(reason.is_transient() && membership_backoff.pause().await) {
                 self.delete_leftovers(resource, record, sighting);
-                return Err(reason);
+                let is_split = round.with(|votes| is_split(votes.applied, votes.answered(), round.quorum));
+                return Err(if is_split { Unaccepted::Split(reason) } else { Unaccepted::NoQuorum(reason) });
             }
         }
     }
@@ -388,6 +419,9 @@ impl Coordinator {
     ) -> Proposed {
         let (verdict, round) = self.delete_late(resource, &latest.promising(ballot).token(), give_up).await;
         if verdict != ReleaseVerdict::Released {
+            if round.with(|votes| is_split(votes.deleted(), votes.answered(), round.quorum)) {
+                return self.finish_release(resource, latest.released(ballot)).await;
+            }
             self.await_rest(&round, give_up).await;
             let had_no_effect = round.with(|it| it.deleted().is_empty() && it.answered().len() == round.quorum.total());
             return if had_no_effect {

@@ -190,6 +190,12 @@ impl SingleRound<Extending> {
         self.answer(|extending| extending.verdict().unwrap_or(ExtendVerdict::NoQuorum))
     }
 
+    /// Starts a rescue if the members that have answered disagree, and returns whether they do.
+    fn rescue_if_split(&self) -> bool {
+        let lock = self.with(|extending| extending.lock.as_ref().filter(|_| extending.votes.is_split()).cloned());
+        lock.map(Repairable::rescue).is_some()
+    }
+
     /// Returns the lifetime that the round confirms if it succeeds.
     pub(crate) fn extension(&self) -> Confirmed {
         self.with(|Extending { window, .. }| Confirmed { started: window.started, ttl: window.ttl })
@@ -373,7 +379,7 @@ impl Coordinator {
     ) -> (ExtendRound, ExtendVerdict) {
         let ttl = first.extension().ttl.as_duration();
         let delay = || renewal::hedge_delay(ttl, self.clock.now(), deadline);
-        if let Ok(verdict) = timeout(delay(), first.verdict()).await {
+        if let Some(verdict) = self.verdict_before_hedge(&first, delay()).await {
             return match self.reclaim_after(&first, verdict, &mut next) {
                 Some(second) => decided(second).await,
                 None => (first, verdict),
@@ -386,7 +392,8 @@ impl Coordinator {
             // A reclaim begins only after a whole round, and a new round does not wait for a suspended link.
             let is_any_silent = || self.nodes.iter().any(|node| node.silent_for() >= self.rules.node_timeout);
             let (has_failure, reclaimable) = newest.with(|it| (it.votes.has_failure(), it.votes.reclaimable()));
-            if (has_failure || !reclaimable.is_empty() && is_any_silent())
+            let is_split = newest.rescue_if_split();
+            if (has_failure || is_split || !reclaimable.is_empty() && is_any_silent())
                 && self.clock.now() < deadline
                 && let Some(round) = next(Pass::First)
             {
@@ -394,13 +401,27 @@ impl Coordinator {
                 rounds.push(decided(round));
             }
             widening.set(rounds.len());
-            while let Ok(Some((round, verdict))) = timeout(delay(), rounds.next()).await {
+            let longest = if is_split { SafetyBounds::PROMPT } else { Duration::MAX };
+            while let Ok(Some((round, verdict))) = timeout(delay().min(longest), rounds.next()).await {
                 rounds.extend(self.reclaim_after(&round, verdict, &mut next).map(decided));
                 if verdict != ExtendVerdict::NoQuorum || rounds.is_empty() {
                     return (round, verdict);
                 }
             }
         }
+    }
+
+    /// Waits for up to `delay`, but only briefly if a rescue can make a silent member's vote unnecessary.
+    async fn verdict_before_hedge(&self, round: &ExtendRound, delay: Duration) -> Option<ExtendVerdict> {
+        let patience = delay.min(self.rules.node_timeout);
+        let mut verdict = timeout(patience, round.verdict()).await;
+        if verdict.is_err() && patience < delay && !round.rescue_if_split() {
+            verdict = timeout(delay.saturating_sub(patience), round.verdict()).await;
+        }
+        if verdict == Ok(ExtendVerdict::NoQuorum) {
+            round.rescue_if_split();
+        }
+        verdict.ok()
     }
 
     /// Starts the round that reclaims the lock, if `round` has failed for lack of that.
@@ -480,6 +501,9 @@ impl Coordinator {
 
 async fn decided(round: ExtendRound) -> (ExtendRound, ExtendVerdict) {
     let verdict = round.verdict().await;
+    if verdict == ExtendVerdict::NoQuorum {
+        round.rescue_if_split();
+    }
     (round, verdict)
 }
 

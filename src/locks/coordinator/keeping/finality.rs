@@ -1,11 +1,12 @@
-//! Stops repairs in flight from reviving a token that has ended, in the two cases that their own
-//! [rules](RepairStep) do not cover: a slow release, and a take-over.
+//! Stops repairs in flight from reviving a token that has ended, in the cases that their own
+//! [rules](RepairStep) do not cover: a slow release, the release of a lock that only a minority had, and a take-over.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::coordinator::acquire::Attempt;
 use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{Coordinator, NoQuorum};
 use crate::lock::{DeleteReason, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairVote, Resource, Token};
 use crate::primary::{Count, SingleRound, operation};
@@ -43,10 +44,26 @@ impl Coordinator {
         if !self.rules.bounds().outlasts_repairs(self.clock.now().since(started)) {
             return Ok(());
         }
-        self.submit_releases(self.quorum().nodes(), (resource, token), DeleteReason::Requested, WakeWaiters::Yes);
-        let (step, timeout) = (RepairStep::bar(self.rules.bounds()), self.rules.node_timeout);
+        Box::pin(self.delete_and_bar(resource, token)).await
+    }
+
+    /// Deletes a lock, and waits until a quorum lacks it and has a tombstone.
+    pub(crate) async fn delete_and_bar(&self, resource: &Resource, token: &Token) -> Result<(), NoQuorum> {
+        let bar = RepairStep::bar(self.rules.bounds());
         let is_deleted = |_, vote| !matches!(vote, RepairVote::Present(_));
-        Box::pin(self.confirmed(&self.submit_step((resource, token), step, timeout, is_deleted))).await
+        let mut backoff = MembershipBackoff::default();
+
+        loop {
+            self.submit_releases(self.quorum().nodes(), (resource, token), DeleteReason::Requested, WakeWaiters::Yes);
+            let round = self.submit_step((resource, token), bar, self.rules.node_timeout, is_deleted);
+            let Err(reason) = self.confirmed(&round).await else { return Ok(()) };
+
+            // A repair may have written between the delete and the tombstone.
+            let was_overtaken = round.with(|votes| votes.answered.len()) >= round.quorum.needed();
+            if !(was_overtaken || reason.is_transient()) || !backoff.pause().await {
+                return Err(reason);
+            }
+        }
     }
 
     /// Completes an attempt that has won its locks, some of them by take-over.

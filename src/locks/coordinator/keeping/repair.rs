@@ -3,36 +3,56 @@
 //! A grant or renewal that misses a primary starts a background task, which follows the core's [rules](RepairStep). The
 //! last thing that the task does is to read the lock again, and to delete its copies if that proves that a release through
 //! another proxy has overtaken them. A release through this proxy cancels the repair, or is queued after its write.
+//!
+//! A renewal on which the members disagree starts a rescue, which takes the place of a repair in progress.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh64::xxh64;
 
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{ClientPresence, Coordinator};
-use crate::limits::{REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS};
+use crate::limits::{ADMISSION_QUEUE_MIN, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS, RESCUE_TIME};
 use crate::lock::{
-    AdoptedRecord, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairTally, RepairVote, Resource, SafetyBounds,
-    Sighting, Token,
+    AdoptedRecord, InspectTally, KeyState, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairTally, RepairVote,
+    Resource, SafetyBounds, Sighting, Token,
 };
-use crate::primary::{Count, SingleRound, operation};
+use crate::primary::{Count, SingleRound, Voters, operation};
 
 /// The locks that this proxy is repairing.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// The number of each lock's repair.
-    running: Mutex<HashMap<Name, u64>>,
+    running: Mutex<HashMap<Name, Registered>>,
     /// The size of `running`, so that a release rarely needs the mutex.
     count: AtomicUsize,
     numbers: AtomicU64,
     released: Released,
     /// All repairs share the primaries with the clients as if they were one more client.
     presence: ClientPresence,
+    turns: Turns,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Registered {
+    number: u64,
+    /// Whether it is a rescue that may still write.
+    is_rescuing: bool,
+}
+
+/// The queue in which repairs wait, since admission control would reject a burst of them.
+#[derive(Debug)]
+struct Turns(Semaphore);
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self(Semaphore::new(ADMISSION_QUEUE_MIN / 2))
+    }
 }
 
 /// A direct-mapped cache of recently released locks. A release can precede the last vote on its lock, and so find no
@@ -73,7 +93,7 @@ impl Repairs {
         }
     }
 
-    fn with<R>(&self, change: impl FnOnce(&mut HashMap<Name, u64>) -> R) -> R {
+    fn with<R>(&self, change: impl FnOnce(&mut HashMap<Name, Registered>) -> R) -> R {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut running);
         self.count.store(running.len(), Ordering::SeqCst);
@@ -104,21 +124,81 @@ impl Repairable {
         let Coordinator { nodes, repairs, .. } = &*self.coordinator;
         let (slot, hash) = repairs.released.entry(&self.resource, &self.token);
         let is_released = origin.is_some() && slot.load(Ordering::Relaxed) == hash;
-        if is_released || !missing.iter().any(|node| nodes[node.index()].takes_repairs()) {
-            return;
+        // A refill copies the locks that are older than it, but may miss a new one.
+        let is_needed = |node: NodeId| {
+            let node = &nodes[node.index()];
+            node.takes_repairs() || origin.is_some() && node.is_being_refilled()
+        };
+        if !is_released && missing.iter().any(is_needed) {
+            self.start(origin.map_or(Occasion::Renewal, Occasion::Grant));
         }
+    }
+
+    /// Starts a rescue, unless one is running. Only a client's use of the lock or an operator's request justifies that,
+    /// since a release that has missed a member leaves the same records.
+    pub(crate) fn rescue(self) {
+        if self.coordinator.nodes.iter().any(|node| node.takes_repairs()) {
+            self.start(Occasion::Rescue);
+        }
+    }
+
+    fn start(self, occasion: Occasion) {
+        let Coordinator { repairs, clock, .. } = &*self.coordinator;
+        let clock = *clock;
         let name = name(&self.resource, &self.token);
-        let number = repairs.with(|running| match (running.len() < REPAIRS, running.entry(name.clone())) {
-            (true, Entry::Vacant(entry)) => Some(*entry.insert(repairs.numbers.fetch_add(1, Ordering::Relaxed))),
-            _ => None,
+        let number = repairs.numbers.fetch_add(1, Ordering::Relaxed);
+        let is_rescuing = matches!(occasion, Occasion::Rescue);
+
+        let is_registered = repairs.with(|running| {
+            let may_start =
+                running.get(&name).map_or(running.len() < REPAIRS, |other| is_rescuing && !other.is_rescuing);
+            may_start.then(|| running.insert(name.clone(), Registered { number, is_rescuing })).is_some()
         });
-        // Two round trips must fit into the guard's lifetime.
-        let timeout = (SafetyBounds::ROUND / 2).max(self.coordinator.rules.node_timeout);
-        let repair = number.map(|number| Repair { lock: self, name, number, origin, timeout });
+        let repair = is_registered.then(|| Repair { lock: self, name, number, occasion });
+
         // Votes are also cast while the runtime is dropped.
         if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {
-            runtime.spawn(repair.lock.coordinator.clock.host(repair.run()));
+            runtime.spawn(clock.host(repair.run()));
         }
+    }
+
+    /// Waits until the primaries have capacity for a read of the lock.
+    pub(super) async fn take_turn(&self) {
+        let Self { coordinator, resource, .. } = self;
+        let Repairs { presence, turns, .. } = &coordinator.repairs;
+        let _turn = turns.0.acquire().await;
+
+        let admit =
+            || coordinator.admit_until(presence, std::slice::from_ref(resource), Instant::now() + SafetyBounds::ROUND);
+        while admit().await.is_err() {
+            Box::pin(sleep(REPAIR_DELAY)).await;
+        }
+    }
+
+    pub(super) async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
+        let round = self.submit(nodes, &self.token, step, id);
+        round.complete().await;
+        round.with(RepairTally::clone)
+    }
+
+    fn read(&self) -> Arc<SingleRound<RepairTally>> {
+        self.submit(NodeSet::ALL, &self.token, RepairStep::Read, 0)
+    }
+
+    fn submit(&self, nodes: NodeSet, token: &Token, step: RepairStep, id: i64) -> Arc<SingleRound<RepairTally>> {
+        let Self { coordinator, resource, .. } = self;
+        let quorum = coordinator.quorum();
+        let nodes = nodes.intersection(quorum.nodes().collect());
+        // Two round trips must fit into the guard's lifetime.
+        let timeout = (SafetyBounds::ROUND / 2).max(coordinator.rules.node_timeout);
+
+        let round = SingleRound::awaiting(nodes, RepairTally::new(quorum), quorum);
+        for node in nodes.iter() {
+            let ticket = round.ticket(node);
+            let repair = operation::Repair { resource: resource.clone(), token: token.clone(), step, id, ticket };
+            coordinator.nodes[node.index()].submit(repair.into(), timeout);
+        }
+        round
     }
 }
 
@@ -131,12 +211,27 @@ impl Count for RepairTally {
     }
 }
 
+/// The record that a repair copies.
+struct Original {
+    record: Token,
+    /// When the copies are to expire.
+    until: Moment,
+    /// The members on which it was seen.
+    sources: NodeSet,
+    sighting: Sighting,
+}
+
 /// The records that one write of a repair may have created.
 struct Copies {
     nodes: NodeSet,
-    record: Token,
-    /// The quorum from which they were copied.
-    sighting: Sighting,
+    original: Original,
+}
+
+#[derive(Clone, Copy)]
+enum Occasion {
+    Grant(Origin),
+    Renewal,
+    Rescue,
 }
 
 /// One lock's repair, which is registered until it is cancelled or dropped.
@@ -144,150 +239,242 @@ struct Repair {
     lock: Repairable,
     name: Name,
     number: u64,
-    origin: Option<Origin>,
-    /// How long each step waits for a reply.
-    timeout: Duration,
+    occasion: Occasion,
 }
 
 impl Repair {
     async fn run(self) {
-        if self.origin.is_some() {
+        if matches!(self.occasion, Occasion::Grant(_)) {
             sleep(REPAIR_DELAY).await;
+            while self.is_wanted() && self.lock.coordinator.nodes.iter().any(|node| node.is_being_refilled()) {
+                sleep(REPAIR_DELAY).await;
+            }
         }
-        if self.unless_cancelled(|| ()).is_some() {
+        if self.is_wanted() {
+            self.lock.take_turn().await;
             // Boxed, since most locks are released by now.
             Box::pin(self.restore_everywhere()).await;
         }
     }
 
     async fn restore_everywhere(self) {
-        let Repairable { coordinator, resource, .. } = &self.lock;
-        let (mut written, mut copies) = (NodeSet::EMPTY, Vec::new());
-        loop {
-            let deadline = Instant::now() + SafetyBounds::ROUND;
-            let admitted =
-                coordinator.admit_until(&coordinator.repairs.presence, std::slice::from_ref(resource), deadline);
-            if admitted.await.is_err() || self.unless_cancelled(|| ()).is_none() {
-                break;
-            }
-            let found = self.ask(NodeSet::ALL, RepairStep::Read, 0).await;
-            let vacant = found.vacant().without(written);
-            if found.held_for().is_some()
-                && !vacant.is_empty()
-                && self.unless_cancelled(|| ()).is_some()
-                && let Some(made) = self.restore(vacant).await
-            {
-                written = written.union(made.nodes);
+        let clock = self.lock.coordinator.clock;
+        let give_up = clock.now().after(match self.occasion {
+            Occasion::Grant(_) => REPAIR_RETRY_TIME,
+            // The next renewal is the retry.
+            Occasion::Renewal => Duration::ZERO,
+            Occasion::Rescue => RESCUE_TIME,
+        });
+        let mut written = NodeSet::EMPTY;
+        let mut copies = Vec::new();
+
+        while self.is_wanted() {
+            let read = self.lock.read();
+            complete_or(&read, |found| self.is_rescue() && found.may_be_held_for().is_some()).await;
+            let found = read.with(RepairTally::clone);
+            if let Some((made, confirmed)) = self.restore(&read, written).await {
+                written = written.union(confirmed);
                 copies.push(made);
+                // Until they are deleted, one more failure would have a released lock's copies block it.
+                self.sweep(&copies).await;
             }
-            // After a renewal, the next renewal is the retry.
-            let is_new = self.origin.is_some_and(|it| coordinator.clock.now() < it.started.after(REPAIR_RETRY_TIME));
-            if !is_new || found.is_gone() || !found.is_obstructed() && vacant.without(written).is_empty() {
+
+            let is_complete = !found.is_obstructed() && found.vacant().without(written).is_empty();
+            if is_complete || found.is_gone() || clock.now() >= give_up {
                 break;
             }
             sleep(REPAIR_DELAY).await;
+            self.lock.take_turn().await;
         }
-        if !written.is_empty() {
-            self.sweep(copies).await;
+
+        if !copies.is_empty() {
+            self.unless_cancelled(|registered| registered.is_rescuing = false);
+            sleep(self.bounds().remote_release()).await;
+            self.sweep(&copies).await;
         }
     }
 
-    /// Claims `nodes`, and writes the record there if the lock is still held.
-    async fn restore(&self, nodes: NodeSet) -> Option<Copies> {
-        let coordinator = &self.lock.coordinator;
-        let bounds = coordinator.rules.bounds();
-        let wait = bounds.remote_release();
-        let id = coordinator.rules.sender.wrapping_add(coordinator.entropy.jitter());
-        let claimed = self.ask(nodes, RepairStep::claim(bounds), id).await.vacant();
+    /// Claims the members that `read` found vacant, and writes the record there if the lock is still held. Also returns
+    /// those that have confirmed the write.
+    async fn restore(&self, read: &SingleRound<RepairTally>, written: NodeSet) -> Option<(Copies, NodeSet)> {
+        let Repairable { coordinator, token, .. } = &self.lock;
+        let found = read.with(RepairTally::clone);
+        let is_held = found.held_for().is_some();
+        let may_be_held = is_held || self.is_rescue() && found.may_be_held_for().is_some();
+        // A blocker or a quarantine may stand for a newer state than a minority's.
+        let fillable =
+            |found: RepairTally| if is_held { found.vacant() } else { found.vacant().intersection(found.lacking()) };
+        let nodes = fillable(found).without(written);
+        if !may_be_held || nodes.is_empty() || !self.is_wanted() {
+            return None;
+        }
+
+        let id = self.new_id();
+        let mut claimed = fillable(self.lock.ask(nodes, RepairStep::claim(self.bounds()), id).await);
         let claimed_at = coordinator.clock.now();
+        let original = match (claimed.is_empty(), is_held) {
+            (true, _) => None,
+            (false, true) => self.verify(claimed).await,
+            (false, false) => self.verify_minority().await.filter(|_| !read.with(RepairTally::is_gone)),
+        };
 
-        let verified = if claimed.is_empty() { None } else { self.verify(claimed, wait).await };
         // The lock's own `SET` may have arrived meanwhile. A release could delete that record before the write.
-        let is_slow = verified.is_some() && coordinator.clock.now().since(claimed_at) >= wait;
-        let claimed = if is_slow { self.ask(claimed, RepairStep::Read, 0).await.vacant() } else { claimed };
-        let write = verified.filter(|_| !claimed.is_empty()).and_then(|(record, until, sighting)| {
-            let step = RepairStep::write(bounds, until.since(claimed_at));
-            let write = self.unless_cancelled(|| self.submit(claimed, &record, step, id))?;
-            Some((write, Copies { nodes: claimed, record, sighting }))
-        });
-        let written = if write.is_some() { claimed } else { NodeSet::EMPTY };
-        self.submit(nodes.without(written), &self.lock.token, RepairStep::Abandon, id);
-        let (write, copies) = write?;
-        write.complete().await;
-        coordinator.counters.rextend_records_restored.add(write.with(RepairTally::vacant).len() as u64);
-        Some(copies)
+        if original.is_some() && coordinator.clock.now().since(claimed_at) >= self.bounds().remote_release() {
+            let found = self.lock.ask(claimed, RepairStep::Read, 0).await;
+            claimed = found.vacant().union(found.occupied());
+        }
+
+        let copies = original.filter(|_| !claimed.is_empty()).map(|original| Copies { nodes: claimed, original });
+        let confirmed = match &copies {
+            Some(copies) => self.write(copies, claimed_at, id).await,
+            None => NodeSet::EMPTY,
+        };
+        self.lock.submit(nodes.without(confirmed), token, RepairStep::Abandon, id);
+        Some((copies?, confirmed))
     }
 
-    /// Returns the record to write and its expiry, unless a release may have deleted it on the primaries just `claimed`.
-    async fn verify(&self, claimed: NodeSet, wait: Duration) -> Option<(Token, Moment, Sighting)> {
+    /// Returns the original, unless a release may have deleted it on the primaries just `claimed`.
+    async fn verify(&self, claimed: NodeSet) -> Option<Original> {
         let Repairable { coordinator, resource, token } = &self.lock;
         let record = if let Some(record) = AdoptedRecord::of_token(token) {
             Box::pin(coordinator.confirm_for_repair(resource, &record)).await?.token()
         } else {
-            // A primary that refused the attempt has had no record to delete, unless it was refilled or another proxy
-            // has had the time for a repair.
-            let never_had_it = self.origin.is_some_and(|Origin { started, quorum, refused }| {
-                let is_early = coordinator.rules.bounds().precedes_repairs(coordinator.clock.now().since(started));
-                claimed.without(refused).is_empty() && quorum == coordinator.quorum() && is_early
-            });
-            if !never_had_it {
-                sleep(wait).await;
+            if !self.never_had_it(claimed) {
+                sleep(self.bounds().remote_release()).await;
             }
             token.clone()
         };
+
         let asked = coordinator.clock.now();
-        let read = self.submit(NodeSet::ALL, token, RepairStep::Read, 0);
+        let read = self.lock.read();
         let left = read.answer(|found| found.held_for()).await?;
-        Some((record, asked.after(left), Sighting::new(read.quorum, asked, left, coordinator.rules.drift)))
+        Some(self.original(record, &read, asked, left))
+    }
+
+    /// A primary that refused the attempt has had no record to delete, unless it was refilled or another proxy has had
+    /// the time for a repair.
+    fn never_had_it(&self, nodes: NodeSet) -> bool {
+        let Occasion::Grant(Origin { started, quorum, refused }) = self.occasion else { return false };
+        let coordinator = &self.lock.coordinator;
+
+        let is_early = self.bounds().precedes_repairs(coordinator.clock.now().since(started));
+        nodes.without(refused).is_empty() && quorum == coordinator.quorum() && is_early
+    }
+
+    /// Like `verify`, for a lock that no quorum is known to have.
+    async fn verify_minority(&self) -> Option<Original> {
+        let Repairable { coordinator, token, .. } = &self.lock;
+        sleep(self.bounds().remote_release()).await;
+
+        let asked = coordinator.clock.now();
+        let read = self.lock.read();
+        let latest = match AdoptedRecord::of_token(token) {
+            Some(record) => Some(Box::pin(self.read_latest(&record)).await?),
+            None => None,
+        };
+        complete_or(&read, |found| found.may_be_held_for().is_some()).await;
+
+        let original = self.original(token.clone(), &read, asked, read.with(RepairTally::may_be_held_for)?);
+        let Some((record, until)) = latest else { return Some(original) };
+        Some(Original { record, until, ..original })
+    }
+
+    /// Returns an adopted lock's latest record, and an expiry for its copies. To Paxos, a copy on a member that never had
+    /// the grant is only a late acceptance. It may complete the first quorum, so it must last as long as the original.
+    async fn read_latest(&self, grant: &AdoptedRecord) -> Option<(Token, Moment)> {
+        let Repairable { coordinator, resource, .. } = &self.lock;
+        let read = coordinator.read_records(resource, |seen, _| seen.is_complete(), Voters::Sound);
+        let latest = |seen: &InspectTally| {
+            KeyState::candidates(seen, read.quorum).into_iter().find(|(record, _)| record.grant() == grant.grant())
+        };
+        complete_or(&read, |records| latest(&records.inspect).is_some()).await;
+
+        let (record, left) = read.with(|records| latest(&records.inspect))?;
+        Some((record.token(), coordinator.clock.now().after(self.bounds().outlast(left) + SafetyBounds::PROMPT)))
+    }
+
+    fn original(&self, record: Token, read: &SingleRound<RepairTally>, asked: Moment, left: Duration) -> Original {
+        Original {
+            record,
+            until: asked.after(left),
+            sources: read.with(|found| found.keeping(left)),
+            sighting: Sighting::new(read.quorum, asked, left, self.bounds().drift),
+        }
+    }
+
+    /// Returns the members that have confirmed the write. A rescue repeats it while rivals' attempts are in the way.
+    async fn write(&self, Copies { nodes, original }: &Copies, claimed_at: Moment, id: i64) -> NodeSet {
+        let coordinator = &self.lock.coordinator;
+        let step = RepairStep::write(self.bounds(), original.until.since(claimed_at));
+        let give_up = coordinator.clock.now().after(REPAIR_RETRY_TIME);
+        let mut pending = *nodes;
+        let mut confirmed = NodeSet::EMPTY;
+
+        while let Some(write) = self.unless_cancelled(|_| self.lock.submit(pending, &original.record, step, id)) {
+            write.complete().await;
+            confirmed = confirmed.union(write.with(RepairTally::vacant));
+            pending = write.with(RepairTally::occupied);
+            if pending.is_empty() || coordinator.clock.now() >= give_up {
+                break;
+            }
+            sleep(REPAIR_DELAY / 10).await;
+        }
+
+        coordinator.counters.rextend_records_restored.add(confirmed.len() as u64);
+        confirmed
     }
 
     /// Deletes the copies if the lock has been released meanwhile.
-    async fn sweep(self, copies: Vec<Copies>) {
-        let Repairable { coordinator, resource, token } = &self.lock;
-        sleep(coordinator.rules.bounds().remote_release()).await;
-        let Some(read) = self.unless_cancelled(|| self.submit(NodeSet::ALL, token, RepairStep::Read, 0)) else {
-            return;
-        };
-        if read.answer(|found| found.is_gone()).await {
-            for Copies { nodes, record, sighting } in copies {
-                if let Some(reason) = sighting.explain_absence(read.quorum, coordinator.clock.now()) {
-                    coordinator.submit_releases(nodes.iter(), (resource, &record), reason, WakeWaiters::No);
-                }
+    async fn sweep(&self, copies: &[Copies]) {
+        let Repairable { coordinator, resource, .. } = &self.lock;
+        let Some(read) = self.unless_cancelled(|_| self.lock.read()) else { return };
+        let found = read.answer(|found| found.clone()).await;
+
+        for Copies { nodes, original } in copies {
+            let is_deleted = found.held_for().is_none() && !found.lacking().intersection(original.sources).is_empty();
+            if is_deleted && let Some(reason) = original.sighting.explain_absence(read.quorum, coordinator.clock.now())
+            {
+                coordinator.submit_releases(nodes.iter(), (resource, &original.record), reason, WakeWaiters::No);
             }
         }
     }
 
-    async fn ask(&self, nodes: NodeSet, step: RepairStep, id: u64) -> RepairTally {
-        let round = self.submit(nodes, &self.lock.token, step, id);
-        round.complete().await;
-        round.with(RepairTally::clone)
+    fn new_id(&self) -> i64 {
+        let Coordinator { rules, entropy, .. } = &*self.lock.coordinator;
+        let id = (rules.sender.wrapping_add(entropy.jitter()) >> 1).cast_signed();
+        if self.is_rescue() { -1 - id } else { id }
     }
 
-    fn submit(&self, nodes: NodeSet, token: &Token, step: RepairStep, id: u64) -> Arc<SingleRound<RepairTally>> {
-        let Repairable { coordinator, resource, .. } = &self.lock;
-        let quorum = coordinator.quorum();
-        let nodes = nodes.intersection(quorum.nodes().collect());
-        let round = SingleRound::awaiting(nodes, RepairTally::new(quorum), quorum);
-        for node in nodes.iter() {
-            let ticket = round.ticket(node);
-            let repair = operation::Repair { resource: resource.clone(), token: token.clone(), step, id, ticket };
-            coordinator.nodes[node.index()].submit(repair.into(), self.timeout);
-        }
-        round
+    fn bounds(&self) -> SafetyBounds {
+        self.lock.coordinator.rules.bounds()
+    }
+
+    fn is_rescue(&self) -> bool {
+        matches!(self.occasion, Occasion::Rescue)
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.unless_cancelled(|_| ()).is_some()
     }
 
     /// Runs `action` under the registry's mutex, so that a release is queued after whatever it submits.
-    fn unless_cancelled<R>(&self, action: impl FnOnce() -> R) -> Option<R> {
-        self.lock.coordinator.repairs.with(|running| (running.get(&self.name) == Some(&self.number)).then(action))
+    fn unless_cancelled<R>(&self, action: impl FnOnce(&mut Registered) -> R) -> Option<R> {
+        let repairs = &self.lock.coordinator.repairs;
+        repairs.with(|running| running.get_mut(&self.name).filter(|it| it.number == self.number).map(action))
     }
 }
 
 impl Drop for Repair {
     fn drop(&mut self) {
         self.lock.coordinator.repairs.with(|running| {
-            if running.get(&self.name) == Some(&self.number) {
+            if running.get(&self.name).is_some_and(|registered| registered.number == self.number) {
                 running.remove(&self.name);
             }
         });
     }
+}
+
+/// Waits for all votes, but only briefly once those so far suffice.
+async fn complete_or<C: Count>(round: &SingleRound<C>, suffice: impl Fn(&C) -> bool) {
+    while timeout(REPAIR_DELAY, round.complete()).await.is_err() && !round.with(&suffice) {}
 }

@@ -152,9 +152,10 @@ impl Replies<'_> {
             {
                 (vote.quarantined(), reason.clone())
             }
+            (Ok(vote), Some(reason @ NoVoteReason::MembersUnknown), _) => (vote.voided(), reason.clone()),
             (Ok(_), Some(reason), _) => (V::SILENT, reason.clone()),
-            _ if ticket.generation().is_some_and(|view| view < self.oldest_valid_view) => {
-                (V::SILENT, NoVoteReason::MembersChanged)
+            (Ok(vote), ..) if ticket.generation().is_some_and(|view| view < self.oldest_valid_view) => {
+                (vote.voided(), NoVoteReason::MembersChanged)
             }
             (Ok(vote), None, Some(waited)) if !vote.counts_late() => (V::SILENT, NoVoteReason::TimedOut(waited)),
             (Ok(vote), None, _) => return self.counted(ticket.cast(vote, None), None),

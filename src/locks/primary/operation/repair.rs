@@ -29,8 +29,8 @@ pub struct Repair {
     pub resource: Resource,
     pub token: Token,
     pub step: RepairStep,
-    /// Distinguishes this claim from all others.
-    pub id: u64,
+    /// Distinguishes this claim from all others. That of a rescue is negative.
+    pub id: i64,
     pub ticket: Ticket<RepairVote>,
 }
 
@@ -57,7 +57,7 @@ impl Repair {
         };
         out.bulk(step.as_bytes());
         self.encode_token(out);
-        out.integer(self.id);
+        out.bulk(itoa::Buffer::new().format(self.id).as_bytes());
         out.bulk(itoa::Buffer::new().format(millis).as_bytes());
     }
 

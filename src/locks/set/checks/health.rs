@@ -114,10 +114,12 @@ pub enum Cause {
     NoSync,
     /// `quarantine` is off, and a primary does not show whether it does.
     SyncUnknown,
+    /// A held lock is missing on a member. Only `RPRIMARIES CHECK` looks for that.
+    Unrepaired,
 }
 
 impl Cause {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::FewVotes,
         Self::SharedHost,
         Self::NoAccess,
@@ -125,6 +127,7 @@ impl Cause {
         Self::RefillOff,
         Self::NoSync,
         Self::SyncUnknown,
+        Self::Unrepaired,
     ];
 
     /// The name in replies, labels and `--accept`.
@@ -137,6 +140,7 @@ impl Cause {
             Self::RefillOff => "refill_off",
             Self::NoSync => "no_sync",
             Self::SyncUnknown => "sync_unknown",
+            Self::Unrepaired => "unrepaired",
         }
     }
 

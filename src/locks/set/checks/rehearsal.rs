@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::health::{Cause, Obstacle};
 use crate::limits::{OBSTACLE_LOG_INTERVAL, REHEARSAL_INTERVAL, REHEARSAL_PAUSE_FACTOR, REHEARSAL_TIMEOUT};
-use crate::lock::NodeId;
+use crate::lock::{NodeId, Resource, Token};
 use crate::net::naming_command;
 use crate::primary::discovery::locator::locked;
 use crate::primary::link::Settings;
@@ -21,7 +21,7 @@ use crate::primary::writes;
 use crate::primary::{LockNode as _, NoVoteReason, PrimaryState};
 use crate::protocol::{Answer, encode_request};
 use crate::set::Primaries;
-use crate::set::refill::{RefillError, Refiller};
+use crate::set::refill::{Census, RefillError, Refiller};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::rehearsal";
 
@@ -32,11 +32,12 @@ pub(crate) struct Rehearsals {
     /// When the last complete rehearsal began. It is locked while one runs.
     began: tokio::sync::Mutex<Option<Instant>>,
     finding: Mutex<Option<Obstacle>>,
+    uneven: Mutex<Vec<(Resource, Token)>>,
 }
 
 impl Rehearsals {
     pub(crate) fn new(refiller: Option<Refiller>) -> Self {
-        Self { refiller, began: None.into(), finding: None.into() }
+        Self { refiller, began: None.into(), finding: None.into(), uneven: Mutex::default() }
     }
 
     pub(crate) fn finding(&self) -> Option<Obstacle> {
@@ -57,10 +58,19 @@ impl Primaries {
             return obstacles;
         }
         let now = Instant::now();
-        let finding = self.find_obstacle().await.err();
+        let (uneven, finding) = match self.find_obstacle().await {
+            Ok(uneven) => (uneven, None),
+            Err(obstacle) => (Vec::new(), Some(obstacle)),
+        };
+        *locked(&self.rehearsals.uneven) = uneven;
         *locked(&self.rehearsals.finding) = finding;
         *began = Some(now);
         self.judge(false).obstacles
+    }
+
+    /// Returns the records that the last rehearsal saw on only some of the voters.
+    pub(crate) fn uneven_records(&self) -> Vec<(Resource, Token)> {
+        locked(&self.rehearsals.uneven).clone()
     }
 
     /// Keeps the finding current for the status page and the metrics.
@@ -87,7 +97,8 @@ impl Primaries {
         }
     }
 
-    async fn find_obstacle(&self) -> Result<(), Obstacle> {
+    /// Without an obstacle, returns the [uneven records](Self::uneven_records).
+    async fn find_obstacle(&self) -> Result<Vec<(Resource, Token)>, Obstacle> {
         let voters = self.all.iter().filter(|primary| primary.shown_state() == PrimaryState::Up);
         let voters: Vec<NodeId> = voters.map(|primary| primary.settings.node).collect();
         let access = async |node: NodeId| {
@@ -128,16 +139,17 @@ impl Primaries {
         })
     }
 
-    async fn try_refill(&self, voters: &[NodeId]) -> Result<(), Obstacle> {
+    async fn try_refill(&self, voters: &[NodeId]) -> Result<Vec<(Resource, Token)>, Obstacle> {
         let quarantine = self.shared().map(|shared| shared.read(Membership::quarantine)).unwrap_or_default();
         let refiller = self.rehearsals.refiller.as_ref().filter(|refiller| quarantine > refiller.wait);
-        let Some(refiller) = refiller.filter(|_| !voters.is_empty()) else { return Ok(()) };
+        let Some(refiller) = refiller.filter(|_| !voters.is_empty()) else { return Ok(Vec::new()) };
         // A cancelled rehearsal may have left connections to servers that are gone.
         refiller.set.show(None);
-        let outcome = timeout(REHEARSAL_TIMEOUT, refiller.rehearse(voters, quarantine)).await;
+        let census = Census::new(voters);
+        let outcome = timeout(REHEARSAL_TIMEOUT, refiller.rehearse(voters, quarantine, Some(&census))).await;
         refiller.set.show(None);
         let reason = match &outcome {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(())) => return Ok(census.uneven()),
             Ok(Err(error)) => format!("{error}{}", error.remedy()),
             Err(_) => "reading the keys takes too long; give the locks servers of their own".to_owned(),
         };

@@ -2,32 +2,73 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::{RefillError, Refilled, Refiller, Scan, read_chunks, refuse_inner_sets};
-use crate::limits::REFILL_SCAN_BATCH;
-use crate::lock::NodeId;
+use super::{Census, RefillError, Refilled, Refiller, Scan, Stored, is_proxy_token, read_chunks, refuse_inner_sets};
+use crate::limits::{REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
+use crate::lock::{NodeId, PERMIT_PREFIX, RESERVED_PREFIX};
 
 impl Refiller {
-    /// Returns the error at which a refill of any of these voters would stop.
-    pub(crate) async fn rehearse(&self, voters: &[NodeId], quarantine: Duration) -> Refilled<()> {
+    /// Returns the error at which a refill of any of these voters would stop. Enters their records in `census`.
+    pub(crate) async fn rehearse(
+        &self,
+        voters: &[NodeId],
+        quarantine: Duration,
+        census: Option<&Census>,
+    ) -> Refilled<()> {
         self.set.check_users(voters).await?;
         self.check_drift()?;
-        try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine))).await.map(drop)
+        try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine, census))).await.map(drop)
     }
 
-    async fn check_keys(&self, node: NodeId, quarantine: Duration) -> Refilled<()> {
+    async fn check_keys(&self, node: NodeId, quarantine: Duration, census: Option<&Census>) -> Refilled<()> {
+        let enough = self.clock.now().after(REHEARSAL_COUNTERS_TIME);
         let mut scan = Scan::new(node, REFILL_SCAN_BATCH);
         while !scan.is_done() {
-            let names = self.set.scan(&mut scan).await?;
+            let mut names = self.set.scan(&mut scan).await?;
             refuse_inner_sets(&names)?;
-            let mut suspects = self.suspects(node, &names).await?;
-            while let Some(chunk) = read_chunks(&suspects).next() {
-                let found = self.set.read(node, chunk).await?;
-                for (name, stored) in suspects.drain(..found.len()).zip(found) {
-                    if self.scope.first_foreign(&name, &[stored], quarantine).is_some() {
-                        return Err(self.set.unproven(node, &name));
-                    }
+            let has_counters = scan.skim_counters(&names);
+
+            names.retain(|name| !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX));
+            self.check_page(node, names, quarantine, census).await?;
+
+            // No number of counters is an obstacle, and the operator could do nothing about them.
+            if has_counters && self.clock.now() > enough {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_page(
+        &self,
+        node: NodeId,
+        names: Vec<Bytes>,
+        quarantine: Duration,
+        census: Option<&Census>,
+    ) -> Refilled<()> {
+        let enter = |name: &[u8], token: &[u8]| census.iter().for_each(|census| census.enter(node, name, token));
+        let values = self.set.strings(node, &names).await?;
+        let mut suspects = Vec::new();
+        for (name, value) in names.into_iter().zip(values) {
+            match value {
+                Some(token) if is_proxy_token(&token) => enter(&name, &token),
+                Some(_) if self.scope.trusts(&name) => {}
+                _ => suspects.push(name),
+            }
+        }
+
+        while let Some(chunk) = read_chunks(&suspects).next() {
+            let found = self.set.read(node, chunk).await?;
+            for (name, stored) in suspects.drain(..found.len()).zip(found) {
+                match &stored {
+                    Stored::Text(token, _) if is_proxy_token(token) => enter(&name, token),
+                    Stored::Set(readers, _) => readers.iter().for_each(|(token, _)| enter(&name, token)),
+                    _ => {}
+                }
+                if self.scope.first_foreign(&name, &[stored], quarantine).is_some() {
+                    return Err(self.set.unproven(node, &name));
                 }
             }
         }

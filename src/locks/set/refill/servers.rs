@@ -22,10 +22,11 @@ use super::{
 };
 use crate::clock::Clock;
 use crate::limits::{
-    HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG, REFILL_PACED_LOCKS,
-    REFILL_POLL, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH, REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
+    COUNTERS_SCAN_BATCH, HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG,
+    REFILL_PACED_LOCKS, REFILL_POLL, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH,
+    REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
-use crate::lock::{NodeId, NodeSet};
+use crate::lock::{FENCE_PREFIX, NodeId, NodeSet};
 use crate::net::naming_command;
 use crate::primary::discovery::slot;
 use crate::primary::eviction::{self, READ_COUNT};
@@ -109,6 +110,21 @@ pub(super) struct Scan {
 impl Scan {
     pub(super) fn new(node: NodeId, page_size: usize) -> Self {
         Self { node, page_size, cursor: Some(0), listed: None, has_shown_marker: false }
+    }
+
+    /// Enlarges the pages for as long as they are mostly fencing counters, and returns whether this `page` is. A week's
+    /// counters can far outnumber the locks.
+    pub(super) fn skim_counters(&mut self, page: &[Bytes]) -> bool {
+        let counters = page.iter().filter(|name| name.starts_with(FENCE_PREFIX)).count();
+        let others = page.len() - counters;
+        if counters <= others {
+            self.page_size = REFILL_SCAN_BATCH;
+            return false;
+        }
+
+        // The other keys are read too, so a page has no more of them than usual.
+        self.page_size = (REFILL_SCAN_BATCH * page.len() / others.max(1)).min(COUNTERS_SCAN_BATCH);
+        true
     }
 
     pub(super) fn is_done(&self) -> bool {

@@ -4,6 +4,10 @@ local TOMBSTONE = require('lib.TOMBSTONE')
 local read_record = require('lib.read_record')
 local votes = require('lib.votes')
 
+local function is_rescue(id)
+  return id:sub(1, 1) == '-'
+end
+
 local function repair(keys, arguments)
   local key, guard, owners_guard, marker = unpack(keys)
   local step, token, kind, id, millis = unpack(arguments)
@@ -27,7 +31,9 @@ local function repair(keys, arguments)
   local claim = claimant .. (redis.call('get', marker) or '')
 
   if step == 'claim' then
-    if not is_vacant or found_guard ~= '' then return votes.RELATED end
+    -- A holder waits for a rescue, and the other repair's proxy may have died.
+    local displaces = is_rescue(id) and not is_rescue(found_guard) and found_guard ~= TOMBSTONE
+    if not is_vacant or (found_guard ~= '' and not displaces) then return votes.RELATED end
     redis.call('set', guard, claim, 'px', millis)
     if owners_guard ~= guard then redis.call('set', owners_guard, claim, 'px', millis) end
     return state
@@ -35,6 +41,8 @@ local function repair(keys, arguments)
 
   -- Both `write` and `abandon` remove this repair's guards.
   if found_guard:sub(1, #claimant) ~= claimant then return votes.RELATED end
+  -- A rescue outlasts a rival's attempt, and writes again.
+  if step == 'write' and state == votes.OCCUPIED and is_rescue(id) then return state end
   local ttl = math.floor(redis.call('pttl', guard) + millis)
   local is_revoked = redis.call('get', owners_guard) ~= found_guard
   -- One at a time, since a cluster of one shard refuses a command across slots.

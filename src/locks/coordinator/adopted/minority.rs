@@ -1,0 +1,135 @@
+//! Runs lock code on a grant that may be held, although no quorum is known to have it.
+//!
+//! A race's winner has a bare majority until its repair, so one failure leaves it on a minority. A release that missed a
+//! member looks the same, but only after a second failure. So the grant is taken to be held:
+//!
+//! | a command that | |
+//! |---|---|
+//! | releases it | deletes its records and blockers |
+//! | is a rival's | is told that the lock is held |
+//! | changes it otherwise, or shows it | has it rescued, and then needs a quorum like any other |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::proposal::Proposed;
+use super::{Execution, OUTDATED, Tried, unchanged};
+use crate::adopt::{Evaluated, HeldKey, KeyChange};
+use crate::coordinator::acquire::contest::record_id;
+use crate::coordinator::inspect::Records;
+use crate::coordinator::keeping::repair::Repairable;
+use crate::limits::{REPAIR_DELAY, RESCUE_TIME};
+use crate::lock::{AdoptedRecord, KeyState, Moment, SafetyBounds};
+use crate::primary::SingleRound;
+
+/// The grants that a command has found on a minority.
+#[derive(Default)]
+pub(super) struct Candidates {
+    /// Each one's ID, and when it was first seen.
+    seen: Vec<(u64, Moment)>,
+    give_up: Option<Moment>,
+}
+
+impl Candidates {
+    pub(super) fn is_empty(&self) -> bool {
+        self.seen.is_empty()
+    }
+}
+
+impl Execution<'_> {
+    /// Takes an inconclusive read. Returns `None` if it shows no such grant, or if waiting has not helped.
+    pub(super) async fn try_on_minority(&mut self, read: &SingleRound<Records>) -> Option<Tried> {
+        let now = self.coordinator.clock.now();
+        let mut grants = read.with(|records| KeyState::candidates(&records.inspect, read.quorum));
+        if grants.is_empty() {
+            return None;
+        }
+
+        let asked = read.with(|records| records.asked);
+        grants.retain(|(record, _)| self.is_lasting(record, asked));
+        if let Some(tried) = self.answer_without_quorum(&grants).await {
+            return Some(tried);
+        }
+
+        let give_up = *self.candidates.give_up.get_or_insert(now.after(RESCUE_TIME));
+        if now > give_up {
+            return None;
+        }
+        self.deadline = self.deadline.max(give_up.after(self.coordinator.contention_time()));
+        if grants.is_empty() {
+            sleep(self.backoff.next_delay().min(REPAIR_DELAY / 2)).await;
+            return Some(self.check_client().map(|()| None));
+        }
+
+        self.note_delay();
+        for (record, _) in grants {
+            let coordinator = Arc::clone(self.coordinator);
+            Repairable { coordinator, resource: self.code.resource.clone(), token: record.token() }.rescue();
+        }
+        sleep(REPAIR_DELAY / 2).await;
+        Some(self.check_client().map(|()| None))
+    }
+
+    /// Whether `record` is known not to be an attempt in flight.
+    fn is_lasting(&mut self, record: &AdoptedRecord, asked: Moment) -> bool {
+        let id = record_id(record.as_bytes());
+        let seen = &mut self.candidates.seen;
+        let since = seen.iter().find_map(|(other, since)| (*other == id).then_some(*since));
+        if since.is_none() {
+            seen.push((id, asked));
+        }
+
+        let lasting = &self.coordinator.hints.lasting;
+        if since.is_some_and(|since| asked.since(since) >= SafetyBounds::PROMPT) {
+            lasting.insert(id);
+        }
+        lasting.contains(id) || self.patience.has_written(record)
+    }
+
+    async fn answer_without_quorum(&mut self, grants: &[(AdoptedRecord, Duration)]) -> Option<Tried> {
+        if self.code.watch.is_some() || self.doubt.is_some() {
+            return None;
+        }
+
+        let mut refusal = None;
+        for (record, left) in grants {
+            let evaluated = self.evaluate_on(record.value(), *left).filter(|_| !record.is_released())?;
+            if evaluated.change == KeyChange::Release {
+                return Some(self.release_minority(record, evaluated).await);
+            }
+            if !self.is_rivals(&evaluated, record, *left) {
+                return None;
+            }
+            refusal = Some(evaluated);
+        }
+        refusal.map(|refusal| Ok(unchanged(refusal)))
+    }
+
+    async fn release_minority(&mut self, record: &AdoptedRecord, evaluated: Evaluated) -> Tried {
+        if !self.is_meant_for(record, &evaluated.change) {
+            return Err(OUTDATED);
+        }
+        self.start_by(evaluated.count_change)?;
+
+        self.coordinator.delete_and_bar(&self.code.resource, &record.released(0).token()).await?;
+        self.conclude(Proposed::Chosen(None), record, Some(evaluated)).await
+    }
+
+    /// Whether `evaluated` refuses an acquisition whoever the holder is, or would be the same on a free key.
+    fn is_rivals(&self, evaluated: &Evaluated, record: &AdoptedRecord, left: Duration) -> bool {
+        let Ok(on_free) = self.evaluate(None) else { return false };
+        let other = match on_free.change {
+            KeyChange::Nothing => Some(on_free),
+            _ => self.evaluate_on(&[record.value(), b"?"].concat(), left),
+        };
+        evaluated.change == KeyChange::Nothing && other.is_some_and(|other| other.replies == evaluated.replies)
+    }
+
+    fn evaluate_on(&self, value: &[u8], left: Duration) -> Option<Evaluated> {
+        let held = HeldKey::by_value(Bytes::copy_from_slice(value), self.coordinator.usable_ms(Some(left)));
+        self.evaluate(Some(&held)).ok()
+    }
+}
