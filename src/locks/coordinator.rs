@@ -19,6 +19,7 @@ mod release;
 mod reporting;
 mod request;
 mod retry;
+mod stalls;
 mod waiting;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -51,6 +52,7 @@ pub use self::reporting::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::reporting::no_quorum::NoQuorum;
 use self::reporting::owned::OwnedGrants;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
+use self::stalls::Stalls;
 pub use self::waiting::order::{HeldBy, QueueLimits, SeenHolder};
 use self::waiting::queues::WaitQueues;
 use self::waiting::writer_sign::WriterSigns;
@@ -82,6 +84,7 @@ pub struct Coordinator {
     renewals: Renewals,
     loss_log: LossLog,
     repairs: Repairs,
+    stalls: Stalls,
     /// The sum of all [`Widening`](keeping::extend::Widening)s.
     widened_by: Mutex<usize>,
     prolonged: Prolonged,
@@ -135,6 +138,7 @@ impl Coordinator {
             renewals: Renewals::default(),
             loss_log: LossLog::default(),
             repairs: Repairs::default(),
+            stalls: Stalls::default(),
             widened_by: Mutex::new(0),
             prolonged: Prolonged::default(),
             session_limits,

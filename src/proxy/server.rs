@@ -123,6 +123,7 @@ impl Server {
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
         // another proxy.
         renewals.spawn(Arc::clone(&coordinator).run_renewals());
+        renewals.spawn(Arc::clone(&coordinator).watch_for_stalls());
         renewals.spawn(Arc::clone(&coordinator).run_history());
         let files = watch::Sender::new(config.watched_files());
         renewals.spawn(reload_loop(files.subscribe(), renewal));

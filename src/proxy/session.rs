@@ -253,6 +253,7 @@ impl Session {
             Ok(Some(_)) => {
                 self.client.needs_input = false;
                 self.touch();
+                self.presence.note_input(self.service.clock.now());
                 self.locks.record_activity();
                 if let Some(relay) = &mut self.relay {
                     relay.clear_connect_error();

@@ -122,7 +122,12 @@ impl Coordinator {
         client: &Arc<ClientPresence>,
     ) -> Result<Served, Unserved> {
         let now = self.clock.now();
-        let last_write = self.last_writes.find(&code.resource, now);
+        let mut last_write = self.last_writes.find(&code.resource, now);
+        if let Some(arrived) = self.arrival_before_stall(client, now)
+            && client.has_left_by_now().await
+        {
+            last_write.take_if(|last| last.window.started > arrived);
+        }
         let mut execution = Execution {
             coordinator: self,
             code,

@@ -51,6 +51,8 @@ pub struct ClientPresence {
     number: OnceLock<u64>,
     /// Until this time, in microseconds, the client counts as recently rejected by admission control.
     rejected_until: AtomicU64,
+    /// When input was last read from the client, in microseconds; 0 if never.
+    last_input: AtomicU64,
 }
 
 impl ClientPresence {
@@ -60,6 +62,15 @@ impl ClientPresence {
 
     pub(super) fn identity(&self) -> Identity {
         self.client.as_ref().map(|client| client.identity()).unwrap_or_default()
+    }
+
+    pub fn note_input(&self, now: Moment) {
+        self.last_input.store(now.as_micros(), Ordering::Relaxed);
+    }
+
+    /// Returns the time by which all the client's commands so far had arrived, even those that wait behind others.
+    pub(super) fn last_input(&self) -> Option<Moment> {
+        Some(self.last_input.load(Ordering::Relaxed)).filter(|micros| *micros > 0).map(Moment::from_micros)
     }
 
     /// Records EOF on the client's connection. Operations in flight finish, no further attempts start, and waits are

@@ -267,6 +267,7 @@ impl World {
         let notices = NoticeListeners::start(config.clone(), &primaries, &coordinator);
         let (mut tasks, starting) = (JoinSet::new(), Arc::clone(&primaries));
         tasks.spawn(clock.host(Arc::clone(&coordinator).run_renewals()));
+        tasks.spawn(clock.host(Arc::clone(&coordinator).watch_for_stalls()));
         tasks.spawn(clock.host(async move {
             let settled = async {
                 starting.settled().await;

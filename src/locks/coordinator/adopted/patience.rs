@@ -2,7 +2,8 @@
 //!
 //! A round waits for its quorum for as long as votes count. A command that has had no effect is then retried: a holder's
 //! for as long as its lock can be alive, and any other only through a short stall. The lock may get another holder
-//! meanwhile, so a *delayed* command changes only the grant for which it was meant.
+//! meanwhile, so a *delayed* command changes only the grant for which it was meant. A stall of the proxy itself is a
+//! delay too.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ impl Answers for ReleaseTally {
 pub(super) struct Patience {
     began: Moment,
     is_delayed: bool,
+    has_read: bool,
     /// The records that the key had before the delay.
     early: Vec<AdoptedRecord>,
     /// The ttl that this proxy last gave the lock.
@@ -51,7 +53,13 @@ pub(super) struct Patience {
 impl Patience {
     pub(super) fn new(began: Moment, last_write: Option<&super::LastWrite>) -> Self {
         let early = last_write.iter().map(|last| last.record.clone()).collect();
-        Self { began, is_delayed: false, early, ttl: last_write.map(|last| last.window.ttl.as_duration()) }
+        Self {
+            began,
+            is_delayed: false,
+            has_read: false,
+            early,
+            ttl: last_write.map(|last| last.window.ttl.as_duration()),
+        }
     }
 
     /// Whether this proxy has granted or renewed the grant of `record`.
@@ -112,6 +120,7 @@ impl Execution<'_> {
         // An earlier read has already waited for the silent members.
         let patience = if self.candidates.is_empty() { coordinator.rules.node_timeout } else { REPAIR_DELAY };
         let is_decided = timeout(patience, read.answer(|_| ())).await.is_ok();
+        self.note_stall().await;
         if !self.patience.is_delayed {
             for record in read.with(|records| records.inspect.values()).iter().filter_map(AdoptedRecord::parse) {
                 if !self.patience.early.contains(&record) {
@@ -129,6 +138,16 @@ impl Execution<'_> {
             return coordinator.read_key(resource).await;
         }
         read
+    }
+
+    /// Decides whether the records that a read has just shown may be later than the command.
+    async fn note_stall(&mut self) {
+        let has_stalled = self.coordinator.arrival_before_stall(self.client, self.patience.began).is_some();
+        // If its clock stood still too, the proxy notices only that the first read does not count.
+        let is_retry = std::mem::replace(&mut self.patience.has_read, true);
+        if has_stalled || is_retry && self.client.has_left() {
+            self.patience.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
+        }
     }
 
     /// Keeps a slow try from using up the time that is allowed for rivals.
@@ -197,18 +216,20 @@ impl Execution<'_> {
         if checks_holder && matches!(change, KeyChange::Renew(_)) {
             return true;
         }
-        // A client that has left may have taken the lock again, with the same value.
-        self.targets().next().is_none() && (checks_holder && !self.client.has_left() || self.is_recent())
+        // A client that has left may have repeated the command elsewhere, and have taken the lock again.
+        self.targets().next().is_none() && !self.client.has_left() && (checks_holder || self.is_recent())
     }
 
     /// Whether the command may delete a lock that is not an adopted one.
     pub(super) fn is_meant_for_token(&self) -> bool {
-        !self.patience.is_delayed || self.targets().next().is_none() && self.is_recent()
+        !self.patience.is_delayed || self.targets().next().is_none() && !self.client.has_left() && self.is_recent()
     }
 
     /// Whether rivals alone could have delayed the command for as long.
     fn is_recent(&self) -> bool {
-        self.coordinator.clock.now().since(self.patience.began) <= self.coordinator.contention_time()
+        let began = self.patience.began;
+        let arrived = self.coordinator.arrival_before_stall(self.client, began).unwrap_or(began);
+        self.coordinator.clock.now().since(arrived) <= self.coordinator.contention_time()
     }
 
     /// Returns the records from before the delay that the command would change.

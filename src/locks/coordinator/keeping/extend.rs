@@ -318,7 +318,7 @@ impl Coordinator {
     ) -> (ExtendRound, ExtendVerdict) {
         let (within, valid_until) = match &retry {
             Retry::Briefly => (None, None),
-            Retry::Within(within) => (Some(within), Some(within.deadline)),
+            Retry::Within(within) => (Some(within), Some(self.end_of_validity(within))),
             Retry::Wait(within) => (Some(within), None),
         };
         let submit = |pass| {
@@ -347,6 +347,13 @@ impl Coordinator {
                 return (round, verdict);
             }
         }
+    }
+
+    /// `WITHIN` counts from the command's arrival, which may be long before its start.
+    fn end_of_validity(&self, Within { deadline, client }: &Within) -> Moment {
+        let now = self.clock.now();
+        let arrived = self.arrival_before_stall(client, now).or(client.last_input()).unwrap_or(now);
+        deadline.before(now.since(arrived))
     }
 
     /// Returns whether to retry.
