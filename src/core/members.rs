@@ -36,6 +36,7 @@
 //! that reaches it through a tunnel can identify it, and restore the name after a data loss.
 
 mod change;
+mod clock_doubts;
 mod clock_steps;
 mod clock_watch;
 mod eviction;
@@ -66,6 +67,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 pub use self::change::{BallotNumber, CandidateState, ChangeStep, MemberChange, Obstacle, Outbid, Promise};
+pub use self::clock_doubts::{StepReport, StepSpan};
 pub use self::clock_steps::StoredStep;
 use self::clock_steps::ToleratedStep;
 pub use self::clock_watch::ClockReading;

@@ -6,12 +6,14 @@
 //!   has ended. If they have gained more, it ignores their votes. Either lasts as long as a quarantine.
 //!
 //! A proxy that starts later cannot see the step. So those that saw it store it, and a [`StoredStep`] binds only a proxy that
-//! has not read that server process before. A proxy whose own clock is at fault therefore disturbs no running one.
+//! has not read that server process before. A proxy whose own clock is at fault therefore disturbs no running one, and
+//! a running one can refute it: see `clock_doubts`.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::clock_watch::{ClockReading, ClockWatch, Gain};
+use super::clock_doubts::{Doubt, StepSpan};
+use super::clock_watch::{ClockReading, ClockWatch, Gain, RESOLUTION};
 use super::peer::KnownPrimary;
 use super::{MarkerState, Membership, QuarantineReason, process_of};
 use crate::limits::{CLOCK_GAIN, MARKING_RETRY_DELAY};
@@ -32,7 +34,10 @@ pub(super) struct KnownClock {
     /// Until when the primary's votes are ignored, after a majority's large step.
     pub(super) ignored_until: Option<Moment>,
     /// Until when a step that this proxy saw itself must be stored on the primary, and when it is written next.
-    witnessed: Option<(Moment, Moment)>,
+    pub(super) witnessed: Option<(Moment, Moment)>,
+    pub(super) doubt: Option<Doubt>,
+    /// The span of another proxy's report that this one has yet to mark as refuted.
+    pub(super) to_refute: Option<StepSpan>,
 }
 
 /// A step by which grants are held back.
@@ -43,6 +48,8 @@ pub(super) struct ToleratedStep {
     until: Moment,
     /// The unreachable primaries, whose next readings may still show it, and until when.
     unread: (NodeSet, Moment),
+    /// Whether each primary that showed it has a [`Doubt`].
+    pub(super) is_refutable: bool,
 }
 
 /// The recent steps of a majority's clocks, as a primary stores them.
@@ -51,21 +58,36 @@ pub struct StoredStep {
     pub gain: Duration,
     /// For how much longer they matter.
     pub left: Duration,
+    /// `None` if they cannot be refuted.
+    pub span: Option<StepSpan>,
 }
 
 impl KnownClock {
     pub(super) fn new(drift: Drift) -> Self {
         let (watch, gain) = (ClockWatch::new(drift), Gain::default());
-        Self { watch, read_at: None, step: None, gain, ignored_until: None, witnessed: None }
+        Self {
+            watch,
+            read_at: None,
+            step: None,
+            gain,
+            ignored_until: None,
+            witnessed: None,
+            doubt: None,
+            to_refute: None,
+        }
     }
 
     /// Returns whether the reading shows a step. One that `is_accounted_for` by a new marker does not count.
     pub(super) fn observe(&mut self, reading: ClockReading, is_accounted_for: bool) -> bool {
         self.read_at = self.read_at.max(Some(reading.asked));
+        let baseline = self.watch.baseline_micros().unwrap_or(0);
         let Some(gain) = self.watch.observe(reading).filter(|_| !is_accounted_for) else { return false };
         let earlier = self.step.map_or_else(Gain::default, |_| self.gain);
         self.gain = Gain { least: earlier.least + gain.least, most: earlier.most + gain.most, ..gain };
         self.step.get_or_insert(reading.answered);
+        if gain.least > RESOLUTION || self.doubt.is_some() {
+            self.add_doubt(StepSpan { from_ms: baseline / 1_000, to_ms: reading.micros / 1_000 });
+        }
         true
     }
 }
@@ -88,11 +110,23 @@ impl Membership {
         if peer.run.as_deref().map(process_of) == Some(process_of(run)) {
             return;
         }
+        if let Some(span) = step.span {
+            peer.clock.add_doubt(span);
+        }
         if step.gain >= INTOLERABLE {
             peer.clock.ignored_until = peer.clock.ignored_until.max(Some(until));
         } else {
             let gains = [Gain { most, ..Gain::default() }].into();
-            self.tolerated.push(ToleratedStep { gains, until, unread: (NodeSet::EMPTY, now) });
+            self.tolerated.push(ToleratedStep {
+                gains,
+                until,
+                unread: (NodeSet::EMPTY, now),
+                is_refutable: step.span.is_some(),
+            });
+            if step.span.is_none() {
+                // Only the excess over the other steps was added, so this one rests on them.
+                self.tolerated.iter_mut().for_each(|step| step.is_refutable = false);
+            }
             self.tolerated.iter_mut().for_each(|step| step.until = step.until.max(until));
         }
         self.has_changed = true;
@@ -106,8 +140,9 @@ impl Membership {
         // A stored gain never falls, so a bound that a stall has inflated gets the time to be narrowed first.
         let is_recent = |it: ClockReading| now.since(it.answered) < 2 * self.rules.probe_interval;
         let settled = |gain: &Gain| if gain.slow_reading.is_some_and(is_recent) { gain.least } else { gain.most };
+        let span = clock.doubt.map(|doubt| doubt.span);
         let gain = if clock.ignored_until > Some(now) { INTOLERABLE } else { self.tolerated_gain(settled) };
-        Some(StoredStep { gain, left: until.since(now) })
+        Some(StoredStep { gain, left: until.since(now), span })
     }
 
     /// Revises the tolerated steps by a later reading. Clocks that show one step a moment apart must not add it up.
@@ -158,6 +193,7 @@ impl Membership {
         let total = gains.iter().map(|it| it.least).max().unwrap_or_default() + self.tolerated_gain(|it| it.least);
         let is_small =
             total <= CLOCK_GAIN && stepped().all(|peer| peer.clock.ignored_until.is_none_or(|until| until <= now));
+        let is_refutable = stepped().all(|peer| peer.clock.doubt.is_some());
         let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
         // Clocks are seldom stepped at the same moment, so the first may have been taken for a minority.
         let is_lost = |peer: &KnownPrimary| peer.loss.is_some() || peer.is_marked(MarkerState::Forgot);
@@ -175,7 +211,7 @@ impl Membership {
         if is_tolerated {
             let unread = self.rules.quorum.nodes().filter(|it| self.peers[it.index()].is_reached != Some(true));
             let unread = (unread.collect(), self.classification_deadline(now));
-            self.tolerated.push(ToleratedStep { gains, until, unread });
+            self.tolerated.push(ToleratedStep { gains, until, unread, is_refutable });
             self.peers.iter_mut().for_each(|peer| peer.clock.witnessed = Some((until, now)));
             // Their validities rest on records that the step has shortened.
             self.views.void(self.views.current);

@@ -14,6 +14,9 @@ use core::time::Duration;
 use crate::limits::CLOCK_STEP;
 use crate::lock::{Drift, Moment};
 
+/// A clock counts as watched while its readings would reveal any step that is larger than this.
+pub(super) const RESOLUTION: Duration = Duration::from_millis(300);
+
 /// A reading of a server's clock, with the times at which the request was sent and answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClockReading {
@@ -78,6 +81,10 @@ pub(crate) struct ClockWatch {
     gaining: Option<Ceiling>,
     /// The latest reading, unless that was so slow that an earlier one bounds the offset better.
     sharpest: Option<ClockReading>,
+    /// The server's time since which its clock has been watched, and has not stepped.
+    steady_since: u64,
+    /// Whether that holds up to the latest reading.
+    is_watched: bool,
 }
 
 /// An upper bound on how far the server's clock is ahead of the proxy's, from a single reading.
@@ -99,7 +106,7 @@ impl Ceiling {
 
 impl ClockWatch {
     pub(crate) fn new(drift: Drift) -> Self {
-        Self { drift, ceiling: None, gaining: None, sharpest: None }
+        Self { drift, ceiling: None, gaining: None, sharpest: None, steady_since: u64::MAX, is_watched: false }
     }
 
     /// Forgets all readings.
@@ -126,12 +133,15 @@ impl ClockWatch {
         }
         let uncertainty = |it: ClockReading| it.uncertainty(reading.answered, self.drift);
         let has_stepped_back = || previous.overestimate(reading, self.drift) > previous.round_trip();
+        self.is_watched = CLOCK_STEP + reading.round_trip() + uncertainty(previous) <= RESOLUTION;
         if has_stepped
             || reading.round_trip() <= CLOCK_STEP
             || uncertainty(reading) <= uncertainty(previous)
             || has_stepped_back()
         {
             self.sharpest = Some(reading);
+            let is_steady = self.is_watched && !has_stepped;
+            self.steady_since = if is_steady { self.steady_since.min(reading.micros) } else { reading.micros };
         }
         has_stepped.then(|| {
             let least = Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX));
@@ -139,6 +149,16 @@ impl ClockWatch {
             let most = least + reading.round_trip() + uncertainty(previous);
             Gain { least, most, slow_reading: Some(reading).filter(|it| it.round_trip() > CLOCK_STEP) }
         })
+    }
+
+    /// Returns the server's time in the reading with which the next one is compared.
+    pub(super) fn baseline_micros(&self) -> Option<u64> {
+        self.sharpest.map(|reading| reading.micros)
+    }
+
+    /// Whether the clock has made no step above [`RESOLUTION`] between this time of the server and the latest reading.
+    pub(super) fn is_steady_since(&self, micros: u64) -> bool {
+        self.is_watched && !self.is_gaining() && self.steady_since <= micros
     }
 
     /// Returns whether the primary's clock is gradually gaining on the proxy's by more than the drift allowance. This

@@ -98,6 +98,7 @@ impl KnownPrimary {
         let own_loss = self.server.loss_elsewhere.take_if(|(server, _)| server.may_be(run));
         if let Some(previous) = previous.filter(|previous| process_of(previous) != process_of(run)) {
             self.clock.watch.reset();
+            self.clock.doubt.iter_mut().for_each(super::clock_doubts::Doubt::make_irrefutable);
             if let Some((reason, _)) = self.loss.take_if(|(reason, _)| reason.taints_marker()) {
                 self.reason = reason;
                 self.server.loss_elsewhere = Some((ServerId::Run(previous), reason));

@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use crate::lock::Resource;
 use crate::primary::WallClock;
 use crate::primary::discovery::slot;
-use crate::primary::members::{Marks, StoredStep};
-use crate::primary::scripts::{KEYS_FROM_ARGUMENTS, MARK, STORE_STEP, Script, UNDECLARED_KEYS};
+use crate::primary::members::{Marks, StepSpan, StoredStep};
+use crate::primary::scripts::{KEYS_FROM_ARGUMENTS, MARK, REFUTE_STEP, STORE_STEP, Script, UNDECLARED_KEYS};
 use crate::protocol::{encode_request, write_bulk, write_header};
 
 /// Like the names below, it lacks the key prefix, and is not a valid lock name.
@@ -20,6 +20,7 @@ pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 /// A majority's clock step. Under [`GUARD_PREFIX`], refills do not take it for a lock.
 const STEP_KEY: &[u8] = b"redlock-proxy:repair:clock-step";
+const STEP_REPORT_KEY: &[u8] = b"redlock-proxy:repair:clock-report";
 /// The lasting copy of a grace period's marker.
 const GRACE_KEY: &[u8] = b"redlock-proxy:grace";
 pub(crate) const SEAL_KEY: &[u8] = b"redlock-proxy:seal";
@@ -36,6 +37,7 @@ pub(crate) struct OwnKeys {
     pub(crate) incarnations: Bytes,
     pub(crate) seal: Bytes,
     pub(crate) step: Bytes,
+    pub(crate) step_report: Bytes,
     pub(crate) grace: Bytes,
     pub(crate) trial: Bytes,
     /// The encoded commands that end every batch: `TIME`, and reads of the crash vector and the marker.
@@ -71,6 +73,7 @@ impl OwnKeys {
             members_tail: tail(&[&[b"GET", &members]]),
             seal: full(SEAL_KEY),
             step: full(STEP_KEY),
+            step_report: full(STEP_REPORT_KEY),
             grace: full(GRACE_KEY),
             is_cross_slot: AtomicBool::new(false),
             prefix,
@@ -131,8 +134,13 @@ impl OwnKeys {
 
     pub(crate) fn encode_step(&self, step: StoredStep, clock: WallClock, out: &mut BytesMut) {
         let times = [step.gain.as_micros(), step.left.as_micros(), step.left.as_micros() + u128::from(clock.micros)];
-        let [gain, ttl, end] = times.map(|micros| micros.div_ceil(1_000).to_string().into_bytes());
-        encode_request(&[b"EVAL", STORE_STEP.source().as_bytes(), b"1", &self.step, &gain, &ttl, &end], out);
+        let mut arguments = times.map(|micros| micros.div_ceil(1_000).to_string()).to_vec();
+        arguments.extend(step.span.into_iter().flat_map(span_arguments));
+        out.extend_from_slice(&self.call(&STORE_STEP, &[STEP_KEY, STEP_REPORT_KEY], &arguments));
+    }
+
+    pub(crate) fn encode_refutation(&self, span: StepSpan, out: &mut BytesMut) {
+        out.extend_from_slice(&self.call(&REFUTE_STEP, &[STEP_KEY, STEP_REPORT_KEY], &span_arguments(span)));
     }
 
     /// Encodes the compare-and-set from `found` to `written`.
@@ -146,4 +154,8 @@ impl OwnKeys {
         let values = values.map(|marks| marks.map(|value| value.as_deref().unwrap_or_default()));
         out.extend_from_slice(&self.call(&MARK, keys, values.as_flattened()));
     }
+}
+
+fn span_arguments(span: StepSpan) -> [String; 2] {
+    [span.from_ms.to_string(), span.to_ms.to_string()]
 }

@@ -47,6 +47,7 @@ scripts! {
     SHARED_TAKE = "shared_take",
     SHARED_TAKE_MANY = "shared_take_many",
     STORE_STEP = "store_step",
+    REFUTE_STEP = "refute_step",
     TAKE_OVER = "take_over",
     TRIAL = "trial",
 }
@@ -75,6 +76,7 @@ const HELPERS: &[(&str, &str)] = &helpers![
     "release_shared",
     "repair",
     "seals",
+    "step_report",
     "take_shared",
     "tokens",
     "votes",

@@ -19,7 +19,8 @@ use super::store::{self, Entry, Store};
 /// Ten minutes, in milliseconds.
 const STEP: i64 = 600_000;
 /// A `2` marks the keys that belong to `b` in a call for both locks.
-const KEYS: [&str; 17] = [
+const KEYS: [&str; 18] = [
+    "report",
     "a",
     "b",
     "fence:a",
@@ -172,6 +173,7 @@ impl Generator {
                 ("guard" | "owner", _) => {
                     self.pick(&["ended".to_owned(), format!("7 {}", MARKERS[0]), format!("77 {}", MARKERS[0])])
                 }
+                ("report", _) => self.pick(&["10 20 0 open", "10 20 3 open", "10 30 0 refuted", "12 20 0 refuted"]),
                 ("note", _) => self.pick(&["held", "held", "ended"]),
                 ("key_note", 0..3) => "shared".to_owned(),
                 ("key_note", _) => self.token("exclusive"),
@@ -180,7 +182,8 @@ impl Generator {
                 ("claim", _) => self.pick(&CLAIMS),
                 _ => self.pick(&MARKERS),
             };
-            let (ttl, lasts) = (self.ttl(), key == "marker" || role != "guard" && self.random.percent(10));
+            let (ttl, lasts) =
+                (self.ttl(), key == "marker" || !matches!(role, "guard" | "report") && self.random.percent(10));
             commands.push(words(&["SET", key, &value, "PX", &ttl][..if lasts { 3 } else { 5 }]));
             self.stored.extend(value.rsplit_once(' ').filter(|_| key == "seal").map(|(body, _)| body.to_owned()));
             self.stored.push(value);
@@ -230,8 +233,11 @@ impl Generator {
             "raise" => (&["fence:a"], &[self.random.pick(&NUMBERS), &ttl]),
             "shared_take" | "shared_extend" => (&["a"], &[&self.token("shared"), &ttl]),
             "store_step" => {
-                (&["count"], &[self.random.pick(&["3", "300"]), &ttl, self.random.pick(&["1", "9000000000000"])])
+                let step =
+                    [self.random.pick(&["3", "300"]), &ttl, self.random.pick(&["1", "9000000000000"]), "10", "25"];
+                return (words(&["count", "report"]), words(&step[..self.random.pick(&[3, 5])]));
             }
+            "refute_step" => (&["count", "report"], &["10", "20"]),
             "shared_release" => (&["a"], &[&self.token("shared")]),
             "shared_list" => (&["a"], &[self.random.pick(&["1", "2", "500"])]),
             "repair_read" => (&["a"], &[&token, kind]),

@@ -20,7 +20,7 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::groups::{Groups, write_alone};
-use super::handshake::{StaleConnections, is_primary, other_role, unix_micros};
+use super::handshake::{StaleConnections, is_primary, other_role, step_report, unix_micros};
 use super::inbox::Backlog;
 use super::pipeline::{Event, Pipeline, Queued, earlier};
 use super::window::{Answered, Window};
@@ -152,6 +152,10 @@ impl Connection {
             self.pipeline.push_probe(now);
             encode_request(&[b"SET", &self.link.settings.keys.trial, b"0", b"XX"], output);
             self.pipeline.push_trial();
+            if self.link.settings.members.is_some() {
+                encode_request(&[b"GET", &self.link.settings.keys.step_report], output);
+                self.pipeline.push_step_report();
+            }
         }
         let has_operations = self.backlog.len() > 0 || self.link.inbox.has_work();
         let may_continue = has_operations && self.encode_operations(now, output);
@@ -381,6 +385,11 @@ impl Connection {
             settings.keys.encode_step(step, clock, output);
             self.pipeline.push_marking();
         }
+        if let Some(span) = members.change(|known| known.step_to_refute(settings.node)) {
+            tracing::info!(target: LOG_TARGET, primary = %settings.locator, "refuting another proxy's report of a clock step");
+            settings.keys.encode_refutation(span, output);
+            self.pipeline.push_marking();
+        }
         self.marker_task_at = match task {
             MarkerTask::Nothing => None,
             MarkerTask::At(at) => Some(now + at.since(moment)),
@@ -481,6 +490,11 @@ impl Connection {
                 Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
                 Event::Probed(role, _) => return Err(other_role(&role)),
                 Event::Tried(reply) => settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now()),
+                Event::StepReport(reply) => {
+                    self.link.with_members(|known| {
+                        known.observe_step_report(settings.node, step_report(&reply), inbox.clock.now())
+                    });
+                }
                 Event::NotMarked(error) => {
                     let reason = sanitized_text(&error);
                     inbox.status.set_error(LastError::Note(format!("the marker cannot be written: {reason}")));

@@ -25,8 +25,9 @@ use crate::lock::NodeId;
 use crate::net::cluster::Topology;
 use crate::primary::NoVoteReason;
 use crate::primary::eviction;
-use crate::primary::members::{Evictions, Marker, OtherKind, Seal, ServerId, StoredStep, process_of};
+use crate::primary::members::{Evictions, Marker, OtherKind, Seal, ServerId, StepReport, StoredStep, process_of};
 use crate::primary::operation::CHANNEL;
+use crate::primary::own_keys::OwnKeys;
 use crate::primary::reason::{classify, unexpected};
 use crate::primary::scripts::TRIAL;
 use crate::primary::shared_members;
@@ -152,7 +153,7 @@ async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) 
     let answers =
         TailAnswers { clock: &time, asked, incarnations: &incarnations, marker: &marker, members: Some(&record) };
     let observation = shared_members::parse_observation(&answers, unix_micros(&time), clock.now())?;
-    let step = read_step(wire, &keys.step, step).await?;
+    let step = read_step(wire, keys, step).await?;
     let admitted = members.change(|known| {
         if let Some(step) = step {
             known.inherit_step(settings.node, run, step, clock.now());
@@ -171,11 +172,17 @@ async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) 
 }
 
 /// Completes the read of a stored clock step, whose value is `gain`.
-async fn read_step(wire: &mut Wire, key: &[u8], gain: Answer) -> Result<Option<StoredStep>, NoVoteReason> {
+async fn read_step(wire: &mut Wire, keys: &OwnKeys, gain: Answer) -> Result<Option<StoredStep>, NoVoteReason> {
     let Answer::Bulk(gain) = gain else { return Ok(None) };
-    let Answer::Integer(left) = wire.demand(&[b"PTTL", key]).await? else { return Err(unexpected()) };
+    // The ttl is read last, and so shows whether the step has just been refuted.
+    let span = step_report(&wire.ask(&[b"GET", &keys.step_report]).await?).and_then(StepReport::open_span);
+    let Answer::Integer(left) = wire.demand(&[b"PTTL", &keys.step]).await? else { return Err(unexpected()) };
     let millis = |number: i64| number.try_into().ok().map(Duration::from_millis);
-    Ok(parse_integer(&gain).and_then(millis).zip(millis(left)).map(|(gain, left)| StoredStep { gain, left }))
+    Ok(parse_integer(&gain).and_then(millis).zip(millis(left)).map(|(gain, left)| StoredStep { gain, left, span }))
+}
+
+pub(super) fn step_report(answer: &Answer) -> Option<StepReport> {
+    if let Answer::Bulk(value) = answer { StepReport::parse(value) } else { None }
 }
 
 /// Connects, and returns the connection, its id, how to query the server's role, and the result of [`read_run`].

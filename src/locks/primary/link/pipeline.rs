@@ -64,6 +64,8 @@ enum Written {
     Probe(Instant),
     /// A probe's write.
     Trial,
+    /// A probe's read of the report on a clock step.
+    StepReport,
     /// A write of the marker.
     Marking,
 }
@@ -120,6 +122,8 @@ pub(crate) enum Event {
     Probed(Answer, Duration),
     /// The reply to a probe's write.
     Tried(Answer),
+    /// The reply to a probe's read of the report on a clock step.
+    StepReport(Answer),
     /// The primary rejected the write of its marker with this error.
     NotMarked(Bytes),
     /// The reply has been processed, and requires no further action from the connection.
@@ -211,6 +215,10 @@ impl Pipeline {
     /// Records that the current batch contains a query for the server's role, sent at `now`.
     pub(crate) fn push_probe(&mut self, now: Instant) {
         self.put(Written::Probe(now), 1);
+    }
+
+    pub(crate) fn push_step_report(&mut self) {
+        self.put(Written::StepReport, 1);
     }
 
     pub(crate) fn push_trial(&mut self) {
@@ -334,6 +342,7 @@ impl Pipeline {
         Some(match written {
             Written::Probe(asked) => Event::Probed(answer(), now - asked),
             Written::Trial => Event::Tried(answer()),
+            Written::StepReport => Event::StepReport(answer()),
             Written::Marking => match answer() {
                 Answer::Error(error) => Event::NotMarked(error),
                 _ => Event::Noted,
