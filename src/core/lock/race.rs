@@ -23,6 +23,8 @@ const WITHDRAWAL: Duration = Duration::from_millis(100);
 /// This many RMLOCKs in a row count as holders, although none has lasted. Otherwise short holds would keep
 /// a request undecided. They cannot all be retries, because a refused request reads first.
 const UNPROVEN_HOLDERS: u8 = 8;
+/// At a distance, so many would take seconds to see. Two suffice after this time.
+const UNPROVEN_TIME: Duration = Duration::from_millis(1_500);
 
 /// What a round found under one key on one primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +79,7 @@ pub struct Race {
     reads: u32,
     /// The number of rounds that have shown a new rival on a quorum of some key.
     holders: u8,
+    first_holder_at: Option<Moment>,
     /// The time of the last split, and the backoff in 256ths of a round trip. It is not a duration, because one slow
     /// round on a busy machine would make that far too long.
     backoff: Option<(Moment, u32)>,
@@ -158,7 +161,9 @@ impl Race {
         let holders: Vec<Option<Rival>> = survey.holders().collect();
         let is_new = |rival: &Rival| self.keys.iter().all(|history| history.holder != Some(rival.id));
         if holders.iter().flatten().any(is_new) {
-            self.holders = self.holders.saturating_add(1);
+            let since = *self.first_holder_at.get_or_insert(survey.ended);
+            let is_overdue = survey.ended.since(since) >= UNPROVEN_TIME;
+            self.holders = if is_overdue { UNPROVEN_HOLDERS } else { self.holders.saturating_add(1) };
             // That race probably had a winner. A grown backoff would leave every further one to newer requests.
             self.splits = 0;
             self.backoff = self.backoff.map(|(split, parts)| (split, parts.min(7 * 256)));
