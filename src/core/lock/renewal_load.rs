@@ -89,14 +89,16 @@ impl RenewalLoad {
     /// Adjusts the [limit](Self::limit) after the success of a lock that had this much validity `left`.
     ///
     /// While renewals are late and replies are prompt, it grows by half in each round trip. While they queue for long,
-    /// no finished renewal is replaced.
+    /// no finished renewal is replaced. A slight excess only halves it, since that may be jitter.
     pub fn adapt_limit(&mut self, ttl: Duration, left: Duration) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let (current, tolerable) = (2 * self.in_flight, ttl / 8);
         if !self.has_backlog {
             self.halves = None;
         } else if self.latency > tolerable && self.delay.is_zero() {
-            self.halves = Some(self.halves.unwrap_or(current).min(current));
+            let halves = self.halves.unwrap_or(current);
+            let is_slight = self.latency < 2 * tolerable;
+            self.halves = Some(if is_slight { halves.saturating_sub(1) } else { halves.min(current) });
         } else if is_late(ttl, left) && self.latency < tolerable.min(PROMPT) {
             self.halves = Some(self.halves.unwrap_or(current).max(2 * FEWEST_RENEWALS) + 1);
         }
