@@ -143,6 +143,8 @@ counters! {
     Counter rextend_noquorum,
     /// Lock records that renewals restored on primaries where they were missing.
     Counter rextend_records_restored,
+    /// Releases and refusals that took a lock to be held, although only a minority was known to have it.
+    Counter minority_decisions,
     /// RMLOCK commands that were granted all their locks.
     Counter rmlock_granted,
     /// RMLOCK commands refused because another client held one of the locks.

@@ -10,6 +10,7 @@ mod programs;
 mod recovery;
 mod refills;
 mod restarts;
+mod routine;
 mod waiting;
 
 use crate::clients::{Client, Ending, Kind, Renewal};

@@ -18,7 +18,7 @@ pub(crate) fn generate(seed: u64) -> Schedule {
     let random = &mut Random::stream(seed, 2);
     let mut setup = deployment::setup(seed, random);
     if is_routine(seed) {
-        return routine::schedule(setup, random);
+        return routine::schedule(&setup, random);
     }
 
     let span = random.pick(&[10_000, 20_000, 40_000]);

@@ -29,6 +29,9 @@ const ENOUGH: &[(&str, u64)] = &[
     ("grace periods", 400),
     ("reclaim", 500),
     ("repair", 200),
+    ("rescue", 10),
+    ("routine failures", 300),
+    ("routine replies", 50_000),
 ];
 
 /// Returns the seeds to run: `REDLOCK_SEEDS` of them, from `REDLOCK_SEED` on.

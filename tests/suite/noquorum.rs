@@ -98,13 +98,12 @@ async fn noquorum_reports_disagreement_among_primaries() {
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
     let expected =
         format!("NOQUORUM 2 of 3 primaries answered, 2 needed that agree: {} connection lost", nodes[2].address());
-    for command in [&["REXTEND", "reasons", "token", LONGEST_TTL][..], &["RUNLOCK", "reasons", "token"]] {
-        voters(&proxy, 3).await;
-        nodes[0].once("EVALSHA", Action::bytes(":1\r\n"));
-        nodes[1].once("EVALSHA", Action::bytes(":0\r\n"));
-        nodes[2].once("EVALSHA", Action::Close);
-        assert_eq!(proxy.command(command).await, Value::error(&expected), "{command:?}");
-    }
+
+    voters(&proxy, 3).await;
+    nodes[0].once("EVALSHA", Action::bytes(":1\r\n"));
+    nodes[1].once("EVALSHA", Action::bytes(":0\r\n"));
+    nodes[2].once("EVALSHA", Action::Close);
+    assert_eq!(proxy.command(&["REXTEND", "reasons", "token", LONGEST_TTL]).await, Value::error(&expected));
 }
 
 #[tokio::test]

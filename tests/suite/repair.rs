@@ -36,6 +36,16 @@ impl Set {
         Self { proxies: vec![start(options()).await, start(options()).await], fleet, _upstream: upstream }
     }
 
+    /// Takes each kind of lock, and leaves it on the first two primaries.
+    async fn take_on_bare_majority(&self) -> Vec<Held> {
+        let mut locks = Vec::new();
+        for lock in LOCKS {
+            locks.push(Held::take(&self.proxies[0], lock).await);
+            assert!(self.fleet[2].del(key_of(lock.0)).await);
+        }
+        locks
+    }
+
     async fn lose_data(&mut self, primary: usize) {
         self.fleet[primary].flushall().await;
         for proxy in &self.proxies {
@@ -116,6 +126,66 @@ async fn a_lock_granted_by_a_bare_majority_survives_a_failure() {
             lock.release(&set.proxies[1]).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_lock_survives_a_granters_failure_before_its_repair() {
+    for (kind, renews) in Kind::all().iter().flat_map(|kind| [(*kind, false), (*kind, true)]) {
+        let mut set = Set::start(kind).await;
+        let locks = set.take_on_bare_majority().await;
+        set.fleet[0].kill();
+
+        let proxy = &set.proxies[1];
+        let use_lock = async |lock: &Held| {
+            match &lock.token {
+                _ if !renews => {}
+                Some(token) => {
+                    let reply = proxy.command(&["REXTEND", lock.name, token, TTL, "WAIT", "20000"]).await;
+                    assert!(matches!(reply, Value::Integer(1..)), "{kind}, {}: {reply:?}", lock.name);
+                }
+                None => lock.renew(proxy).await,
+            }
+            lock.release(proxy).await;
+        };
+        join_all(locks.iter().map(use_lock)).await;
+
+        for (name, options) in LOCKS {
+            let reply = proxy.command(&[&["RLOCK", name, TTL], options].concat()).await;
+            assert!(matches!(reply, Value::Array(_)), "{kind}, {name}: {reply:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_check_before_a_restart_repairs_locks_or_refuses() {
+    let set = Set::start(Kind::any()).await;
+    let locks = set.take_on_bare_majority().await;
+    let check = async || set.proxies[1].command(&["RPRIMARIES", "CHECK"]).await;
+
+    // A key without an expiry is no obstacle by itself.
+    set.fleet[2].command(&["SET", "plain", "in the way"]).await;
+    let refusal = format!("{:?}", check().await);
+    assert!(refusal.contains("unrepaired") && refusal.contains("(1, "), "{refusal}");
+
+    set.fleet[2].del("plain").await;
+    assert_eq!(check().await.items(), []);
+    for lock in locks {
+        assert_eq!(set.fleet.holding(key_of(lock.name)).await, 3, "{}", lock.name);
+    }
+}
+
+#[tokio::test]
+async fn the_check_before_a_restart_skims_fencing_counters() {
+    let set = Set::start(Kind::any()).await;
+    let names: Vec<_> = (0..40_000).map(|number| format!("redlock-proxy:fence:order:{number}")).collect();
+    for chunk in names.chunks(1_000) {
+        let pairs = chunk.iter().flat_map(|name| [name.as_str(), "1"]);
+        set.fleet[0].command(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()).await;
+    }
+
+    assert_eq!(set.proxies[0].command(&["RPRIMARIES", "CHECK"]).await.items(), []);
+    let scans = set.fleet[0].calls("scan").await;
+    assert!((1..50).contains(&scans), "{scans} round trips");
 }
 
 #[tokio::test]

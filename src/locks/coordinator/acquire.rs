@@ -201,6 +201,7 @@ impl Coordinator {
             key,
             more_keys,
             kept: false,
+            has_replaced: false,
             first: options.is_first,
             waited_ms: 0,
             timeout: self.vote_timeout(request),
@@ -209,14 +210,14 @@ impl Coordinator {
 
     /// Waits for the attempt's outcome. Unless the lock is granted, the attempt's records are deleted from the
     /// primaries.
-    pub(super) async fn decide(&self, attempt: Attempt, client: &ClientPresence) -> Decided {
+    pub(super) async fn decide(&self, mut attempt: Attempt, client: &ClientPresence) -> Decided {
         let (key, verdict) = self.drive(&attempt, client).await;
         let decided = match verdict {
             AcquireVerdict::Granted => {
                 self.log_attempt(attempt.keys(), &attempt.token, verdict);
-                if attempt.keys().any(|key| key.round.took_over())
-                    && let Err(reason) = Box::pin(self.revoke_repairs(&attempt)).await
-                {
+                let took_over = attempt.keys().any(|key| key.round.took_over());
+                attempt.has_replaced = took_over;
+                if took_over && let Err(reason) = Box::pin(self.revoke_repairs(&attempt)).await {
                     return Decided::no_quorum(reason);
                 }
                 return Decided::Granted(attempt);
@@ -430,6 +431,8 @@ pub(crate) struct Attempt {
     pub(super) key: KeyAttempt,
     more_keys: Box<[KeyAttempt]>,
     pub(super) kept: bool,
+    /// Whether it has won a lock by take-over.
+    has_replaced: bool,
     /// Whether this is the request's first attempt, with no wait in a queue before it.
     first: bool,
     /// How long the request has waited in a queue.
@@ -476,6 +479,13 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
+        // A renewal tells the previous holder of its loss. A connection that took over its own lock has lost nothing, and
+        // has ended that lease only now.
+        if self.has_replaced {
+            let replaced = self.keys().filter(|key| key.round.took_over());
+            replaced.for_each(|key| self.coordinator.renew_now(&key.resource.client_name()));
+        }
+
         if self.kept {
             return;
         }
@@ -530,6 +540,11 @@ impl Grant {
         &self.0.key.resource
     }
 
+    pub(super) fn repairable(&self) -> Repairable {
+        let coordinator = Arc::clone(&self.0.coordinator);
+        Repairable { coordinator, resource: self.resource().clone(), token: self.token().clone() }
+    }
+
     /// Returns all keys that were locked.
     pub fn resources(&self) -> impl Iterator<Item = &Resource> {
         self.0.keys().map(|key| &key.resource)
@@ -563,6 +578,7 @@ impl Grant {
             coordinator.sample_signs(self.resources(), self.started());
         }
         for KeyAttempt { resource, round, lease } in self.0.keys() {
+            coordinator.repairs.note_grant(resource, token);
             round.repair_when_complete(|| Repairable {
                 coordinator: Arc::clone(coordinator),
                 resource: resource.clone(),

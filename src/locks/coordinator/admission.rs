@@ -175,7 +175,7 @@ impl Coordinator {
         }
     }
 
-    fn can_admit_immediately(&self) -> bool {
+    pub(super) fn can_admit_immediately(&self) -> bool {
         self.admission.waiting.load(Ordering::Acquire) == 0 && self.has_capacity()
     }
 

@@ -433,6 +433,10 @@ impl Execution<'_> {
                     self.note_refusal(state, read.with(|records| records.asked));
                     return Ok(unchanged(evaluated));
                 }
+                // Such as a previous holder's renewal. Its ballot would compete with those of the new holder.
+                None if state.latest().accepted() == 0 && self.is_same_on_free(&evaluated) => {
+                    return Ok(unchanged(evaluated));
+                }
                 None => (Proposal::Confirm, None),
             },
             Err(error) if state.is_chosen() => return Err(error),
@@ -455,6 +459,12 @@ impl Execution<'_> {
         let proposed =
             self.coordinator.propose(&self.code.resource, state, Source::Read(read), proposal, start_by).await?;
         self.conclude(proposed, state.latest(), evaluated).await
+    }
+
+    /// Whether the result, which must have no effect, is the same whether or not the take succeeds.
+    fn is_same_on_free(&self, evaluated: &Evaluated) -> bool {
+        let is_same = |on_free: Evaluated| on_free.change == KeyChange::Nothing && on_free.replies == evaluated.replies;
+        evaluated.change == KeyChange::Nothing && self.evaluate(None).is_ok_and(is_same)
     }
 
     /// Fails if a proposal is in doubt and its grant has ended, so that nothing shows its effect any more.
@@ -581,7 +591,8 @@ impl Execution<'_> {
             }
         }
         // With a long `node_timeout_ms`, the lock could expire during the wait.
-        if state.is_idle() || self.is_stalled(read, state.left().unwrap_or_default().max(SafetyBounds::PROMPT)) {
+        let limit = state.left().unwrap_or_default().max(SafetyBounds::PROMPT);
+        if state.is_idle() || self.is_stalled(read, Some(state.latest()), limit) {
             return Ok(true);
         }
         self.pause().await.map(|()| false)
@@ -599,16 +610,20 @@ impl Execution<'_> {
         if let Some(tried) = Box::pin(self.try_on_minority(read)).await {
             return tried;
         }
-        if answered.len() < read.quorum.needed() || self.is_stalled(read, Duration::MAX) {
+        if answered.len() < read.quorum.needed() || self.is_stalled(read, None, Duration::MAX) {
             return Err(Unserved::NotRun(reason));
         }
         self.back_off().await.map(|()| None)
     }
 
     /// Returns whether the lock's records, as seen in `read` and earlier reads, have not changed for `node_timeout_ms`,
-    /// or for `limit`. The proxy that was writing them has then given up or died.
-    fn is_stalled(&mut self, read: &SingleRound<Records>, limit: Duration) -> bool {
-        let (records, now) = (read.with(|records| records.inspect.values()), self.coordinator.clock.now());
+    /// or for `limit`. The proxy that was writing them has then given up or died. If there is a `holder`, its rivals'
+    /// attempts do not count.
+    fn is_stalled(&mut self, read: &SingleRound<Records>, holder: Option<&AdoptedRecord>, limit: Duration) -> bool {
+        let (mut records, now) = (read.with(|records| records.inspect.values()), self.coordinator.clock.now());
+        records
+            .retain(|record| holder.is_none_or(|holder| Token::grant_in(record) == Token::grant_in(holder.as_bytes())));
+
         let (known, since) = self.obstacle.get_or_insert_with(|| (Vec::new(), now));
         for record in records {
             if !known.contains(&record) {

@@ -12,11 +12,11 @@ use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
 use crate::clock;
 use crate::lock::{
     AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
-    ReleaseVerdict, ReleaseVote, Resource, Token,
+    ReleaseVerdict, ReleaseVote, Resource, SafetyBounds, Token,
 };
 use crate::log::text;
 use crate::primary::operation::ReclaimStep;
-use crate::primary::{Count, NoVoteReasons, SingleRound, Voters, operation};
+use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, Voters, operation};
 
 const LOG_TARGET: &str = "redlock_proxy::coordinator::release";
 
@@ -143,8 +143,14 @@ impl Coordinator {
 
     /// Deletes the lock's records that hold `token`, and returns whether the token held the lock. For a session lock,
     /// the caller must already have stopped its renewal.
-    pub(super) async fn release_records(&self, resource: Resource, token: Token, by: Releaser<'_>) -> Released {
+    pub(super) async fn release_records(
+        self: &Arc<Self>,
+        resource: Resource,
+        token: Token,
+        by: Releaser<'_>,
+    ) -> Released {
         let started = self.clock.now();
+        let is_own_grant = self.repairs.is_own_grant(&resource, &token);
         let (verdict, round) = self.release_round(&resource, &token).await;
         if verdict == ReleaseVerdict::NoQuorum {
             let released = Box::pin(self.settle_release(&resource, &token, round)).await;
@@ -156,7 +162,28 @@ impl Coordinator {
         if verdict == ReleaseVerdict::NotHeld {
             return Released::NotHeld;
         }
+        if !is_own_grant {
+            self.delete_overtaken(&resource, &token, round);
+        }
         self.make_final(&resource, &token, started).await.into()
+    }
+
+    /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET`.
+    fn delete_overtaken(self: &Arc<Self>, resource: &Resource, token: &Token, round: Arc<SingleRound<ReleaseTally>>) {
+        let (coordinator, resource, token) = (Arc::clone(self), resource.clone(), token.clone());
+        tokio::spawn(self.clock.host(async move {
+            round.complete().await;
+            let lacking = round.with(|votes| votes.answered().without(votes.deleted()));
+            if !lacking.is_empty() {
+                tokio::time::sleep(SafetyBounds::PROMPT).await;
+                coordinator.submit_releases(
+                    lacking.iter(),
+                    (&resource, &token),
+                    DeleteReason::Requested,
+                    WakeWaiters::No,
+                );
+            }
+        }));
     }
 
     /// Continues a release whose first `round` has no verdict.
@@ -175,9 +202,14 @@ impl Coordinator {
             let has_quorum = round.with(ReleaseTally::answered).len() >= round.quorum.needed();
             let has_deleted = !round.with(ReleaseTally::deleted).is_empty();
             if has_deleted && (has_quorum || reason.is_transient()) {
-                return self.delete_and_bar(resource, token).await.into();
+                return self.finish_minority_release(resource, token).await.into();
             }
-            if !reason.is_transient() || !backoff.pause().await {
+
+            // A retry must not take this round's own deletions for proof that the lock was not held.
+            let is_voided =
+                |it: &NoVoteReason| matches!(it, NoVoteReason::MembersUnknown | NoVoteReason::MembersChanged);
+            let unknown = round.reasons().iter().flatten().filter(|it| !is_voided(it)).count();
+            if !reason.is_transient() || unknown >= round.quorum.needed() || !backoff.pause().await {
                 return Released::NoQuorum(reason);
             }
 

@@ -204,6 +204,8 @@ impl Coordinator {
             // caller can wait.
             QueueAnswer::Later(outcome) => match timeout(2 * self.rules.node_timeout, outcome).await {
                 Ok(outcome) => outcome.ok(),
+                // The primaries answer and have capacity, so only the earlier waiter is in the way.
+                Err(_) if self.can_admit_immediately() && self.timeout_error().is_busy() => Some(Outcome::Refused),
                 Err(_) => Some(Outcome::NoQuorum(self.timeout_error())),
             },
         }

@@ -615,11 +615,12 @@ impl Attempt<'_> {
     /// Sweeps each remaining batch of copies when it is due. Then rechecks or recopies the locks that were taken over
     /// on the sources.
     async fn sweep_remaining(&mut self) -> Refilled<()> {
-        while let Some((due, edits)) = self.unswept.pop_front() {
+        while let Some((due, mut edits)) = self.unswept.pop_front() {
             // Even a zero-length sleep takes one timer tick.
             if due > self.refiller.clock.now() {
                 sleep(due.since(self.refiller.clock.now())).await;
             }
+            edits.extend(self.take_due_copies());
             let outdated = self.sweep_copies(&edits).await?;
             self.add_outdated(outdated);
             self.report().await?;
@@ -634,6 +635,7 @@ impl Attempt<'_> {
             if !outdated.is_empty() {
                 sleep(REFILL_RETRY_FIRST).await;
                 outdated = self.sweep(&outdated, &[]).await?;
+                self.report().await?;
             }
         }
         Ok(())

@@ -378,3 +378,22 @@ async fn one_client_that_floods_does_not_hold_up_the_others() {
     writer.abort();
     reader.abort();
 }
+
+#[tokio::test]
+async fn a_delayed_take_over_of_ones_own_lock_is_no_loss() {
+    const TAKE: &str = "RLOCK a 60000 SESSION NOTIFY OWNER me\r\n";
+    let proxy = Proxy::start(|_| {}).await;
+    let counters = &proxy.service.counters;
+    let mut client = proxy.connect().await;
+    client.send(&format!("HELLO 3\r\n{TAKE}")).await;
+    eventually("the first grant", || counters.session_locks.value() == 1).await;
+
+    proxy.primaries.hold_key("slow");
+    client.send(&format!("RLOCK slow 60000\r\n{TAKE}")).await;
+    proxy.primaries.wait_for("announce a").await;
+    proxy.wait_for_earlier_events().await;
+
+    proxy.primaries.answer();
+    proxy.wait_for_earlier_events().await;
+    assert_eq!(counters.session_lost.value(), 0);
+}

@@ -36,13 +36,8 @@ impl Actor {
     pub(super) async fn hold(&mut self, mut held: Held) {
         let Client { hold, renewal, .. } = self.client;
         let mut end = now() + self.random.between(hold.0, hold.1);
-        if with(|world| world.setup.is_routine) && renewal != Renewal::Never && self.random.percent(50) {
-            // Long ttls would leave no renewal to meet a young lock.
-            sleep(self.random.between(0, 500)).await;
-            if let Some(proxy) = self.proxy().filter(|_| held.session.is_none()) {
-                let ttl = held.ttl;
-                self.extend(&mut held, &proxy, renewal, ttl).await;
-            }
+        if with(|world| world.setup.is_routine) && self.random.percent(50) {
+            self.use_early(&mut held).await;
         }
         while now() < end && !is_over() {
             self.renew(&mut held).await;
@@ -59,6 +54,23 @@ impl Actor {
             }
         }
         self.end(held).await;
+    }
+
+    /// Renews a young lock or takes it over, which a long ttl would give no occasion for.
+    async fn use_early(&mut self, held: &mut Held) {
+        sleep(self.random.between(0, 500)).await;
+        let Client { renewal, owner, kind, .. } = self.client;
+        let Some(proxy) = self.proxy().filter(|_| held.session.is_none()) else { return };
+
+        if renewal != Renewal::Never {
+            self.extend(held, &proxy, renewal, held.ttl).await;
+        } else if owner.is_some() && kind != Kind::Shared {
+            match self.take().await {
+                Some(successor) => *held = successor,
+                // The take-over may have had its effect.
+                None => with(|world| world.ledger.grants[held.grant].is_lost = true),
+            }
+        }
     }
 
     /// Sleeps, and returns whether an erratic client should act now.

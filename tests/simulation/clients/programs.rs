@@ -120,9 +120,15 @@ impl Connection for Session {
             Some((watch, _)) => Some(watch),
             None => (request.framing == Framing::Watch).then(Arc::default),
         };
+        let minority_decisions = || with(|world| world.processes[proxy.process].counters.minority_decisions.value());
+        let before = minority_decisions();
         let mut served = self.serve(proxy.clone(), self.lock_code(request, watch.clone())).await;
         if canary == Some(Canary::RepeatedAfterAnEffect) && matches!(served, Some(Err(Unserved::NoQuorum(_)))) {
             served = self.serve(proxy.clone(), self.lock_code(request, watch.clone())).await;
+        }
+        // Such a reply is right only through one failure, which the routine worlds check.
+        if minority_decisions() > before && matches!(served, Some(Ok(Served { lock: None, .. }))) {
+            return Response::Failed;
         }
         if self.random.percent(self.programs.impatience) {
             sleep(self.random.between(1, 80)).await;

@@ -164,6 +164,15 @@ mod load {
         }
     }
 
+    /// The repairs take far longer than any of their timeouts. While C is behind, it skips renewals, so some need a second.
+    #[test]
+    fn two_renewals_repair_all_locks_on_slow_primaries() {
+        let faults = [(0, Cut(PROXIES, C, 3_000)), (2_990, Reset(PROXIES, C)), (4_000, Throttle(2_000))];
+        let schedule = Schedule::new(59_000, faults).and(holders(&[SESSION], 0..1_500, 60_000, 2_000..2_500));
+        let world = play(&schedule.with_proxies(1));
+        assert_eq!(world.counted("repair") + world.counted("rescue"), 1_500);
+    }
+
     /// C misses a fifth of the locks, whose renewals then have to wait for A.
     #[test]
     fn renewals_that_need_a_slow_member_hold_up_no_others() {

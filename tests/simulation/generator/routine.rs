@@ -14,7 +14,7 @@ const SHORTEST_TTL: Ms = 10_000;
 /// A failure does most harm just after a race, and during the winner's repair.
 const TRIGGERS: [Option<&str>; 5] = [None, None, Some("SET"), Some("repair_read"), Some("repair")];
 
-pub(super) fn schedule(setup: Setup, random: &mut Random) -> Schedule {
+pub(super) fn schedule(setup: &Setup, random: &mut Random) -> Schedule {
     let mut setup = restrict(setup, random);
     let begin = random.between(300, 1_500);
 
@@ -35,7 +35,7 @@ pub(super) fn schedule(setup: Setup, random: &mut Random) -> Schedule {
     Schedule { setup, events, length: begin }
 }
 
-fn restrict(setup: Setup, random: &mut Random) -> Setup {
+fn restrict(setup: &Setup, random: &mut Random) -> Setup {
     let settings = Settings { trust_disk: setup.proxies[0].trust_disk, ..Settings::default() };
     Setup {
         is_routine: true,
@@ -46,7 +46,7 @@ fn restrict(setup: Setup, random: &mut Random) -> Setup {
         members_memory: Setup::default().members_memory,
         eviction: Eviction::Never,
         round_trip: random.pick(&[(1, 4), (2, 20), (2, 20), (2, 60)]),
-        ..setup
+        ..*setup
     }
 }
 

@@ -50,7 +50,9 @@ impl World {
         } else {
             present.count() < self.quorum(process) || sight.troubled_at >= recent || !process.is_serving()
         };
+        let quorum = (set.listed, self.quorum(process));
         let request = &mut self.ledger.requests[id];
+        request.quorum = quorum;
         request.round_trip = request.round_trip.max(sight.round_trip);
         request.absent = request.absent | set.listed & !present;
         request.is_troubled |= is_troubled;
@@ -64,7 +66,10 @@ impl World {
         let is_disturbed =
             request.absent != NONE || self.recent_steps(process.settings.set).next().is_some() || self.service_time > 0;
         let allowed = LASTING + 200 + 12 * request.round_trip + if is_disturbed { 3 * PATIENCE } else { 0 };
-        let is_dropped = |(_, it): (usize, &Request)| it.reply == Reply::Dropped && it.has_owner_of(request);
+        let is_dropped = |(_, it): (usize, &Request)| {
+            let has_failed = self.processes[it.process].has_failed(it.asked, it.answered);
+            (it.reply == Reply::Dropped || has_failed) && it.has_owner_of(request)
+        };
         let awaits_turn =
             request.client.kind == Kind::Permit && self.ledger.requests_for(request.client.lock).any(is_dropped);
         let allowed = allowed + if awaits_turn { 2 * process.settings.node_timeout } else { 0 };
@@ -240,6 +245,14 @@ impl World {
             let (grant, request) = (&self.ledger.grants[*id], self.ledger.request_of(*id));
             let end =
                 grant.released.unwrap_or(grant.until.max(request.answered.saturating_add(request.client.reply_delay)));
+            // A holder that has crashed keeps its lock until the records expire.
+            let has_crashed = grant.until > 0 && grant.ended.is_none() && end < null.asked;
+            let records = || self.ledger.locks[&key].all_records().filter(|it| grant.owns(&it.value));
+            let end = if has_crashed && self.setup.is_routine {
+                records().map(|it| it.until).fold(end, Ms::max)
+            } else {
+                end
+            };
             null.conflicts_with(request) && null.overlaps(grant.started, end.saturating_add(request.round_trip))
         })
     }
@@ -248,9 +261,8 @@ impl World {
         let records = self.ledger.locks.get(&key).into_iter().flat_map(Lock::all_records);
         let blocked: Hosts =
             records.filter(|it| null.overlaps(it.from, it.until) && counts(it)).map(|it| it.server % MEMBERS).collect();
-        let process = &self.processes[null.process];
-        blocked != NONE
-            && (self.truth.sets[process.settings.set].listed & !blocked & !null.absent).count() < self.quorum(process)
+        let (listed, needed) = null.quorum;
+        blocked != NONE && (listed & !blocked & !null.absent).count() < needed
     }
 
     /// Whether an attempt that was not granted had records on a majority.

@@ -27,6 +27,7 @@ excuses! {
     OutdatedList = "[Changing the primaries](primaries.md#risks)",
 
     RefilledLeftover = "A primary that the release has missed is a source of a [refill]",
+    RescuedLeftover = "The release has missed one primary, another does not answer, and a client uses the lock again",
     DelayedAcquire = "The network [delays the request that took the lock]",
     ReleaseLost = "A primary that ran the release loses its data",
     Failback = "A [failback](#failover) returns to a server that the release has missed.",

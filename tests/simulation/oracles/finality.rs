@@ -37,6 +37,7 @@ impl World {
             let (is_late, lost_at) = (copy.from >= ended, self.truth.lost_at[copy.server % MEMBERS]);
             Excuse::first([
                 (is_late && copy.is_from("refill_write") && copy.is_after_loss, Excuse::RefilledLeftover),
+                (is_late && copy.is_from("rescue") && self.has_missed_release(id), Excuse::RescuedLeftover),
                 (is_late && copy.is_from("acquire"), Excuse::DelayedAcquire),
                 (
                     copy.writer.is_some() && copy.from < self.truth.failed_over_at[copy.server % MEMBERS],
@@ -54,6 +55,14 @@ impl World {
             format!("{grant} {how} after its release"),
         );
         self.judge(Oracle::Finality, Some(grant.lock()), excuse, what);
+    }
+
+    /// Whether a record of this grant has outlived its release by the time for which a rescue waits.
+    fn has_missed_release(&self, id: usize) -> bool {
+        let grant = &self.ledger.grants[id];
+        let records = grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records());
+        let mut originals = records.filter(|it| grant.owns(&it.value) && !it.is_from("rescue"));
+        originals.any(|it| grant.ended.is_some_and(|at| at + 500 < it.until.min(self.now)))
     }
 
     /// Runs every second.

@@ -238,7 +238,12 @@ impl World {
         self.ledger.grants[id].is_lost = true;
         let grant = &self.ledger.grants[id];
         note(Some(grant.lock()), || format!("{grant} is reported as not held"));
-        if self.now + 1 < grant.until {
+
+        // A session lock's validity ends by its proxy's clock.
+        let request = self.ledger.request_of(id);
+        let is_session = request.client.renewal == Renewal::Session;
+        let lead = if is_session { self.processes[request.process].machine.gain_during(request.ttl) } else { 0 };
+        if self.now + 1 + lead < grant.until {
             let what = format!("{grant} is denied with {} ms left", grant.until - self.now);
             // The release of an adopted lock waits for a quorum.
             let has_expired = self.ledger.request_of(id).client.kind == Kind::Adopted

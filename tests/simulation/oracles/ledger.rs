@@ -68,6 +68,8 @@ pub(crate) struct Request {
     pub(super) round_trip: Ms,
     /// The members that could not vote at some time while it ran.
     pub(super) absent: Hosts,
+    /// The members when it ended, and the votes that it needed of them.
+    pub(super) quorum: (Hosts, usize),
     /// Whether its proxy lacked a quorum while it ran, or just before.
     pub(super) is_troubled: bool,
     pub(super) lacks_notices: bool,

@@ -38,6 +38,9 @@ impl Writer {
     pub(crate) fn of(process: usize, command: &Command<'_>) -> Self {
         let step = match (command.script.map(|it| it.name().trim_end_matches("_many")), command.words[0]) {
             (Some("shared_take"), _) | (None, b"SET") => "acquire",
+            (Some("repair"), _) if command.words.windows(4).any(|it| it[0] == b"write" && it[3].starts_with(b"-")) => {
+                "rescue"
+            }
             (Some(script), _) => script,
             (None, b"DELEX" | b"DELIFEQ") => "release",
             (None, _) => "command",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::pauses::FIRST_PROBE;
-use super::{Excuse, Oracle, Standing};
+use super::{Excuse, Key, Lock, Oracle, Standing};
 use crate::clients::Client;
 use crate::hosts::Hosts;
 use crate::schedule::Ms;
@@ -127,7 +127,10 @@ impl World {
             if let Err(violation) = workload.check() {
                 let age = workload.elapsed().saturating_sub(violation.operation.end);
                 let is_after = |at: Ms| age <= Duration::from_millis(self.now - at);
+                let rescues = |lock: &Lock| lock.all_records().any(|it| it.is_from("rescue") && is_after(it.from));
+                let is_rescued = self.ledger.locks.get(&Key::of(lock)).is_some_and(rescues);
                 let excuse = Excuse::first([
+                    (is_rescued, Excuse::RescuedLeftover),
                     (self.truth.steps.iter().any(|step| step.by > 0), Excuse::EarlyExpiry),
                     (self.any_proxy(set, |it| it.extra_votes > 0), Excuse::LargerQuorum),
                     (self.truth.sets[set].revived_at.is_some_and(is_after), Excuse::PreviousMembers),

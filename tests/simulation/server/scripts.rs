@@ -20,7 +20,6 @@ use super::store::{self, Entry, Store};
 const STEP: i64 = 600_000;
 /// A `2` marks the keys that belong to `b` in a call for both locks.
 const KEYS: [&str; 18] = [
-    "report",
     "a",
     "b",
     "fence:a",
@@ -38,6 +37,7 @@ const KEYS: [&str; 18] = [
     "members",
     "claim",
     "seal",
+    "report",
 ];
 const MARKERS: [&str; 3] =
     ["1 main 3 600000 run 01 sound", "1 main 3 7200000 run 02 grace", "2 other 3 600000 next 03 forgot"];

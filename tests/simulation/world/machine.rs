@@ -71,6 +71,10 @@ impl Machine {
         (moment.as_micros() - self.offset) / self.rate + self.lost()
     }
 
+    pub(crate) fn gain_during(&self, time: Ms) -> Ms {
+        (time * (self.rate - 1_000)).div_ceil(1_000)
+    }
+
     pub(super) async fn run<T>(&self, task: impl Future<Output = T>) -> T {
         let mut task = pin!(task);
         poll_fn(|context| {

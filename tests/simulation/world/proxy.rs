@@ -275,6 +275,7 @@ impl World {
                 notices.settled().await;
             };
             let _ = timeout(config.connect_timeout, settled).await;
+            let _ = timeout(config.connect_timeout, starting.settled()).await;
             with(|world| world.processes[process].is_ready = true);
             starting.report_waits().await;
             // The subscriptions last as long as this task.

@@ -57,7 +57,10 @@ async fn change_members(members: Hosts) {
 
     with(|world| world.truth.sets[0].is_changing = true);
     operator::apply(0, members).await;
-    wait_for_primaries().await;
+    // Of two members, none may restart.
+    if members.iter().count() >= 3 {
+        wait_for_primaries().await;
+    }
 }
 
 /// `primaries --wait`, through any one proxy.

@@ -167,11 +167,12 @@ impl Coordinator {
             let is_holder = |record: &[u8]| self.is_granted(record) && !AdoptedRecord::marks_release(record);
             let read = self.read_records(request.resource(), agree, Voters::Sound);
             let seen = read.answer(|records| records.inspect.clone()).await;
-            let is_lasting = |record: &AdoptedRecord| {
-                !record.is_released() && self.hints.lasting.contains(record_id(record.as_bytes()))
+            // During a proposal, the holder's records differ.
+            let is_changing = match KeyState::of(&seen, read.quorum) {
+                Some(KeyState::Adopted(state)) => !state.is_idle() && !state.shows_release(),
+                _ => false,
             };
-            seen.holder().is_some_and(is_holder)
-                || KeyState::candidates(&seen, read.quorum).iter().any(|(record, _)| is_lasting(record))
+            seen.holder().is_some_and(is_holder) || is_changing || self.is_held_on_minority(&seen, read.quorum)
         } else {
             self.read_for(&mut Contest::new(self.clock.now()), request).await == RaceStep::Refuse
         };
@@ -179,6 +180,15 @@ impl Coordinator {
             self.hints.read_first.remove(hash_keys(request.resources.iter()));
         }
         is_taken
+    }
+
+    fn is_held_on_minority(&self, seen: &InspectTally, quorum: Quorum) -> bool {
+        let is_lasting =
+            |record: &AdoptedRecord| !record.is_released() && self.hints.lasting.contains(record_id(record.as_bytes()));
+        let is_held = KeyState::of(seen, quorum).is_none()
+            && KeyState::candidates(seen, quorum).iter().any(|(record, _)| is_lasting(record));
+        self.counters.minority_decisions.add(is_held.into());
+        is_held
     }
 
     /// Returns the usual round trip to the slowest member that answers in time, or that a quorum needs.

@@ -12,12 +12,14 @@ use dashmap::DashMap;
 use tokio::time::{sleep, timeout};
 
 use super::last_write::{LastWrite, WriteRound};
+use super::patience::Answers;
+use super::proposal::is_split;
 use crate::adopt::LockCode;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::reporting::no_quorum::Outlook;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Coordinator, Grant, NoQuorum, ValidityWindow};
-use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS, ADOPTED_MARGIN_MAX_MS};
+use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS, ADOPTED_MARGIN_MAX_MS, REPAIR_DELAY, RESCUE_TIME};
 use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Resource, Revision, Token, Ttl};
 use crate::primary::WallClock;
 use crate::protocol::CommandError;
@@ -209,6 +211,7 @@ impl Coordinator {
         let expiry = lock.expiry;
         let mut backoff = MembershipBackoff::default();
         let mut extensions = 0;
+        let rescue_end = self.clock.now().after(RESCUE_TIME);
         let is_whole = loop {
             // One reading decides. If the proxy is descheduled after it, the session calls again before it writes.
             let now = self.clock.now();
@@ -240,6 +243,11 @@ impl Coordinator {
             if is_gone && lock.window.validity(self.clock.now()).is_some() {
                 lock.grant.hand_over();
                 return Ok(None);
+            }
+            if round.with(|votes| is_split(votes.applied, votes.answered(), round.quorum)) && now < rescue_end {
+                lock.grant.repairable().rescue();
+                sleep(REPAIR_DELAY).await;
+                continue;
             }
             // A link that a stall has suspended votes again in a moment.
             if is_gone || self.explain_round(&round).outlook() == Outlook::Lasting || !backoff.pause().await {

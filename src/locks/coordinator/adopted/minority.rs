@@ -20,9 +20,9 @@ use super::{Execution, OUTDATED, Tried, unchanged};
 use crate::adopt::{Evaluated, HeldKey, KeyChange};
 use crate::coordinator::acquire::contest::record_id;
 use crate::coordinator::inspect::Records;
-use crate::coordinator::keeping::repair::Repairable;
+use crate::coordinator::keeping::repair::{Repairable, complete_or};
 use crate::limits::{REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{AdoptedRecord, KeyState, Moment, SafetyBounds};
+use crate::lock::{AdoptedRecord, KeyState, Moment, Revision, SafetyBounds};
 use crate::primary::SingleRound;
 
 /// The grants that a command has found on a minority.
@@ -50,7 +50,7 @@ impl Execution<'_> {
 
         let asked = read.with(|records| records.asked);
         grants.retain(|(record, _)| self.is_lasting(record, asked));
-        if let Some(tried) = self.answer_without_quorum(&grants).await {
+        if let Some(tried) = self.answer_without_quorum(&grants, read).await {
             return Some(tried);
         }
 
@@ -89,7 +89,11 @@ impl Execution<'_> {
         lasting.contains(id) || self.patience.has_written(record)
     }
 
-    async fn answer_without_quorum(&mut self, grants: &[(AdoptedRecord, Duration)]) -> Option<Tried> {
+    async fn answer_without_quorum(
+        &mut self,
+        grants: &[(AdoptedRecord, Duration)],
+        read: &SingleRound<Records>,
+    ) -> Option<Tried> {
         if self.code.watch.is_some() || self.doubt.is_some() {
             return None;
         }
@@ -98,34 +102,56 @@ impl Execution<'_> {
         for (record, left) in grants {
             let evaluated = self.evaluate_on(record.value(), *left).filter(|_| !record.is_released())?;
             if evaluated.change == KeyChange::Release {
-                return Some(self.release_minority(record, evaluated).await);
+                return Some(self.release_minority(record, read, evaluated).await);
             }
             if !self.is_rivals(&evaluated, record, *left) {
                 return None;
             }
             refusal = Some(evaluated);
         }
-        refusal.map(|refusal| Ok(unchanged(refusal)))
+
+        let refusal = refusal?;
+        self.coordinator.counters.minority_decisions.increment();
+        Some(Ok(unchanged(refusal)))
     }
 
-    async fn release_minority(&mut self, record: &AdoptedRecord, evaluated: Evaluated) -> Tried {
+    async fn release_minority(
+        &mut self,
+        record: &AdoptedRecord,
+        read: &SingleRound<Records>,
+        evaluated: Evaluated,
+    ) -> Tried {
         if !self.is_meant_for(record, &evaluated.change) {
             return Err(OUTDATED);
         }
         self.start_by(evaluated.count_change)?;
 
-        self.coordinator.delete_and_bar(&self.code.resource, &record.released(0).token()).await?;
+        // The record's holders are in every quorum, so replacing it unchanged defeats any other proposal. A silent member is
+        // not asked, since it might apply the release after this try has been given up.
+        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let released = record.released(record.next_ballot().unwrap_or(record.promised()));
+        let answered = read.with(|records| records.inspect.answered());
+        let round = coordinator.submit_revision(resource, read.quorum, coordinator.clock.now(), |node| {
+            answered.contains(node).then(|| Revision::Replace { found: record.clone(), record: released.clone() })
+        });
+
+        complete_or(&round, |votes| !votes.applied.is_empty()).await;
+        if round.with(|votes| votes.applied.is_empty()) {
+            let has_changed = round.with(|votes| votes.rejected) == answered;
+            return if has_changed { Ok(None) } else { Err(coordinator.explain_round(&round).into()) };
+        }
+
+        coordinator.finish_minority_release(resource, &released.token()).await?;
         self.conclude(Proposed::Chosen(None), record, Some(evaluated)).await
     }
 
     /// Whether `evaluated` refuses an acquisition whoever the holder is, or would be the same on a free key.
     fn is_rivals(&self, evaluated: &Evaluated, record: &AdoptedRecord, left: Duration) -> bool {
-        let Ok(on_free) = self.evaluate(None) else { return false };
-        let other = match on_free.change {
-            KeyChange::Nothing => Some(on_free),
-            _ => self.evaluate_on(&[record.value(), b"?"].concat(), left),
-        };
-        evaluated.change == KeyChange::Nothing && other.is_some_and(|other| other.replies == evaluated.replies)
+        let acquires = self.evaluate(None).is_ok_and(|on_free| on_free.change != KeyChange::Nothing);
+        let on_other = self.evaluate_on(&[record.value(), b"?"].concat(), left);
+        let is_refused =
+            evaluated.change == KeyChange::Nothing && on_other.is_some_and(|other| other.replies == evaluated.replies);
+        acquires && is_refused || self.is_same_on_free(evaluated)
     }
 
     fn evaluate_on(&self, value: &[u8], left: Duration) -> Option<Evaluated> {

@@ -143,9 +143,10 @@ impl Execution<'_> {
     /// Decides whether the records that a read has just shown may be later than the command.
     async fn note_stall(&mut self) {
         let has_stalled = self.coordinator.arrival_before_stall(self.client, self.patience.began).is_some();
-        // If its clock stood still too, the proxy notices only that the first read does not count.
+        // If its clock stood still too, the proxy sees a clock step, or only that the first read does not count.
+        let has_stepped = self.coordinator.nodes[0].grant_delay().is_some();
         let is_retry = std::mem::replace(&mut self.patience.has_read, true);
-        if has_stalled || is_retry && self.client.has_left() {
+        if has_stalled || (has_stepped || is_retry) && self.client.has_left_by_now().await {
             self.patience.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
         }
     }
@@ -165,6 +166,10 @@ impl Execution<'_> {
 
     /// Pauses after a try that found no quorum and had no effect. Returns whether to try again.
     pub(super) async fn wait_for_quorum(&mut self, reason: &NoQuorum) -> bool {
+        if reason.is_transient() && self.membership_backoff.pause().await {
+            return self.check_client().is_ok();
+        }
+
         let coordinator = self.coordinator;
         let now = coordinator.clock.now();
         let pause = (now.since(self.patience.began) / 4).clamp(ADOPTED_BACKOFF, RECONNECT_MAX);

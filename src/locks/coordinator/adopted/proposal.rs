@@ -68,7 +68,7 @@ enum Unaccepted {
 }
 
 /// Whether a quorum has answered, and the silent members would complete a quorum with those that have `applied` a write.
-fn is_split(applied: NodeSet, answered: NodeSet, quorum: Quorum) -> bool {
+pub(super) fn is_split(applied: NodeSet, answered: NodeSet, quorum: Quorum) -> bool {
     answered.len() >= quorum.needed() && answered.without(applied).len() < quorum.blocking()
 }
 
@@ -217,7 +217,7 @@ impl Coordinator {
 
     /// Completes a release that a quorum has promised, but that one of them has failed to accept.
     async fn finish_release(&self, resource: &Resource, record: AdoptedRecord) -> Proposed {
-        match self.delete_and_bar(resource, &record.token()).await {
+        match self.finish_minority_release(resource, &record.token()).await {
             Ok(()) => Proposed::Chosen(None),
             Err(reason) => Proposed::unknown(reason, record, None),
         }
@@ -493,6 +493,9 @@ impl Coordinator {
             if let Some(revision) = revision(id).map(Box::new) {
                 let revise = operation::Revise { resource: resource.clone(), revision, ticket: round.ticket(id) };
                 node.submit(revise.into(), self.late_timeout());
+            } else {
+                // A dropped ticket abstains, so that the round can complete.
+                drop(round.ticket(id));
             }
         }
         round

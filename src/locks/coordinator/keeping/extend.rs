@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::coordinator::reporting::history::End;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{ClientPresence, Coordinator, NoQuorum, ValidityWindow};
-use crate::limits::RECONNECT_MAX;
+use crate::limits::{RECONNECT_MAX, RESCUE_TIME};
 use crate::lock::{
     Confirmed, ExtendTally, ExtendVerdict, ExtendVote, Moment, NodeId, NodeSet, Quorum, Resource, SafetyBounds, Token,
     Ttl, Validity, renewal,
@@ -194,6 +194,11 @@ impl SingleRound<Extending> {
     fn rescue_if_split(&self) -> bool {
         let lock = self.with(|extending| extending.lock.as_ref().filter(|_| extending.votes.is_split()).cloned());
         lock.map(Repairable::rescue).is_some()
+    }
+
+    /// The same while a vote is outstanding. A short lock would end before its rescue, which could only delay that vote.
+    fn rescue_early(&self) -> bool {
+        self.extension().ttl.as_duration() > RESCUE_TIME && self.rescue_if_split()
     }
 
     /// Returns the lifetime that the round confirms if it succeeds.
@@ -393,21 +398,27 @@ impl Coordinator {
             };
         }
         let mut widening = Widening::new(self);
+        let started = first.extension().started;
         let mut newest = Arc::clone(&first);
         let mut rounds = FuturesUnordered::from_iter([decided(first)]);
         loop {
             // A reclaim begins only after a whole round, and a new round does not wait for a suspended link.
             let is_any_silent = || self.nodes.iter().any(|node| node.silent_for() >= self.rules.node_timeout);
             let (has_failure, reclaimable) = newest.with(|it| (it.votes.has_failure(), it.votes.reclaimable()));
-            let is_split = newest.rescue_if_split();
-            if (has_failure || is_split || !reclaimable.is_empty() && is_any_silent())
+            // A late vote is cheaper than a rescue, and another round is useless before that has written.
+            let age = self.clock.now().since(started);
+            let is_split = age >= self.rules.node_timeout && newest.rescue_early();
+            let may_be_rescued = is_split && age > self.rules.node_timeout + self.rules.bounds().remote_release();
+            if (has_failure || may_be_rescued || !reclaimable.is_empty() && is_any_silent())
                 && self.clock.now() < deadline
                 && let Some(round) = next(Pass::First)
             {
                 newest = Arc::clone(&round);
                 rounds.push(decided(round));
             }
-            widening.set(rounds.len());
+
+            // The repair of a lock on a bare majority waits for the same slow member.
+            widening.set(rounds.len() + usize::from(newest.with(|it| it.votes.is_split())));
             let longest = if is_split { SafetyBounds::PROMPT } else { Duration::MAX };
             while let Ok(Some((round, verdict))) = timeout(delay().min(longest), rounds.next()).await {
                 rounds.extend(self.reclaim_after(&round, verdict, &mut next).map(decided));
@@ -422,7 +433,7 @@ impl Coordinator {
     async fn verdict_before_hedge(&self, round: &ExtendRound, delay: Duration) -> Option<ExtendVerdict> {
         let patience = delay.min(self.rules.node_timeout);
         let mut verdict = timeout(patience, round.verdict()).await;
-        if verdict.is_err() && patience < delay && !round.rescue_if_split() {
+        if verdict.is_err() && patience < delay && !round.rescue_early() {
             verdict = timeout(delay.saturating_sub(patience), round.verdict()).await;
         }
         if verdict == Ok(ExtendVerdict::NoQuorum) {

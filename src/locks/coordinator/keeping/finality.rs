@@ -47,8 +47,14 @@ impl Coordinator {
         Box::pin(self.delete_and_bar(resource, token)).await
     }
 
+    /// Completes the release of a lock that was deleted on a minority only, and is taken to have been held.
+    pub(crate) async fn finish_minority_release(&self, resource: &Resource, token: &Token) -> Result<(), NoQuorum> {
+        self.counters.minority_decisions.increment();
+        self.delete_and_bar(resource, token).await
+    }
+
     /// Deletes a lock, and waits until a quorum lacks it and has a tombstone.
-    pub(crate) async fn delete_and_bar(&self, resource: &Resource, token: &Token) -> Result<(), NoQuorum> {
+    async fn delete_and_bar(&self, resource: &Resource, token: &Token) -> Result<(), NoQuorum> {
         let bar = RepairStep::bar(self.rules.bounds());
         let is_deleted = |_, vote| !matches!(vote, RepairVote::Present(_));
         let mut backoff = MembershipBackoff::default();
@@ -68,6 +74,20 @@ impl Coordinator {
 
     /// Completes an attempt that has won its locks, some of them by take-over.
     pub(crate) async fn revoke_repairs(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
+        let taken_over = || attempt.keys().filter(|key| key.round.took_over());
+        let mut revoked = self.revoke_claims(attempt).await;
+        if revoked.is_err() {
+            // A granter has failed since. Another member can stand in once it has the new token.
+            taken_over().for_each(|key| self.follow_up(key, &attempt.token));
+            revoked = self.revoke_claims(attempt).await;
+        }
+        revoked?;
+
+        taken_over().for_each(|key| self.announce_break(&key.resource));
+        Ok(())
+    }
+
+    async fn revoke_claims(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
         let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
             let (granted, timeout) = (key.round.granted(), self.attempt_timeout(key.round.window.ttl));
             let was_granted = move |node, vote| granted.contains(node) || matches!(vote, RepairVote::Present(_));
@@ -76,10 +96,6 @@ impl Coordinator {
         for round in rounds.collect::<Vec<_>>() {
             self.confirmed(&round).await?;
         }
-        attempt.keys().filter(|key| key.round.took_over()).for_each(|key| {
-            self.announce_break(&key.resource);
-            self.renew_now(&key.resource.client_name());
-        });
         Ok(())
     }
 

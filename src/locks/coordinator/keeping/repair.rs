@@ -7,7 +7,6 @@
 //! A renewal on which the members disagree starts a rescue, which takes the place of a repair in progress.
 
 use std::collections::HashMap;
-
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -56,7 +55,7 @@ impl Default for Turns {
 }
 
 /// A direct-mapped cache of recently released locks. A release can precede the last vote on its lock, and so find no
-/// repair to cancel yet. A miss only costs a read.
+/// repair to cancel yet. A miss only costs a read. A lock that this proxy has granted has the complement of its mark.
 #[derive(Debug)]
 struct Released(Box<[AtomicU32]>);
 
@@ -84,6 +83,17 @@ fn name(resource: &Resource, token: &Token) -> Name {
 }
 
 impl Repairs {
+    pub(crate) fn note_grant(&self, resource: &Resource, token: &Token) {
+        let (slot, hash) = self.released.entry(resource, token);
+        slot.store(!hash, Ordering::Relaxed);
+    }
+
+    /// Whether this proxy has recently granted the lock, and has not released it.
+    pub(crate) fn is_own_grant(&self, resource: &Resource, token: &Token) -> bool {
+        let (slot, hash) = self.released.entry(resource, token);
+        slot.load(Ordering::Relaxed) == !hash
+    }
+
     /// Must be called before a release is submitted.
     pub(crate) fn cancel(&self, resource: &Resource, token: &Token) {
         let (slot, hash) = self.released.entry(resource, token);
@@ -175,13 +185,13 @@ impl Repairable {
         }
     }
 
-    pub(super) async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
+    async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
         let round = self.submit(nodes, &self.token, step, id);
         round.complete().await;
         round.with(RepairTally::clone)
     }
 
-    fn read(&self) -> Arc<SingleRound<RepairTally>> {
+    pub(super) fn read(&self) -> Arc<SingleRound<RepairTally>> {
         self.submit(NodeSet::ALL, &self.token, RepairStep::Read, 0)
     }
 
@@ -275,8 +285,11 @@ impl Repair {
             if let Some((made, confirmed)) = self.restore(&read, written).await {
                 written = written.union(confirmed);
                 copies.push(made);
-                // Until they are deleted, one more failure would have a released lock's copies block it.
-                self.sweep(&copies).await;
+                // Until they are deleted, a failure would let a released lock's copies block it. Most locks that are
+                // renewed are held for long, and a whole primary may need them.
+                if !matches!(self.occasion, Occasion::Renewal) {
+                    self.sweep(&copies).await;
+                }
             }
 
             let is_complete = !found.is_obstructed() && found.vacant().without(written).is_empty();
@@ -475,6 +488,6 @@ impl Drop for Repair {
 }
 
 /// Waits for all votes, but only briefly once those so far suffice.
-async fn complete_or<C: Count>(round: &SingleRound<C>, suffice: impl Fn(&C) -> bool) {
+pub(crate) async fn complete_or<C: Count>(round: &SingleRound<C>, suffice: impl Fn(&C) -> bool) {
     while timeout(REPAIR_DELAY, round.complete()).await.is_err() && !round.with(&suffice) {}
 }

@@ -1,29 +1,51 @@
 //! Checks that every held lock is on all members before a primary is restarted.
 //!
-//! It repairs those that are not, since their own proxy may have died, and their next renewal may be minutes away.
+//! It repairs those that are not, since their own proxy may have died, and their next renewal may be minutes away. It also
+//! deletes *strays*: the records of a free lock, as when a delayed `SET` has followed its release. While another member is
+//! down, a stray cannot be told from a race's winner.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
 use super::repair::Repairable;
 use crate::coordinator::Coordinator;
+use crate::coordinator::release::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{NodeSet, RepairStep};
+use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds};
 use crate::log::text;
 use crate::set::Primaries;
 use crate::set::health::{Cause, Obstacle};
 
 const LOG_TARGET: &str = "redlock_proxy::coordinator::restart";
 const LOGGED_LOCKS: usize = 10;
+const PAUSE: Duration = REPAIR_DELAY.saturating_mul(3);
+
+/// A lock that is on some members only.
+struct Uneven {
+    lock: Repairable,
+    absence: Option<Absence>,
+}
+
+/// The members that have lacked a record in every read, since the end of the first.
+#[derive(Clone, Copy)]
+struct Absence {
+    quorum: Quorum,
+    nodes: NodeSet,
+    since: Moment,
+}
 
 impl Coordinator {
     /// `RPRIMARIES CHECK`: returns the obstacles to a restart.
     pub async fn check_restart(self: &Arc<Self>, primaries: &Primaries) -> Vec<Obstacle> {
         let obstacles = primaries.rehearse().await;
-        let repairable = |(resource, token)| Repairable { coordinator: Arc::clone(self), resource, token };
-        let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(repairable).collect();
+        let uneven = |(resource, token)| Uneven {
+            lock: Repairable { coordinator: Arc::clone(self), resource, token },
+            absence: None,
+        };
+        let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(uneven).collect();
         if locks.is_empty() || obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes) {
             return obstacles;
         }
@@ -31,13 +53,15 @@ impl Coordinator {
         let mut give_up = None;
         while !locks.is_empty() && give_up.is_none_or(|at| self.clock.now() < at) {
             // Most were only taken or released during the scan, or are being repaired already.
-            sleep(3 * REPAIR_DELAY).await;
-            let checks = stream::iter(locks).map(repair_if_needed).buffered(CHECKED_LOCKS);
+            sleep(PAUSE).await;
+            let checks = stream::iter(locks).map(Uneven::check).buffered(CHECKED_LOCKS);
             locks = checks.filter_map(std::future::ready).collect().await;
-            give_up.get_or_insert(self.clock.now().after(RESCUE_TIME));
+            // A stray may be in the way of a repair.
+            give_up.get_or_insert(self.clock.now().after(SafetyBounds::ROUND + RESCUE_TIME));
         }
 
         let mut obstacles = primaries.judge(false).obstacles;
+        locks.retain(|uneven| uneven.absence.is_none());
         if !locks.is_empty() {
             obstacles.push(report(&locks));
         }
@@ -45,26 +69,55 @@ impl Coordinator {
     }
 }
 
-/// Returns the lock if it may be held, and a member lacks it.
-async fn repair_if_needed(lock: Repairable) -> Option<Repairable> {
-    lock.take_turn().await;
-    let found = lock.ask(NodeSet::ALL, RepairStep::Read, 0).await;
-    let is_missing = found.is_obstructed() || !found.vacant().is_empty();
-    if !is_missing || found.may_be_held_for().is_none() {
-        return None;
+impl Uneven {
+    /// Reads the lock, and starts what it needs. Returns `None` once nothing is left to do.
+    async fn check(mut self) -> Option<Self> {
+        self.lock.take_turn().await;
+        let asked = self.lock.coordinator.clock.now();
+        let read = self.lock.read();
+        read.complete().await;
+
+        let found = read.with(RepairTally::clone);
+        let is_missing = found.is_obstructed() || !found.vacant().is_empty();
+        if !is_missing || found.keeping(Duration::ZERO).is_empty() {
+            return None;
+        }
+        if found.may_be_held_for().is_none() {
+            return self.check_stray(&found, read.quorum, asked);
+        }
+
+        self.absence = None;
+        if found.held_for().is_some() {
+            self.lock.clone().repair(found.vacant(), None);
+        } else {
+            self.lock.clone().rescue();
+        }
+        Some(self)
     }
 
-    if found.held_for().is_some() {
-        lock.clone().repair(found.vacant(), None);
-    } else {
-        lock.clone().rescue();
+    /// A holder's granters keep its record, and every quorum has one of them. So no client relies on a record that the
+    /// same quorum lacks for longer than any attempt lasts.
+    fn check_stray(mut self, found: &RepairTally, quorum: Quorum, asked: Moment) -> Option<Self> {
+        let Repairable { coordinator, resource, token } = &self.lock;
+        let absence =
+            self.absence.get_or_insert(Absence { quorum, nodes: NodeSet::ALL, since: coordinator.clock.now() });
+        absence.nodes = absence.nodes.intersection(found.lacking());
+        if absence.quorum != quorum || absence.nodes.len() < quorum.needed() {
+            return None;
+        }
+        if asked.since(absence.since) <= coordinator.rules.bounds().outlast(SafetyBounds::ROUND) {
+            return Some(self);
+        }
+
+        let nodes = found.keeping(Duration::ZERO);
+        coordinator.submit_releases(nodes.iter(), (resource, token), DeleteReason::NoValidityLeft, WakeWaiters::No);
+        None
     }
-    Some(lock)
 }
 
 /// Every user may read an obstacle, so only the log names the locks.
-fn report(locks: &[Repairable]) -> Obstacle {
-    for lock in locks.iter().take(LOGGED_LOCKS) {
+fn report(locks: &[Uneven]) -> Obstacle {
+    for Uneven { lock, .. } in locks.iter().take(LOGGED_LOCKS) {
         tracing::warn!(target: LOG_TARGET, key = text(lock.resource.lock_name()), "this lock is not on all members yet");
     }
 

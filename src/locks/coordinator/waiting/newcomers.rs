@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::order::Outcome;
 use crate::backoff::Backoff;
 use crate::coordinator::acquire::Decided;
+use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::RACE_MAX_DURATION;
 use crate::lock::{Listed, LockKind, Moment};
@@ -25,6 +26,21 @@ impl Coordinator {
     /// Answers a request without WAIT if waiters are ahead of it, or if it is to read first and finds a holder. An owner
     /// still takes over its own lock. Otherwise returns the number of permits that its attempt must leave to waiters.
     pub(crate) async fn yield_to_others(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        client: &ClientPresence,
+    ) -> ControlFlow<Decided, usize> {
+        let mut backoff = MembershipBackoff::default();
+        loop {
+            match self.yield_once(request, client).await {
+                Break(Decided::Unsettled(_, reason))
+                    if reason.is_transient() && !client.has_left() && backoff.pause().await => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn yield_once(
         self: &Arc<Self>,
         request: &AcquireRequest,
         client: &ClientPresence,

@@ -492,7 +492,7 @@ impl Connection {
                 Event::Tried(reply) => settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now()),
                 Event::StepReport(reply) => {
                     self.link.with_members(|known| {
-                        known.observe_step_report(settings.node, step_report(&reply), inbox.clock.now())
+                        known.observe_step_report(settings.node, step_report(&reply), inbox.clock.now());
                     });
                 }
                 Event::NotMarked(error) => {

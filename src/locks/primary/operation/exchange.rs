@@ -152,7 +152,9 @@ impl Replies<'_> {
             {
                 (vote.quarantined(), reason.clone())
             }
-            (Ok(vote), Some(reason @ NoVoteReason::MembersUnknown), _) => (vote.voided(), reason.clone()),
+            (Ok(vote), Some(reason @ (NoVoteReason::MembersUnknown | NoVoteReason::MembersChanged)), _) => {
+                (vote.voided(), reason.clone())
+            }
             (Ok(_), Some(reason), _) => (V::SILENT, reason.clone()),
             (Ok(vote), ..) if ticket.generation().is_some_and(|view| view < self.oldest_valid_view) => {
                 (vote.voided(), NoVoteReason::MembersChanged)

@@ -113,7 +113,8 @@ impl Exchange for Repair {
     }
 
     fn has_priority(&self) -> bool {
-        true
+        // On a slow member, the reads would hold up the renewals that need its vote.
+        !matches!(self.step, RepairStep::Read)
     }
 
     fn complete(&mut self, mut replies: Replies<'_>) -> Completion {

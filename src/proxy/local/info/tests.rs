@@ -29,7 +29,7 @@ fn info_redlock_has_its_fields_in_their_order() {
          rlock_granted:3\nrlock_taken_over:0\nrlock_shared:0\nrlock_permits:0\nrlock_refused:0\nrlock_noquorum:0\nrlock_too_late:0\n\
          rlock_split_retries:0\nrlock_abandoned:0\n\
          runlock_released:0\nrunlock_not_held:0\nrunlock_noquorum:0\nlocks_broken:0\n\
-         rextend_extended:0\nrextend_lost:0\nrextend_noquorum:0\nrextend_records_restored:0\n\
+         rextend_extended:0\nrextend_lost:0\nrextend_noquorum:0\nrextend_records_restored:0\nminority_decisions:0\n\
          rmlock_granted:0\nrmlock_refused:0\nrmlock_noquorum:0\n\
          adopted_commands:0\nadopted_noquorum:0\nadopted_refused:0\nadopted_overwritten:0\nadopted_writes_failed:0\n\
          adopted_without_expiry:0\nadopted_ended_unreleased:0\nadopted_renewals_undecided:0\n\

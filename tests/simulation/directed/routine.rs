@@ -1,0 +1,88 @@
+//! Single failures at their worst moments. The oracles of the routine worlds accept no error and no late reply.
+
+use super::{HOLDER, ONCE, expect, rival, without};
+use crate::clients::{Client, Kind, Renewal};
+use crate::hosts::{A, ABC, B, C, P0, P1, P2, PROXIES};
+use crate::oracles::Oracle;
+use crate::schedule::Event::{Alone, Call, Cut, Freeze, Isolate, Pause, Run, Slow, Start, Step, Stop};
+use crate::schedule::How::{Crash, Wipe};
+use crate::schedule::{EVER, Event, Ms, Schedule};
+
+const KINDS: [Kind; 5] = [Kind::Plain, Kind::Fenced, Kind::Shared, Kind::Permit, Kind::Adopted];
+
+fn routine(length: Ms, events: impl IntoIterator<Item = (Ms, Event)>) -> Schedule {
+    Schedule::new(length, events).with(|it| it.is_routine = true)
+}
+
+fn alone(at: Ms, event: Event) -> (Ms, Event) {
+    (at, Alone(None, Box::new(event)))
+}
+
+#[test]
+fn a_bare_majority_is_renewed_and_released_without_a_granter() {
+    let failures = [
+        Stop(B, Wipe, 300),
+        Stop(B, Crash, EVER),
+        Isolate(B, EVER),
+        Call(B, "FLUSHALL"),
+        Slow(PROXIES, B, 4_000, EVER),
+    ];
+    for (kind, failure) in KINDS.into_iter().flat_map(|kind| failures.clone().map(|it| (kind, it))) {
+        for (renewal, hold) in [(Renewal::Never, 3_000), (Renewal::Plain, 12_000)] {
+            let holder = Client { kind, ttl: 10_000, renewal, hold: (hold, hold), is_balanced: true, ..ONCE };
+            let schedule = routine(16_000, without(C, 0, holder)).and([(1_000, failure.clone()), rival(15_000)]);
+            expect(&schedule, |world| world.ledger.grants[0].released.is_some() && world.held() == 2);
+        }
+    }
+}
+
+#[test]
+fn a_restart_waits_for_the_repair_of_a_dead_proxys_lock() {
+    for kind in [Kind::Plain, Kind::Shared, Kind::Adopted] {
+        let schedule = routine(20_000, without(C, 0, Client { kind, ..HOLDER }));
+        expect(&schedule.and([alone(1_000, Stop(B | P0, Wipe, 300))]), |world| world.storing_at(19_000) == ABC);
+    }
+}
+
+/// The release through the second proxy reaches C before the first one's `SET`.
+#[test]
+fn a_restart_waits_for_the_removal_of_a_stray() {
+    let holder = Client { ending: crate::clients::Ending::ReleaseAt(1), ..ONCE };
+    let schedule = routine(15_000, [alone(0, Cut(P0, C, 900)), (10, Run(holder))]);
+    expect(&schedule, |world| world.storing_at(2_000) == C && world.storing_at(14_000).count() == 0);
+}
+
+#[test]
+fn a_proxy_that_wakes_releases_no_later_grant() {
+    let client = Client { kind: Kind::Adopted, reuses_value: true, ..HOLDER };
+    for failure in [Freeze(P0, 1_800), Freeze(P0, 5_000), Pause(P0, 1_800), Pause(P0, 5_000), Isolate(P0, 1_800)] {
+        let events = [
+            (0, Run(Client { hold: (600, 600), ..client })),
+            alone(550, failure),
+            (2_000, Run(Client { proxy: 1, ..client })),
+        ];
+        expect(&routine(9_000, events), |world| world.held() == 2 && world.storing_at(8_000) == ABC);
+    }
+}
+
+#[test]
+fn a_paused_clock_stops_neither_its_proxy_nor_a_new_one() {
+    for (pause, start) in [(1_000, 0), (3_000, 0), (3_000, 3_000)] {
+        let late = (0..3).map(|proxy| (8_000, Run(Client { proxy, lock: proxy, ..ONCE })));
+        let schedule = routine(9_000, [alone(0, Pause(P0, pause)), (pause + start + 20, Start(P2))]).and(late);
+        let is_prompt = |at: Option<Ms>| at.is_some_and(|at| at < 8_050);
+        expect(&schedule.with_proxies(3).with(|it| it.late = P2), |world| {
+            (0..3).all(|it| is_prompt(world.granted_at(it)))
+        });
+    }
+}
+
+/// The second proxy starts between the step and its report, and so has seen none.
+#[test]
+fn a_proxy_that_did_not_watch_refutes_no_step() {
+    let events = [(0, Run(HOLDER)), (50, Freeze(P0, 3_000)), (100, Step(A | B | C, 100_000)), (200, Start(P1))];
+    let schedule = Schedule::new(10_000, events).and([(9_000, Run(Client { lock: 1, ..ONCE }))]);
+    expect(&schedule.with(|it| it.late = P1), |world| {
+        world.granted_at(1).is_none() && world.excused(Oracle::Pauses) > 0
+    });
+}
