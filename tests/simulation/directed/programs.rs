@@ -7,7 +7,7 @@ use super::{HOLDER, play};
 use crate::canaries::Canary;
 use crate::clients::{Client, Kind, Programs, Renewal};
 use crate::generator::programs;
-use crate::hosts::Hosts;
+use crate::hosts::{ABC, Hosts, PROXIES};
 use crate::oracles::Oracle;
 use crate::schedule::Event::{Call, Cut, FillMemory, Hold, Reset, Run, RunPrograms, Stop};
 use crate::schedule::{How, Schedule};
@@ -68,7 +68,12 @@ fn assert_caught(canary: Canary, faults: Faults, profile: Profile) {
 
 #[test]
 fn a_command_that_has_failed_may_have_had_an_effect() {
-    assert_caught(Canary::RepeatedAfterAnEffect, Faults::Network, Profile::RenewalBesideDelete);
+    // A release fails after its effect only if a majority's replies are lost.
+    let resets = || (1..10).map(|number| (150 * number, Reset(PROXIES, ABC)));
+    Canary::RepeatedAfterAnEffect.breaks_one_of(Oracle::Linearizability, |seed| {
+        schedule(seed, Faults::Delays, Some(Profile::RenewalBesideDelete)).and(resets())
+    });
+
     assert_caught(Canary::ErrorMeansNoEffect, Faults::Network, Profile::EqualValues);
     assert_caught(Canary::ErrorMeansNoEffect, Faults::Network, Profile::Reentrant);
 }
