@@ -1,9 +1,9 @@
 //! An older proxy leaves a member in its grace period alone, and uses it again afterwards.
 
-use support::{Fleet, Kind, Proxy, Value, eventually};
+use support::{Fleet, Kind, Proxy, Value, eventually, run_program};
 
 use super::{grace_periods, lose};
-use crate::common::{PROXY, former, granted, patient, settled, start, voters};
+use crate::common::{former, granted, patient, settled, start, voters};
 
 #[tokio::test]
 async fn an_older_proxy_neither_refills_a_member_in_its_grace_period_nor_ends_that() {
@@ -12,8 +12,10 @@ async fn an_older_proxy_neither_refills_a_member_in_its_grace_period_nor_ends_th
     // This drift bars only its own refills, for which it would end the grace period.
     let drifting = options.clone().set("clock_drift_factor", "0.06");
     let proxy = start(drifting.clone()).await;
-    // Without an earlier release, this build stands in for it.
-    let options = if former().as_os_str() == PROXY { drifting } else { options };
+    // Releases from 0.7 on would end it too.
+    let version = run_program(&former().display().to_string(), &["--version"], &[]).await.stdout;
+    let is_older = (1..7).any(|minor| version.starts_with(format!("redlock-proxy 0.{minor}.").as_bytes()));
+    let options = if is_older { options } else { drifting };
     let old = Proxy::start(former(), options.await_ready()).await;
     let mut holder = proxy.connect().await;
     let lock = granted(&holder.call(&["RLOCK", "job", "18000", "SESSION"]).await);

@@ -1,7 +1,7 @@
 -- The format of the report on a stored clock step: `FROM TO OTHER STATE`.
 --
--- FROM and TO are the server's Unix times, in milliseconds, between which its clock has seemed to step. OTHER is the gain
--- that remains if that is refuted. STATE is `open` or `refuted`.
+-- FROM and TO are the server's Unix times, in milliseconds, between which its clock has seemed to step. OTHER is
+-- the gain that remains if that is refuted. STATE is `open` or `refuted`.
 
 local step_report = {}
 
