@@ -131,7 +131,7 @@ torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valk
 	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(SET:%=--set %)
 
 .PHONY: bench
-bench: ## benchmark locks and the relay against baselines, Redlock libraries and etcd (37 min); QUICK=1 is a smoke test (3 min)
+bench: ## benchmark locks and the relay against baselines, Redlock libraries and etcd (45 min); QUICK=1 is a smoke test (3 min)
 	@scripts/tools redis valkey node go java etcd strace valgrind
 	$(test_environment) $(CARGO) run --locked --release --package bench -- \
 	  $(if $(QUICK),--rounds 1 --seconds 0.3 --failures 1 --print-only)
