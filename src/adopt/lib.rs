@@ -47,6 +47,9 @@ use crate::limits::{KEYS_PER_COMMAND, WAITER_RETRY_MS};
 /// Maximum number of bytes of a client's argument that an error or a log line shows.
 const SHOWN_BYTES: usize = 128;
 
+/// Maximum number of arguments that are tried as the value of a lock.
+const VALUE_CANDIDATES: usize = 16;
+
 /// The commands that run a script.
 const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 
@@ -320,6 +323,16 @@ impl LockCode {
     pub fn append(&mut self, next: Self) {
         self.instructions.extend(next.instructions);
         self.protects_holder |= next.protects_holder;
+    }
+
+    /// Returns the words that may be a holder's value.
+    pub fn arguments(&self) -> impl Iterator<Item = &[u8]> {
+        let words = self.instructions.iter().flat_map(|instruction| match instruction {
+            Instruction::Command(words) => &words[..],
+            Instruction::Script(_, call) => &call.arguments[..],
+            Instruction::UnknownScript => &[],
+        });
+        words.take(VALUE_CANDIDATES).map(Bytes::as_ref)
     }
 
     /// Returns the approximate memory size of the commands' arguments and script texts, in bytes.

@@ -35,7 +35,7 @@ pub use self::acquire::round::ValidityWindow;
 pub use self::acquire::{Acquired, Grant};
 use self::admission::Admission;
 pub use self::adopted::{AdoptedLock, Served, Unserved};
-use self::adopted::{KeyQueues, LastWrite, Polled, Prolonged, Recent};
+use self::adopted::{AgeQueries, KeyQueues, LastWrite, Outage, Polled, Prolonged, Recent};
 pub use self::client_presence::{ClientPresence, Identify, Identity};
 pub use self::inspect::{Inspection, LockHolder};
 pub use self::keeping::extend::{Extended, ExtendedSeveral, Extension, Retry, Within};
@@ -79,6 +79,8 @@ pub struct Coordinator {
     adopted_queues: KeyQueues,
     last_writes: Recent<LastWrite>,
     polled: Recent<Polled>,
+    age_queries: AgeQueries,
+    outage: Outage,
     admission: Admission,
     leases: Leases,
     renewals: Renewals,
@@ -133,6 +135,8 @@ impl Coordinator {
             adopted_queues: KeyQueues::default(),
             last_writes: Recent::default(),
             polled: Recent::default(),
+            age_queries: AgeQueries::default(),
+            outage: Outage::default(),
             admission,
             leases: Leases::default(),
             renewals: Renewals::default(),

@@ -20,8 +20,13 @@ pub const ADOPTED_EXTENSIONS: usize = 4;
 /// The minimum time for which a command or script on an adopted lock is retried when it conflicts with other clients'
 /// changes to the key.
 pub const ADOPTED_RETRY_TIME: Duration = Duration::from_secs(2);
-/// How long an acquisition or a read of an adopted lock is retried while the primaries are silent.
+/// How long an acquisition or a read of an adopted lock is retried while the primaries are silent. After so long
+/// without a quorum, no command on such a lock blocks others.
 pub const ADOPTED_STALL_TIME: Duration = Duration::from_secs(10);
+/// Maximum memory of the releases of adopted locks that wait for a quorum after their reply. Further locks expire.
+pub const BACKGROUND_RELEASE_BYTES: usize = 32 << 20;
+/// Maximum number of other proxies' messages about adoption that wait to be handled. Further ones are dropped.
+pub const ADOPTION_MESSAGES: usize = 4_096;
 /// The most by which an adopted lock's records outlive its ttl after a slow write: twice the longest round.
 pub const ADOPTED_MARGIN_MAX_MS: u64 = 10_000;
 /// Maximum number of adopted locks whose record a proxy remembers.

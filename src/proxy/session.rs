@@ -192,6 +192,7 @@ impl Session {
                 Box::pin(self.probe(time)).await;
             }
             self.write();
+            self.presence.set_backlog(self.in_flight > 0 && self.has_backlog());
             self.maintain_upstream();
             if self.is_over() {
                 break;
@@ -469,6 +470,12 @@ impl Session {
         let resources = command.resources();
         let queued = QueuedCommand { reply, command, read_at: Some(now) };
         self.startable.extend(self.key_queues.enter(resources, blocking, queued));
+    }
+
+    /// Whether anything waits for the first lock command in flight.
+    fn has_backlog(&self) -> bool {
+        let is_request_held = self.relay.as_ref().is_some_and(|relay| relay.is_gate_closed());
+        is_request_held || !self.client.input.is_empty() || self.replies.has_backlog()
     }
 
     /// Prepares the connection for session locks. Limits how long sent data may stay unacknowledged, so that a client

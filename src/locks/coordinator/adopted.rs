@@ -10,6 +10,8 @@
 //! | `proposal` | confirms, rewrites or releases a grant, with the two phases of Paxos |
 //! | `last_write` | skips the read if this proxy wrote the record, which it keeps in a `recent` cache |
 //! | `patience` | waits for slow and absent primaries |
+//! | `outage` | ends a wait that blocks other commands |
+//! | `age` | tells whether a lock is older than a command that has waited |
 //! | `doubt` | finds out whether a proposal without a verdict has taken effect |
 //! | `minority` | serves a grant that may be held, although no quorum is known to have it |
 //! | `polling` | lets the waiters for a hash lock share their reads |
@@ -19,11 +21,13 @@
 //!
 //! docs/protocol.md, "Adopted locks", has the histories that rule out simpler designs.
 
+mod age;
 mod doubt;
 mod expiry;
 mod key_queue;
 mod last_write;
 mod minority;
+mod outage;
 mod patience;
 mod polling;
 mod proposal;
@@ -37,6 +41,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
+pub(super) use self::age::AgeQueries;
 use self::doubt::Doubt;
 pub use self::expiry::AdoptedLock;
 pub(super) use self::expiry::Prolonged;
@@ -45,6 +50,7 @@ use self::key_queue::KeyGuard;
 pub(super) use self::key_queue::KeyQueues;
 pub(super) use self::last_write::LastWrite;
 use self::minority::Candidates;
+pub(super) use self::outage::Outage;
 use self::patience::Patience;
 pub(super) use self::polling::Polled;
 use self::proposal::{Proposal, Proposed, Source};
@@ -61,7 +67,7 @@ use super::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::backoff::Backoff;
 use crate::coordinator::release::WakeWaiters;
-use crate::limits::{ADOPTED_BACKOFF, COUNT_CHANGE_TIME};
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_STALL_TIME, COUNT_CHANGE_TIME};
 use crate::lock::{
     AdoptedRecord, DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource,
     Revision, SafetyBounds, Token, Ttl,
@@ -121,36 +127,12 @@ impl Coordinator {
         max_ttl: Ttl,
         client: &Arc<ClientPresence>,
     ) -> Result<Served, Unserved> {
-        let now = self.clock.now();
-        let mut last_write = self.last_writes.find(&code.resource, now);
-        if let Some(arrived) = self.arrival_before_stall(client, now)
-            && client.has_left_by_now().await
-        {
-            last_write.take_if(|last| last.window.started > arrived);
-        }
-        let mut execution = Execution {
-            coordinator: self,
-            code,
-            max_ttl,
-            client,
-            deadline: now.after(self.contention_time()),
-            patience: Patience::new(now, last_write.as_ref()),
-            doubt: None,
-            held_back: last_write.as_ref().map(|last| last.record.clone()),
-            count_deadline: code.arrived.unwrap_or(now).after(COUNT_CHANGE_TIME),
-            count_change: None,
-            backoff: Backoff::new(ADOPTED_BACKOFF),
-            membership_backoff: MembershipBackoff::default(),
-            obstacle: None,
-            candidates: Candidates::default(),
-            guard: None,
-            refusal: None,
-            registered: None,
-            contest: None,
-            has_attempted: false,
-            releases: false,
-        };
+        let (patience, last_write) = self.begin_command(code, client).await;
+        let mut execution = Execution::new(self, code, max_ttl, client, patience);
+        execution.held_back = last_write.as_ref().map(|last| last.record.clone());
         let served = execution.run(last_write).await;
+        execution.note_end(&served);
+
         let served = execution.doubt.take().map_or(served, |doubt| Err(doubt.proposal.reason.into()));
         if served.is_err() && code.name == "watch" {
             // The client may have pipelined its transaction already.
@@ -229,7 +211,38 @@ struct Execution<'a> {
     releases: bool,
 }
 
-impl Execution<'_> {
+impl<'a> Execution<'a> {
+    fn new(
+        coordinator: &'a Arc<Coordinator>,
+        code: &'a LockCode,
+        max_ttl: Ttl,
+        client: &'a ClientPresence,
+        patience: Patience,
+    ) -> Self {
+        Self {
+            coordinator,
+            code,
+            max_ttl,
+            client,
+            deadline: patience.began.after(coordinator.contention_time()),
+            count_deadline: code.arrived.unwrap_or(patience.began).after(COUNT_CHANGE_TIME),
+            patience,
+            doubt: None,
+            held_back: None,
+            count_change: None,
+            backoff: Backoff::new(ADOPTED_BACKOFF),
+            membership_backoff: MembershipBackoff::default(),
+            obstacle: None,
+            candidates: Candidates::default(),
+            guard: None,
+            refusal: None,
+            registered: None,
+            contest: None,
+            has_attempted: false,
+            releases: false,
+        }
+    }
+
     async fn run(&mut self, last_write: Option<LastWrite>) -> Result<Served, Unserved> {
         let mut began = self.coordinator.clock.now();
         let mut tried = self.try_shortcuts(last_write).await;
@@ -321,7 +334,7 @@ impl Execution<'_> {
         self.check_doubt(None)?;
         self.check_watch(Some(&version))?;
         let evaluated = self.evaluate(Some(&HeldKey::by_record(&version, coordinator.usable_ms(left))))?;
-        if evaluated.change == KeyChange::Release && !self.is_meant_for_token() {
+        if evaluated.change == KeyChange::Release && !self.is_meant_for_token(&version) {
             return Err(OUTDATED);
         }
         if evaluated.change == KeyChange::Release && !self.delete_token(&version).await? {
@@ -427,7 +440,7 @@ impl Execution<'_> {
         }
         let (proposal, evaluated) = match self.evaluate_grant(state) {
             Ok(Some(evaluated)) => match self.proposal_for(&evaluated.change, state)? {
-                Some(_) if !self.is_meant_for(state.latest(), &evaluated.change) => return Err(OUTDATED),
+                Some(_) if !self.is_meant_for(state.latest(), &evaluated.change).await => return Err(OUTDATED),
                 Some(proposal) => (proposal, Some(evaluated)),
                 None if state.is_chosen() => {
                     self.note_refusal(state, read.with(|records| records.asked));
@@ -584,10 +597,10 @@ impl Execution<'_> {
             let (queues, resource) = (&self.coordinator.adopted_queues, &self.code.resource);
             self.guard = queues.try_lock(resource);
             if self.guard.is_none() {
-                // The command ahead may be waiting for slow primaries.
+                // The command ahead may be waiting for slow primaries. In an outage, the next read lets this one yield.
                 let left = self.deadline.max(self.horizon(Outlook::Stall)).since(self.coordinator.clock.now());
-                self.guard = Some(timeout(left, queues.lock(resource)).await.map_err(|_| CONTENDED)?);
-                return Ok(false);
+                self.guard = timeout(left.min(ADOPTED_STALL_TIME), queues.lock(resource)).await.ok();
+                return if self.guard.is_none() && left <= ADOPTED_STALL_TIME { Err(CONTENDED) } else { Ok(false) };
             }
         }
         // With a long `node_timeout_ms`, the lock could expire during the wait.

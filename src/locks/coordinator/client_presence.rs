@@ -53,6 +53,19 @@ pub struct ClientPresence {
     rejected_until: AtomicU64,
     /// When input was last read from the client, in microseconds; 0 if never.
     last_input: AtomicU64,
+    pub(super) pipeline: Pipeline,
+}
+
+/// What a command on an adopted lock knows about the other commands of its connection. Times are in microseconds.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    pub(super) has_backlog: AtomicBool,
+    /// A hash of the last acquisition that failed in an outage.
+    pub(super) failed_take: AtomicU64,
+    /// When the last slow command ended.
+    pub(super) stalled_until: AtomicU64,
+    /// When the last acquisition or renewal ended.
+    pub(super) wrote_at: AtomicU64,
 }
 
 impl ClientPresence {
@@ -62,6 +75,11 @@ impl ClientPresence {
 
     pub(super) fn identity(&self) -> Identity {
         self.client.as_ref().map(|client| client.identity()).unwrap_or_default()
+    }
+
+    /// Records whether further requests or replies wait for the command in flight.
+    pub fn set_backlog(&self, has_backlog: bool) {
+        self.pipeline.has_backlog.store(has_backlog, Ordering::Relaxed);
     }
 
     pub fn note_input(&self, now: Moment) {

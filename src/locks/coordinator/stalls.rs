@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join;
 use tokio::time::sleep;
 
 use super::{ClientPresence, Coordinator};
@@ -66,12 +67,16 @@ impl Heartbeats {
 }
 
 impl Coordinator {
-    /// Never returns.
+    /// Notices stalls of this process and of the quorum, and answers the proxies that have had one. Never returns.
     pub async fn watch_for_stalls(self: Arc<Self>) {
-        loop {
-            self.stalls.beat(self.clock.now());
-            sleep(HEARTBEAT).await;
-        }
+        let heartbeat = async {
+            loop {
+                self.stalls.beat(self.clock.now());
+                self.check_outage();
+                sleep(HEARTBEAT).await;
+            }
+        };
+        join(heartbeat, self.answer_proxies()).await;
     }
 
     /// Returns the earliest arrival of the command that `client` `began`, if a stall of this process may have delayed it.

@@ -330,6 +330,11 @@ impl<T: Timed> ReplyQueue<T> {
         self.output.is_empty() && self.queue.front().is_none_or(is_end)
     }
 
+    /// Whether replies are queued behind the first lock command's.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.queue.len() > 1 || self.queue_bytes > 0
+    }
+
     /// Whether a reply is ready to be written to the client.
     pub(super) fn is_ready(&self) -> bool {
         !self.output.is_empty() || self.is_next_settled()

@@ -140,6 +140,98 @@ async fn a_late_release_never_touches_a_later_grant() {
     }
 }
 
+/// The outage is shorter than the time for retries under contention, and the proxy has seen neither holder.
+#[tokio::test]
+async fn a_delayed_del_ends_the_lock_that_was_held_when_it_arrived() {
+    let stage = Stage::start().await;
+    let hand_over = async |key: &str| {
+        assert_eq!(release(&stage.other, key, "me").await, Value::Integer(1));
+        assert_eq!(take(&stage.other, key, "you").await, Value::ok());
+    };
+    let remembered = stage.taken(&stage.proxy).await;
+    hand_over(&remembered).await;
+    let lost = [stage.taken(&stage.other).await, stage.taken(&stage.other).await];
+
+    stage.disconnect().await;
+    let mut alone = stage.send(&["DEL", &lost[0]]).await;
+    let mut pipelined = stage.send(&["DEL", &remembered]).await;
+    pipelined.send(&["GET", "page"]).await;
+    pipelined.send(&["DEL", &lost[1]]).await;
+    assert!(alone.is_quiet_for(STALL / 2).await);
+    join_all(lost.iter().map(|key| hand_over(key))).await;
+    stage.heal();
+
+    let replies = pipelined.read_replies(3).await;
+    for (reply, key) in [&alone.read_reply().await, &replies[2]].into_iter().zip(&lost) {
+        assert_eq!(stage.other.command(&["GET", key]).await, Value::bulk("you"));
+        assert!(reply.is_error_with("TRYAGAIN"), "{reply:?}");
+    }
+    assert_eq!(replies[0], Value::Integer(1));
+}
+
+#[tokio::test]
+async fn a_pipeline_changes_the_lock_that_it_took_during_a_stall() {
+    let mut stage = Stage::start().await;
+    let key = lock();
+    (0..2).for_each(|primary| stage.fleet[primary].pause());
+    let mut client = stage.send(&["SETNX", &key, "me"]).await;
+    client.send(&["EXPIRE", &key, "40"]).await;
+    client.send(&["DEL", &key]).await;
+    voters(&stage.proxy, 1).await;
+    (0..2).for_each(|primary| stage.fleet[primary].resume());
+    assert_eq!(client.read_replies(3).await, vec![Value::Integer(1); 3]);
+}
+
+#[tokio::test]
+async fn a_release_after_a_failed_acquisition_does_not_wait() {
+    let stage = Stage::start().await;
+    let key = stage.taken(&stage.other).await;
+    stage.disconnect().await;
+    let mut rival = stage.proxy.connect().await;
+    assert!(rival.call(&["SET", &key, "you", "NX", "PX", "5000"]).await.is_error_with("TRYAGAIN"));
+    let mut holder = stage.send(&["EVAL", RELEASE, "1", &key, "me"]).await;
+    assert!(release(&stage.proxy, &key, "you").await.is_error_with("TRYAGAIN NOQUORUM"));
+    for command in [&["SETNX", "lock:free", "you"][..], &["DEL", "lock:free"]] {
+        assert!(rival.call(command).await.is_error_with("TRYAGAIN NOQUORUM"));
+    }
+    stage.heal();
+    assert_eq!(holder.read_reply().await, Value::Integer(1));
+}
+
+#[tokio::test]
+async fn in_a_long_outage_a_release_yields_to_later_commands_and_goes_on() {
+    let stage = Stage::start().await;
+    let [own, renewed, alone] =
+        [stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await];
+    let [foreign, retaken] = [stage.taken(&stage.other).await, stage.taken(&stage.other).await];
+    stage.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::BlackHole));
+    voters(&stage.proxy, 0).await;
+
+    let mut patient = stage.send(&["DEL", &alone]).await;
+    let mut client = stage.proxy.connect().await;
+    for key in [&retaken, &renewed, &own, &foreign] {
+        client.send(&["EVAL", RELEASE, "1", key, "me"]).await;
+        client.send(&["ECHO", "data"]).await;
+        assert!(client.read_reply().await.is_error_with("TRYAGAIN NOQUORUM"));
+        assert_eq!(client.read_reply().await, Value::bulk("data"));
+    }
+
+    assert!(patient.is_quiet_for(STALL / 3).await);
+    assert_eq!(release(&stage.other, &retaken, "me").await, Value::Integer(1));
+    assert_eq!(take(&stage.other, &retaken, "me").await, Value::ok());
+    assert_eq!(stage.other.command(&["EXPIRE", &renewed, "50"]).await, Value::Integer(1));
+    stage.disconnect().await;
+    stage.heal();
+    assert_eq!(patient.read_reply().await, Value::Integer(1));
+    for key in [&own, &foreign] {
+        eventually(async || stage.fleet.holding(key).await < 2, "the release").await;
+    }
+    assert!(client.is_quiet_for(STALL / 3).await);
+    for key in [&retaken, &renewed] {
+        assert_eq!(stage.other.command(&["GET", key]).await, Value::bulk("me"));
+    }
+}
+
 #[tokio::test]
 async fn a_change_whose_votes_are_lost_takes_effect_once() {
     const APPEND: &str = "return redis.call('set', KEYS[1], redis.call('get', KEYS[1]) .. '+more', 'px', 40000)";

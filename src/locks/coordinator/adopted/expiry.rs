@@ -138,7 +138,7 @@ impl Coordinator {
     }
 
     /// Returns the time to allow for a write and its reply: three round trips to a quorum, of which the write may use half.
-    fn margin_ms(&self) -> u64 {
+    pub(super) fn margin_ms(&self) -> u64 {
         let quorum = self.quorum();
         let mut times: Vec<Duration> = self.nodes(quorum).filter_map(|(_, node)| node.round_trip()).collect();
         times.sort_unstable();
@@ -165,7 +165,7 @@ impl Coordinator {
         let window = grant.0.key.round.window;
         if let Some(record) = AdoptedRecord::of_token(grant.token()) {
             let round = WriteRound::Take(Arc::clone(&grant.0.key.round));
-            self.last_writes.insert(grant.resource(), LastWrite { record, window, round }, window.started);
+            self.last_writes.insert(grant.resource(), LastWrite { record, window, round }, self.clock.now());
         }
         self.prolong(AdoptedLock { grant, window, expiry, renewed_on: NodeSet::EMPTY }).await
     }

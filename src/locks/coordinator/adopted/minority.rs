@@ -121,7 +121,7 @@ impl Execution<'_> {
         read: &SingleRound<Records>,
         evaluated: Evaluated,
     ) -> Tried {
-        if !self.is_meant_for(record, &evaluated.change) {
+        if !self.is_meant_for(record, &evaluated.change).await {
             return Err(OUTDATED);
         }
         self.start_by(evaluated.count_change)?;

@@ -3,21 +3,22 @@
 //! A round waits for its quorum for as long as votes count. A command that has had no effect is then retried: a holder's
 //! for as long as its lock can be alive, and any other only through a short stall. The lock may get another holder
 //! meanwhile, so a *delayed* command changes only the grant for which it was meant. A stall of the proxy itself is a
-//! delay too.
+//! delay too, and so is a wait behind a slow command of the same connection.
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::Execution;
-use crate::adopt::{HeldKey, KeyChange};
+use super::{Execution, LastWrite, Served, Unserved};
+use crate::adopt::{HeldKey, KeyChange, LockCode};
 use crate::coordinator::inspect::Records;
 use crate::coordinator::keeping::extend::Widening;
 use crate::coordinator::reporting::no_quorum::Outlook;
-use crate::coordinator::{Coordinator, NoQuorum};
+use crate::coordinator::{ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, ADOPTED_STALL_TIME, RECONNECT_MAX, REPAIR_DELAY};
 use crate::lock::{AdoptedRecord, KeyState, Moment, NodeSet, ReleaseTally, SafetyBounds};
 use crate::primary::{Count, SingleRound};
@@ -40,25 +41,33 @@ impl Answers for ReleaseTally {
 }
 
 /// What a command needs to know if it is delayed.
+#[derive(Clone)]
 pub(super) struct Patience {
-    began: Moment,
+    pub(super) began: Moment,
+    /// Earlier than `began` if the command has waited behind a slow one.
+    arrived: Moment,
     is_delayed: bool,
+    /// Whether this is a release that goes on after its reply.
+    pub(super) is_answered: bool,
     has_read: bool,
     /// The records that the key had before the delay.
     early: Vec<AdoptedRecord>,
+    /// Likewise, of locks that are not adopted ones.
+    early_tokens: Vec<Bytes>,
     /// The ttl that this proxy last gave the lock.
     ttl: Option<Duration>,
 }
 
 impl Patience {
-    pub(super) fn new(began: Moment, last_write: Option<&super::LastWrite>) -> Self {
-        let early = last_write.iter().map(|last| last.record.clone()).collect();
-        Self {
-            began,
-            is_delayed: false,
-            has_read: false,
-            early,
-            ttl: last_write.map(|last| last.window.ttl.as_duration()),
+    pub(super) fn after_reply(&self) -> Self {
+        Self { is_delayed: true, is_answered: true, ..self.clone() }
+    }
+
+    fn note_early(&mut self, value: Bytes) {
+        match AdoptedRecord::parse(&value) {
+            Some(record) if !self.early.contains(&record) => self.early.push(record),
+            None if !self.early_tokens.contains(&value) => self.early_tokens.push(value),
+            _ => {}
         }
     }
 
@@ -69,6 +78,43 @@ impl Patience {
 }
 
 impl Coordinator {
+    /// Also returns this proxy's last write of the lock, unless that may be a later holder's.
+    pub(super) async fn begin_command(
+        &self,
+        code: &LockCode,
+        client: &ClientPresence,
+    ) -> (Patience, Option<LastWrite>) {
+        let began = self.clock.now();
+        let mut last_write = self.last_writes.find_dated(&code.resource, began);
+        if let Some(arrived) = self.arrival_before_stall(client, began)
+            && client.has_left_by_now().await
+        {
+            last_write.take_if(|(last, _)| last.window.started > arrived);
+        }
+
+        let read_at = code.arrived.into_iter().chain(client.last_input()).fold(began, Moment::min);
+        let stalled_until = Moment::from_micros(client.pipeline.stalled_until.load(Ordering::Relaxed));
+        let is_delayed = stalled_until > read_at.after(self.prompt_time());
+        if is_delayed {
+            // An earlier command of the same pipeline may have written the lock.
+            let wrote_at = Moment::from_micros(client.pipeline.wrote_at.load(Ordering::Relaxed));
+            last_write.take_if(|(_, written)| *written > read_at.max(wrote_at));
+        }
+
+        let last_write = last_write.map(|(last, _)| last);
+        let patience = Patience {
+            began,
+            arrived: if is_delayed { read_at } else { began },
+            is_delayed,
+            is_answered: false,
+            has_read: false,
+            early: last_write.iter().map(|last| last.record.clone()).collect(),
+            early_tokens: Vec::new(),
+            ttl: last_write.as_ref().map(|last| last.window.ttl.as_duration()),
+        };
+        (patience, last_write)
+    }
+
     /// Returns how long a request on an adopted lock waits for its vote.
     pub(in crate::coordinator) fn late_timeout(&self) -> Duration {
         self.rules.node_timeout.max(SafetyBounds::ROUND)
@@ -122,10 +168,8 @@ impl Execution<'_> {
         let is_decided = timeout(patience, read.answer(|_| ())).await.is_ok();
         self.note_stall().await;
         if !self.patience.is_delayed {
-            for record in read.with(|records| records.inspect.values()).iter().filter_map(AdoptedRecord::parse) {
-                if !self.patience.early.contains(&record) {
-                    self.patience.early.push(record);
-                }
+            for value in read.with(|records| records.inspect.values()) {
+                self.patience.note_early(value);
             }
         }
         if is_decided || read.with(Answers::answered).len() >= read.quorum.needed() {
@@ -148,6 +192,20 @@ impl Execution<'_> {
         let is_retry = std::mem::replace(&mut self.patience.has_read, true);
         if has_stalled || (has_stepped || is_retry) && self.client.has_left_by_now().await {
             self.patience.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
+        }
+    }
+
+    /// Records what the connection's later commands need to know of this one.
+    pub(super) fn note_end(&self, served: &Result<Served, Unserved>) {
+        let now = self.coordinator.clock.now();
+        let pipeline = &self.client.pipeline;
+        if now.since(self.patience.began) > self.coordinator.prompt_time() {
+            pipeline.stalled_until.store(now.as_micros(), Ordering::Relaxed);
+        }
+        match served {
+            Ok(Served { lock: Some(_), .. }) => pipeline.wrote_at.store(now.as_micros(), Ordering::Relaxed),
+            Ok(_) => {}
+            Err(_) => self.note_failed_take(),
         }
     }
 
@@ -178,7 +236,7 @@ impl Execution<'_> {
             Outlook::Outage if self.patience.is_delayed => Outlook::Stall,
             outlook => outlook,
         };
-        if now.after(pause) >= self.horizon(outlook) {
+        if now.after(pause) >= self.horizon(outlook) || self.try_yield() {
             return false;
         }
         if self.doubt.is_none() {
@@ -213,32 +271,61 @@ impl Execution<'_> {
     }
 
     /// Whether the command may make `change` to the grant of `record`, which must not be a later one than it was meant for.
-    pub(super) fn is_meant_for(&self, record: &AdoptedRecord, change: &KeyChange) -> bool {
-        if !self.patience.is_delayed || self.patience.early.iter().any(|early| early.grant() == record.grant()) {
+    pub(super) async fn is_meant_for(&mut self, record: &AdoptedRecord, change: &KeyChange) -> bool {
+        if !self.patience.is_delayed {
             return true;
         }
+
+        let mut known = self.patience.early.iter().filter(|early| early.grant() == record.grant());
+        if self.patience.is_answered {
+            // The client may since have taken or renewed the lock with the same value.
+            let is_unchanged = known.any(|early| early.version() == record.version());
+            return *change == KeyChange::Release && (is_unchanged || self.is_older(record).await);
+        }
+        if known.next().is_some() {
+            return true;
+        }
+
         let checks_holder = !self.changes(&[record.value(), b"?"].concat());
-        if checks_holder && matches!(change, KeyChange::Renew(_)) {
+        let is_only_match = self.targets().next().is_none() && !self.client.has_left();
+        if checks_holder && (is_only_match || matches!(change, KeyChange::Renew(_))) {
             return true;
         }
-        // A client that has left may have repeated the command elsewhere, and have taken the lock again.
-        self.targets().next().is_none() && !self.client.has_left() && (checks_holder || self.is_recent())
+        self.is_older(record).await
+    }
+
+    /// Whether `record` is known to be older than the command.
+    async fn is_older(&mut self, record: &AdoptedRecord) -> bool {
+        // The command may be older than it seems, and its client may have repeated it elsewhere and locked again.
+        if self.client.has_left() {
+            return false;
+        }
+
+        self.guard = None;
+        let is_older = Box::pin(self.coordinator.was_written_by(&self.code.resource, record, self.arrival())).await;
+        if is_older {
+            self.patience.early.push(record.clone());
+        }
+        is_older
     }
 
     /// Whether the command may delete a lock that is not an adopted one.
-    pub(super) fn is_meant_for_token(&self) -> bool {
-        !self.patience.is_delayed || self.targets().next().is_none() && !self.client.has_left() && self.is_recent()
+    pub(super) fn is_meant_for_token(&self, token: &Bytes) -> bool {
+        !self.patience.is_delayed || self.patience.early_tokens.contains(token)
     }
 
     /// Whether rivals alone could have delayed the command for as long.
     fn is_recent(&self) -> bool {
-        let began = self.patience.began;
-        let arrived = self.coordinator.arrival_before_stall(self.client, began).unwrap_or(began);
-        self.coordinator.clock.now().since(arrived) <= self.coordinator.contention_time()
+        self.coordinator.clock.now().since(self.arrival()) <= self.coordinator.contention_time()
+    }
+
+    fn arrival(&self) -> Moment {
+        let arrived = self.patience.arrived;
+        self.coordinator.arrival_before_stall(self.client, arrived).unwrap_or(arrived)
     }
 
     /// Returns the records from before the delay that the command would change.
-    fn targets(&self) -> impl Iterator<Item = &AdoptedRecord> {
+    pub(super) fn targets(&self) -> impl Iterator<Item = &AdoptedRecord> {
         self.patience.early.iter().filter(|record| self.changes(record.value()))
     }
 
@@ -247,7 +334,7 @@ impl Execution<'_> {
         self.change_of(value) != KeyChange::Nothing
     }
 
-    fn change_of(&self, value: &[u8]) -> KeyChange {
+    pub(super) fn change_of(&self, value: &[u8]) -> KeyChange {
         let on_held = self.evaluate(Some(&HeldKey::by_value(Bytes::copy_from_slice(value), 1)));
         on_held.map_or(KeyChange::Nothing, |evaluated| evaluated.change)
     }

@@ -1,4 +1,4 @@
-//! A bounded cache by lock name, whose entries expire. A missing entry costs only speed.
+//! A bounded cache by lock name, whose entries expire. No lock is less safe for a missing entry.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,8 @@ pub(in crate::coordinator) trait Entry: Clone {
 pub(in crate::coordinator) struct Recent<T>(Mutex<Entries<T>>);
 
 struct Entries<T> {
-    by_name: HashMap<Resource, T>,
+    /// Each with the time of its insertion.
+    by_name: HashMap<Resource, (T, Moment)>,
     next_sweep: Option<Moment>,
 }
 
@@ -31,25 +32,30 @@ impl<T> Default for Recent<T> {
 
 impl<T: Entry> Recent<T> {
     pub(super) fn find(&self, resource: &Resource, now: Moment) -> Option<T> {
-        self.lock().by_name.get(resource).filter(|entry| now < entry.expires()).cloned()
+        self.find_dated(resource, now).map(|(entry, _)| entry)
+    }
+
+    /// Also returns when the entry was inserted.
+    pub(super) fn find_dated(&self, resource: &Resource, now: Moment) -> Option<(T, Moment)> {
+        self.lock().by_name.get(resource).filter(|(entry, _)| now < entry.expires()).cloned()
     }
 
     pub(super) fn insert(&self, resource: &Resource, entry: T, now: Moment) {
         let Entries { by_name, next_sweep } = &mut *self.lock();
         if next_sweep.is_none_or(|due| due <= now) {
-            by_name.retain(|_, entry| now < entry.expires());
+            by_name.retain(|_, (entry, _)| now < entry.expires());
             *next_sweep = Some(now.after(SWEEP_INTERVAL));
         }
         by_name.remove(resource);
         let size = resource.as_bytes().len() + entry.record().as_bytes().len();
         if by_name.len() < ADOPTED_CACHED && size <= ADOPTED_CACHED_BYTES {
-            by_name.insert(resource.clone(), entry);
+            by_name.insert(resource.clone(), (entry, now));
         }
     }
 
     /// Changes the entry if it has the grant and the version of `record`.
     pub(super) fn update(&self, resource: &Resource, record: &AdoptedRecord, change: impl FnOnce(&mut T)) {
-        if let Some(entry) = self.lock().by_name.get_mut(resource)
+        if let Some((entry, _)) = self.lock().by_name.get_mut(resource)
             && entry.record().version_id() == record.version_id()
         {
             change(entry);
@@ -59,8 +65,8 @@ impl<T: Entry> Recent<T> {
     /// Removes the entry if it has the grant of `record`.
     pub(super) fn remove(&self, resource: &Resource, record: &AdoptedRecord) -> Option<T> {
         let by_name = &mut self.lock().by_name;
-        by_name.get(resource).filter(|entry| entry.record().grant() == record.grant())?;
-        by_name.remove(resource)
+        by_name.get(resource).filter(|(entry, _)| entry.record().grant() == record.grant())?;
+        by_name.remove(resource).map(|(entry, _)| entry)
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries<T>> {

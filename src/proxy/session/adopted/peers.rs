@@ -104,7 +104,7 @@ impl Peers {
     /// Exchanges messages for as long as the proxy runs.
     pub(crate) async fn run(self: Arc<Self>) {
         let (sender, mut inbox) = mpsc::channel(PEERS);
-        self.coordinator.hear_proxies(sender);
+        self.coordinator.forward_messages(sender);
         let mut kind = "call";
         loop {
             if self.is_involved() {

@@ -1,0 +1,131 @@
+//! Finds out whether a lock is older than a delayed command, by asking the proxy that wrote it.
+//!
+//! A record does not show its age, and a bare `DEL` does not show its holder. But a holder's command arrives after its
+//! lock was written and, if it is in time, before the next one is. No clocks are compared.
+//!
+//! | message | meaning |
+//! |---|---|
+//! | `age? <ID> <time> <version> <lock>` | Asks who wrote the version with this hash. The time is the asker's |
+//! | `age <ID> <time> <microseconds>` | The writer's answer |
+
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dashmap::DashMap;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use xxhash_rust::xxh64::xxh64;
+
+use crate::coordinator::Coordinator;
+use crate::coordinator::acquire::hints::HashCache;
+use crate::limits::{ADOPTED_CACHED_BYTES, ADOPTION_MESSAGES, RECONNECT_MAX};
+use crate::lock::{AdoptedRecord, Moment, Resource};
+
+#[derive(Default)]
+pub(in crate::coordinator) struct AgeQueries {
+    count: AtomicU64,
+    open: DashMap<u64, mpsc::Sender<Answer>>,
+    /// Each question arrives through every primary.
+    answered: HashCache,
+    /// Where all other messages go, with their senders.
+    others: OnceLock<mpsc::Sender<(u64, Bytes)>>,
+}
+
+/// The version had this `age` at some time between the other two.
+struct Answer {
+    asked: Moment,
+    received: Moment,
+    age: Duration,
+}
+
+impl Coordinator {
+    /// Returns whether the version of `record` is known to have been written by the time that a command `arrived`.
+    pub(super) async fn was_written_by(&self, resource: &Resource, record: &AdoptedRecord, arrived: Moment) -> bool {
+        // Records outlive their ttl by at least this much, which leaves time for an answer to travel.
+        let limit = arrived.after(Duration::from_millis(self.margin_ms() / 2));
+        let version = hash_version(record);
+        if let Some(written) = self.written_at(resource, version) {
+            return written <= limit;
+        }
+
+        let queries = &self.age_queries;
+        let id = self.rules.sender.wrapping_add(queries.count.fetch_add(1, Ordering::Relaxed));
+        let (sender, mut answers) = mpsc::channel(1);
+        queries.open.insert(id, sender);
+        let mut verdict = pin!(async {
+            while let Some(Answer { asked, received, age }) = answers.recv().await {
+                if received <= limit.after(age) {
+                    return true;
+                }
+                if asked > limit.after(age) {
+                    break;
+                }
+            }
+            false
+        });
+
+        // After a stall, either proxy may have to subscribe again.
+        let give_up = self.clock.now().after(self.contention_time());
+        let mut is_older = None;
+        while is_older.is_none() && self.clock.now() < give_up {
+            let question = format!("age? {id} {} {version} ", self.clock.now().as_micros());
+            self.tell_proxies([question.as_bytes(), resource.as_bytes()].concat().into());
+            is_older = timeout(RECONNECT_MAX, &mut verdict).await.ok();
+        }
+        queries.open.remove(&id);
+        is_older == Some(true)
+    }
+
+    /// Passes the other proxies' messages that the engine does not handle to `inbox`, unless it is full.
+    pub fn forward_messages(&self, inbox: mpsc::Sender<(u64, Bytes)>) {
+        self.age_queries.others.get_or_init(|| inbox);
+    }
+
+    /// Never returns.
+    pub(in crate::coordinator) async fn answer_proxies(&self) {
+        let (sender, mut inbox) = mpsc::channel(ADOPTION_MESSAGES);
+        self.hear_proxies(sender);
+        while let Some((sender, message)) = inbox.recv().await {
+            if message.starts_with(b"age") {
+                self.receive_age(&message);
+            } else if let Some(others) = self.age_queries.others.get() {
+                let _ = others.try_send((sender, message));
+            }
+        }
+    }
+
+    /// Returns `None` if the message is malformed, or concerns other proxies.
+    fn receive_age(&self, message: &[u8]) -> Option<()> {
+        let mut words = message.splitn(5, |byte| *byte == b' ');
+        let kind = words.next()?;
+        let mut number = || str::from_utf8(words.next()?).ok()?.parse::<u64>().ok();
+        let [id, asked, content] = [number()?, number()?, number()?];
+        let now = self.clock.now();
+        if kind == b"age" {
+            let answer =
+                Answer { asked: Moment::from_micros(asked), received: now, age: Duration::from_micros(content) };
+            return self.age_queries.open.get(&id)?.try_send(answer).ok();
+        }
+
+        let resource = Resource::new(words.next()?, ADOPTED_CACHED_BYTES).ok()?;
+        let age = now.since(self.written_at(&resource, content)?);
+        let question = xxh64(message, 0);
+        if !self.age_queries.answered.contains(question) {
+            self.age_queries.answered.insert(question);
+            self.tell_proxies(format!("age {id} {asked} {}", age.as_micros()).into());
+        }
+        Some(())
+    }
+
+    fn written_at(&self, resource: &Resource, version: u64) -> Option<Moment> {
+        let (last, written) = self.last_writes.find_dated(resource, self.clock.now())?;
+        (hash_version(&last.record) == version).then_some(written)
+    }
+}
+
+fn hash_version(record: &AdoptedRecord) -> u64 {
+    xxh64(&record.version_id(), 0)
+}
