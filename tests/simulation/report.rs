@@ -8,8 +8,8 @@ use crate::oracles::Violation;
 use crate::schedule::{Event, Ms, Schedule, Setup};
 use crate::world::{Settings, run};
 
-/// Shrinking stops after so many runs.
-const RUNS: usize = 400;
+/// Shrinking stops after so many runs, or `REDLOCK_SHRINK`.
+const RUNS: u64 = 400;
 /// Schedules with more events are workloads, which take long to run.
 const EVENTS: usize = 300;
 
@@ -45,7 +45,7 @@ const PLAINER_CLIENTS: &[fn(&mut Client)] = &[
 struct Shrinker {
     schedule: Schedule,
     violation: Violation,
-    runs: usize,
+    runs_left: u64,
 }
 
 impl Shrinker {
@@ -53,10 +53,10 @@ impl Shrinker {
     fn attempt(&mut self, change: impl FnOnce(&mut Schedule)) -> bool {
         let mut smaller = self.schedule.clone();
         change(&mut smaller);
-        if self.runs == RUNS || smaller.to_string() == self.schedule.to_string() {
+        if self.runs_left == 0 || smaller.to_string() == self.schedule.to_string() {
             return false;
         }
-        self.runs += 1;
+        self.runs_left -= 1;
         let found = run(&smaller).verdict.violations.into_iter().find(|it| it.oracle == self.violation.oracle);
         found.map(|violation| (self.schedule, self.violation) = (smaller, violation)).is_some()
     }
@@ -67,8 +67,7 @@ impl Shrinker {
             it.length = it.length.min(at + 1);
             it.events.retain(|(time, _)| *time <= at);
         });
-        let is_bystander =
-            |event: &Event| matches!(event, Event::Run(it) if lock.is_none_or(|lock| !it.locks().contains(&lock)));
+        let is_bystander = |event: &Event| matches!(event, Event::Run(it) if lock.is_none_or(|lock| it.spread == 0 && !it.locks().contains(&lock)));
         self.attempt(|it| it.events.retain(|(_, event)| !is_bystander(event)));
         for size in [4, 1] {
             for first in (0..self.schedule.events.len()).step_by(size).rev() {
@@ -80,7 +79,8 @@ impl Shrinker {
 
 /// Returns a smaller schedule with the same kind of violation, and that violation.
 pub(crate) fn shrink(schedule: &Schedule, violation: &Violation) -> (Schedule, Violation) {
-    let mut shrinker = Shrinker { schedule: schedule.clone(), violation: violation.clone(), runs: 0 };
+    let runs_left = support::from_environment("REDLOCK_SHRINK").unwrap_or(RUNS);
+    let mut shrinker = Shrinker { schedule: schedule.clone(), violation: violation.clone(), runs_left };
     if schedule.events.len() <= EVENTS {
         shrinker.drop_events();
         for simplify in PLAINER_SETUPS {

@@ -146,9 +146,9 @@ impl PermitsSeen {
         self.holders(number).filter(Option::is_none).count() >= quorum.needed()
     }
 
-    /// Returns the number of permits that no holder has on a quorum.
-    pub fn unheld(&self, quorum: Quorum) -> usize {
-        self.numbers().count() - self.held(quorum).len()
+    /// Returns the number of permits that a quorum has reported free.
+    pub fn free(&self, quorum: Quorum) -> usize {
+        self.numbers().filter(|number| self.is_free(*number, quorum)).count()
     }
 
     /// Returns whether at least half of the permits that were read will still be free after one more is acquired. A

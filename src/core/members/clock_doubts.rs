@@ -77,6 +77,13 @@ impl Membership {
         clock.doubt.take_if(|_| is_trusted && !delays_grants);
 
         let Some(StepReport { span, is_refuted, .. }) = report else { return };
+        if is_refuted {
+            clock.refuted = Some(span);
+        } else if clock.refuted.is_some_and(|refuted| refuted.union(span) == refuted) {
+            clock.to_refute = Some(span);
+            self.has_changed = true;
+        }
+
         match &mut clock.doubt {
             Some(doubt) if is_refuted && span.union(doubt.span) == span => {
                 doubt.is_refuted = true;

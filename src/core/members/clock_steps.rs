@@ -38,6 +38,8 @@ pub(super) struct KnownClock {
     pub(super) doubt: Option<Doubt>,
     /// The span of another proxy's report that this one has yet to mark as refuted.
     pub(super) to_refute: Option<StepSpan>,
+    /// The last span that was read as refuted. An older snapshot can bring its report back.
+    pub(super) refuted: Option<StepSpan>,
 }
 
 /// A step by which grants are held back.
@@ -74,6 +76,7 @@ impl KnownClock {
             witnessed: None,
             doubt: None,
             to_refute: None,
+            refuted: None,
         }
     }
 

@@ -7,6 +7,7 @@
 pub(super) mod contest;
 pub(super) mod hints;
 pub(super) mod permits;
+mod recount;
 pub(super) mod round;
 
 use std::fmt;
@@ -211,7 +212,12 @@ impl Coordinator {
     /// Waits for the attempt's outcome. Unless the lock is granted, the attempt's records are deleted from the
     /// primaries.
     pub(super) async fn decide(&self, mut attempt: Attempt, client: &ClientPresence) -> Decided {
-        let (key, verdict) = self.drive(&attempt, client).await;
+        let (mut key, mut verdict) = self.drive(&attempt, client).await;
+        if verdict != AcquireVerdict::Granted && key.round.needs_recount() {
+            Box::pin(attempt.recount()).await;
+            (key, verdict) = self.drive(&attempt, client).await;
+        }
+
         let decided = match verdict {
             AcquireVerdict::Granted => {
                 self.log_attempt(attempt.keys(), &attempt.token, verdict);

@@ -167,7 +167,7 @@ impl Coordinator {
                 return Ok(Some((own, seen)));
             }
             if reserved > 0 {
-                free += seen.unheld(quorum);
+                free += seen.free(quorum);
                 if free <= reserved {
                     continue;
                 }

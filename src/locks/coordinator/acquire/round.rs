@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::hints::Hints;
 use crate::clock::Clock;
 use crate::coordinator::keeping::repair::{Origin, Repairable};
+use crate::coordinator::reporting::no_quorum::is_transient;
 use crate::limits::ROUND_MAX_DURATION;
 use crate::lock::{
     AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Drift, Fence, FenceNumber, FenceStep, Forecast, Holder,
@@ -220,6 +221,26 @@ impl AcquireRound {
     /// have seen the lock held.
     pub(crate) fn was_won(&self) -> bool {
         self.state.with(|state| state.core.granted().len() >= state.needed)
+    }
+
+    /// Whether a quorum may have stored the token, but a change of the members has voided votes.
+    pub(crate) fn needs_recount(&self) -> bool {
+        self.state.with(|state| {
+            let has_failed = matches!(state.verdict, Some(AcquireVerdict::NoQuorum | AcquireVerdict::Split));
+            let is_voided = state.reasons.as_deref().is_some_and(is_transient);
+            has_failed && is_voided && state.sent.without(state.core.never_set()).len() >= state.needed
+        })
+    }
+
+    /// Returns a round for the same attempt that `granted` have won. Any member may have its token.
+    pub(super) fn recounted(&self, quorum: Quorum, granted: NodeSet, number: FenceNumber) -> Arc<Self> {
+        let fence = self.state.with(|state| state.fence.is_some()).then(|| Fence::new(quorum, number));
+        let round = Self::new(quorum, None, fence, self.window, self.clock, false);
+        for node in quorum.nodes().filter(|node| round.may_send(*node)) {
+            let vote = if granted.contains(node) { AcquireVote::Granted } else { AcquireVote::Silent };
+            round.count(node, None, |core| core.handle_vote(node, vote));
+        }
+        round
     }
 
     /// Returns the primaries that have stored the token so far.

@@ -263,8 +263,14 @@ impl Coordinator {
         if (!is_first && client.has_left()) || self.is_past(*start_by) {
             return Attempted::Void;
         }
-        let attempt = start();
-        let (key, verdict) = self.without_minority(&attempt, self.drive(&attempt, client)).await;
+
+        let mut attempt = start();
+        let (mut key, mut verdict) = self.without_minority(&attempt, self.drive(&attempt, client)).await;
+        if verdict != AcquireVerdict::Granted && key.round.needs_recount() {
+            Box::pin(attempt.recount()).await;
+            (key, verdict) = self.drive(&attempt, client).await;
+        }
+
         self.log_attempt([key], &attempt.token, verdict);
         let reason = match verdict {
             AcquireVerdict::Granted => return Attempted::Decided(Decided::Granted(attempt)),

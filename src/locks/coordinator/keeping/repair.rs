@@ -191,7 +191,7 @@ impl Repairable {
         round.with(RepairTally::clone)
     }
 
-    pub(super) fn read(&self) -> Arc<SingleRound<RepairTally>> {
+    pub(crate) fn read(&self) -> Arc<SingleRound<RepairTally>> {
         self.submit(NodeSet::ALL, &self.token, RepairStep::Read, 0)
     }
 

@@ -14,7 +14,7 @@ use super::repair::Repairable;
 use crate::coordinator::Coordinator;
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds};
+use crate::lock::{DeleteReason, Moment, Quorum, RepairTally, SafetyBounds};
 use crate::log::text;
 use crate::set::Primaries;
 use crate::set::health::{Cause, Obstacle};
@@ -26,15 +26,8 @@ const PAUSE: Duration = REPAIR_DELAY.saturating_mul(3);
 /// A lock that is on some members only.
 struct Uneven {
     lock: Repairable,
-    absence: Option<Absence>,
-}
-
-/// The members that have lacked a record in every read, since the end of the first.
-#[derive(Clone, Copy)]
-struct Absence {
-    quorum: Quorum,
-    nodes: NodeSet,
-    since: Moment,
+    /// Since when it has been too rare to be held, and in which view.
+    stray_since: Option<(Moment, Quorum)>,
 }
 
 impl Coordinator {
@@ -43,7 +36,7 @@ impl Coordinator {
         let obstacles = primaries.rehearse().await;
         let uneven = |(resource, token)| Uneven {
             lock: Repairable { coordinator: Arc::clone(self), resource, token },
-            absence: None,
+            stray_since: None,
         };
         let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(uneven).collect();
         if locks.is_empty() || obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes) {
@@ -61,7 +54,7 @@ impl Coordinator {
         }
 
         let mut obstacles = primaries.judge(false).obstacles;
-        locks.retain(|uneven| uneven.absence.is_none());
+
         if !locks.is_empty() {
             obstacles.push(report(&locks));
         }
@@ -86,7 +79,7 @@ impl Uneven {
             return self.check_stray(&found, read.quorum, asked);
         }
 
-        self.absence = None;
+        self.stray_since = None;
         if found.held_for().is_some() {
             self.lock.clone().repair(found.vacant(), None);
         } else {
@@ -95,17 +88,16 @@ impl Uneven {
         Some(self)
     }
 
-    /// A holder's granters keep its record, and every quorum has one of them. So no client relies on a record that the
-    /// same quorum lacks for longer than any attempt lasts.
+    /// A holder's granters keep its record, and every quorum has one of them. So no client relies on a record that a
+    /// quorum lacks after its attempt must have ended.
     fn check_stray(mut self, found: &RepairTally, quorum: Quorum, asked: Moment) -> Option<Self> {
         let Repairable { coordinator, resource, token } = &self.lock;
-        let absence =
-            self.absence.get_or_insert(Absence { quorum, nodes: NodeSet::ALL, since: coordinator.clock.now() });
-        absence.nodes = absence.nodes.intersection(found.lacking());
-        if absence.quorum != quorum || absence.nodes.len() < quorum.needed() {
-            return None;
-        }
-        if asked.since(absence.since) <= coordinator.rules.bounds().outlast(SafetyBounds::ROUND) {
+        self.stray_since.take_if(|(_, view)| *view != quorum);
+        let (since, _) = *self.stray_since.get_or_insert((coordinator.clock.now(), quorum));
+
+        // A member that has another token of its owner does not count as lacking it, so this may take several reads.
+        let has_attempt_ended = asked.since(since) > coordinator.rules.bounds().outlast(SafetyBounds::ROUND);
+        if !has_attempt_ended || found.lacking().len() < quorum.needed() {
             return Some(self);
         }
 

@@ -68,7 +68,7 @@ impl Outlook {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoQuorum {
     line: String,
-    /// Whether the failure is transient because a membership change is in progress.
+    /// Whether the failure is transient, as while a membership change is in progress.
     is_transient: bool,
     /// Whether the command was rejected before anything was sent, because the primaries were overloaded.
     is_busy: bool,
@@ -150,7 +150,7 @@ impl fmt::Display for NoQuorum {
 }
 
 /// Returns whether some primary's vote did not count because a membership change is in progress.
-fn is_transient(no_votes: &NoVoteReasons) -> bool {
+pub(crate) fn is_transient(no_votes: &NoVoteReasons) -> bool {
     no_votes
         .iter()
         .flatten()
@@ -196,7 +196,12 @@ impl Coordinator {
                     shortfall = Shortfall::Number;
                     reasons.push(("the fencing number".to_owned(), "was not accepted by a quorum".to_owned()));
                 }
-                self.shortfall(answered, shortfall, &reasons).caused_by(&no_votes, self.quorum())
+
+                // A granter has failed before it accepted the number. The next attempt can do without it.
+                let failed = no_votes.iter().flatten().count();
+                let mut reason = self.shortfall(answered, shortfall, &reasons).caused_by(&no_votes, self.quorum());
+                reason.is_transient |= round.lacks_number() && (1..round.quorum.blocking()).contains(&failed);
+                reason
             }
         }
     }
