@@ -94,9 +94,21 @@ pub const RENEWAL_GAP: Duration = Duration::from_millis(100);
 pub const FEWEST_RENEWALS: usize = 64;
 /// The time over which the load of renewals is averaged.
 pub const RENEWAL_LOAD_WINDOW: Duration = Duration::from_secs(1);
-/// How often the proxy with a lock's first waiter repeats its notice.
+/// Initial backoff before the first waiter in a lock's queue tries again, even if no release was announced. It doubles
+/// after each attempt, with jitter.
+pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(100);
+/// Maximum backoff between two attempts of the head of a wait queue.
+pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of locks for which a proxy remembers that another proxy waits.
+pub const REMOTE_WAITER_LOCKS: usize = 65_536;
+/// For one lock, the maximum number of other proxies that this proxy remembers as having a client that waits for
+/// exclusive access and is blocked by shared holders.
+pub const REMOTE_WRITERS: usize = 64;
+/// After this many grants in a row, a queue may pause for waiters that take no part in it.
+pub const CONSECUTIVE_GRANTS: u32 = 16;
+/// The longest silence of the proxy with a lock's first waiter.
 pub const QUEUE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the proxies further back repeat theirs.
+/// How often an unchanged notice is repeated.
 pub const QUEUE_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// For how long after another proxy has had waiters for a lock its releases are still published.
 pub const REMOTE_WAITER_TTL: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@
 //! it.
 //!
 //! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join its
-//! queue, which spans all proxies, and only its head makes attempts (`waiting`). `keeping` keeps held locks alive.
+//! queue, which spans all proxies (`waiting`). `keeping` keeps held locks alive.
 
 mod acquire;
 mod admission;
@@ -53,13 +53,14 @@ pub use self::reporting::no_quorum::NoQuorum;
 use self::reporting::owned::OwnedGrants;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
 use self::stalls::Stalls;
-pub use self::waiting::order::{HeldBy, QueueLimits, SeenHolder};
 use self::waiting::queues::WaitQueues;
 use self::waiting::writer_sign::WriterSigns;
 use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::limits::{ATTEMPTS_DEFAULT, QUEUES_SCANNED};
+use crate::lock::queue::Summary;
+pub use crate::lock::queue::{HeldBy, QueueLimits, SeenHolder};
 use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
 use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
 use crate::settings::{LockLimits, SessionConfig};
@@ -250,7 +251,7 @@ pub struct Rules {
 impl Rules {
     /// Whether a split vote is refused after `attempts`, instead of being settled.
     fn limits_attempts(&self) -> bool {
-        u64::from(self.attempts) != ATTEMPTS_DEFAULT
+        u64::from(self.attempts) < ATTEMPTS_DEFAULT
     }
 
     fn bounds(&self) -> SafetyBounds {
@@ -324,7 +325,8 @@ impl Coordinator {
     /// Updates the limits on waiters and session locks. Existing waiters and locks are not affected.
     pub fn set_limits(&self, limits: impl Into<LockLimits>) {
         let limits = limits.into();
-        self.queues.set_limits(QueueLimits { waiters: limits.waiters, waiters_per_key: limits.waiters_per_key });
+        let waiters = QueueLimits { waiters: limits.waiters, waiters_per_key: limits.waiters_per_key };
+        self.queues.change(|queues| queues.set_limits(waiters));
         self.session_limits.max.store(limits.session_locks, Ordering::Relaxed);
         self.session_limits.max_per_connection.store(limits.session_locks_per_connection, Ordering::Relaxed);
     }
@@ -357,8 +359,14 @@ impl Coordinator {
     /// Returns up to `max` locks with the longest wait queues, longest first. If there are very many
     /// queues only some are examined, because the scan holds the mutex that all waiters need.
     pub fn longest_queues(&self, max: usize) -> Vec<QueueSummary> {
-        let mut queues = self.queues.longest(max, QUEUES_SCANNED);
-        queues.sort_unstable_by(|one, other| (other.waiters, &one.resource).cmp(&(one.waiters, &other.resource)));
+        let lines = self.queues.read(|queues| queues.longest(max, QUEUES_SCANNED));
+        let summary = |it: Summary| QueueSummary {
+            resource: it.name.resource,
+            waiters: it.waiters,
+            holder: it.holder,
+            client: None,
+        };
+        let mut queues: Vec<_> = lines.into_iter().map(summary).collect();
         for QueueSummary { resource, holder, client, .. } in &mut queues {
             let Some(SeenHolder { by: HeldBy::Record(record), since, is_exact }) = holder else { continue };
             if let Some(granted_at) = self.stats().and_then(|stats| stats.granted_at(resource, record)) {

@@ -192,11 +192,6 @@ pub const STALLED_SILENCE: Duration = Duration::from_millis(25);
 
 /// How long a command is retried instead of failing while the membership is changing. Long enough for a busy machine.
 pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);
-/// Initial backoff before the first waiter in a lock's queue tries again, even if no release was announced. It doubles
-/// after each attempt, with jitter.
-pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(100);
-/// Maximum backoff between two attempts of the head of a wait queue.
-pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(1);
 /// How long rivals may keep a request without WAIT undecided.
 pub const RACE_MAX_DURATION: Duration = Duration::from_secs(5);
 /// The default of `attempts`, which stands for no limit: a race is settled, however many attempts that takes.
@@ -235,13 +230,6 @@ pub const REJECTIONS_PER_YIELD: usize = 16;
 /// The longest time by which a repeated `NOQUORUM busy` reply is delayed in favor of other work. It also bounds the
 /// number of delayed replies if clients give up and reconnect.
 pub const REJECTION_MAX_DELAY: Duration = Duration::from_secs(5);
-/// Maximum number of locks for which a proxy remembers that another proxy waits.
-pub const REMOTE_WAITER_LOCKS: usize = 65_536;
-/// For one lock, the maximum number of other proxies that this proxy remembers as having a client that waits for
-/// exclusive access and is blocked by shared holders.
-pub const REMOTE_WRITERS: usize = 64;
-/// After this many grants in a row, a queue may pause for waiters that take no part in it.
-pub const CONSECUTIVE_GRANTS: u32 = 16;
 
 /// Initial backoff before the proxy reconnects to a primary. It doubles after each failure, with jitter.
 pub const RECONNECT_FIRST: Duration = Duration::from_millis(50);

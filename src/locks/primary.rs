@@ -52,6 +52,11 @@ pub trait LockNode: Send + Sync + 'static {
     /// The name by which all proxies know this member.
     fn name(&self) -> &str;
 
+    /// A hash of the set's name and database, which tells it from other sets on this server.
+    fn set_id(&self) -> u32 {
+        0
+    }
+
     /// The usual round trip; `None` while the primary does not vote.
     fn round_trip(&self) -> Option<Duration>;
 

@@ -17,6 +17,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::task::JoinSet;
+use xxhash_rust::xxh64::xxh64;
 
 pub use self::apply::Applied;
 pub use self::checks::health;
@@ -308,6 +309,7 @@ fn settings(
         locator: Arc::new(Locator::new(primary, config)),
         addresses: Arc::clone(&addresses),
         keys: Arc::new(OwnKeys::new(&config.key_prefix, primary.slot())),
+        set_id: (xxh64(config.set_name.as_bytes(), primary.database().into()) >> 32) as u32,
         connect_timeout: config.connect_timeout,
         silence_timeout: config.silence_timeout,
         probe_interval: config.probe_interval,
@@ -451,6 +453,10 @@ impl LockNode for Primary {
 
     fn name(&self) -> &str {
         self.settings.locator.address.name().unwrap_or(self.address())
+    }
+
+    fn set_id(&self) -> u32 {
+        self.settings.set_id
     }
 
     fn round_trip(&self) -> Option<Duration> {

@@ -13,6 +13,7 @@ mod state;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::FutureExt;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
@@ -28,7 +29,9 @@ use tokio::time::{sleep, timeout};
 
 use self::history::{History, Observation};
 use self::metrics::Metrics;
-use crate::limits::{ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL};
+use crate::limits::{
+    ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL, SHOWN_QUEUES,
+};
 use crate::lock::Moment;
 use crate::net::{Listener, Socket};
 use crate::primary::PrimaryState;
@@ -102,10 +105,7 @@ impl Admin {
 
     /// Serves the requests on one connection.
     async fn serve_connection(self: Arc<Self>, socket: Socket) {
-        let answer = service_fn(|request| {
-            let answer = self.answer(&request);
-            async move { Ok::<_, Infallible>(answer) }
-        });
+        let answer = service_fn(|request| self.answer(request).map(Ok::<_, Infallible>));
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(ADMIN_HEADER_TIME);
         if let Err(error) = http.serve_connection(TokioIo::new(socket), answer).await {
@@ -117,7 +117,7 @@ impl Admin {
 type HttpResponse = Response<Full<Bytes>>;
 
 impl Admin {
-    fn answer(&self, request: &Request<Incoming>) -> HttpResponse {
+    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
         if request.method() != Method::GET && request.method() != Method::HEAD {
             let mut answer = answer(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -144,6 +144,7 @@ impl Admin {
                 }
             },
             "/state" => {
+                self.service.coordinator.find_holders(SHOWN_QUEUES).await;
                 let reason = self.why_not_ready(now);
                 let state = state::state(&self.service, &self.history(), reason.as_deref());
                 answer(StatusCode::OK, "application/json", state.to_string())

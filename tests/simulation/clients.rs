@@ -38,6 +38,10 @@ pub(crate) struct Client {
     /// 0 for the longest.
     pub(crate) ttl: Ms,
     pub(crate) wait: Ms,
+    /// Whether it repeats a `WAIT` that has timed out, as the packages do.
+    pub(crate) waits_again: bool,
+    /// While it holds its lock, it also takes the one that is so many after its last.
+    pub(crate) nested: usize,
     /// When it gives up on a reply. It then retries if it has an owner, and reads an adopted lock with `GET`.
     pub(crate) patience: Option<Ms>,
     /// The time between a grant and the writing of its reply.
@@ -52,6 +56,8 @@ pub(crate) struct Client {
     pub(crate) pause: (Ms, Ms),
     /// What it adds to `lock` for each repetition.
     pub(crate) stride: usize,
+    /// Each repetition adds a random number up to this to its first `lock`.
+    pub(crate) spread: usize,
     /// Each pause ends at a multiple of this, so that rivals race.
     pub(crate) beat: Ms,
     /// Whether all its adopted locks have one value, such as its host's name.
@@ -152,8 +158,17 @@ fn connect(number: usize) -> Option<Proxy> {
 
 impl Actor {
     async fn live(mut self) {
+        let first = self.client.lock;
         for left in (0..=self.client.repeats).rev() {
+            if self.client.spread > 0 {
+                self.client.lock = first + self.random.below(self.client.spread + 1);
+// As in the packages, each acquisition has an owner of its own.
+self.client.owner = self.client.owner.map(|owner| owner + 1_000);
+            }
             if let Some(held) = self.take().await {
+                if self.client.nested > 0 {
+                    self.use_inner_lock().await;
+                }
                 self.hold(held).await;
             } else if left > 0 {
                 // A refusal may take no time.
@@ -171,6 +186,15 @@ impl Actor {
                 return;
             }
         }
+    }
+
+    async fn use_inner_lock(&mut self) {
+        let outer = self.client;
+        self.client = Client { lock: outer.locks().end - 1 + outer.nested, more_locks: 0, waits_again: false, ..outer };
+        if let Some(held) = self.take().await {
+            self.hold(held).await;
+        }
+        self.client = outer;
     }
 
     fn proxy(&mut self) -> Option<Proxy> {
@@ -222,6 +246,10 @@ impl Actor {
             };
             self.sessions.extend(held.as_ref().and_then(|held| held.session.clone()));
             let reply = with(|world| world.ledger.requests[attempt.request].reply.clone());
+            if reply == Reply::Null && self.client.waits_again && !is_over() {
+                sleep(1).await;
+                continue;
+            }
             let is_answered = matches!(reply, Reply::Granted(_) | Reply::Null | Reply::Error(_));
             if held.is_some() || is_answered || self.client.owner.is_none() {
                 return held;

@@ -2,6 +2,7 @@
 //! guarantees require. Every oracle judges them too.
 
 mod adopted;
+mod applications;
 mod contention;
 mod keeping;
 mod members;
@@ -31,6 +32,8 @@ pub(crate) const ONCE: Client = Client {
     owner: None,
     ttl: 0,
     wait: 0,
+    waits_again: false,
+    nested: 0,
     patience: None,
     reply_delay: 0,
     renewal: Renewal::Never,
@@ -40,6 +43,7 @@ pub(crate) const ONCE: Client = Client {
     repeats: 0,
     pause: (0, 0),
     stride: 0,
+    spread: 0,
     beat: 0,
     reuses_value: false,
 };

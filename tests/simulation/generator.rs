@@ -3,6 +3,7 @@
 //! Each world draws only a few of the settings, kinds of lock and troubles, independently of each other (swarm testing:
 //! Groce et al., ISSTA 2012). With all of them at once, no lock would live long enough for a deep fault.
 
+mod bank;
 mod deployment;
 mod routine;
 mod troubles;
@@ -43,6 +44,7 @@ pub(crate) fn generate(seed: u64) -> Schedule {
     }
     let times: Vec<Ms> = events.iter().map(|(at, _)| *at).collect();
     events.extend(clients(&setup, &times, random));
+    events.extend(bank::clients(&setup));
     events.sort_by_key(|(at, _)| *at);
     Schedule { setup, events, length }
 }

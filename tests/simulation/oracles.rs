@@ -11,6 +11,7 @@ mod finality;
 mod keeping;
 mod ledger;
 mod pauses;
+mod promptness;
 mod records;
 mod recovery;
 mod routine;
@@ -48,6 +49,8 @@ pub(crate) enum Oracle {
     Pauses,
     TrueNull,
     Order,
+    /// A request does not wait while its lock is free for it, and no conflicting waiter has its turn.
+    Promptness,
     /// A `WAIT` ends on time.
     Deadline,
     /// A failed attempt or a released lock leaves no record.

@@ -20,6 +20,7 @@ const ENOUGH: &[(&str, u64)] = &[
     ("releases", 25_000),
     ("true nulls", 12_000),
     ("grants in order", 6_000),
+    ("waits with a reason", 2_000),
     ("fencing tokens compared", 3_000),
     ("readers side by side", 3_000),
     ("grants to programs", 500),

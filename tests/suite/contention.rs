@@ -1,5 +1,6 @@
 //! Contention between proxies at different sites, with default settings.
 
+mod conflicts;
 mod order;
 mod progress;
 mod races;

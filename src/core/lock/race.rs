@@ -14,17 +14,33 @@ use super::tally::{NodeId, Quorum};
 use super::time::Moment;
 use crate::limits::{PRIMARIES, PROMPT_REPLY};
 
-/// The resolution of timers.
+/// The resolution of timers, and so the shortest pace: a pause below it would last as long.
 const TICK: Duration = Duration::from_millis(1);
-/// The pause between reads doubles up to this, or one round trip.
+/// The pause between reads doubles up to this, or one round trip. It bounds how late a loser learns of the winner, and
+/// keeps the reads to about ten until a record is lasting.
 const READ_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// An RMLOCK that fails on one key withdraws from the others within this time and three round trips.
+/// The usual round trip lags behind the end of a slow period. So the pace is at most this much above twice the last
+/// round's time, which still covers a distant member for which that round did not wait.
+const PACE_MARGIN: Duration = Duration::from_millis(60);
+/// An RMLOCK that fails on one key withdraws from the others within this time, which allows for a busy machine, and three
+/// round trips: one for its votes, one for its deletes, and one because its proxy may be further away than this one.
 const WITHDRAWAL: Duration = Duration::from_millis(100);
 /// This many RMLOCKs in a row count as holders, although none has lasted. Otherwise short holds would keep
 /// a request undecided. They cannot all be retries, because a refused request reads first.
 const UNPROVEN_HOLDERS: u8 = 8;
-/// At a distance, so many would take seconds to see. Two suffice after this time.
+/// At a distance, so many would take seconds to see. Two suffice after this time, which is half of what a reply may be late.
 const UNPROVEN_TIME: Duration = Duration::from_millis(1_500);
+
+/// Backoffs are counted in these parts of a round trip.
+const PARTS: u32 = 256;
+/// The favourite waits for the other contenders' withdrawals, which were sent at about the same time as its own.
+const FAVOURITES_DELAY: u32 = PARTS / 4;
+/// The others leave it three round trips: for the withdrawals, for its attempt, and for the read that shows its record.
+const HEAD_START: u32 = 3 * PARTS;
+/// They then spread over four round trips, since attempts within one collide. That doubles with each split, three times,
+/// which at 60 ms still lets several attempts fit into a race's 5 s.
+const FIRST_SPREAD: u32 = 4;
+const DOUBLINGS: u32 = 3;
 
 /// What a round found under one key on one primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +96,7 @@ pub struct Race {
     /// The number of rounds that have shown a new rival on a quorum of some key.
     holders: u8,
     first_holder_at: Option<Moment>,
-    /// The time of the last split, and the backoff in 256ths of a round trip. It is not a duration, because one slow
+    /// The time of the last split, and the backoff in [`PARTS`]. It is not a duration, because one slow
     /// round on a busy machine would make that far too long.
     backoff: Option<(Moment, u32)>,
 }
@@ -100,15 +116,17 @@ impl Race {
             (self.splits, self.times_favourite) = (0, 0);
             return RaceStep::Refuse;
         }
-        let up_to = |round_trips: u32| u32::try_from(random % (u64::from(round_trips) * 256 + 1)).unwrap_or(0);
-        self.backoff = Some((survey.ended, 3 * 256 + up_to(4 << self.splits.min(3))));
+        let up_to =
+            |round_trips: u32| u32::try_from(random % (u64::from(round_trips) * u64::from(PARTS) + 1)).unwrap_or(0);
+        self.backoff = Some((survey.ended, HEAD_START + up_to(FIRST_SPREAD << self.splits.min(DOUBLINGS))));
         self.splits = self.splits.saturating_add(1);
         self.reads = 0;
         if !is_favourite {
             return RaceStep::Read(survey.pace());
         }
-        // Requests with different keys or members can both be favourites, and must not retry in lockstep.
-        let delay = survey.pace() * (64 + up_to(self.times_favourite)) / 256;
+        // Requests with different keys or members can both be favourites, and must not retry in lockstep. Their spread
+        // grows to 1, 3 and 7 round trips.
+        let delay = survey.pace() * (FAVOURITES_DELAY + up_to(self.times_favourite)) / PARTS;
         self.times_favourite = (2 * self.times_favourite + 1).min(7);
         RaceStep::Attempt(if delay < TICK { Duration::ZERO } else { delay })
     }
@@ -121,7 +139,8 @@ impl Race {
         if self.is_refused(survey) {
             return RaceStep::Refuse;
         }
-        let pause = (survey.pace() * (1 << self.reads.min(6))).min(READ_PAUSE_MAX.max(survey.round_trip));
+        let pause =
+            (survey.pace() * (1 << self.reads.min(6))).min(READ_PAUSE_MAX.max(survey.round_trip.min(survey.pace())));
         // Among short holds, a read is lucky to find the lock either held or free.
         let pause = if self.holders > 1 { survey.pace() / 4 } else { pause };
         self.reads += 1;
@@ -136,7 +155,7 @@ impl Race {
     /// Returns how long after `survey` a contender that is not the favourite may attempt again.
     pub fn backoff_left(&self, survey: &Survey) -> Duration {
         self.backoff
-            .map_or(Duration::ZERO, |(split, parts)| split.after(survey.pace() * parts / 256).since(survey.ended))
+            .map_or(Duration::ZERO, |(split, parts)| split.after(survey.pace() * parts / PARTS).since(survey.ended))
     }
 
     /// Whether the attempt got the first member that is in play. A record that was seen before is no contender's.
@@ -166,7 +185,7 @@ impl Race {
             self.holders = if is_overdue { UNPROVEN_HOLDERS } else { self.holders.saturating_add(1) };
             // That race probably had a winner. A grown backoff would leave every further one to newer requests.
             self.splits = 0;
-            self.backoff = self.backoff.map(|(split, parts)| (split, parts.min(7 * 256)));
+            self.backoff = self.backoff.map(|(split, parts)| (split, parts.min(HEAD_START + FIRST_SPREAD * PARTS)));
         }
         for ((history, found), holder) in self.keys.iter_mut().zip(&mut survey.keys).zip(&holders) {
             let holder = holder.map(|holder| holder.id);
@@ -179,6 +198,7 @@ impl Race {
                         let life = if holder == Some(rival.id) {
                             WITHDRAWAL + 3 * survey.round_trip
                         } else {
+                            // Its attempt may wait that long for a silent member, and then withdraws.
                             PROMPT_REPLY + survey.round_trip
                         };
                         rival.is_lasting |= survey.began.since(since) >= life;
@@ -222,8 +242,9 @@ impl Survey {
 
     /// The round trip, including this round's delays unless it may have waited for a timeout.
     fn pace(&self) -> Duration {
-        let took = Some(self.ended.since(self.began)).filter(|took| *took < PROMPT_REPLY / 2);
-        self.round_trip.max(took.unwrap_or_default()).max(TICK)
+        let took = self.ended.since(self.began);
+        let usual = self.round_trip.min(2 * took + PACE_MARGIN).max(TICK);
+        if took < PROMPT_REPLY / 2 { usual.max(took) } else { usual }
     }
 }
 

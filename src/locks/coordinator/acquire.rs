@@ -32,6 +32,7 @@ use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
 use crate::clock;
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{Binding, ValidityWindow};
+use crate::lock::queue::Rank;
 use crate::lock::{
     AcquireVerdict, DeleteReason, Fence, FenceNumber, Moment, NodeId, NodeSet, RaiseVote, Resource, Token, Ttl,
     Validity,
@@ -68,34 +69,45 @@ impl Coordinator {
     /// Acquires the lock: with WAIT by waiting in its queue, and otherwise by settling any race for it. A client that has
     /// disconnected gets one attempt, and may not take over a lock that its owner already holds.
     pub async fn acquire(self: Arc<Self>, request: AcquireRequest, client: Arc<ClientPresence>) -> Acquired {
-        // Both queue paths are boxed to keep this future small: usually there are no waiters.
+        // Boxed to keep this future small: usually there are no waiters.
         if !request.wait.is_zero() {
             return Box::pin(self.acquire_in_queue(request, client)).await;
         }
+        let decided = self.contend(&request, None, &client).await;
+        self.counted(&request, decided, &client)
+    }
+
+    /// Decides a request that does not wait. `rank` is that of a waiter whose time is up.
+    pub(super) async fn contend(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        rank: Option<Rank>,
+        client: &ClientPresence,
+    ) -> Decided {
         let mut reserved = 0;
-        if self.may_have_to_yield(&request) {
-            match Box::pin(self.yield_to_others(&request, &client)).await {
+        if self.may_have_to_yield(request) {
+            match Box::pin(self.yield_to_others(request, rank, client)).await {
                 ControlFlow::Continue(permits) => reserved = permits,
-                ControlFlow::Break(decided) => return self.counted(&request, decided, &client),
+                ControlFlow::Break(decided) => return decided,
             }
         }
         let mut membership_backoff = MembershipBackoff::default();
         let (mut contest, mut previous) = (None::<Box<Contest>>, None::<Box<Decided>>);
         loop {
-            if let Err(reason) = self.enter(&client, &request.resources).await {
-                return self.counted(&request, Decided::no_quorum(reason), &client);
+            if let Err(reason) = self.enter(client, &request.resources).await {
+                return Decided::no_quorum(reason);
             }
             // The client may have left while the retry waited for admission.
             if let Some(previous) = previous.take_if(|_| client.has_left()) {
-                return self.counted(&request, *previous, &client);
+                return *previous;
             }
-            let is_first = contest.is_none();
+            let is_first = contest.is_none() && rank.is_none();
             let decided = match request.kind.permits() {
                 None => {
-                    self.decide(self.start_attempt(&request, AttemptOptions { is_first, wants_ttl: false }), &client)
+                    self.decide(self.start_attempt(request, AttemptOptions { is_first, wants_ttl: false }), client)
                         .await
                 }
-                Some(permits) => Box::pin(self.acquire_permit(&request, (permits, reserved), is_first, &client)).await,
+                Some(permits) => Box::pin(self.acquire_permit(request, (permits, reserved), is_first, client)).await,
             };
             let should_retry = match &decided {
                 _ if client.has_left() => false,
@@ -104,8 +116,8 @@ impl Coordinator {
                 }
                 Decided::Split(rounds) => {
                     let contest = contest.get_or_insert_with(|| Box::new(Contest::new(rounds[0].window.started)));
-                    if let Some(settled) = Box::pin(self.settle(contest, &request, rounds, &client)).await {
-                        return self.counted(&request, settled, &client);
+                    if let Some(settled) = Box::pin(self.settle(contest, request, rounds, client)).await {
+                        return settled;
                     }
                     membership_backoff = MembershipBackoff::default();
                     true
@@ -118,7 +130,7 @@ impl Coordinator {
                 Decided::Granted(_) | Decided::Held => false,
             };
             if !should_retry {
-                return self.counted(&request, decided, &client);
+                return decided;
             }
             previous = Some(Box::new(decided));
         }
@@ -460,7 +472,7 @@ impl Attempt {
         once(&self.key).chain(&self.more_keys)
     }
 
-    fn rounds(&self) -> Rounds {
+    pub(super) fn rounds(&self) -> Rounds {
         self.keys().map(|key| Arc::clone(&key.round)).collect()
     }
 

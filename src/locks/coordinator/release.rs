@@ -276,7 +276,7 @@ impl Coordinator {
             node.submit(release.into(), timeout);
         }
         // Wake the head of the queue only now, so that its attempt is queued after the deletes.
-        self.queues.released(&resource.client_name());
+        self.queues.released(resource);
         round
     }
 
@@ -337,7 +337,7 @@ impl Coordinator {
             self.nodes[id.index()].submit(release.into(), self.rules.node_timeout);
         }
         if wake == WakeWaiters::Yes {
-            self.queues.released(&resource.client_name());
+            self.queues.released(resource);
         }
     }
 }

@@ -149,6 +149,8 @@ pub(crate) struct Settings {
     /// The addresses of all primaries, in configuration order.
     pub(crate) addresses: Arc<[Arc<str>]>,
     pub(crate) keys: Arc<OwnKeys>,
+    /// Tells this set from others on the same server.
+    pub(crate) set_id: u32,
     pub(crate) connect_timeout: Duration,
     pub(crate) silence_timeout: Duration,
     pub(crate) probe_interval: Duration,

@@ -182,10 +182,12 @@ impl NoticeListener {
         if payload == NO_NOTICE {
             return;
         }
-        if let Some(notice) = Notice::parse(payload, self.key_bytes) {
-            self.receiver.on_notice(notice, self.settings.node);
-        } else {
-            tracing::debug!(target: LOG_TARGET, primary = %self.settings.locator, "ignoring a notice of an unknown format");
+        for notice in Notice::unpack(payload, self.settings.set_id) {
+            if let Some(notice) = Notice::parse(notice, self.key_bytes) {
+                self.receiver.on_notice(notice, self.settings.node);
+            } else {
+                tracing::debug!(target: LOG_TARGET, primary = %self.settings.locator, "ignoring a notice of an unknown format");
+            }
         }
     }
 }

@@ -43,6 +43,14 @@ impl PrimaryAddress {
         if let Self::Slot { slot, .. } = self { Some(*slot) } else { None }
     }
 
+    pub(crate) fn database(&self) -> u32 {
+        match self {
+            Self::Server(server) => server.database,
+            Self::Service { service, .. } => service.database,
+            Self::Slot { .. } => 0,
+        }
+    }
+
     /// Parses the name under which a membership record stores a hash slot.
     pub(crate) fn slot_named(name: &str) -> Option<u16> {
         name.strip_prefix("slot:")?.parse().ok()

@@ -54,6 +54,7 @@ impl LockNode for Faulty {
     unchanged! {
         fn address() -> &str;
         fn name() -> &str;
+        fn set_id() -> u32;
         fn round_trip() -> Option<Duration>;
         fn free_capacity() -> Option<usize>;
         fn grace() -> Option<Grace>;

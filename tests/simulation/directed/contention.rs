@@ -42,6 +42,7 @@ impl Sites {
         let schedule = Schedule::new(length, dead)
             .with_proxies(proxies)
             .with_settings(|it| it.rotation = random.below(5))
+            .with_settings(|it| it.attempts += seed % 2)
             .with(|it| {
                 (it.seed, it.members, it.round_trip, it.jitter) =
                     (seed, random.pick(&[3, 3, 4, 5]), (1, round_trip), round_trip / 20);

@@ -30,6 +30,7 @@ pub(super) fn schedule(setup: &Setup, random: &mut Random) -> Schedule {
     }
 
     let mut events = clients(&setup, random);
+    events.extend(super::bank::clients(&setup));
     let alone = |(at, event)| (at, Event::Alone(random.pick(&TRIGGERS), Box::new(event)));
     events.extend(troubles.events.into_iter().map(alone));
     Schedule { setup, events, length: begin }

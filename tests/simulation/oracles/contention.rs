@@ -14,11 +14,12 @@ use crate::world::World;
 /// "A retry with the same `OWNER` within 10 s keeps its place."
 const PLACE_KEPT: Ms = 10_000;
 /// A record that stays for this long belongs to no attempt in progress.
-const LASTING: Ms = 500;
+pub(super) const LASTING: Ms = 500;
 
 impl Request {
-    fn conflicts_with(&self, other: &Self) -> bool {
-        self.client.kind != Kind::Shared || other.client.kind != Kind::Shared
+    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
+        let kinds = [self.client.kind, other.client.kind];
+        kinds != [Kind::Shared; 2] && (kinds[0] == Kind::Permit) == (kinds[1] == Kind::Permit)
     }
 
     fn overlaps(&self, from: Ms, until: Ms) -> bool {
@@ -26,7 +27,7 @@ impl Request {
     }
 
     /// Returns within how much time two requests have no order.
-    fn tolerance(&self, other: &Self) -> Ms {
+    pub(super) fn tolerance(&self, other: &Self) -> Ms {
         50 + 2 * self.round_trip.max(other.round_trip)
     }
 }
@@ -51,12 +52,19 @@ impl World {
             present.count() < self.quorum(process) || sight.troubled_at >= recent || !process.is_serving()
         };
         let quorum = (set.listed, self.quorum(process));
+        let can_grant = !is_troubled && sight.excuse.is_none();
         let request = &mut self.ledger.requests[id];
         request.quorum = quorum;
         request.round_trip = request.round_trip.max(sight.round_trip);
         request.absent = request.absent | set.listed & !present;
         request.is_troubled |= is_troubled;
         request.lacks_notices |= self.network.notices_denied_until[process.host] > recent;
+        if !can_grant {
+            request.troubled_at = self.now;
+        }
+        if request.client.wait > 0 {
+            self.watch_waiter(id, can_grant);
+        }
     }
 
     /// A wait may end late by an attempt, which counts late votes, and by the time to tell a leftover from a rival.
@@ -104,7 +112,7 @@ impl World {
     }
 
     /// The earliest place that a request may have.
-    fn best_place(&self, id: usize) -> Ms {
+    pub(super) fn best_place(&self, id: usize) -> Ms {
         self.place(id, |it| !matches!(it.reply, Reply::Granted(grant) if self.ledger.grants[grant].until > 0))
     }
 
@@ -125,10 +133,15 @@ impl World {
             let kept = self.place(*other, is_kept) + waiter.tolerance(later);
             kept.min(waiter.asked + tolerance) < self.best_place(id)
         };
+        // Between its turns, a waiter for several keys reserves only one of them.
+        let is_in_the_way = |it: &Request| it.client.locks().all(|lock| later.client.locks().contains(&lock));
         let is_waiting =
             |it: &Request| it.answered > self.now && self.now < it.asked + it.client.wait && it.conflicts_with(later);
-        let waiters =
-            later.client.locks().flat_map(|lock| self.ledger.requests_for(lock)).filter(|(_, it)| is_waiting(it));
+        let waiters = later
+            .client
+            .locks()
+            .flat_map(|lock| self.ledger.requests_for(lock))
+            .filter(|(_, it)| is_waiting(it) && is_in_the_way(it));
         let (has_waiters, passed) = (waiters.clone().next().is_some(), waiters.filter(is_ahead).collect::<Vec<_>>());
         // A waiter that may be passed over needs no permit.
         let unexcused =
@@ -179,15 +192,18 @@ impl World {
                     && grant.keys.iter().any(|key| self.ledger.locks[key].all_records().any(is_previous)),
                 Excuse::TakeOver,
             ),
-            (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
+            (is_remote && waiter.is_troubled && self.setup.is_routine, Excuse::OwnProxyFailed),
             (is_remote && (waiter.lacks_notices || later.lacks_notices), Excuse::NoNotices),
             (
                 is_remote
-                    && (later.client.wait == 0 || self.ledger.requests_for(later.client.lock).any(is_failed_first))
+                    && (self.setup.is_routine
+                        || later.client.wait == 0
+                        || self.ledger.requests_for(later.client.lock).any(is_failed_first))
                     && later.asked < self.processes[later.process].started + 1_000 + later.tolerance(waiter),
                 Excuse::YoungProxy,
             ),
             (free_permits > waiters, Excuse::SparePermits),
+            (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
             (may_have_old_place, Excuse::DelayedNotice),
         ])
         // Proxies that use different servers get none of each other's notices.
@@ -223,7 +239,7 @@ impl World {
                     blocks(&|key| self.was_held(null, key) || self.was_blocked(null, key, is_lasting)),
                     Excuse::LastingRecords,
                 ),
-                (self.processes[null.process].settings.attempts != ATTEMPTS_DEFAULT, Excuse::AttemptsLimited),
+                (self.processes[null.process].settings.attempts < ATTEMPTS_DEFAULT, Excuse::AttemptsLimited),
                 (blocks(&|key| self.was_blocked(null, key, is_multi)), Excuse::FailingMultiLock),
                 (blocks(&|key| self.was_held(null, key) || self.met_failing_winner(null, key)), Excuse::FailingWinner),
                 (self.met_waiter(id, lingers), Excuse::ProxyInTrouble),
@@ -282,6 +298,7 @@ impl World {
         null.client.locks().flat_map(|lock| self.ledger.requests_for(lock)).any(|(other, waiter)| {
             (other != id
                 && waiter.client.wait > 0
+                && waiter.conflicts_with(null)
                 && null.overlaps(waiter.asked, waiter.answered.saturating_add(lag(waiter))))
                 && self.best_place(other) <= null.asked + lag(waiter)
         })

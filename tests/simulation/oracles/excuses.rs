@@ -53,7 +53,7 @@ excuses! {
     Overload = "More locks are requested than can be renewed | Renewals have priority",
 
     LastingRecords = "[lasting records](protocol.md#races) blocked every quorum",
-    AttemptsLimited = "`attempts` is not 3, the default.",
+    AttemptsLimited = "`attempts` is below 3, the default.",
     FailingMultiLock = "The rival is an `RMLOCK` that fails on another key",
     FailingWinner = "The rival's records are on a quorum, but its votes come too late or do not count",
     TakeOver = "Take-overs are excepted",

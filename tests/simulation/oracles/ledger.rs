@@ -73,6 +73,9 @@ pub(crate) struct Request {
     /// Whether its proxy lacked a quorum while it ran, or just before.
     pub(super) is_troubled: bool,
     pub(super) lacks_notices: bool,
+    /// When it last had a reason to wait, and when its proxy last could not grant.
+    pub(super) blocked_at: Ms,
+    pub(super) troubled_at: Ms,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -73,17 +73,14 @@ impl World {
     pub(super) fn routine_excuse(&self, oracle: Oracle, lock: Option<usize>, excuse: Option<Excuse>) -> Option<Excuse> {
         // No proxy can tell this rival from a winner: see "What no proxy can know" in docs/guarantees.md.
         let is_undecidable = excuse == Some(Excuse::FailingWinner);
-        // A known fault, not an exception: the records of an RMLOCK that fails make free keys look held.
-        let is_expected_failure = excuse == Some(Excuse::FailingMultiLock);
 
         match (oracle, excuse?) {
             (Oracle::Exclusion | Oracle::Fencing | Oracle::Recovery, _) => None,
             // The first three judge records and opportunities, not replies.
             (Oracle::Repair | Oracle::Cleanup | Oracle::Pauses, _)
             | (_, Excuse::OwnProxyFailed | Excuse::Orphan)
-            | (Oracle::Order, Excuse::TakeOver | Excuse::YoungProxy | Excuse::SparePermits)
-            | (Oracle::Order | Oracle::TrueNull, Excuse::ProxyInTrouble) => excuse,
-            _ if is_undecidable || is_expected_failure => excuse,
+            | (Oracle::Order, Excuse::TakeOver | Excuse::YoungProxy | Excuse::SparePermits) => excuse,
+            _ if is_undecidable => excuse,
             _ => self.has_orphan(lock?, self.now.saturating_sub(DELAY)).then_some(Excuse::Orphan),
         }
     }

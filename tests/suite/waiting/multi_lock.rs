@@ -1,4 +1,4 @@
-//! RMLOCK with WAIT, which queues on all of its keys, and WAIT combined with other options.
+//! RMLOCK with WAIT, and WAIT combined with other options.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,16 +24,14 @@ async fn rmlock_wait_is_granted_when_all_locks_are_free() {
         client.send(&["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "WAIT", LONG]).await;
         watches[0].until("waiters", 1).await;
         assert_eq!(watches[0].counter("lines").await, 2);
-        // A later client for one of the keys waits its turn, even though that key becomes free first.
+        // A later client for one of the keys gets it after one turn at most, since the other stays held.
         let mut later = queued(&pair.proxies[0], &mut watches[0], 1, &keys[0], &[]).await;
         release(&mut holders[0], &keys[0], &held[0]).await;
-        let newcomer = pair.proxies[0].command(&["RLOCK", &keys[0], LONGEST_TTL]).await;
-        assert!(newcomer.is_null(), "{newcomer:?}");
+        let lock = granted(&later.read_reply().await);
         release(&mut holders[1], &keys[1], &held[1]).await;
+        release(&mut later, &keys[0], &lock).await;
         let both = granted(&client.read_reply().await);
         assert_eq!(client.call(&["RMUNLOCK", "2", &keys[0], &keys[1], &both.token]).await, Value::Integer(2));
-        let lock = granted(&later.read_reply().await);
-        release(&mut later, &keys[0], &lock).await;
         assert_eq!(watches[0].counter("lines").await, 0);
         no_primary_holds(pair.fleet, &keys[1]).await;
     }

@@ -141,33 +141,22 @@ async fn wait_0_does_not_wait() {
     }
 }
 
-/// An RLOCK without WAIT must be answered even if the waiter on whose attempt its reply depends loses its turn.
-///
-/// An RMLOCK waits for two keys, and an RLOCK for the first key is held back until the RMLOCK has made one attempt.
-/// Before that attempt starts, a reconnecting client regains its earlier position in the second key's queue, ahead of
-/// the RMLOCK, which therefore has to keep waiting.
+/// An RLOCK without WAIT awaits the first attempt of an RMLOCK, which fails on its other key.
 #[tokio::test]
-async fn rlock_is_answered_when_the_head_loses_its_turn() {
+async fn rlock_gets_the_key_that_an_earlier_rmlock_gives_up() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
     let (free, taken) = (unique_key("free"), unique_key("held"));
     let mut watch = Watch::on(&rig.proxy).await;
     granted(&rig.proxy.command(&["RLOCK", &taken, LONGEST_TTL]).await);
-    let away = queued(&rig.proxy, &mut watch, 0, &taken, &["OWNER", "me"]).await;
-    let head = queued(&rig.proxy, &mut watch, 1, &taken, &[]).await;
-    drop(away);
-    watch.until("waiters", 1).await;
-    // Hold the replies, so that the ownership check that precedes the RMLOCK's first attempt cannot complete.
+
     rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
     let mut several = rig.proxy.connect().await;
-    several.send(&["RMLOCK", "2", &free, &taken, LONGEST_TTL, "WAIT", LONG, "OWNER", "several"]).await;
-    watch.until("waiters", 2).await;
-    drop(head);
+    several.send(&["RMLOCK", "2", &free, &taken, LONGEST_TTL, "WAIT", LONG]).await;
     watch.until("waiters", 1).await;
     let mut newcomer = rig.proxy.connect().await;
     newcomer.send(&["RLOCK", &free, LONGEST_TTL]).await;
-    assert!(newcomer.is_quiet_for(Duration::from_millis(100)).await, "it waits for the head's attempt");
-    let _back = queued(&rig.proxy, &mut watch, 1, &taken, &["OWNER", "me"]).await;
+    assert!(newcomer.is_quiet_for(Duration::from_millis(100)).await, "it waits for that attempt");
+
     rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Forward));
-    let reply = newcomer.read_reply().await;
-    assert!(reply.is_null(), "{reply:?}");
+    granted(&newcomer.read_reply().await);
 }

@@ -51,8 +51,9 @@ async fn release_without_waiters_publishes_nothing() {
     for node in &nodes {
         let published = node.commands_named("PUBLISH");
         // An empty message only tests the permission to publish.
-        let is_expected =
-            |notice: String| notice.is_empty() || notice.starts_with("1 waiting ") || notice.starts_with("1 queue:");
+        let is_expected = |notice: String| {
+            notice.is_empty() || ["1 waiting ", "1 queue:", "1 alive:"].iter().any(|it| notice.starts_with(it))
+        };
         assert!(published.iter().all(|command| is_expected(command.argument(2))), "{published:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use xxhash_rust::xxh64::xxh64;
 
 use super::hints::hash_keys;
@@ -18,7 +18,7 @@ use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
     Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token,
 };
-use crate::primary::Voters;
+use crate::primary::{NoticeKind, Voters};
 
 /// A record without a token cannot be told from its successor, so it is remembered as lasting for at most this long.
 const ANONYMOUS_MEMORY_MICROS: u64 = 10_000_000;
@@ -28,16 +28,18 @@ pub(crate) type Rounds = Box<[Arc<AcquireRound>]>;
 
 /// One request's race, across its attempts.
 pub(crate) struct Contest {
-    pub(crate) race: Race,
+    race: Race,
     began: Moment,
     splits: u8,
     /// The IDs that stood for readers in the last round.
     readers: Vec<u64>,
+    /// The RMLOCKs that it has found on a quorum, and whose proxy it has asked whether they were granted.
+    unproven: Vec<u64>,
 }
 
 impl Contest {
     pub(crate) fn new(began: Moment) -> Self {
-        Self { race: Race::default(), began, splits: 0, readers: Vec::new() }
+        Self { race: Race::default(), began, splits: 0, readers: Vec::new(), unproven: Vec::new() }
     }
 
     pub(crate) fn deadline(&self) -> Moment {
@@ -96,7 +98,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Option<Decided> {
         let mut step = if !self.rules.limits_attempts() {
-            self.judge(contest, request, rounds).await.0
+            self.judge(contest, request, rounds).await
         } else if u32::from(contest.splits) + 1 < self.rules.attempts {
             let mut backoff = Backoff::new(self.rules.retry_delay).skip(contest.splits);
             contest.splits += 1;
@@ -115,10 +117,12 @@ impl Coordinator {
             if !self.rules.limits_attempts() && self.clock.now().after(delay) > contest.deadline() {
                 return Some(Decided::no_quorum(NoQuorum::contended()));
             }
-            if !delay.is_zero() && !client.has_left() {
-                sleep(delay).await;
-            }
-            if client.has_left() {
+
+            let unproven = contest.unproven.clone();
+            let is_proven = !delay.is_zero()
+                && !client.has_left()
+                && timeout(delay, self.hints.any_lasting(&unproven)).await.is_ok();
+            if is_proven || client.has_left() {
                 return Some(Decided::Held);
             }
             if matches!(step, RaceStep::Attempt(_)) {
@@ -128,17 +132,16 @@ impl Coordinator {
             if let Err(reason) = self.enter(client, &request.resources).await {
                 return Some(Decided::no_quorum(reason));
             }
-            step = self.read_for(contest, request).await;
+            step = tokio::select! {
+                biased;
+                () = self.hints.any_lasting(&unproven) => return Some(Decided::Held),
+                step = self.read_for(contest, request) => step,
+            };
         }
     }
 
-    /// Returns the step that follows from a split vote, and what the attempt has found.
-    pub(crate) async fn judge(
-        &self,
-        contest: &mut Contest,
-        request: &AcquireRequest,
-        rounds: &Rounds,
-    ) -> (RaceStep, Survey) {
+    /// Returns the step that follows from a split vote.
+    async fn judge(&self, contest: &mut Contest, request: &AcquireRequest, rounds: &Rounds) -> RaceStep {
         let (quorum, began) = (rounds[0].quorum, rounds[0].window.started);
         // The vote of the first member may come after the verdict.
         let patience = began.after(self.round_trip() * 3 / 2).since(self.clock.now());
@@ -152,7 +155,18 @@ impl Coordinator {
         self.identify_readers(contest, request, &mut survey).await;
         let step = contest.race.handle_attempt(&mut survey, &self.member_order(request, quorum), self.entropy.jitter());
         survey.lasting().for_each(|id| self.hints.lasting.insert(id));
-        (step, survey)
+        self.ask_for_proof(contest, request, &survey, step);
+        step
+    }
+
+    /// Asks the other proxies about each RMLOCK on a quorum. Without an answer, only time shows that it holds its keys.
+    fn ask_for_proof(&self, contest: &mut Contest, request: &AcquireRequest, survey: &Survey, step: RaceStep) {
+        for holder in survey.holders().flatten().filter(|_| step != RaceStep::Refuse) {
+            if !contest.unproven.contains(&holder.id) {
+                contest.unproven.push(holder.id);
+            }
+            self.publish(NoticeKind::IsGranted(holder.id), &request.resource().client_name());
+        }
     }
 
     /// Whether the request is to [read first](super::hints::Hints::read_first).
@@ -214,6 +228,7 @@ impl Coordinator {
         });
         self.identify_readers(contest, request, &mut survey).await;
         let step = contest.race.handle_read(&mut survey);
+        self.ask_for_proof(contest, request, &survey, step);
         survey.lasting().for_each(|id| self.hints.lasting.insert(id));
         step
     }

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::sync::Notify;
 use xxhash_rust::xxh64::xxh64;
 
 use crate::limits::PERMIT_HINTS;
@@ -17,6 +18,26 @@ pub(crate) struct Hints {
     pub(crate) read_first: HashCache,
     /// Records that have outlived their attempt.
     pub(crate) lasting: HashCache,
+    on_grant: Notify,
+}
+
+impl Hints {
+    /// Handles another proxy's answer that it has granted an RMLOCK with this record.
+    pub(crate) fn learn_of_grant(&self, record: u64) {
+        self.lasting.insert(record);
+        self.on_grant.notify_waiters();
+    }
+
+    /// Waits until one of these records is known to have outlived its attempt.
+    pub(crate) async fn any_lasting(&self, records: &[u64]) {
+        loop {
+            let learned = self.on_grant.notified();
+            if records.iter().any(|record| self.lasting.contains(*record)) {
+                return;
+            }
+            learned.await;
+        }
+    }
 }
 
 /// A direct-mapped set of hashes: a new one replaces any other in its slot.

@@ -31,7 +31,7 @@ use crate::lock::{
     DeleteReason, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote, Quorum, Resource,
     Ttl,
 };
-use crate::primary::{Count, Voters, operation};
+use crate::primary::{Count, Ticket, Voters, operation};
 
 /// Collects the replies to a read of a range of permits.
 struct PermitsRead {
@@ -101,7 +101,7 @@ impl Coordinator {
     ) -> Decided {
         let (mostly_free, semaphore) = (&self.hints.mostly_free, hash_keys([request.resource()]));
         // An owner must read, because it may already hold a permit.
-        if request.owner.is_none() && mostly_free.contains(semaphore) && !self.has_remote_queue(request) {
+        if request.owner.is_none() && mostly_free.contains(semaphore) && reserved == 0 {
             let guess = permit_request(request, permits.any(self.entropy.jitter()));
             let attempt = self.start_attempt(&guess, AttemptOptions { is_first, wants_ttl: false });
             match self.decide_late(attempt, client).await {
@@ -151,10 +151,8 @@ impl Coordinator {
             _ => (ReadUntil::Settled(Voters::Sound), self.attempt_timeout(request.ttl).max(2 * self.round_trip())),
         };
         let (quorum, mut seen, mut free) = (self.quorum(), PermitsSeen::default(), 0);
-        // Waiters at several proxies choose by their rank, so that they do not collide.
-        let is_ranked = self.has_remote_queue(request);
-        let pick = |rank: usize| if is_ranked { rank as u64 } else { self.entropy.jitter() };
-        let mut parts = permits.parts(pick(0)).peekable();
+        let waiters = if self.queues.knows_waiters() { self.all_waiters(request.resource()) } else { 0 };
+        let mut parts = permits.parts(self.entropy.jitter()).peekable();
         while let Some(numbers) = parts.next() {
             seen.add(self.read_permits(request.resource(), numbers, timeout, until).await?);
             if request.successor().is_some() && parts.peek().is_some() {
@@ -175,17 +173,15 @@ impl Coordinator {
             if !tried.is_empty() {
                 skipped.extend(seen.held(quorum).into_iter().map(|(number, _)| number));
             }
-            match seen.choose(None, &skipped, pick(reserved)) {
+            // Waiters choose scarce permits by their rank, so that they do not collide.
+            let pick = if seen.free(quorum) <= waiters { reserved as u64 } else { self.entropy.jitter() };
+            match seen.choose(None, &skipped, pick) {
                 PermitChoice::Try(number) => return Ok(Some((number, seen))),
                 PermitChoice::Split => return Ok(seen.contested(&skipped).map(|number| (number, seen))),
                 PermitChoice::Held => {}
             }
         }
         Ok(None)
-    }
-
-    fn has_remote_queue(&self, request: &AcquireRequest) -> bool {
-        self.queues.knows_waiters() && self.queues.remote_waiters(request.resource()) > 0
     }
 
     /// Attempts one permit until the race for it is settled.
@@ -311,12 +307,36 @@ impl Coordinator {
         timeout: Duration,
         until: ReadUntil,
     ) -> Result<PermitsSeen, NoQuorum> {
+        let operation = |ticket| operation::InspectPermits::new(resource.clone(), numbers.clone(), ticket);
+        self.read_many(numbers.clone(), operation, timeout, until).await
+    }
+
+    /// Returns the record that a quorum has of each of these locks, which are as few as the permits of one read.
+    pub(crate) async fn read_holders(&self, locks: &[Resource]) -> Vec<Option<Bytes>> {
+        let (keys, count) = (Arc::from(locks), u16::try_from(locks.len()).unwrap_or(u16::MAX));
+        let operation = |ticket| operation::InspectPermits::of_locks(Arc::clone(&keys), ticket);
+        let seen =
+            self.read_many(0..count, operation, self.late_timeout(), ReadUntil::Quorum).await.unwrap_or_default();
+
+        let mut records = vec![None; locks.len()];
+        for (index, record) in seen.held(self.quorum()) {
+            records[usize::from(index)] = Some(record);
+        }
+        records
+    }
+
+    async fn read_many(
+        &self,
+        numbers: Range<u16>,
+        operation: impl Fn(Ticket<PermitsVote>) -> operation::InspectPermits,
+        timeout: Duration,
+        until: ReadUntil,
+    ) -> Result<PermitsSeen, NoQuorum> {
         let empty_read = |quorum: Quorum| PermitsRead {
             until,
             seen: PermitsSeen::of(numbers.clone(), Vec::with_capacity(quorum.total())),
             answered: NodeSet::EMPTY,
         };
-        let operation = |ticket| operation::InspectPermits::new(resource.clone(), numbers.clone(), ticket);
         let question = self.submit_to_all(empty_read, timeout, operation);
         let (answered, seen) = question.answer(|read| (read.answered, std::mem::take(&mut read.seen))).await;
         if answered.len() >= question.quorum.needed() {

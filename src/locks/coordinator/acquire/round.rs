@@ -253,9 +253,9 @@ impl AcquireRound {
         self.state.with(|state| state.core.saw_readers())
     }
 
-    /// Returns whether a quorum reported a shared lock.
-    pub(crate) fn is_held_by_readers(&self) -> bool {
-        self.state.with(|state| state.verdict == Some(AcquireVerdict::Held) && state.core.holder().is_none())
+    /// Returns whether a quorum reported one holder, or readers.
+    pub(crate) fn is_held(&self) -> bool {
+        self.state.with(|state| state.verdict == Some(AcquireVerdict::Held))
     }
 
     /// Returns this primary's vote, or `None` if it is pending, or was no longer needed.

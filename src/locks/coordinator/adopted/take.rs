@@ -248,7 +248,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Attempted {
         if self.may_have_to_yield(request)
-            && let ControlFlow::Break(decided) = Box::pin(self.yield_to_others(request, client)).await
+            && let ControlFlow::Break(decided) = Box::pin(self.yield_to_others(request, None, client)).await
         {
             return if let Decided::Unsettled(_, reason) = decided {
                 Attempted::NotRun(reason)

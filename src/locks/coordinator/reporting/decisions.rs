@@ -8,8 +8,8 @@ use std::fmt::Write;
 use crate::coordinator::acquire::KeyAttempt;
 use crate::coordinator::keeping::extend::Extending;
 use crate::coordinator::waiting::Waited;
-use crate::coordinator::waiting::order::Outcome;
-use crate::coordinator::{AcquireRequest, Coordinator, ValidityWindow};
+
+use crate::coordinator::{AcquireRequest, Coordinator, NoQuorum, ValidityWindow};
 use crate::lock::{
     AcquireVerdict, ExtendVerdict, Moment, NodeId, NodeSet, ReleaseTally, ReleaseVerdict, Resource, Token,
 };
@@ -54,12 +54,9 @@ impl Coordinator {
 
     /// Logs that a request was answered with the outcome of the last attempt made by the lock's wait queue, without an
     /// attempt of its own.
-    pub(crate) fn log_queue_answer(&self, resources: &[Resource], outcome: &Outcome) {
+    pub(crate) fn log_queue_answer(&self, resources: &[Resource], failure: Option<&NoQuorum>) {
         if tracing::enabled!(target: LOG_TARGET, tracing::Level::DEBUG) {
-            let verdict = match outcome {
-                Outcome::Refused | Outcome::Shared => "held",
-                Outcome::NoQuorum(_) => "no quorum",
-            };
+            let verdict = if failure.is_some() { "no quorum" } else { "held" };
             let waiters = self.waiters_of(resources);
             tracing::debug!(target: LOG_TARGET, key = keys(resources), verdict, waiters, "acquire: answered by the wait queue");
         }

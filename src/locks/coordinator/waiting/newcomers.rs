@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::order::Outcome;
 use crate::backoff::Backoff;
 use crate::coordinator::acquire::Decided;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::RACE_MAX_DURATION;
-use crate::lock::{Listed, LockKind, Moment};
+use crate::lock::queue::{Obstacle, Rank};
 
-/// The pauses between reads of a free lock that another proxy's waiter is expected to take.
+/// The pauses between reads of a free lock that a waiter is expected to take.
 const READ_BACKOFF: Backoff = Backoff::between(Duration::from_millis(1), Duration::from_millis(16));
 
 impl Coordinator {
@@ -25,14 +24,16 @@ impl Coordinator {
 
     /// Answers a request without WAIT if waiters are ahead of it, or if it is to read first and finds a holder. An owner
     /// still takes over its own lock. Otherwise returns the number of permits that its attempt must leave to waiters.
+    /// `rank` is that of a waiter whose time is up.
     pub(crate) async fn yield_to_others(
         self: &Arc<Self>,
         request: &AcquireRequest,
+        rank: Option<Rank>,
         client: &ClientPresence,
     ) -> ControlFlow<Decided, usize> {
         let mut backoff = MembershipBackoff::default();
         loop {
-            match self.yield_once(request, client).await {
+            match self.yield_once(request, rank, client).await {
                 Break(Decided::Unsettled(_, reason))
                     if reason.is_transient() && !client.has_left() && backoff.pause().await => {}
                 outcome => return outcome,
@@ -43,12 +44,14 @@ impl Coordinator {
     async fn yield_once(
         self: &Arc<Self>,
         request: &AcquireRequest,
+        rank: Option<Rank>,
         client: &ClientPresence,
     ) -> ControlFlow<Decided, usize> {
-        let (resources, began) = (&request.resources, self.clock.now());
-        let has_local = self.queues.has_waiters(resources);
-        let remote = self.queues.newcomer_behind_others(request, || self.median_clock());
-        let may_take_over = request.successor().is_some() && (has_local || remote.is_some());
+        let access = request.kind.into();
+        let has_waiters = self.obstacle(request, rank.unwrap_or(Rank::last(access))) != Obstacle::None;
+        let may_take_over = has_waiters && request.successor().is_some() && rank.is_none();
+        let rank = has_waiters.then(|| rank.unwrap_or_else(|| self.change_queues(|queues| queues.newcomer(access))));
+
         if may_take_over {
             self.admit(request, client).await?;
             match self.try_take_over(request, client).await {
@@ -56,62 +59,78 @@ impl Coordinator {
                 decided => return Break(decided),
             }
         }
-        let may_share = |outcome: &Outcome| {
-            request.kind.is_shared() && *outcome == Outcome::Shared && !self.queues.has_exclusive(resources)
-        };
-        if has_local && let Some(outcome) = self.outcome_of_queues(resources).await.filter(|it| !may_share(it)) {
-            self.log_queue_answer(resources, &outcome);
-            return Break(outcome.into());
-        }
-        if request.kind.is_shared() && self.queues.has_older_writer_before(resources, u64::MAX) {
-            return Break(Decided::Held);
-        }
-        let reserved = match remote {
-            Some(newcomer) => self.yield_to_proxies(request, (newcomer, began), client).await?,
+
+        let reserved = match rank {
+            Some(rank) => self.yield_to_waiters(request, rank, client).await?,
             None => 0,
         };
         if request.kind.permits().is_none() && self.reads_first(request) {
-            self.admit(request, client).await?;
-            if self.is_taken(request).await {
-                return Break(Decided::Held);
-            }
+            self.vacancies(request, client).await?;
         }
+
         // A client that has disconnected gets only one attempt.
         if may_take_over && client.has_left() { Break(Decided::Held) } else { Continue(reserved) }
     }
 
-    /// Reads the lock for as long as other proxies seem to have waiters ahead of a request. Their notices alone are no
-    /// reason for null, since the waiters may have left, or their proxy may have died.
-    pub(super) async fn yield_to_proxies(
+    /// Waits until it is known whether the earlier waiters leave the request anything.
+    async fn yield_to_waiters(
         &self,
         request: &AcquireRequest,
-        (listed, began): (Listed, Moment),
+        rank: Rank,
         client: &ClientPresence,
     ) -> ControlFlow<Decided, usize> {
-        // Readers that keep a writer waiting count as holders for a reader too.
-        let exclusive = AcquireRequest { kind: LockKind::Exclusive, ..request.clone() };
-        let (mut backoff, deadline) = (READ_BACKOFF, self.clock.now().after(RACE_MAX_DURATION));
+        let began = self.clock.now();
+        let mut backoff = READ_BACKOFF;
+        let mut was_pending = false;
+
         loop {
-            let ahead = self.queues.ahead_of(&request.resources, listed);
-            if ahead == 0 {
-                return Continue(0);
-            }
-            self.admit(request, client).await?;
-            let vacancies = match request.kind.permits() {
-                Some(permits) => self.unheld_permits(request.resource(), permits).await.unwrap_or(1),
-                None => usize::from(!self.is_taken(&exclusive).await),
-            };
-            if vacancies > ahead {
-                return Continue(ahead);
-            }
-            if vacancies == 0 || self.queues.confirm_waiters(&request.resources, (listed, began), self.round_trip()) {
-                return Break(Decided::Held);
-            }
-            if self.clock.now() > deadline {
-                return Break(Decided::no_quorum(NoQuorum::contended()));
+            let waited = self.clock.now().since(began);
+            match self.obstacle(request, rank) {
+                // That attempt has probably won.
+                Obstacle::None if was_pending => return self.vacancies(request, client).await.map_continue(|_| 0),
+                Obstacle::None => return Continue(0),
+                Obstacle::Waiter(failure) => {
+                    self.log_queue_answer(&request.resources, failure.as_ref());
+                    return Break(failure.map_or(Decided::Held, Decided::no_quorum));
+                }
+                Obstacle::Pending if waited > 2 * self.rules.node_timeout => {
+                    return Break(self.outcome_behind_slow_waiter());
+                }
+                Obstacle::Pending => was_pending = true,
+                Obstacle::Unconfirmed(_) if waited > RACE_MAX_DURATION => {
+                    return Break(Decided::no_quorum(NoQuorum::contended()));
+                }
+                Obstacle::Unconfirmed(ahead) => {
+                    if self.vacancies(request, client).await? > ahead {
+                        return Continue(ahead);
+                    }
+                    if self.queues.change(|queues| queues.confirm_waiter(&request.resources, rank, began)) {
+                        return Break(Decided::Held);
+                    }
+                }
             }
             sleep(backoff.next_delay()).await;
         }
+    }
+
+    fn obstacle(&self, request: &AcquireRequest, rank: Rank) -> Obstacle<NoQuorum> {
+        self.queues.read(|queues| queues.obstacle(&request.resources, rank))
+    }
+
+    /// Reads for how many conflicting requests the lock has room, and refuses this one if it has none.
+    async fn vacancies(&self, request: &AcquireRequest, client: &ClientPresence) -> ControlFlow<Decided, usize> {
+        self.admit(request, client).await?;
+        let vacancies = match request.kind.permits() {
+            Some(permits) => self.unheld_permits(request.resource(), permits).await.unwrap_or(1),
+            None => usize::from(!self.is_taken(request).await),
+        };
+        if vacancies == 0 { Break(Decided::Held) } else { Continue(vacancies) }
+    }
+
+    /// If the primaries answer and have capacity, only the earlier waiter is in the way.
+    fn outcome_behind_slow_waiter(&self) -> Decided {
+        let reason = self.timeout_error();
+        if self.can_admit_immediately() && reason.is_busy() { Decided::Held } else { Decided::no_quorum(reason) }
     }
 
     async fn admit(&self, request: &AcquireRequest, client: &ClientPresence) -> ControlFlow<Decided> {

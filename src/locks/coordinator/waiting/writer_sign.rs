@@ -3,7 +3,7 @@
 //! No pause of a queue frees such a lock, so the writer holds a *sign*: an internal lock that stands for the *kept out*
 //! notice. Proxies look for it after a sample of their shared grants, and admit no new readers while it exists.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,16 +11,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::coordinator::acquire::{Attempt, AttemptOptions};
-use crate::coordinator::{AcquireRequest, Coordinator, Resources};
+use crate::coordinator::{AcquireRequest, Coordinator};
 use crate::limits::QUEUE_RETRY_MAX;
+use crate::lock::queue::{CURRENT_PROXIES, OlderNotice};
 use crate::lock::{Moment, Resource, Ttl};
-use crate::primary::{Notice, NoticeKind, Voters};
+use crate::primary::Voters;
 
-use super::outsiders::CURRENT_PROXIES;
-
-/// How long readers must block a writer before it puts up a sign.
-pub(super) const SIGN_DELAY: Duration = QUEUE_RETRY_MAX;
-/// The writer renews its sign with each poll.
+/// The writer renews its sign every second.
 const SIGN_TTL_MS: u64 = 3_000;
 /// The pause between a proxy's samples, and between its reads of a sign that it has found.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,11 +26,21 @@ pub(crate) struct WriterSigns {
     next_sample_micros: AtomicU64,
     /// The locks whose sign is being read.
     watched: Mutex<HashSet<Resource>>,
+    /// This proxy's signs. Dropping the attempt removes one.
+    own: Mutex<HashMap<Resource, Attempt>>,
 }
 
 impl WriterSigns {
     pub(crate) fn new(now: Moment) -> Self {
-        Self { next_sample_micros: now.after(SIGN_DELAY).as_micros().into(), watched: Mutex::default() }
+        Self {
+            next_sample_micros: now.after(QUEUE_RETRY_MAX).as_micros().into(),
+            watched: Mutex::default(),
+            own: Mutex::default(),
+        }
+    }
+
+    fn own(&self) -> MutexGuard<'_, HashMap<Resource, Attempt>> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn watched(&self) -> MutexGuard<'_, HashSet<Resource>> {
@@ -42,11 +49,20 @@ impl WriterSigns {
 }
 
 impl Coordinator {
-    /// Stores a sign for each lock, unless another writer has. Dropping the attempt removes them.
-    pub(super) fn put_up_signs(self: &Arc<Self>, locks: &Resources) -> Vec<Attempt> {
+    /// Stores or renews the lock's sign, unless another writer has one or the primaries have no capacity.
+    pub(super) fn put_up_sign(self: &Arc<Self>, lock: Resource) {
+        if !self.can_admit_immediately() {
+            return;
+        }
+        self.take_down_sign(&lock);
+
         let ttl = Ttl::clamped(SIGN_TTL_MS).min(self.rules.max_ttl);
-        let sign = |lock: &Resource| AcquireRequest::plain(lock.writer_sign(), ttl);
-        locks.iter().map(|lock| self.start_attempt(&sign(lock), AttemptOptions::default())).collect()
+        let sign = self.start_attempt(&AcquireRequest::plain(lock.writer_sign(), ttl), AttemptOptions::default());
+        self.signs.own().insert(lock, sign);
+    }
+
+    pub(super) fn take_down_sign(&self, lock: &Resource) {
+        self.signs.own().remove(lock);
     }
 
     /// Looks for signs in the background, if it is time for a sample. Readers were granted `locks` at `now`.
@@ -61,9 +77,10 @@ impl Coordinator {
     }
 
     async fn watch_sign(self: Arc<Self>, lock: Resource) {
-        let report = |kind| {
-            let notice = Notice { kind, sender: CURRENT_PROXIES, resource: lock.clone() };
-            self.rules.quorum.nodes().for_each(|node| self.queues.on_remote_notice(notice.clone(), node));
+        let report = |notice| {
+            for node in self.rules.quorum.nodes() {
+                self.queues.change(|queues| queues.handle_older_notice(&lock, notice, CURRENT_PROXIES, node));
+            }
         };
         let mut was_found = false;
         loop {
@@ -73,11 +90,11 @@ impl Coordinator {
                 break;
             }
             was_found = true;
-            report(NoticeKind::KeptOut);
+            report(OlderNotice::KeptOut);
             sleep(READ_INTERVAL).await;
         }
         if was_found {
-            report(NoticeKind::LetIn);
+            report(OlderNotice::LetIn);
         }
         self.signs.watched().remove(&lock);
     }

@@ -3,12 +3,13 @@
 //! A lost notice adds latency but never affects safety. So the reply is not awaited, and cancellation needs no cleanup.
 //! The notice of a release is sent right after the release itself, through [`Release::notice`](super::Release::notice).
 
-use std::fmt::Write;
+use std::fmt::{self, Write};
 
 use bytes::{Bytes, BytesMut};
 
 use super::{Cancelled, Completion, Encoder, Exchange, Replies};
-use crate::lock::{QueueNotice, Resource};
+use crate::lock::Resource;
+use crate::lock::queue::{Heartbeat, QueueNotice};
 use crate::primary::NoVoteReason;
 use crate::primary::link::control::Dialect;
 
@@ -19,6 +20,11 @@ pub(crate) const CHANNEL: &[u8] = b"redlock-proxy:released";
 const VERSION: &str = "1";
 /// Number of hex digits of the sending proxy's ID in a notice.
 const SENDER_DIGITS: usize = 16;
+/// Precedes the set's ID, which ends the kind of a notice about waiters. To 0.7, it is one more section.
+const SET_MARK: &str = ";@";
+/// Begins a message with several notices, each preceded by its length and a space.
+const BATCH: &[u8] = b"1 batch ";
+const BATCH_BYTES: usize = 16 * 1_024;
 
 /// The lock event that a notice reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,11 +44,19 @@ pub enum NoticeKind {
     Broken,
     /// A message about adoption, in place of the key.
     Adoption(Bytes),
+    /// The sender's `Queue` notices still hold.
+    Alive(Heartbeat),
+    /// Asks the proxy with this ID to repeat its `Queue` notices.
+    Resend(u64),
+    /// Asks whether the RMLOCK whose record has this hash was granted.
+    IsGranted(u64),
+    /// Answers that it was.
+    Granted(u64),
 }
 
 /// A Pub/Sub message by which proxies tell each other about a lock event. Its form is `1 <kind> <sender> <key>`,
 /// separated by single spaces. The key comes last and may contain any bytes. A notice never contains a token.
-/// The kind `queue` is followed by a colon and its content.
+/// A kind with content is followed by a colon and that content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     pub kind: NoticeKind,
@@ -53,20 +67,16 @@ pub struct Notice {
 
 impl Notice {
     pub fn encode(&self) -> Bytes {
-        let kind = match self.kind {
-            NoticeKind::Queue(_) => "queue",
-            NoticeKind::Waiting => "waiting",
-            NoticeKind::Released => "released",
-            NoticeKind::KeptOut => "kept-out",
-            NoticeKind::LetIn => "let-in",
-            NoticeKind::Broken => "broken",
-            NoticeKind::Adoption(_) => "adoption",
-        };
+        self.encode_in(None)
+    }
+
+    /// Pub/sub ignores databases, so a notice that could delay the clients of another `set` names its own.
+    pub(crate) fn encode_in(&self, set: Option<u32>) -> Bytes {
         let mut payload = BytesMut::new();
         // Writing to memory cannot fail.
-        let _ = write!(payload, "{VERSION} {kind}");
-        if let NoticeKind::Queue(queue) = &self.kind {
-            let _ = write!(payload, ":{queue}");
+        let _ = write!(payload, "{VERSION} {}", self.kind);
+        if let (Some(set), NoticeKind::Queue(_) | NoticeKind::Alive(_)) = (set, &self.kind) {
+            let _ = write!(payload, "{SET_MARK}{set:x}");
         }
         let _ = write!(payload, " {:0SENDER_DIGITS$x} ", self.sender);
         if let NoticeKind::Adoption(message) = &self.kind {
@@ -74,6 +84,33 @@ impl Notice {
         }
         payload.extend_from_slice(self.resource.as_bytes());
         payload.freeze()
+    }
+
+    /// Returns a few messages that contain all of `notices`.
+    pub(crate) fn pack(notices: &[Self], set: u32) -> Vec<Bytes> {
+        let mut messages: Vec<BytesMut> = Vec::new();
+        for notice in notices.iter().map(|notice| notice.encode_in(Some(set))) {
+            let mut message =
+                messages.pop_if(|last| last.len() + notice.len() < BATCH_BYTES).unwrap_or_else(|| BATCH.into());
+            let _ = write!(message, "{} ", notice.len());
+            message.extend_from_slice(&notice);
+            messages.push(message);
+        }
+        messages.into_iter().map(BytesMut::freeze).collect()
+    }
+
+    /// Returns the encoded notices in a message, except those of another set.
+    pub(crate) fn unpack(message: &[u8], set: u32) -> impl Iterator<Item = &[u8]> {
+        let mut batch = message.strip_prefix(BATCH);
+        let single = batch.is_none().then_some(message);
+        let packed = std::iter::from_fn(move || {
+            let mut words = batch?.splitn(2, |byte| *byte == b' ');
+            let length = str::from_utf8(words.next()?).ok()?.parse().ok()?;
+            let (notice, rest) = words.next()?.split_at_checked(length)?;
+            batch = Some(rest);
+            Some(notice)
+        });
+        single.into_iter().chain(packed).filter(move |notice| set_of(notice).is_none_or(|named| named == set))
     }
 
     /// Parses a message. Returns `None` if it is malformed, has an unknown version or kind, or names a key of more than
@@ -92,10 +129,7 @@ impl Notice {
             b"adoption" => {
                 NoticeKind::Adoption(Bytes::copy_from_slice(payload.splitn(4, |byte| *byte == b' ').nth(3)?))
             }
-            other => {
-                let content = std::str::from_utf8(other.strip_prefix(b"queue:")?).ok()?;
-                NoticeKind::Queue(Box::new(QueueNotice::parse(content)?))
-            }
+            other => NoticeKind::with_content(str::from_utf8(other).ok()?)?,
         };
         let digits = std::str::from_utf8(words.next()?).ok()?;
         if digits.len() != SENDER_DIGITS || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
@@ -105,6 +139,44 @@ impl Notice {
         let name = if matches!(kind, NoticeKind::Adoption(_)) { &[] } else { words.next()? };
         let resource = Resource::new(name, longest).ok()?;
         Some(Self { kind, sender, resource })
+    }
+}
+
+fn set_of(notice: &[u8]) -> Option<u32> {
+    let kind = str::from_utf8(notice.split(|byte| *byte == b' ').nth(1)?).ok()?;
+    u32::from_str_radix(kind.rsplit_once(SET_MARK)?.1, 16).ok()
+}
+
+impl NoticeKind {
+    fn with_content(word: &str) -> Option<Self> {
+        let (kind, content) = word.rsplit_once(SET_MARK).map_or(word, |(word, _)| word).split_once(':')?;
+        let number = || u64::from_str_radix(content, 16).ok();
+        match kind {
+            "queue" => QueueNotice::parse(content).map(Box::new).map(Self::Queue),
+            "alive" => Heartbeat::parse(content).map(Self::Alive),
+            "resend" => number().map(Self::Resend),
+            "is-granted" => number().map(Self::IsGranted),
+            "granted" => number().map(Self::Granted),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for NoticeKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Queue(queue) => write!(f, "queue:{queue}"),
+            Self::Alive(beat) => write!(f, "alive:{beat}"),
+            Self::Resend(sender) => write!(f, "resend:{sender:x}"),
+            Self::IsGranted(record) => write!(f, "is-granted:{record:x}"),
+            Self::Granted(record) => write!(f, "granted:{record:x}"),
+            Self::Waiting => f.write_str("waiting"),
+            Self::Released => f.write_str("released"),
+            Self::KeptOut => f.write_str("kept-out"),
+            Self::LetIn => f.write_str("let-in"),
+            Self::Broken => f.write_str("broken"),
+            Self::Adoption(_) => f.write_str("adoption"),
+        }
     }
 }
 

@@ -306,6 +306,14 @@ impl Encoder<'_> {
         self.key(resource);
     }
 
+    pub(super) fn mget(&mut self, resources: &[Resource]) {
+        write_header(b'*', 1 + resources.len() as u64, self.output);
+        self.literal(b"$4\r\nMGET\r\n");
+        for resource in resources {
+            self.key(resource);
+        }
+    }
+
     /// Encodes the reads of a semaphore's permit keys with these `numbers`: one `MGET` if `at_once` is set, otherwise
     /// one `GET` each.
     pub(super) fn get_permits(&mut self, resource: &Resource, numbers: Range<u16>, at_once: bool) {

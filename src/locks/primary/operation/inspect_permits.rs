@@ -1,11 +1,12 @@
-//! *Inspect permits*: `MGET` of the records of a range of a lock's permits. Read-only, so cancellation needs no
-//! cleanup.
+//! *Inspect permits*: `MGET` of the records of a range of a lock's permits, or of the locks that idle waiters poll.
+//! Read-only, so cancellation needs no cleanup.
 //!
 //! Falls back to one `GET` per permit in two cases: if the proxy's user may not run `MGET` (`GET` needs no permissions
 //! beyond those for locks), and if one of the keys holds a value so large that the reply to `MGET` exceeds the size
 //! limit.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -22,6 +23,8 @@ use crate::protocol::Answer;
 pub struct InspectPermits {
     resource: Resource,
     numbers: Range<u16>,
+    /// The locks to read instead of permits.
+    locks: Option<Arc<[Resource]>>,
     /// Whether the semaphore's permits must be read with one `GET` each, even if the server allows `MGET`.
     one_by_one: bool,
     ticket: Ticket<PermitsVote>,
@@ -29,13 +32,22 @@ pub struct InspectPermits {
 
 impl InspectPermits {
     pub fn new(resource: Resource, numbers: Range<u16>, ticket: Ticket<PermitsVote>) -> Self {
-        Self { resource, numbers, one_by_one: false, ticket }
+        Self { resource, numbers, locks: None, one_by_one: false, ticket }
+    }
+
+    /// `locks` is not empty.
+    pub(crate) fn of_locks(locks: Arc<[Resource]>, ticket: Ticket<PermitsVote>) -> Self {
+        let numbers = 0..u16::try_from(locks.len()).unwrap_or(u16::MAX);
+        Self { resource: locks[0].clone(), numbers, locks: Some(locks), one_by_one: false, ticket }
     }
 
     /// Splits the operation into the names of the semaphore permits that it reads, and the ticket with which the
     /// primary reports their holders.
     pub fn into_parts(self) -> (impl Iterator<Item = Resource>, Ticket<PermitsVote>) {
-        (self.numbers.map(move |number| self.resource.permit(number)), self.ticket)
+        let key = move |number| {
+            self.locks.as_ref().map_or_else(|| self.resource.permit(number), |locks| locks[usize::from(number)].clone())
+        };
+        (self.numbers.map(key), self.ticket)
     }
 
     fn uses_mget(&self, dialect: Dialect) -> bool {
@@ -49,7 +61,11 @@ impl Exchange for InspectPermits {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.get_permits(&self.resource, self.numbers.clone(), self.uses_mget(out.dialect));
+        match &self.locks {
+            None => out.get_permits(&self.resource, self.numbers.clone(), self.uses_mget(out.dialect)),
+            Some(locks) if self.uses_mget(out.dialect) => out.mget(locks),
+            Some(locks) => locks.iter().for_each(|lock| out.get(lock)),
+        }
     }
 
     fn reply_count(&self, dialect: Dialect) -> usize {

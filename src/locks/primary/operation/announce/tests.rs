@@ -52,3 +52,16 @@ proptest! {
         let _ = Notice::parse(&payload, 100);
     }
 }
+
+#[test]
+fn batch_reaches_only_its_own_set() {
+    let queue = QueueNotice::parse("0,0;7,5,1,1,0,0;;1").expect("well-formed");
+    let notice = Notice { kind: NoticeKind::Queue(queue.into()), sender: 7, resource: resource(b"a ;@1 job") };
+    let notices = vec![notice; 1_000];
+    let messages = Notice::pack(&notices, 5);
+
+    let received =
+        |set| messages.iter().flat_map(move |it| Notice::unpack(it, set)).filter_map(|it| Notice::parse(it, 99));
+    assert!(messages.len() < 10 && received(5).eq(notices));
+    assert_eq!(received(6).count(), 0);
+}

@@ -3,10 +3,11 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use core::time::Duration;
 
-use super::notice::{Departure, Listed, Listing, OwnerHash};
 use crate::limits::{
     PERMITS, QUEUE_POSITION_TTL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS,
 };
+use crate::lock::queue::Access;
+use crate::lock::queue::notice::{Departure, Listed, Listing, OwnerHash};
 use crate::lock::{Arrival, Moment};
 
 const SERVED: usize = 64;
@@ -17,10 +18,22 @@ pub(super) type Place = (Arrival, u64);
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub(super) listing: Listing,
+    pub(super) source: Source,
     pub(super) round_trip: Duration,
     pub(super) heard_at: Moment,
     /// When it is passed over, unless it answers a roll call. [`Moment::END`] if it has not been called.
     pub(super) answer_by: Moment,
+}
+
+/// Where a listing is from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// Its own proxy, which lists its first writer.
+    Current,
+    /// Its own proxy, of 0.7.
+    Older,
+    /// Another proxy's summary.
+    Summary,
 }
 
 impl Peer {
@@ -44,8 +57,21 @@ impl Peer {
             // It gets no surplus permit either.
             return PERMITS.into();
         }
-        let unlisted = if earlier.len() == first.len().max(1) { count.saturating_sub(first.len()) } else { 0 };
-        earlier.iter().filter(|other| !(other.is_shared && waiter.is_shared)).count() + unlisted
+
+        let may_hide_conflicts = waiter.access != Access::Shared || self.source != Source::Current;
+        let unlisted = if may_hide_conflicts && earlier.len() == first.len().max(1) {
+            count.saturating_sub(first.len())
+        } else {
+            0
+        };
+        earlier.iter().filter(|other| other.access.conflicts_with(waiter.access)).count() + unlisted
+    }
+
+    /// Whether one of those is not merely lingering.
+    pub(super) fn has_present_ahead_of(&self, waiter: Listed, sender: u64) -> bool {
+        let is_ahead = |it: &&Listed| it.arrival <= waiter.arrival && it.access.conflicts_with(waiter.access);
+        let lingering = self.listing.first.iter().filter(is_ahead).filter(|it| it.is_lingering).count();
+        self.ahead_of(waiter, sender).min(self.listing.count) > lingering
     }
 }
 
@@ -61,14 +87,19 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Stores a listing, and returns true, unless it is outdated.
-    pub(super) fn insert(&mut self, listing: &Listing, round_trip: Duration, now: Moment) -> bool {
+    pub(super) fn insert(&mut self, listing: &Listing, source: Source, round_trip: Duration, now: Moment) -> bool {
         let known = self.by_sender.get(&listing.sender);
         let is_new = known.map_or(self.by_sender.len() < ROSTER_PEERS, |known| known.listing.time < listing.time);
         if is_new {
-            let peer = Peer { listing: listing.clone(), round_trip, heard_at: now, answer_by: Moment::END };
+            let peer = Peer { listing: listing.clone(), source, round_trip, heard_at: now, answer_by: Moment::END };
             self.by_sender.insert(listing.sender, peer);
         }
         is_new
+    }
+
+    /// The peers that list waiters, even if they are passed over.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &Peer> {
+        self.by_sender.values().filter(|peer| peer.listing.count > 0)
     }
 
     /// The peers that are not passed over.

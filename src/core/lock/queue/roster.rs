@@ -1,21 +1,22 @@
 //! One queue across proxies: which proxy may attempt a lock, and when each publishes a notice.
 //!
 //! Every proxy lists its first waiters in notices, so all agree on the order, and only the proxy with the earliest
-//! waiter attempts. That proxy repeats its notice every second. If it is silent for too long, or after a release, the
+//! waiter attempts. That proxy sends heartbeats. If it is silent for too long, or after a release, the
 //! next proxy sends a *roll call*, and those ahead of it that do not answer are *passed over* until their next notice.
 //!
 //! A roster only permits attempts. A lost, late or wrong notice costs order or a moment, never exclusion or progress.
 
-mod notice;
 mod peers;
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-pub use self::notice::{Departure, Listed, Listing, OwnerHash, QueueNotice};
-use self::peers::{Peer, Peers, Place};
-use super::{Arrival, Moment};
+use self::peers::{Peer, Peers, Place, Source};
+use super::access::Access;
+use super::heartbeat::Senders;
+use super::notice::{Departure, Listed, Listing, OwnerHash, QueueNotice, RollCall};
 use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_POSITIONS};
+use crate::lock::{Arrival, Moment};
 
 /// How much younger than another proxy's waiter a waiter may be, and still get a lock that its own proxy releases. This
 /// keeps the handover of a very hot lock at one round trip. The promised 50 ms also cover the clocks' error.
@@ -34,15 +35,15 @@ const RELAYED_LISTINGS: usize = 256;
 
 /// This proxy's own queue for the lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct OwnQueue {
+pub(super) struct OwnQueue {
     /// The first waiter; `None` also while the proxy has no quorum.
-    pub head: Option<Listed>,
-    pub count: usize,
+    pub(super) head: Option<Listed>,
+    pub(super) count: usize,
 }
 
 /// One proxy's view of the waiters for one lock at all proxies.
 #[derive(Debug, Clone)]
-pub struct Roster {
+pub(super) struct Roster {
     sender: u64,
     peers: Peers,
     own: OwnQueue,
@@ -71,7 +72,7 @@ enum Owed {
 
 impl Roster {
     /// `is_partial` says that this proxy has not been subscribed for long enough to have heard all others.
-    pub fn new(sender: u64, is_partial: bool, now: Moment) -> Self {
+    pub(super) fn new(sender: u64, is_partial: bool, now: Moment) -> Self {
         Self {
             sender,
             peers: Peers::default(),
@@ -87,64 +88,89 @@ impl Roster {
     }
 
     /// Returns how many waiters of other proxies must be served before `waiter`.
-    pub fn ahead_of(&self, waiter: Listed, now: Moment) -> usize {
+    pub(super) fn ahead_of(&self, waiter: Listed, now: Moment) -> usize {
         self.peers.live(now).map(|peer| peer.ahead_of(waiter, self.sender)).sum()
     }
 
     /// Whether a waiter ahead of `request` was still queued after the request's arrival, according to a notice that was
     /// received after `since`. An older notice may list a waiter that has left.
-    pub fn confirms_waiter_ahead_of(&self, request: Listed, since: Moment, now: Moment) -> bool {
-        self.blockers(request, now).any(|peer| peer.heard_at > since && peer.listing.time > request.arrival)
+    pub(super) fn confirms_waiter_ahead_of(&self, request: Listed, since: Moment, now: Moment) -> bool {
+        let mut fresh =
+            self.peers.live(now).filter(|peer| peer.heard_at > since && peer.listing.time > request.arrival);
+        fresh.any(|peer| peer.has_present_ahead_of(request, self.sender))
     }
 
     /// Whether the head may have the lock when this proxy releases it.
-    pub fn may_hand_over(&self, now: Moment) -> bool {
+    pub(super) fn may_hand_over(&self, now: Moment) -> bool {
         self.own.head.is_some_and(|head| {
             let mut places = self.peers.live(now).filter_map(Peer::place);
-            !head.is_shared
-                && places.all(|(other, _)| head.arrival <= other.after(HANDOVER_TOLERANCE))
+            places.all(|(other, _)| head.arrival <= other.after(HANDOVER_TOLERANCE))
                 && !self.peers.live(now).any(|peer| peer.lists_previous_request(head))
         })
     }
 
     /// Returns the number of waiters at other proxies.
-    pub fn waiters(&self, now: Moment) -> usize {
+    pub(super) fn waiters(&self, now: Moment) -> usize {
         self.peers.live(now).map(|peer| peer.listing.count).sum()
     }
 
+    /// Returns how many of those are at proxies of 0.7.
+    pub(super) fn older_waiters(&self, now: Moment) -> usize {
+        self.peers.live(now).filter(|peer| peer.source == Source::Older).map(|peer| peer.listing.count).sum()
+    }
+
+    /// Whether this proxy has waiters, and the first waits for no other proxy.
+    pub(super) fn is_first(&self) -> bool {
+        self.own.count > 0 && self.watched.is_none()
+    }
+
+    /// Returns the time since this proxy's last notice.
+    pub(super) fn silence(&self, now: Moment) -> Duration {
+        self.sent.as_ref().map_or(Duration::ZERO, |(_, at)| now.since(*at))
+    }
+
     /// Whether other proxies have waiters, or recently had.
-    pub fn has_peers(&self) -> bool {
+    pub(super) fn has_peers(&self) -> bool {
         !self.peers.is_empty()
     }
 
     /// Whether this proxy has yet to ask for the notices that it may have missed.
-    pub fn is_partial(&self) -> bool {
+    pub(super) fn is_partial(&self) -> bool {
         self.next.wants_summary
     }
 
-    pub fn has_peer(&self, sender: u64) -> bool {
+    pub(super) fn has_peer(&self, sender: u64) -> bool {
         self.peers.contains(sender)
     }
 
     /// Returns the arrival time that a retry of `owner` keeps.
-    pub fn arrival_of(&self, owner: OwnerHash, now: Moment) -> Option<Arrival> {
+    pub(super) fn arrival_of(&self, owner: OwnerHash, now: Moment) -> Option<Arrival> {
         self.peers.arrival_of(owner, now)
     }
 
-    pub fn set_own(&mut self, own: OwnQueue, now: Moment) {
+    pub(super) fn set_own(&mut self, own: OwnQueue, now: Moment) {
         if core::mem::replace(&mut self.own, own) != own {
             self.owe(Owed::Change);
         }
         self.watch(now);
     }
 
-    /// Records that a waiter of this proxy has moved, which may change neither the head nor the count.
-    pub fn handle_move(&mut self) {
-        self.owe(Owed::Change);
+    /// Records a change of this proxy's waiters, which may affect neither the head nor the count.
+    pub(super) fn handle_move(&mut self) {
+        if self.own.count > 0 {
+            self.owe(Owed::Change);
+        }
+    }
+
+    /// Makes a notice due for a proxy that has missed the last one.
+    pub(super) fn repeat(&mut self) {
+        if self.own.count > 0 {
+            self.owe(Owed::Answer);
+        }
     }
 
     /// Records that a waiter of this proxy has left.
-    pub fn handle_departure(&mut self, departure: Departure, now: Moment) {
+    pub(super) fn handle_departure(&mut self, departure: Departure, now: Moment) {
         let mut listed = self.sent.iter().flat_map(|(listing, _)| &listing.first);
         let matters = !departure.kept_for.is_zero()
             || listed.any(|waiter| waiter.owner == Some(departure.owner))
@@ -157,13 +183,13 @@ impl Roster {
     }
 
     /// Records that a waiter of this proxy has got the lock exclusively, or is being handed it.
-    pub fn handle_grant(&mut self) {
+    pub(super) fn handle_grant(&mut self) {
         self.next.is_held = self.own.count > 0;
         self.is_released = false;
     }
 
     /// Records a release through any proxy.
-    pub fn handle_release(&mut self, now: Moment) {
+    pub(super) fn handle_release(&mut self, now: Moment) {
         self.next.is_held = false;
         self.is_released = true;
         if let Some((_, expected_at)) = &mut self.watched {
@@ -172,19 +198,18 @@ impl Roster {
     }
 
     /// Handles a notice of any proxy. Returns whether it is the first copy of another proxy's.
-    pub fn handle_notice(&mut self, notice: &QueueNotice, now: Moment) -> bool {
+    pub(super) fn handle_notice(&mut self, notice: &QueueNotice, now: Moment) -> bool {
         let sender = notice.listing.sender;
-        if sender == self.sender || !self.peers.insert(&notice.listing, notice.round_trip, now) {
+        let source = if notice.sequence.is_some() { Source::Current } else { Source::Older };
+        if sender == self.sender || !self.peers.insert(&notice.listing, source, notice.round_trip, now) {
             return false;
         }
         self.active_at = now;
         for listing in notice.relayed.iter().filter(|listing| listing.sender != self.sender) {
-            self.peers.insert(listing, notice.round_trip, now);
+            self.peers.insert(listing, Source::Summary, notice.round_trip, now);
         }
         notice.departures.iter().for_each(|departure| self.peers.depart(*departure, now));
-        if notice.is_roll_call {
-            self.handle_roll_call(&notice.listing, notice.round_trip, now);
-        }
+        self.handle_roll_call(notice, now);
         if notice.wants_summary && self.is_first_beside(sender, now) {
             self.owe(Owed::Summary);
         }
@@ -196,36 +221,41 @@ impl Roster {
     }
 
     /// Reports that `request`, which does not wait, has found the lock free since `since`.
-    pub fn handle_vacancy(&mut self, request: Listed, since: Moment, now: Moment) {
-        let is_late = |peer: &Peer| now >= since.after(ROLL_CALL_DELAY + 2 * peer.round_trip);
+    pub(super) fn handle_vacancy(&mut self, request: Listed, since: Moment, now: Moment) {
+        // No grant is to be expected if other readers hold the lock.
+        let is_late =
+            |peer: &Peer| request.access == Access::Shared || now >= since.after(ROLL_CALL_DELAY + 2 * peer.round_trip);
         if self.blockers(request, now).any(|peer| peer.answer_by == Moment::END && is_late(peer)) {
-            self.next.is_roll_call = true;
+            self.next.roll_call = Some(RollCall::All);
             self.owe(Owed::Answer);
         }
     }
 
     /// Returns when a notice is due, or a peer is passed over. `None` if this proxy has nothing left to do.
-    pub fn poll_timeout(&self, now: Moment) -> Option<Moment> {
+    pub(super) fn poll_timeout(&self, senders: &Senders, now: Moment) -> Option<Moment> {
         let answers = self.peers.live(now).map(|peer| peer.answer_by);
-        self.notice_due(now).map(|due| answers.fold(due, Moment::min))
+        self.notice_due(senders, now).map(|due| answers.fold(due, Moment::min))
     }
 
     /// Returns the notice to publish now, if any. `list` returns the time and this proxy's first waiters.
-    pub fn poll_notice(
+    pub(super) fn poll_notice(
         &mut self,
+        senders: &Senders,
         now: Moment,
         round_trip: Duration,
         list: impl FnOnce() -> (Arrival, Vec<Listed>),
     ) -> Option<QueueNotice> {
         self.round_trip = round_trip;
-        self.notice_due(now).filter(|due| *due <= now)?;
+        self.notice_due(senders, now).filter(|due| *due <= now)?;
         let (time, first) = list();
+        let first = if self.own.head.is_some() { first } else { Vec::new() };
         let listing = Listing { sender: self.sender, time, count: self.own.count, first };
         let mut notice = QueueNotice { listing: listing.clone(), round_trip, ..core::mem::take(&mut self.next) };
-        notice.is_roll_call |= self.roll_call_due(now).is_some_and(|due| due <= now);
-        if notice.is_roll_call {
-            self.handle_roll_call(&listing, round_trip, now);
+        if self.roll_call_due(senders, now).is_some_and(|due| due <= now) {
+            notice.roll_call.get_or_insert(RollCall::Ahead);
         }
+        self.handle_roll_call(&notice, now);
+
         if core::mem::replace(&mut self.owed, Owed::Nothing) == Owed::Summary {
             self.summarize(&mut notice, now);
         }
@@ -239,22 +269,34 @@ impl Roster {
     }
 
     /// Makes any owed notice due, because the proxy is shutting down.
-    pub fn flush(&mut self) {
+    pub(super) fn flush(&mut self) {
         if self.owed != Owed::Nothing {
             self.owe(Owed::Answer);
         }
     }
 
     /// Forgets what has expired. Returns whether the roster is still needed.
-    pub fn sweep(&mut self, now: Moment) -> bool {
+    pub(super) fn sweep(&mut self, senders: &mut Senders, now: Moment) -> bool {
+        let vouched = self
+            .peers
+            .live(now)
+            .filter(|peer| peer.listing.count > 0)
+            .filter_map(|peer| senders.vouched_at(&peer.listing));
+        let active_at = vouched.fold(self.active_at, Moment::max);
+        let is_active = self.own.count > 0 || now < active_at.after(REMOTE_WAITER_TTL * 3 / 5);
+
+        for peer in self.peers.waiting().filter(|peer| !is_active || peer.answer_by <= now) {
+            senders.handle_loss(peer.listing.sender);
+        }
         self.peers.sweep(now);
-        if now < self.active_at.after(REMOTE_WAITER_TTL * 3 / 5) {
+        if is_active {
             return true;
         }
-        // The first proxy would have repeated its notice, so all are gone, or this one has missed notices.
+
+        // The first proxy would have sent a heartbeat, so all are gone, or this one has missed notices.
         self.next.wants_summary |= self.waiters(now) > 0;
         self.peers.forget(now, |_| true);
-        self.notice_due(now).is_some() || self.peers.kept(now).next().is_some()
+        self.notice_due(senders, now).is_some() || self.peers.kept(now).next().is_some()
     }
 
     fn owe(&mut self, owed: Owed) {
@@ -300,38 +342,47 @@ impl Roster {
     }
 
     /// Every proxy times a roll call, so that all pass over the same peers.
-    fn handle_roll_call(&mut self, caller: &Listing, round_trip: Duration, now: Moment) {
-        let limit = caller.first.first().map(|first| (first.arrival, caller.sender));
+    fn handle_roll_call(&mut self, notice: &QueueNotice, now: Moment) {
+        let QueueNotice { listing: caller, round_trip, roll_call: Some(roll_call), .. } = notice else { return };
+        let first = caller.first.first().filter(|_| *roll_call == RollCall::Ahead);
+        let limit = first.map(|first| (first.arrival, caller.sender));
         let is_asked = |place: Option<Place>| place.is_some_and(|place| limit.is_none_or(|limit| place < limit));
         // An answer can overtake the roll call through another primary. It then has a later time.
         let has_answered = |peer: &Peer| caller.sender != self.sender && peer.listing.time > caller.time;
         for peer in self.peers.live_mut(now).filter(|peer| is_asked(peer.place()) && !has_answered(peer)) {
-            let timeout = ROLL_CALL_TIMEOUT + 2 * round_trip.max(peer.round_trip).max(self.round_trip);
+            let timeout = ROLL_CALL_TIMEOUT + 2 * peer.round_trip.max(*round_trip).max(self.round_trip);
             peer.answer_by = peer.answer_by.min(now.after(timeout));
         }
-        if is_asked(self.place()) {
+        if caller.sender != self.sender && is_asked(self.place()) {
             self.owe(Owed::Answer);
         }
     }
 
     /// Proxies further back wait longer, so that usually only the second one calls the roll.
-    fn roll_call_due(&self, now: Moment) -> Option<Moment> {
+    fn roll_call_due(&self, senders: &Senders, now: Moment) -> Option<Moment> {
         let (_, expected_at) = self.watched?;
         let first = self.first_blocker(now).filter(|first| first.answer_by == Moment::END)?;
         let rank = self.blockers(self.own.head?, now).count().checked_ilog2()?;
+
+        // A heartbeat does not show that its sender has learned of a release.
+        let vouched_at = senders.vouched_at(&first.listing).filter(|_| !self.is_released);
+        let expected_at = vouched_at.map_or(expected_at, |at| expected_at.max(at.after(QUEUE_ANNOUNCE_INTERVAL)));
         Some(expected_at.after((ROLL_CALL_DELAY + 2 * self.round_trip.max(first.round_trip)) * (rank + 1)))
     }
 
-    fn notice_due(&self, now: Moment) -> Option<Moment> {
+    fn notice_due(&self, senders: &Senders, now: Moment) -> Option<Moment> {
         let Some((sent, sent_at)) = &self.sent else { return (self.owed != Owed::Nothing).then_some(now) };
         let gap = match self.owed {
             Owed::Nothing if self.own.count == 0 => return None,
-            Owed::Nothing if self.watched.is_some() => QUEUE_REFRESH_INTERVAL,
-            Owed::Nothing => QUEUE_ANNOUNCE_INTERVAL,
+            Owed::Nothing if self.is_first() && senders.has_older(now) => QUEUE_ANNOUNCE_INTERVAL,
+            // Notices that are due together share a message.
+            Owed::Nothing => {
+                QUEUE_REFRESH_INTERVAL.saturating_sub(Duration::from_micros(sent_at.as_micros() % 100_000))
+            }
             Owed::Change => self.gap_after(sent.first.first().copied(), now),
             Owed::Answer | Owed::Summary => Duration::ZERO,
         };
-        Some(sent_at.after(gap).min(self.roll_call_due(now).unwrap_or(Moment::END)))
+        Some(sent_at.after(gap).min(self.roll_call_due(senders, now).unwrap_or(Moment::END)))
     }
 
     /// Returns the pause before a change is published, after a notice with the head `sent`.
@@ -340,7 +391,7 @@ impl Roster {
             let keeps_turn = sent == self.own.head || sent.is_some() && self.may_hand_over(now);
             return if keeps_turn { NOTICE_GAP } else { Duration::ZERO };
         }
-        let blocks_all = sent.zip(self.own.head).is_some_and(|(sent, head)| !sent.is_shared && !head.is_shared);
+        let blocks_all = [sent, self.own.head].iter().all(|head| head.is_some_and(|it| it.access == Access::Exclusive));
         if blocks_all && self.next.departures.is_empty() { COUNT_GAP } else { NOTICE_GAP }
     }
 }

@@ -7,23 +7,15 @@
 //!
 //! Current proxies send these three notices as one sender, [`CURRENT_PROXIES`], and ignore that sender.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Duration;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
 
-use super::queues::QueuePosition;
-use super::writer_sign::SIGN_DELAY;
-use crate::coordinator::acquire::Attempt;
-use crate::coordinator::{Coordinator, Resources};
-use crate::limits::{
-    CONSECUTIVE_GRANTS, QUEUE_ANNOUNCE_INTERVAL, QUEUE_RETRY_FIRST, REMOTE_WAITER_LOCKS, REMOTE_WAITER_TTL,
-    REMOTE_WRITERS,
-};
+use crate::limits::{CONSECUTIVE_GRANTS, QUEUE_RETRY_FIRST, REMOTE_WAITER_LOCKS, REMOTE_WAITER_TTL, REMOTE_WRITERS};
 use crate::lock::{Moment, NodeId, NodeSet, Resource};
-use crate::primary::NoticeKind;
 
 /// The sender of the notices that are meant only for older proxies.
-pub(super) const CURRENT_PROXIES: u64 = u64::MAX;
+pub const CURRENT_PROXIES: u64 = u64::MAX;
 
 /// The minimum duration of a streak, and the pause after it, if no outsider is known.
 const BLIND_STREAK: Duration = Duration::from_secs(1);
@@ -72,54 +64,18 @@ impl Outsiders {
     }
 }
 
-/// A guard that tells older proxies to grant no new shared locks, because shared holders are blocking a client that
-/// waits here for an exclusive lock. Dropping it tells them to grant shared locks again.
-pub(crate) struct BlockedWriterNotice<'a> {
-    coordinator: &'a Arc<Coordinator>,
-    resources: Resources,
-    since: Moment,
-    published_at: Moment,
-    signs: Vec<Attempt>,
+/// A notice of 0.6 or older.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OlderNotice {
+    Waiting,
+    KeptOut,
+    LetIn,
 }
 
-impl<'a> BlockedWriterNotice<'a> {
-    /// Publishes to older proxies that shared holders are blocking this exclusive waiter, and returns a guard that
-    /// retracts the message when it is dropped. `previous` is the guard from the last call; nothing is sent if it
-    /// published within half of `QUEUE_ANNOUNCE_INTERVAL`.
-    pub(crate) fn refresh(
-        previous: Option<Self>,
-        coordinator: &'a Arc<Coordinator>,
-        position: &QueuePosition<'_>,
-    ) -> Self {
-        let now = coordinator.clock.now();
-        let mut notice = match previous {
-            Some(previous) if now < previous.published_at.after(QUEUE_ANNOUNCE_INTERVAL / 2) => return previous,
-            Some(previous) => previous,
-            None => {
-                Self { coordinator, resources: position.resources(), since: now, published_at: now, signs: Vec::new() }
-            }
-        };
-        notice.published_at = now;
-        notice.resources.iter().for_each(|resource| coordinator.publish(NoticeKind::KeptOut, resource));
-        notice.signs.clear();
-        if now >= notice.since.after(SIGN_DELAY) {
-            notice.signs = coordinator.put_up_signs(&notice.resources);
-        }
-        notice
-    }
-}
-
-impl Drop for BlockedWriterNotice<'_> {
-    fn drop(&mut self) {
-        self.resources.iter().for_each(|resource| self.coordinator.publish(NoticeKind::LetIn, resource));
-    }
-}
-
-/// Tracks the locks for which clients of older proxies are waiting, according to those proxies' notices. It reads no
-/// clock: the time is passed as an argument.
+/// Tracks the locks for which clients of older proxies are waiting, according to those proxies' notices.
 #[derive(Debug)]
-pub(crate) struct RemoteWaiters {
-    locks: HashMap<Resource, RemoteInterest>,
+pub(super) struct RemoteWaiters {
+    locks: BTreeMap<Resource, RemoteInterest>,
     next_sweep: Moment,
 }
 
@@ -139,24 +95,23 @@ impl RemoteInterest {
 }
 
 impl RemoteWaiters {
-    pub(crate) fn new() -> Self {
-        Self { locks: HashMap::new(), next_sweep: Moment::from_micros(0) }
+    pub(super) fn new() -> Self {
+        Self { locks: BTreeMap::new(), next_sweep: Moment::from_micros(0) }
     }
 
     /// Records another proxy's notice that it is waiting for the lock.
-    pub(crate) fn note(&mut self, resource: Resource, now: Moment) {
+    pub(super) fn note(&mut self, resource: Resource, now: Moment) {
         if let Some(other) = self.entry(resource, now) {
             other.until = Some(now.after(REMOTE_WAITER_TTL));
         }
     }
 
     /// Returns whether another proxy has recently announced that it is waiting for the lock.
-    pub(crate) fn has_waiters_for(&mut self, resource: &Resource, now: Moment) -> bool {
-        self.sweep(now);
+    pub(super) fn has_waiters_for(&self, resource: &Resource, now: Moment) -> bool {
         self.locks.get(resource).is_some_and(|other| other.until > Some(now))
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.locks.len()
     }
 
@@ -208,7 +163,7 @@ impl RemoteWaiters {
     /// Records a notice that readers are blocking a writer on the proxy `sender`, received through the primary `node`.
     /// `position` is the current arrival time, and `enough` is the number of primaries
     /// that must deliver the notice.
-    pub(crate) fn record_blocked_writer(
+    pub(super) fn record_blocked_writer(
         &mut self,
         resource: Resource,
         (sender, node): (u64, NodeId),
@@ -232,7 +187,7 @@ impl RemoteWaiters {
 
     /// Records a notice, received through the primary `node`, that the writer on the proxy `sender` is no longer
     /// blocked: it has acquired the lock or stopped waiting.
-    pub(crate) fn remove_blocked_writer(&mut self, resource: &Resource, (sender, node): (u64, NodeId)) {
+    pub(super) fn remove_blocked_writer(&mut self, resource: &Resource, (sender, node): (u64, NodeId)) {
         if let Some(wanted) = self.locks.get_mut(resource) {
             let writers = &mut wanted.blocked_writers;
             writers.iter_mut().filter(|other| other.sender == sender).for_each(|other| other.delivered_by.remove(node));
@@ -246,7 +201,7 @@ impl RemoteWaiters {
     /// Returns whether a blocked writer on another proxy has priority over the local waiter at queue position
     /// `position`. It does if `enough` primaries delivered its notice before that waiter arrived, and the notice has
     /// not expired.
-    pub(crate) fn has_priority(&self, resource: &Resource, position: u64, enough: usize, now: Moment) -> bool {
+    pub(super) fn has_priority(&self, resource: &Resource, position: u64, enough: usize, now: Moment) -> bool {
         let writers = self.locks.get(resource).into_iter().flat_map(|wanted| &wanted.blocked_writers);
         writers
             .into_iter()

@@ -19,8 +19,7 @@ fn waiting_notice_expires_unless_repeated() {
     others.note(job.clone(), at(4_900));
     assert!(others.has_waiters_for(&job, at(9_000)));
     assert!(!others.has_waiters_for(&job, at(9_900)));
-    // A later sweep removes the entry, whichever lock is queried.
-    others.has_waiters_for(&resource(b"other"), at(20_000));
+    others.sweep(at(20_000));
     assert_eq!(others.len(), 0);
 }
 

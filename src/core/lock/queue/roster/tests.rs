@@ -13,14 +13,19 @@ fn at(ms: u64) -> Moment {
 
 /// An exclusive waiter that arrived at `ms`, which is also its owner.
 fn writer(ms: u64) -> Listed {
-    Listed { arrival: Arrival(ms * 1_000_000), is_shared: false, owner: OwnerHash::new(ms) }
+    Listed {
+        arrival: Arrival(ms * 1_000_000),
+        access: Access::Exclusive,
+        is_lingering: false,
+        owner: OwnerHash::new(ms),
+    }
 }
 
 fn reader(ms: u64) -> Listed {
-    Listed { is_shared: true, ..writer(ms) }
+    Listed { access: Access::Shared, ..writer(ms) }
 }
 
-/// Proxies whose notices arrive immediately. The time starts at one second.
+/// Proxies whose notices arrive immediately, and are repeated as for 0.7. The time starts at one second.
 #[derive(Default)]
 struct Proxies {
     all: Vec<(Roster, Vec<Listed>)>,
@@ -50,11 +55,13 @@ impl Proxies {
         for _ in 0..ms {
             self.elapsed_ms += 1;
             let now = self.now();
+            let mut senders = Senders::default();
+            senders.handle_older(now);
             for index in 0..self.all.len() {
                 let (roster, queue) = &mut self.all[index];
                 roster.set_own(OwnQueue { head: queue.first().copied(), count: queue.len() }, now);
                 let list = || (self.clock.tick(Some(now.as_micros()), now), queue.clone());
-                let Some(notice) = roster.poll_notice(now, Duration::ZERO, list) else { continue };
+                let Some(notice) = roster.poll_notice(&senders, now, Duration::ZERO, list) else { continue };
                 let notice = QueueNotice::parse(&notice.to_string()).expect("its own format");
                 self.all.iter_mut().for_each(|(roster, _)| _ = roster.handle_notice(&notice, now));
                 self.log.push(notice);
@@ -104,7 +111,7 @@ fn one_roll_call_passes_over_all_dead_proxies() {
         assert_eq!(proxies.ahead(), [7, 8]);
         proxies.run(30);
         assert_eq!(proxies.ahead(), [0, 1]);
-        assert_eq!(proxies.log.iter().filter(|notice| notice.is_roll_call).count(), 1);
+        assert_eq!(proxies.log.iter().filter(|notice| notice.roll_call.is_some()).count(), 1);
     }
 }
 
@@ -124,7 +131,7 @@ fn answer_that_overtakes_its_roll_call_still_counts() {
     proxies.release();
     proxies.run(100);
     let mut bystander = Roster::new(99, false, at(0));
-    assert!(proxies.log.iter().any(|notice| notice.is_roll_call));
+    assert!(proxies.log.iter().any(|notice| notice.roll_call.is_some()));
     proxies.log.iter().rev().for_each(|notice| _ = bystander.handle_notice(notice, at(0)));
     assert_eq!(bystander.waiters(at(900)), 2);
 }
@@ -158,9 +165,12 @@ fn positions_reach_a_new_proxy_and_last_for_one_grant() {
 fn bystander_forgets_a_silent_queue() {
     let mut proxies = Proxies::new([vec![], vec![writer(1)]]);
     let (bystander, _) = &mut proxies.all[0];
-    assert!(bystander.sweep(at(3_000)) && bystander.waiters(at(3_000)) == 1);
-    assert!(bystander.sweep(at(5_000)) && bystander.waiters(at(5_000)) == 0, "only the position is kept");
-    assert!(!bystander.sweep(at(15_000)));
+    assert!(bystander.sweep(&mut Senders::default(), at(3_000)) && bystander.waiters(at(3_000)) == 1);
+    assert!(
+        bystander.sweep(&mut Senders::default(), at(5_000)) && bystander.waiters(at(5_000)) == 0,
+        "only the position is kept"
+    );
+    assert!(!bystander.sweep(&mut Senders::default(), at(15_000)));
 }
 
 /// The sender is not expected to repeat its notice until it is first, which its own roll call makes it.

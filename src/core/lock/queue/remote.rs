@@ -1,0 +1,188 @@
+//! What a line owes to other proxies: notices, a release that it has kept for a waiter of its own, and pauses.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::access::Name;
+use super::exchange::{Chore, Context};
+use super::notice::{Listed, QueueNotice};
+use super::outsiders::{OlderNotice, Outsiders, Streak};
+use super::roster::Roster;
+use super::vacancy::HeldBy;
+use super::{Rank, WaiterId};
+use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, QUEUE_RETRY_FIRST, QUEUE_RETRY_MAX};
+use crate::lock::Moment;
+
+/// It exists while some proxy has announced waiters for the lock.
+#[derive(Debug)]
+pub(super) struct Remote {
+    pub(super) roster: Roster,
+    /// How many waiters of other proxies were ahead of this proxy's first at the last check.
+    ahead: usize,
+    handover: Handover,
+    streak: Streak,
+    /// When older proxies were last told that the lock has waiters.
+    told_older_at: Option<Moment>,
+    kept_out: Option<KeptOut>,
+}
+
+/// A release whose notice is left out, because a waiter of this proxy is next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Handover {
+    None,
+    To(WaiterId),
+    /// The waiter did not take the lock, so the notice is still owed.
+    Failed,
+}
+
+/// A writer of this proxy that only readers block.
+#[derive(Debug)]
+struct KeptOut {
+    writer: WaiterId,
+    is_reported: bool,
+    report_at: Moment,
+}
+
+impl Remote {
+    pub(super) fn new(context: &mut Context) -> Self {
+        context.start_ticking();
+        Self {
+            roster: Roster::new(context.sender, context.is_partial(), context.now),
+            ahead: 0,
+            handover: Handover::None,
+            streak: Streak::new(context.now),
+            told_older_at: None,
+            kept_out: None,
+        }
+    }
+
+    pub(super) fn ahead_of(&self, rank: Rank, now: Moment) -> usize {
+        if self.handover == Handover::To(rank.id) { 0 } else { self.roster.ahead_of(rank.listed, now) }
+    }
+
+    /// Whether fewer waiters are ahead of this proxy's first than at the last call.
+    pub(super) fn has_moved_up(&mut self, head: Option<Rank>, now: Moment) -> bool {
+        let ahead = head.map_or(0, |head| self.roster.ahead_of(head.listed, now));
+        ahead < core::mem::replace(&mut self.ahead, ahead) && head.is_some()
+    }
+
+    /// Decides who is next when this proxy releases the lock. Returns whether other proxies must be told.
+    pub(super) fn before_release(&mut self, candidate: Option<WaiterId>, now: Moment) -> bool {
+        self.roster.handle_release(now);
+        if !self.roster.has_peers() {
+            return false;
+        }
+
+        let next = candidate.filter(|_| self.roster.may_hand_over(now));
+        self.handover = next.map_or(Handover::None, Handover::To);
+        if next.is_some() {
+            self.roster.handle_grant();
+        }
+        next.is_none()
+    }
+
+    pub(super) fn fail_handover(&mut self, id: WaiterId) {
+        if self.handover == Handover::To(id) {
+            self.handover = Handover::Failed;
+        }
+    }
+
+    pub(super) fn handle_grant(&mut self, by: &HeldBy) {
+        self.streak.grants = self.streak.grants.saturating_add(1);
+        if matches!(by, HeldBy::Record(_)) {
+            self.roster.handle_grant();
+            self.handover = Handover::None;
+        }
+    }
+
+    pub(super) fn handle_release_notice(&mut self, sender: u64, now: Moment) {
+        self.roster.handle_release(now);
+        if !self.roster.has_peer(sender) {
+            self.streak = Streak::new(now);
+        }
+    }
+
+    /// Returns whether it is the first copy.
+    pub(super) fn handle_notice(&mut self, name: &Name, notice: &QueueNotice, context: &Context) -> bool {
+        let is_new = self.roster.handle_notice(notice, context.now);
+        if is_new && notice.is_held {
+            if context.has_older_waiters(name) {
+                self.streak.grants = self.streak.grants.saturating_add(1);
+            } else {
+                // The lock was free for a moment, on its way between proxies.
+                self.streak = Streak::new(context.now);
+            }
+        }
+        is_new
+    }
+
+    /// Returns for how long to pause, if the line has had the lock for long enough.
+    pub(super) fn end_streak_if_due(&mut self, name: &Name, context: &Context) -> Option<Duration> {
+        let outsiders = if context.has_older_waiters(name) {
+            Outsiders::Announced
+        } else if context.is_heard() || self.roster.has_peers() {
+            Outsiders::Unlikely
+        } else {
+            Outsiders::Possible
+        };
+        self.streak.end_if_due(outsiders, context.now).then(|| outsiders.pause(context.round_trip, context.random()))
+    }
+
+    /// `writer` is the first waiter of all, if it is this proxy's and wants the lock exclusively.
+    pub(super) fn set_writer(
+        &mut self,
+        name: &Name,
+        writer: Option<WaiterId>,
+        has_readers: bool,
+        context: &mut Context,
+    ) {
+        if self.kept_out.take_if(|it| Some(it.writer) != writer).is_some_and(|it| it.is_reported) {
+            context.chores.push(Chore::TellOlder(name.resource.clone(), OlderNotice::LetIn));
+        }
+        if let Some(writer) = writer.filter(|_| has_readers) {
+            let report_at = context.now.after(QUEUE_RETRY_FIRST);
+            self.kept_out.get_or_insert(KeptOut { writer, is_reported: false, report_at });
+        }
+    }
+
+    pub(super) fn poll_timeout(&self, context: &Context) -> Moment {
+        if self.handover == Handover::Failed {
+            return context.now;
+        }
+        let report_at = self.kept_out.as_ref().map_or(Moment::END, |it| it.report_at);
+        self.roster.poll_timeout(&context.senders, context.now).map_or(report_at, |due| due.min(report_at))
+    }
+
+    /// `list` returns this proxy's first waiters.
+    pub(super) fn handle_timeout(&mut self, name: &Name, list: impl Fn() -> Vec<Listed>, context: &mut Context) {
+        let (now, resource) = (context.now, || name.resource.clone());
+        while let Some(mut notice) = self
+            .roster
+            .poll_notice(&context.senders, now, context.round_trip, || (context.arrivals.tick(None, now), list()))
+        {
+            let is_due = |told_at| context.senders.has_older(now) && now.since(told_at) >= QUEUE_ANNOUNCE_INTERVAL;
+            // The first proxy speaks for all.
+            if self.roster.is_first() && self.told_older_at.is_none_or(is_due) {
+                self.told_older_at = Some(now);
+                context.chores.push(Chore::TellOlder(resource(), OlderNotice::Waiting));
+            }
+            notice.is_semaphore = name.is_semaphore;
+            notice.sequence = Some(context.next_sequence());
+            context.chores.push(Chore::Publish(resource(), notice.into()));
+        }
+
+        if self.handover == Handover::Failed {
+            self.handover = Handover::None;
+            context.chores.push(Chore::ReportRelease(resource()));
+        }
+
+        if let Some(kept_out) = self.kept_out.as_mut().filter(|it| it.report_at <= now) {
+            if !kept_out.is_reported || context.senders.has_older(now) {
+                context.chores.push(Chore::TellOlder(resource(), OlderNotice::KeptOut));
+            }
+            context.chores.extend(kept_out.is_reported.then(|| Chore::PutUpSign(resource())));
+            kept_out.is_reported = true;
+            kept_out.report_at = now.after(QUEUE_RETRY_MAX);
+        }
+    }
+}

@@ -1,0 +1,202 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::lock::{NodeId, Permits};
+
+type Numbered = Queues<usize, ()>;
+
+fn key(number: usize) -> Resource {
+    Resource::new(number.to_string(), 10).expect("a short name")
+}
+
+fn queues(sender: u64) -> Numbered {
+    Queues::new(sender, 1, QueueLimits { waiters: 10_000, waiters_per_key: 100 })
+}
+
+fn held() -> Finding<()> {
+    Finding::Held { by: Some(HeldBy::Record("holder".into())), expiry: None }
+}
+
+/// Two proxies. The first has a waiter for each lock, which stays held.
+struct Standbys {
+    proxies: [Numbered; 2],
+    waiters: Vec<WaiterId>,
+    elapsed_ms: u64,
+    is_cut: bool,
+}
+
+impl Standbys {
+    fn new(locks: usize) -> Self {
+        let mut it = Self { proxies: [queues(0), queues(1)], waiters: Vec::new(), elapsed_ms: 0, is_cut: false };
+        (0..locks).for_each(|_| it.add());
+        it.run(5_000);
+        it
+    }
+
+    fn add(&mut self) {
+        let number = self.waiters.len();
+        self.waiters.push(self.proxies[0].join(&[key(number)], Access::Exclusive, None, number).expect("room"));
+        self.refuse(number);
+    }
+
+    fn refuse(&mut self, number: usize) {
+        while self.proxies[0].poll_step(self.waiters[number], true).uses_primaries() {
+            self.proxies[0].handle_findings(self.waiters[number], vec![held()]);
+        }
+    }
+
+    /// Returns the number of chores and attempts.
+    fn run(&mut self, ms: u64) -> usize {
+        let mut work = 0;
+        for _ in 0..ms / 10 {
+            self.elapsed_ms += 10;
+            self.proxies.iter_mut().for_each(|it| it.set_time(Moment::from_micros(self.elapsed_ms * 1_000)));
+            for from in [0, 1] {
+                for chore in self.proxies[from].handle_timeout(true) {
+                    self.deliver(from, chore);
+                    work += 1;
+                }
+            }
+            for number in self.proxies[0].take_woken() {
+                self.refuse(number);
+                work += 1;
+            }
+        }
+        work
+    }
+
+    fn deliver(&mut self, from: usize, chore: Chore) {
+        let other = &mut self.proxies[1 - from];
+        match chore {
+            _ if self.is_cut => {}
+            Chore::Publish(lock, it) => {
+                other.handle_notice(&lock, &QueueNotice::parse(&it.to_string()).expect("its format"))
+            }
+            Chore::Beat(it) => {
+                other.handle_heartbeat(from as u64, Heartbeat::parse(&it.to_string()).expect("its format"))
+            }
+            Chore::AskToResend(_) => other.handle_resend_request(),
+            _ => {}
+        }
+    }
+
+    fn known(&self) -> Vec<usize> {
+        (0..self.waiters.len()).map(|number| self.proxies[1].remote_waiters_for(&key(number))).collect()
+    }
+}
+
+#[test]
+fn idle_waiters_cost_two_heartbeats_and_one_poll_a_second() {
+    let mut standbys = Standbys::new(1_000);
+    assert_eq!(standbys.run(20_000), 60);
+    assert_eq!(standbys.known(), [1; 1_000]);
+}
+
+#[test]
+fn heartbeats_reveal_missed_notices() {
+    for cut_ms in [100, 10_000] {
+        let mut standbys = Standbys::new(2);
+        standbys.is_cut = true;
+        standbys.proxies[0].leave(standbys.waiters[0], &Exit::Cancelled);
+        standbys.add();
+        standbys.run(cut_ms);
+
+        standbys.is_cut = false;
+        standbys.run(4_000);
+        assert_eq!(standbys.known(), [0, 1, 1]);
+        assert_eq!(standbys.run(2_000), 6);
+    }
+}
+
+#[test]
+fn notices_are_repeated_while_an_older_proxy_is_heard() {
+    let mut standbys = Standbys::new(10);
+    standbys.proxies[0].handle_older_notice(&key(99), OlderNotice::Waiting, 7, NodeId::new(0).expect("the first"));
+    assert!(standbys.run(60_000) > 2 * 10 * 59);
+    standbys.run(2_000);
+    assert_eq!(standbys.run(2_000), 6);
+}
+
+#[test]
+fn waiter_of_0_7_is_ahead_in_both_lines_and_counted_once() {
+    let mut queues = queues(0);
+    queues.handle_notice(&key(0), &QueueNotice::parse("0,0;7,5,1,1,0,0;").expect("the format of 0.7"));
+    for access in [Access::Shared, Access::Permit(Permits::MAX)] {
+        assert_eq!(queues.obstacle(&[key(0)], Rank::last(access)), Obstacle::Unconfirmed(1));
+    }
+    assert_eq!(queues.remote_waiters_for(&key(0)), 1);
+}
+
+#[test]
+fn turns_double_and_reserve_nothing_in_between() {
+    let mut queues = queues(0);
+    let id = queues.join(&[key(0), key(1)], Access::Exclusive, None, 0).expect("room");
+    let is_reserved =
+        |queues: &Numbered, number| queues.obstacle(&[key(number)], Rank::last(Access::Shared)) != Obstacle::None;
+
+    // Whenever one key comes to it, the other is held.
+    for (free, end_ms) in [(1, 0), (0, 250), (1, 750), (0, 1_750)] {
+        queues.handle_release(&Access::Exclusive.name(&key(free)));
+        assert_eq!(queues.poll_step(id, true), Step::Attempt(0));
+        queues.handle_findings(id, (0..2).map(|it| if it == free { Finding::Free } else { held() }).collect());
+
+        for ms in [u64::saturating_sub(end_ms, 1), end_ms] {
+            queues.set_time(Moment::from_micros(ms * 1_000));
+            queues.handle_timeout(true);
+            assert_eq!((is_reserved(&queues, free), is_reserved(&queues, 1 - free)), (ms < end_ms, true));
+        }
+    }
+}
+
+#[test]
+fn release_notice_needs_a_quorum_of_primaries() {
+    let mut standbys = Standbys::new(0);
+    standbys.proxies[0] = Queues::new(0, 2, QueueLimits { waiters: 1, waiters_per_key: 1 });
+    let nodes = [0, 0, 1].map(|index| NodeId::new(index).expect("a small number"));
+    for node in nodes {
+        standbys.proxies[0].handle_subscribed(node);
+    }
+    standbys.add();
+    standbys.run(100);
+
+    let woken = nodes.map(|node| {
+        standbys.proxies[0].handle_release_notice(&key(0), 1, node);
+        standbys.proxies[0].take_woken().len()
+    });
+    assert_eq!(woken, [0, 0, 1]);
+}
+
+fn access() -> impl Strategy<Value = Access> {
+    prop::sample::select(vec![Access::Exclusive, Access::Shared, Access::Permit(Permits::new(3).expect("a few"))])
+}
+
+proptest! {
+    /// The model is a list. Nothing is held, and waiters leave in any order.
+    #[test]
+    fn exactly_the_waiters_with_room_are_woken_and_nothing_is_left(
+        requests in prop::collection::vec((0..3_usize, access(), any::<prop::sample::Index>()), 0..40),
+    ) {
+        let (mut queues, mut list, mut running) = (queues(0), Vec::new(), BTreeSet::new());
+        for (number, (lock, access, _)) in requests.iter().enumerate() {
+            let id = queues.join(&[key(*lock)], *access, OwnerHash::new(number as u64), number).expect("room");
+            running.extend(queues.poll_step(id, true).uses_primaries().then_some(number));
+            list.push((number, id, *lock, *access));
+        }
+
+        for (_, _, leaving) in &requests {
+            for (place, (number, _, lock, access)) in list.iter().enumerate() {
+                let ahead = list[..place].iter().filter(|it| it.2 == *lock && it.3.conflicts_with(*access)).count();
+                prop_assert_eq!(running.contains(number), ahead < access.capacity());
+            }
+            queues.leave(list.remove(leaving.index(list.len())).1, &Exit::Cancelled);
+            running.extend(queues.take_woken());
+        }
+
+        for seconds in 1..30 {
+            queues.set_time(Moment::from_micros(seconds * 1_000_000));
+            queues.handle_timeout(true);
+        }
+        prop_assert!(queues.is_empty() && queues.by_owner.is_empty());
+        prop_assert_eq!((queues.waiters(), queues.awaited(), queues.poll_timeout()), (0, 0, Moment::END));
+    }
+}

@@ -1,0 +1,138 @@
+//! What the queues tell requests that do not wait, and operators.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::access::{Access, Name};
+use super::line::Obstacle;
+use super::notice::Listed;
+use super::vacancy::{HeldBy, SeenHolder};
+use super::{Queues, Rank, WaiterId};
+use crate::lock::{Arrival, Moment, Resource};
+
+/// One line, for monitoring.
+#[derive(Debug, Clone)]
+pub struct Summary {
+    pub name: Name,
+    pub waiters: usize,
+    pub holder: Option<SeenHolder>,
+    /// Whether a waiter of this proxy keeps `holder` up to date.
+    pub is_polling: bool,
+}
+
+impl Rank {
+    /// Behind every waiter.
+    pub fn last(access: Access) -> Self {
+        let listed = Listed { arrival: Arrival(u64::MAX), access, owner: None, is_lingering: false };
+        Self { listed, id: WaiterId(u64::MAX) }
+    }
+}
+
+impl<W: Clone, E: Clone> Queues<W, E> {
+    /// Returns the rank of a request that arrives now, and takes no place.
+    pub fn newcomer(&mut self, access: Access) -> Rank {
+        let mut rank = Rank::last(access);
+        rank.listed.arrival = self.context.arrival();
+        rank
+    }
+
+    pub fn rank(&self, id: WaiterId) -> Option<Rank> {
+        self.waiters.get(&id).map(|waiter| waiter.rank)
+    }
+
+    /// Returns the worst obstacle among a request's keys.
+    pub fn obstacle(&self, keys: &[Resource], rank: Rank) -> Obstacle<E> {
+        let mut worst = Obstacle::None;
+        for name in keys.iter().map(|key| rank.listed.access.name(key)) {
+            let older_writer =
+                self.context.has_older_writer_before(&name, rank.listed).then_some(Obstacle::Waiter(None));
+            match older_writer.or_else(|| Some(self.lines.get(&name)?.obstacle(rank, &self.context))) {
+                Some(certain @ Obstacle::Waiter(_)) => return certain,
+                None | Some(Obstacle::None) => {}
+                Some(_) if matches!(worst, Obstacle::Pending) => {}
+                Some(obstacle) => worst = obstacle,
+            }
+        }
+        worst
+    }
+
+    /// Returns whether another proxy still had an earlier waiter after the request `began`. If not, may call the roll.
+    pub fn confirm_waiter(&mut self, keys: &[Resource], rank: Rank, began: Moment) -> bool {
+        let (now, since) = (self.context.now, began.after(self.context.round_trip));
+        for name in keys.iter().map(|key| rank.listed.access.name(key)) {
+            let Some(remote) = self.lines.get_mut(&name).and_then(|line| line.remote.as_mut()) else { continue };
+            if remote.roster.confirms_waiter_ahead_of(rank.listed, since, now) {
+                return true;
+            }
+            remote.roster.handle_vacancy(rank.listed, began, now);
+            self.sync(&name);
+        }
+        false
+    }
+
+    pub fn has_met_waiter(&self, id: WaiterId) -> bool {
+        self.waiters.get(&id).is_some_and(|waiter| waiter.has_met_waiter)
+    }
+
+    /// Returns why the last attempt on the keys that a waiter reserves had no quorum.
+    pub fn failure(&self, id: WaiterId) -> Option<E> {
+        self.lines_of(self.waiters.get(&id)?.reserved()).find_map(|line| line.vacancy.failure.clone())
+    }
+
+    /// Whether no lock is known to have waiters, at any proxy.
+    pub fn is_empty(&self) -> bool {
+        self.lines.is_empty() && self.context.older.len() == 0
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.context.is_closed
+    }
+
+    /// Whether a proxy that knows no heartbeats and no batches has sent a notice recently.
+    pub fn has_older_proxies(&self) -> bool {
+        self.context.senders.has_older(self.context.now)
+    }
+
+    pub fn waiters(&self) -> usize {
+        self.present
+    }
+
+    /// Returns the number of locks that this proxy's clients wait for.
+    pub fn awaited(&self) -> usize {
+        self.awaited
+    }
+
+    pub fn waiters_for(&self, resource: &Resource) -> usize {
+        self.lines_of(&Name::both(resource)).map(|line| line.present).sum()
+    }
+
+    /// Proxies of 0.6 or older do not say how many they have, and those of 0.7 are in both lines.
+    pub fn remote_waiters_for(&self, resource: &Resource) -> usize {
+        let now = self.context.now;
+        let [lock, semaphore] = Name::both(resource).map(|name| self.lines.get(&name).and_then(|line| line.roster()));
+        lock.map_or(0, |roster| roster.waiters(now))
+            + semaphore.map_or(0, |roster| roster.waiters(now) - roster.older_waiters(now))
+            + usize::from(self.context.older.has_waiters_for(resource, now))
+    }
+
+    /// Returns up to `max` of the longest lines, longest first, among the first `max_scanned`.
+    pub fn longest(&self, max: usize, max_scanned: usize) -> Vec<Summary> {
+        let mut lines: Vec<_> = self.lines.iter().filter(|(_, line)| line.present > 0).take(max_scanned).collect();
+        lines.sort_by_key(|(_, line)| Reverse(line.present));
+
+        let summaries = lines.into_iter().take(max).map(|(name, line)| Summary {
+            name: name.clone(),
+            waiters: line.present,
+            holder: line.vacancy.holder.clone(),
+            is_polling: line.is_polling(self.context.now),
+        });
+        summaries.collect()
+    }
+
+    /// Records the holder of a lock that no waiter of this proxy polls.
+    pub fn set_holder(&mut self, name: &Name, by: Option<HeldBy>) {
+        if let Some(line) = self.lines.get_mut(name) {
+            line.set_holder(by, self.context.now);
+        }
+    }
+}

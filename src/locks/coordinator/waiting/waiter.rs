@@ -1,0 +1,261 @@
+//! Takes the steps that the queues give one waiter, and reports what they find.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::Waited;
+use super::findings::{Finding, exit_with, refusals};
+use super::queues::Position;
+use crate::coordinator::acquire::contest::{Contest, Rounds};
+use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
+use crate::coordinator::retry::MembershipBackoff;
+use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
+use crate::limits::QUEUE_RETRY_MAX;
+use crate::lock::queue::{Exit, HeldBy, JoinError, Step};
+
+/// Its future is kept small, since thousands may be pending: every step but sleeping is boxed.
+pub(super) struct Waiter<'a> {
+    coordinator: &'a Arc<Coordinator>,
+    position: Position<'a>,
+    request: &'a mut AcquireRequest,
+    client: &'a ClientPresence,
+    deadline: Instant,
+    /// Whether it has neither queued nor attempted. Like a request without WAIT, it then attempts even if it is cancelled.
+    is_first: bool,
+    /// Whether its owner may already hold the lock, for all that the rounds so far have shown.
+    may_hold: bool,
+    has_met_holder: bool,
+    contest: Option<Box<Contest>>,
+    backoff: Option<Box<MembershipBackoff>>,
+}
+
+impl<'a> Waiter<'a> {
+    pub(super) fn new(
+        coordinator: &'a Arc<Coordinator>,
+        position: Position<'a>,
+        request: &'a mut AcquireRequest,
+        client: &'a ClientPresence,
+    ) -> Self {
+        Self {
+            coordinator,
+            position,
+            client,
+            deadline: Instant::now() + request.wait,
+            is_first: true,
+            may_hold: request.successor().is_some(),
+            has_met_holder: false,
+            contest: None,
+            backoff: None,
+            request,
+        }
+    }
+
+    pub(super) async fn run(&mut self) -> Waited {
+        let mut was_admitted = false;
+        loop {
+            if !self.is_first && self.client.is_wait_cancelled() {
+                return Waited::Abandoned;
+            }
+            if !self.is_first && Instant::now() >= self.deadline {
+                return Box::pin(self.time_out()).await;
+            }
+
+            let is_admitted = std::mem::take(&mut was_admitted) || self.coordinator.can_admit_immediately();
+            let next = match self.coordinator.queues.change(|queues| queues.poll_step(self.position.id, is_admitted)) {
+                step if step.uses_primaries() && !is_admitted => {
+                    was_admitted = true;
+                    Box::pin(self.enter()).await
+                }
+                Step::Read => Box::pin(self.read()).await,
+                Step::Poll(_)
+                    if self.request.kind.permits().is_none() && self.coordinator.reads_first(self.request) =>
+                {
+                    Box::pin(self.read()).await
+                }
+                Step::Attempt(reserved) | Step::Poll(reserved) => Box::pin(self.attempt(reserved)).await,
+                Step::TakeOver => Box::pin(self.take_over()).await,
+                Step::Pause if self.is_first => {
+                    self.position.woken.notified().await;
+                    Continue(())
+                }
+                Step::Sleep | Step::Pause => self.sleep().await,
+                Step::Closed => Break(Waited::Rejected(JoinError::Closed)),
+            };
+            if let Break(waited) = next {
+                return waited;
+            }
+        }
+    }
+
+    async fn sleep(&mut self) -> ControlFlow<Waited> {
+        self.is_first = false;
+        if self.may_hold {
+            Box::pin(self.take_over()).await?;
+        }
+
+        let until = if self.may_hold { self.deadline.min(Instant::now() + QUEUE_RETRY_MAX) } else { self.deadline };
+        tokio::select! {
+            biased;
+            () = self.position.woken.notified() => {}
+            () = self.client.wait_cancelled() => {}
+            () = sleep_until(until) => {}
+        }
+        Continue(())
+    }
+
+    /// An owner never waits for its own lock.
+    async fn take_over(&mut self) -> ControlFlow<Waited> {
+        match self.coordinator.take_over_if_held(self.request, self.client, self.deadline).await {
+            Some(Decided::Granted(attempt)) => {
+                self.position.exit = Exit::TookOver;
+                return Break(Waited::Won(attempt));
+            }
+            Some(Decided::Held) if self.request.kind.permits().is_none() => self.meet_holder(),
+            decided => self.may_hold = matches!(decided, Some(Decided::Unsettled(..))),
+        }
+        Continue(())
+    }
+
+    /// Waits until the primaries have capacity.
+    async fn enter(&mut self) -> ControlFlow<Waited> {
+        let Self { coordinator, client, .. } = *self;
+        let resources = self.request.resources.clone();
+        let mut entering = pin!(coordinator.admit_until(client, &resources, self.deadline));
+        let entered = loop {
+            tokio::select! {
+                biased;
+                entered = &mut entering => break entered,
+                () = client.wait_cancelled(), if !self.is_first => return Break(Waited::Abandoned),
+                () = client.wait_cancelled() => break coordinator.enter(client, &resources).await,
+                () = self.position.woken.notified() => if coordinator.queues.is_closed() {
+                    return Break(Waited::Rejected(JoinError::Closed));
+                },
+            }
+        };
+
+        match entered {
+            Ok(()) => Continue(()),
+            Err(_) if self.has_reason() => Break(self.time_out().await),
+            Err(reason) => Break(Waited::Expired(Some(reason))),
+        }
+    }
+
+    async fn read(&mut self) -> ControlFlow<Waited> {
+        self.is_first = false;
+        self.report(self.coordinator.read_findings(self.request).await);
+        Continue(())
+    }
+
+    async fn attempt(&mut self, reserved: usize) -> ControlFlow<Waited> {
+        let is_first = std::mem::take(&mut self.is_first);
+        self.request.wait = self.coordinator.patience_until(self.deadline);
+        let (decided, rounds) = tokio::select! {
+            biased;
+            tried = self.run_rounds(is_first, reserved) => tried,
+            () = self.client.wait_cancelled(), if !is_first => return Break(Waited::Abandoned),
+        };
+
+        let findings = match decided {
+            Decided::Granted(attempt) => return Break(self.win(attempt)),
+            Decided::Unsettled(_, reason) => Box::pin(self.fail(reason)).await,
+            Decided::Split(_) if !rounds.iter().any(|round| round.is_held()) => Box::pin(self.settle(&rounds)).await,
+            refused => {
+                // The waiters ahead may be gone, and a rival on a quorum may yet fail on another key.
+                self.has_met_holder |= reserved == 0 && matches!(refused, Decided::Held);
+                self.may_hold = false;
+                self.contest = None;
+                self.backoff = None;
+                if rounds.is_empty() {
+                    self.for_each_key(Finding::Held { by: Some(HeldBy::Permits), expiry: None })
+                } else {
+                    refusals(&rounds)
+                }
+            }
+        };
+        self.report(findings);
+        Continue(())
+    }
+
+    /// Also returns the votes on each key, except for a permit.
+    async fn run_rounds(&self, is_first: bool, reserved: usize) -> (Decided, Rounds) {
+        let Self { coordinator, request, client, .. } = self;
+        if let Some(permits) = request.kind.permits() {
+            let decided = Box::pin(coordinator.acquire_permit(request, (permits, reserved), is_first, client)).await;
+            return (decided, Rounds::default());
+        }
+
+        let attempt = coordinator.start_attempt(request, AttemptOptions { is_first, wants_ttl: true });
+        let rounds = attempt.rounds();
+        (coordinator.decide_late(attempt, client).await, rounds)
+    }
+
+    /// Waits after a split vote until the race has a winner, or it is time for another attempt.
+    async fn settle(&mut self, rounds: &Rounds) -> Vec<Finding> {
+        let mut contest = self.contest.take().unwrap_or_else(|| Box::new(Contest::new(rounds[0].window.started)));
+        let settled = tokio::select! {
+            biased;
+            () = self.client.wait_cancelled() => None,
+            settled = self.coordinator.settle(&mut contest, self.request, rounds, self.client) => settled,
+            () = sleep_until(self.deadline), if self.has_reason() => None,
+        };
+
+        match settled {
+            None => {
+                self.contest = Some(contest);
+                return self.for_each_key(Finding::Free);
+            }
+            Some(Decided::Held) => self.meet_holder(),
+            Some(_) => {}
+        }
+        refusals(rounds)
+    }
+
+    async fn fail(&mut self, reason: NoQuorum) -> Vec<Finding> {
+        let is_retried = reason.is_transient() && self.backoff.get_or_insert_default().pause().await;
+        self.for_each_key(if is_retried { Finding::Free } else { Finding::Failed(reason) })
+    }
+
+    /// Without a reason for null so far, it ends as a request without WAIT would in its place.
+    async fn time_out(&mut self) -> Waited {
+        let id = self.position.id;
+        let (failure, rank) = self.coordinator.queues.read(|queues| (queues.failure(id), queues.rank(id)));
+        self.position.exit = Exit::TimedOut;
+        if failure.is_some() || self.has_reason() {
+            return Waited::Expired(failure);
+        }
+
+        self.request.wait = Duration::ZERO;
+        match self.coordinator.contend(self.request, rank, self.client).await {
+            Decided::Granted(attempt) => self.win(attempt),
+            Decided::Held | Decided::Split(_) => Waited::Expired(None),
+            Decided::Unsettled(_, reason) => Waited::Expired(Some(reason)),
+        }
+    }
+
+    fn win(&mut self, attempt: Attempt) -> Waited {
+        self.position.exit = exit_with(&attempt, self.request, self.coordinator.clock.now());
+        Waited::Won(attempt)
+    }
+
+    fn meet_holder(&mut self) {
+        self.has_met_holder = true;
+        self.may_hold = false;
+    }
+
+    /// Whether null would be true.
+    fn has_reason(&self) -> bool {
+        self.has_met_holder || self.coordinator.queues.read(|queues| queues.has_met_waiter(self.position.id))
+    }
+
+    fn for_each_key(&self, finding: Finding) -> Vec<Finding> {
+        vec![finding; self.request.resources.len()]
+    }
+
+    fn report(&self, findings: Vec<Finding>) {
+        self.coordinator.queues.change(|queues| queues.handle_findings(self.position.id, findings));
+    }
+}

@@ -1,0 +1,91 @@
+//! A waiter delays only the requests with which it conflicts.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use support::{Fleet, Kind, Proxy, ProxyOptions, eventually};
+
+use super::{Contender, PERMIT, PLAIN, SEVERAL, counted, one_site};
+use crate::common::{LONGEST_TTL, PROXY, admin_address, get_until, granted, patient, start};
+
+/// Starts a holder and a waiter for `job`, and waits until `other` knows of that waiter.
+async fn standby(proxy: &Proxy, form: &str, other: &Proxy) -> [Contender; 2] {
+    let both = [
+        Contender::holder(proxy, "RLOCK KEY 60000 OWNER web-1", "job").await,
+        Contender::waiter(proxy, form, "job").await,
+    ];
+    counted(other, "job", "all_waiters", 1).await;
+    both
+}
+
+#[tokio::test]
+async fn a_waiting_rmlock_leaves_its_free_key_and_the_permits_to_others() {
+    let mut sites = one_site().await;
+    sites.add_proxies(PROXY, 2, |options| options).await;
+    let _both = standby(&sites.proxies[0], SEVERAL, &sites.proxies[1]).await;
+
+    for proxy in &sites.proxies {
+        Contender::holder(proxy, PLAIN, "job:2").await.release().await;
+        Contender::holder(proxy, PERMIT, "job").await.release().await;
+    }
+}
+
+#[tokio::test]
+async fn sets_in_different_databases_have_their_own_queues() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let in_database =
+        |database| ProxyOptions::new(fleet.iter().map(|it| format!("redis://{}/{database}", it.address())));
+    let production = start(in_database(0)).await;
+    let staging = [start(in_database(1)).await, start(in_database(1)).await];
+
+    let _both = standby(&staging[0], PLAIN, &staging[1]).await;
+    Contender::holder(&production, PLAIN, "job").await.release().await;
+}
+
+#[tokio::test]
+async fn waiters_that_ask_together_get_all_permits() {
+    let mut sites = one_site().await;
+    sites.add_proxies(PROXY, 2, |options| options).await;
+    let take = async |number: usize| {
+        let words = ["RLOCK", "pool", LONGEST_TTL, "PERMITS", "40", "WAIT", LONGEST_TTL];
+        let token = granted(&sites.proxies[number % 2].command(&words).await).token;
+        token.rsplit('.').next().map(str::to_owned)
+    };
+    assert_eq!(join_all((0..40).map(&take)).await.into_iter().collect::<BTreeSet<_>>().len(), 40);
+}
+
+#[tokio::test]
+async fn idle_waiters_share_their_polls_and_notices() {
+    const LOCKS: u64 = 100;
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    let mut waiters = Vec::new();
+    for key in (0..LOCKS).map(|number| number.to_string()) {
+        granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
+        waiters.push(Contender::waiter(&proxy, PLAIN, &key).await);
+    }
+
+    let is_quiet = async || {
+        let [polls, attempts, notices] = fleet[0].calls_of(["mget", "pttl", "publish"]).await;
+        eventually(async || fleet[0].calls_of(["mget"]).await[0] >= polls + 3, "three polls").await;
+        fleet[0].calls_of(["pttl", "publish"]).await.iter().sum::<u64>() - attempts - notices < LOCKS / 2
+    };
+    eventually(is_quiet, "the waiters to back off").await;
+
+    for server in fleet.iter() {
+        server.del("7").await;
+    }
+    assert!(waiters[7].is_granted().await);
+}
+
+#[tokio::test]
+async fn the_status_page_names_the_holder_behind_another_proxys_waiter() {
+    let mut sites = one_site().await;
+    sites.add_proxies(PROXY, 2, |options| options.set("admin.listen", "127.0.0.1:0")).await;
+    let _both = standby(&sites.proxies[0], PLAIN, &sites.proxies[1]).await;
+    let _second = Contender::waiter(&sites.proxies[1], PLAIN, "job").await;
+
+    for proxy in &sites.proxies {
+        get_until(&admin_address(proxy).await, "/state", |page| page.body.contains(r#""owner":"web-1""#)).await;
+    }
+}
