@@ -8,6 +8,7 @@ use crate::series::{Run, Series};
 
 pub mod adopted;
 pub mod aims;
+pub mod applications;
 pub mod cluster;
 pub mod contended;
 pub mod counts;

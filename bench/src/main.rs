@@ -9,8 +9,8 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, adopted, aims, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping, memory,
-    options, overload, peers, redisson, relay, renewals, routine, sites, trouble,
+    Contestant, Plan, adopted, aims, applications, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping,
+    memory, options, overload, peers, redisson, relay, renewals, routine, sites, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -102,6 +102,8 @@ enum Case {
     Etcd,
     /// Races and waiters through many proxies at three sites, against etcd
     Sites,
+    /// Transfers, readers, permits and standbys that wait for many locks, through twelve proxies
+    Applications,
     /// Locks kept through troubles, with the proxy, etcd and redsync
     Keeping,
     /// Errors, lost and blocked locks while one server at a time fails, against etcd
@@ -151,7 +153,7 @@ fn main() -> ExitCode {
     drop(stand);
     let mut has_failed = false;
     for &case in if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases } {
-        let rounds = if matches!(case, Case::Sites | Case::Keeping | Case::Routine) {
+        let rounds = if matches!(case, Case::Sites | Case::Applications | Case::Keeping | Case::Routine) {
             "one run"
         } else {
             &format!("{} rounds", arguments.rounds)
@@ -194,6 +196,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Peers => peers::measure(&stand(), plan),
         Case::Etcd => etcd::measure(parts, plan),
         Case::Sites => vec![sites::measure(parts, plan, &arguments.sites)],
+        Case::Applications => vec![applications::measure(parts, plan)],
         Case::Keeping => vec![keeping::measure(parts)],
         Case::Routine => vec![routine::measure(parts, arguments.failures.into())],
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
