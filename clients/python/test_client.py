@@ -15,6 +15,7 @@ import uuid
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
 import redis
 from asgiref.sync import sync_to_async
@@ -230,6 +231,19 @@ class Locks(unittest.IsolatedAsyncioTestCase):
                 await closed
         await served
 
+    async def test_a_lock_can_be_mocked(self) -> None:
+        lock = self.one.lock("py:mocked")
+        for fake in mock.create_autospec(Lock, instance=True), mock.create_autospec(lock), mock.MagicMock(Lock):
+            with fake:
+                async with fake:
+                    pass
+            fake.__aexit__.assert_awaited_once()
+        for autospec in None, True:
+            with mock.patch.object(Lock, "__aenter__"), mock.patch.object(Lock, "__aexit__", autospec=autospec) as end:
+                async with lock:
+                    pass
+            end.assert_awaited_once()
+
 
 class Processes(unittest.TestCase):
     def run_program(self, source: str, prelude: str = "") -> None:
@@ -279,4 +293,52 @@ class Processes(unittest.TestCase):
             print(*{waiter.get() for waiter in waiters})
             locks.close()
         """
+        self.run_program(source, prelude="from gevent import monkey; monkey.patch_all()")
+
+    def test_under_eventlet_a_block_ends_after_its_release(self) -> None:
+        source = """
+            eventlet.monkey_patch()
+            for _ in range(40):
+                with locks.lock("py:eventlet", wait=0):
+                    pass
+            locks.close()
+            print("done")
+        """
+        # eventlet announces its own deprecation. Its resolver would query a name server.
+        prelude = "import os, warnings; warnings.simplefilter('ignore'); os.environ['EVENTLET_NO_GREENDNS'] = 'yes'"
+        self.run_program(source, f"{prelude}; import eventlet")
+        self.run_program(source, f"{prelude}; import eventlet; eventlet.monkey_patch()")
+
+    def test_freezegun_stops_neither_timeouts_nor_renewals(self) -> None:
+        self.run_program("""
+            import freezegun
+            with freezegun.freeze_time("2020-01-01"), locks.lock("py:frozen", ttl=4) as term:
+                assert not term.wait_lost(4)
+            print("done")
+        """)
+
+    def test_a_dropped_client_closes_after_its_last_lock(self) -> None:
+        source = """
+            import contextvars, gc, time
+            def resources():
+                gc.collect()
+                return [len(os.listdir(f"/proc/self/{kind}")) for kind in ("task", "fd")]
+            def use(client):
+                variable.set(client)
+                with client.lock("py:dropped:a"), client.lock("py:dropped:b"):
+                    variable.set(None)
+                return client.lock("py:dropped", wait=0).acquire()
+            variable = contextvars.ContextVar("client")
+            locks.leader("py:dropped")
+            before = resources()
+            for _ in range(3):
+                term = use(Client(sys.argv[1]))
+                gc.collect()
+                assert not term.wait_lost(0.1)
+                term.release()
+            while any(now > then for now, then in zip(resources(), before)):
+                time.sleep(0.1)
+            print("done")
+        """
+        self.run_program(source)
         self.run_program(source, prelude="from gevent import monkey; monkey.patch_all()")

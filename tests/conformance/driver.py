@@ -40,8 +40,8 @@ async def main() -> None:
             case ["cancel", job]:
                 jobs[job][0].cancel()
             case ["count", job]:
-                assert locks._started
-                print(job, len(asyncio.all_tasks()) + len(asyncio.all_tasks(locks._started.loop)), flush=True)
+                assert locks._lease
+                print(job, len(asyncio.all_tasks()) + len(asyncio.all_tasks(locks._lease.proxies.loop)), flush=True)
 
 
 asyncio.run(main())

@@ -7,13 +7,15 @@ import os
 import socket
 import threading
 import time
+import weakref
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Literal, overload
 
 import redis
 
+from ._clock import now
 from ._lock import FencedLock, Lock
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
 from ._request import NotAcquired, Request
 from ._term import FencedTerm, Lost, Term
 from ._threads import Outcome
@@ -28,13 +30,26 @@ _running: set[Proxies] = set()
 _inherited: list[Proxies] = []
 
 
+class _Lease:
+    """Keeps the thread and the connections for as long as a client or an unreleased term refers to it."""
+
+    def __init__(self, proxies: Proxies) -> None:
+        self.proxies = proxies
+        weakref.finalize(self, _abandon, proxies).atexit = False
+
+    @property
+    def is_usable(self) -> bool:
+        # A forked child has neither its parent's thread nor its locks. A `__del__` may use a client that is garbage.
+        return self.proxies.process == os.getpid() and not self.proxies.is_abandoned
+
+
 class Client:
     """The proxies of one set, given as redis-py URLs. `options` go to redis-py's connections."""
 
     def __init__(self, *urls: str, **options: Any) -> None:
         self._urls = urls or ("redis://127.0.0.1:6379",)
         self._options = options
-        self._started: Proxies | None = None
+        self._lease: _Lease | None = None
 
     @overload
     def lock(self, *keys: str, ttl: float = ..., wait: float = ..., fence: Literal[True]) -> FencedLock: ...
@@ -103,31 +118,29 @@ class Client:
     def close(self) -> None:
         """Closes the connections. Waits end with a ConnectionError. Locks that are still held are lost, and expire."""
         with _mutex:
-            started, self._started = self._started, None
-            if started not in _running:
+            lease, self._lease = self._lease, None
+            if not lease or not lease.is_usable or lease.proxies not in _running:
                 return
-            _running.remove(started)
-        if started and started.process == os.getpid():
-            started.close()
+            _running.remove(lease.proxies)
+        lease.proxies.close()
 
-    def _proxies(self) -> Proxies:
+    def _start(self) -> _Lease:
         """Call it under `_mutex`, and `submit` before releasing that, so that `close` finds the work."""
-        # A forked child has neither its parent's thread nor its locks.
-        if self._started is None or self._started.process != os.getpid():
-            self._started = Proxies(self._urls, self._options)
-            _running.add(self._started)
-        return self._started
+        if not self._lease or not self._lease.is_usable:
+            self._lease = _Lease(Proxies(self._urls, self._options))
+            _running.add(self._lease.proxies)
+        return self._lease
 
     def _new_term(self, term_type: type[Term], request: Request) -> Term:
         # Under gevent, and in Python 3.14, an interrupt can leave a mutex locked. So only the first request takes it.
-        if (started := self._started) and started.process == os.getpid():
-            return term_type(started, request)
-        with _mutex:
-            return term_type(self._proxies(), request)
+        if not (lease := self._lease) or not lease.is_usable:
+            with _mutex:
+                lease = self._start()
+        return term_type(lease.proxies, request, lease)
 
     def _read_leader(self, election: str) -> Outcome[str | None]:
         with _mutex:
-            proxies = self._proxies()
+            proxies = self._start().proxies
             return proxies.loop.submit(_leader(proxies, election))
 
 
@@ -158,10 +171,15 @@ async def _leader(proxies: Proxies, election: str) -> str | None:
         raise
 
 
+def _abandon(proxies: Proxies) -> None:
+    if proxies.process == os.getpid():
+        proxies.abandon(_running.discard)
+
+
 @atexit.register
 def _flush() -> None:
-    for flushed in [proxies.loop.submit(proxies.flush()) for proxies in _running if proxies.process == os.getpid()]:
-        flushed.result()
+    for flushed in [proxies.start_flush() for proxies in _running.copy() if proxies.process == os.getpid()]:
+        flushed.wait()
 
 
 def _after_fork() -> None:

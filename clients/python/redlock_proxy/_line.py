@@ -1,6 +1,7 @@
 """One pipelined connection to a proxy."""
 
 import asyncio
+import contextvars
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -42,7 +43,8 @@ class Line:
         self._queued.append((words, limit, reply))
         self._has_queued.set()
         if self._serving is None:
-            self._serving = asyncio.create_task(self._serve(limit))
+            # The connection outlives this request, whose context may refer to the client.
+            self._serving = asyncio.create_task(self._serve(limit), context=contextvars.Context())
         return reply
 
     def close(self) -> None:

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 class Block:
     """One run of a `with` block."""
 
-    lock: "Lock"
+    lock: "Lock | None"
+    """None once the block is left: contexts still list it then, and must not keep the client alive."""
     term: Term
     runner: object
     """The task or thread that has entered it."""
@@ -34,6 +35,7 @@ class Block:
     """Closes the block if its `with` statement ends without having done so."""
 
     def open(self) -> Term:
+        assert self.lock
         self.sharers.add(self)
         self.term.check()
         self.lock._open[self] = None
@@ -43,10 +45,11 @@ class Block:
 
     def close(self) -> Outcome[None]:
         """Ends the term unless another block needs it. A second call completes one that was interrupted."""
-        self.lock._open.pop(self, None)
+        if lock := self.lock:
+            lock._open.pop(self, None)
         self.sharers.discard(self)
         released = DONE if self.sharers else self.term._end()
-        self.frame = self.guard = None
+        self.frame = self.guard = self.lock = None
         return released
 
     def leave(self, error: type[BaseException] | None) -> tuple[Outcome[None], Lost | None]:
@@ -76,6 +79,12 @@ def _enclosing() -> list[Block]:
     """Returns the blocks around the caller. A pool's thread serves many contexts, and a context has many tasks."""
     runner = _runner()
     return [block for block in _entered.get() if block.frame and block.runner is runner]
+
+
+async def _await_release(released: Outcome[None], lost: Lost | None) -> None:
+    await released.result_async()
+    if lost:
+        raise lost
 
 
 class Lock:
@@ -132,27 +141,24 @@ class Lock:
             block.term._add_cause(error)
             raise
 
-    @paired
+    @paired()
     def __exit__(self, error: type[BaseException] | None, *_: object, _pairing: Pairing | None = None) -> None:
         released, lost = (self._paired_block(_pairing) or self._likely_block(sys._getframe(1))).leave(error)
         released.wait()
         if lost:
             raise lost
 
-    @paired
-    def __aexit__(
-        self, error: type[BaseException] | None, *_: object, _pairing: Pairing | None = None
+    def _aexit_eagerly(
+        self, error: type[BaseException] | None, *_: object, _pairing: Pairing
     ) -> Coroutine[Any, Any, None]:
-        # `async with` drops this method before it awaits the result, and the block would count as abandoned.
-        left = block.leave(error) if (block := self._paired_block(_pairing)) else None
+        """`async with` drops its exit method before it awaits the result, and the block would count as abandoned."""
+        block = self._paired_block(_pairing) or self._likely_block(sys._getframe(1))
+        return _await_release(*block.leave(error))
 
-        async def finish() -> None:
-            released, lost = left or self._likely_block(sys._getframe(1)).leave(error)
-            await released.result_async()
-            if lost:
-                raise lost
-
-        return finish()
+    @paired(in_statement=_aexit_eagerly)
+    async def __aexit__(self, error: type[BaseException] | None, *_: object, _pairing: Pairing | None = None) -> None:
+        block = self._paired_block(_pairing) or self._likely_block(sys._getframe(1))
+        await _await_release(*block.leave(error))
 
     def _new_term(self) -> Term:
         return self._client._new_term(self._term_type, self._request)
@@ -165,8 +171,9 @@ class Lock:
 
     def _outer_block(self) -> Block | None:
         for block in _enclosing():
-            other, is_own = block.lock._request, not block.term._is_inherited
-            if block.lock._client is self._client and set(other.keys) == set(self._request.keys) and is_own:
+            other, is_own = block.term._request, not block.term._is_inherited
+            is_same_client = (lock := block.lock) and lock._client is self._client
+            if is_same_client and set(other.keys) == set(self._request.keys) and is_own:
                 if other.mode != self._request.mode:
                     raise RuntimeError("this thread or task already holds the lock with other options")
                 return block

@@ -4,21 +4,34 @@ import asyncio
 import contextlib
 import os
 import selectors
+import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
+from ._clock import now
 from ._threads import Outcome, start_thread, unpatched
 
 T = TypeVar("T")
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Runs on a thread of its own, from its creation until `end`."""
+    """Runs on a thread of its own, from its creation until it is stopped."""
 
     def __init__(self) -> None:
         self._sockets = _new_selector()
         super().__init__(self._sockets)
-        self._join = start_thread(self.run_forever)
+        # A later monkey patch replaces this function with one that returns other numbers.
+        self._get_ident = threading.get_ident
+        self._ident: int | None = None
+        self._join = start_thread(self._run)
+
+    def _run(self) -> None:
+        self._ident = self._get_ident()
+        self.run_forever()
+        self.close()
+
+    def time(self) -> float:
+        return now()
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Outcome[T]:
         outcome: Outcome[T] = Outcome()
@@ -43,12 +56,12 @@ class Loop(asyncio.SelectorEventLoop):
         return await found.result_async()
 
     def is_current(self) -> bool:
-        return asyncio._get_running_loop() is self
+        """Under eventlet the thread is green, so asyncio reports this loop as running in all other green threads."""
+        return self._get_ident() == self._ident
 
     def end(self) -> None:
         self.call_soon_threadsafe(self.stop)
         self._join()
-        self.close()
 
     def disown(self) -> None:
         """Lets go of the parent's sockets in a forked child, which must neither write to them nor keep them open."""

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from types import FrameType, MethodType
+from types import FrameType, FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 if TYPE_CHECKING:
@@ -36,9 +36,13 @@ class Pairing:
 _latest: ContextVar["weakref.ref[functools.partial[Any]]"] = ContextVar("redlock_proxy.latest_exit")
 
 
-def paired(method: Method) -> Method:
-    """Gives an exit method the argument `_pairing`, unless it is called by hand."""
-    return cast(Method, _PairedExit(method))
+def paired(in_statement: Callable[..., Any] | None = None) -> Callable[[Method], Method]:
+    """Gives an exit method the argument `_pairing`, unless it is called by hand. `with` prefers `in_statement`."""
+
+    def decorate(method: Method) -> Method:
+        return cast(Method, _PairedExit(method, in_statement or method))
+
+    return decorate
 
 
 def pair(block: "Block") -> None:
@@ -60,13 +64,25 @@ def pair(block: "Block") -> None:
 
 
 class _PairedExit:
-    def __init__(self, method: Callable[..., Any]) -> None:
+    """Passes for the function that it wraps, which `unittest.mock` inspects to choose the kind of a mock."""
+
+    __class__ = FunctionType  # type: ignore[assignment]
+
+    def __init__(self, method: Callable[..., Any], in_statement: Callable[..., Any]) -> None:
         self._method = method
+        self._in_statement = in_statement
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._method, name)
+
+    def __call__(self, *arguments: object) -> Any:
+        return self._method(*arguments)
 
     def __get__(self, lock: object, _: object = None) -> Callable[..., Any]:
         frame = sys._getframe(1)
         is_statement = frame.f_code.co_code[frame.f_lasti] in _WITH_OPCODES
-        method = self._method if lock is None else MethodType(self._method, lock)
+        function = self._in_statement if is_statement else self._method
+        method = function if lock is None else MethodType(function, lock)
         if lock is not None and not is_statement:
             return method
         # A partial has no frame of its own, so no traceback keeps it alive.

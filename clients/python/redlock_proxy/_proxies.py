@@ -2,10 +2,10 @@
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import os
 import random
-import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
@@ -16,8 +16,10 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError
 
+from ._clock import now
 from ._line import Line, Unsent, Words
 from ._loop import Loop
+from ._threads import DONE, Outcome
 
 TIMEOUT = 2.0
 """Seconds after which a proxy counts as silent."""
@@ -26,12 +28,6 @@ LOG_INTERVAL = 10.0
 IDLE_CONNECTIONS = 4
 
 log = logging.getLogger("redlock_proxy")
-
-
-def now() -> float:
-    """Returns a monotonic time, which on Linux includes the time that the machine was suspended."""
-    clock = getattr(time, "CLOCK_BOOTTIME", None)
-    return time.monotonic() if clock is None else time.clock_gettime(clock)
 
 
 def is_transient(error: redis.RedisError) -> bool:
@@ -99,7 +95,9 @@ class Proxies:
         """The index of the proxy that has answered last."""
         self.process = os.getpid()
         self.is_closed = False
-        self.loop = Loop()
+        self.is_abandoned = False
+        # The loop would keep the caller's context alive, which may refer to the client.
+        self.loop = contextvars.Context().run(Loop)
         self.terms: set[asyncio.Task[None]] = set()
         self._cleanups: set[asyncio.Task[None]] = set()
 
@@ -144,13 +142,22 @@ class Proxies:
         task.add_done_callback(self._cleanups.discard)
         return task
 
-    async def flush(self) -> None:
+    def start_flush(self) -> Outcome[None]:
+        """Runs `_flush` from another thread. An abandoned client may be closing meanwhile."""
+        flushed: Outcome[None] = Outcome()
+
+        def start() -> None:
+            asyncio.create_task(self._flush()).add_done_callback(lambda _: flushed.set(None))
+
+        return flushed if self.call(start) else DONE
+
+    async def _flush(self) -> None:
         """Gives the releases in the background a last chance."""
         deadline = now() + TIMEOUT
         while self._cleanups and now() < deadline:
             await asyncio.wait(self._cleanups, timeout=deadline - now())
 
-    def call(self, work: Callable[[], None]) -> bool:
+    def call(self, work: Callable[[], object]) -> bool:
         """Runs `work` on the loop. Returns False if the client is closed: then it may never run."""
         if not self.is_closed:
             with contextlib.suppress(RuntimeError):  # Another thread has just closed the loop.
@@ -162,11 +169,27 @@ class Proxies:
         self.loop.submit(self._disconnect()).result()
         self.loop.end()
 
+    def abandon(self, on_closed: Callable[["Proxies"], None]) -> None:
+        """Closes after the last cleanup. It neither blocks nor takes a mutex, since the garbage collector calls it."""
+
+        async def close_when_idle() -> None:
+            while self._cleanups:
+                await asyncio.wait(self._cleanups)
+            self.is_closed = True
+            # Work that `call` has already accepted starts first.
+            await asyncio.sleep(0)
+            await self._disconnect()
+            on_closed(self)
+            self.loop.stop()
+
+        self.is_abandoned = True
+        self.call(lambda: self.loop.create_task(close_when_idle()))
+
     async def _disconnect(self) -> None:
         for term in self.terms:
             term.cancel()
         await asyncio.gather(*self.terms, return_exceptions=True)
-        await self.flush()
+        await self._flush()
         # A task that is cancelled may start a cleanup.
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             for task in tasks:

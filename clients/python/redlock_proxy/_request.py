@@ -9,8 +9,9 @@ from typing import Any
 
 from redis import RedisError, ResponseError
 
+from ._clock import now
 from ._line import Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
 
 LONGEST_WAIT = 10.0
 LONGEST_SHARED_WAIT = 1.0

@@ -7,8 +7,9 @@ import os
 
 import redis
 
+from ._clock import now
 from ._line import Line, Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, now
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
 from ._request import Acquisition, Request, release
 from ._threads import DONE, Outcome
 
@@ -28,8 +29,9 @@ class Term:
     owner: str
     """The name that RINSPECT shows, which is unique to the term."""
 
-    def __init__(self, proxies: Proxies, request: Request) -> None:
+    def __init__(self, proxies: Proxies, request: Request, lease: object) -> None:
         self._proxies = proxies
+        self._lease = lease
         self._request = request
         self._acquisition = Acquisition(proxies, request)
         self._token = ""
@@ -37,7 +39,6 @@ class Term:
         self._why = "its validity has run out"
         self._last_error: redis.RedisError | None = None
         self._is_released = False
-        self._is_stopping = False
         self._running: asyncio.Task[None] | None = None
         self._granted: Outcome[None] = Outcome()
         self._ended: Outcome[None] = Outcome()
@@ -120,9 +121,10 @@ class Term:
         self._proxies.terms.add(self._running)
 
     def _stop(self) -> None:
-        if self._is_stopping or not (running := self._running):
+        if not (running := self._running):
             return
-        self._is_stopping = True
+        # A released term must not keep the client open, not even through the task's context.
+        self._running = None
 
         async def give_back() -> None:
             await asyncio.wait([running])
@@ -133,6 +135,7 @@ class Term:
         # While no proxy answers, the release goes on in the background.
         waiting = asyncio.create_task(asyncio.wait([self._proxies.clean_up(give_back())], timeout=TIMEOUT))
         waiting.add_done_callback(lambda _: self._stopped.set(None))
+        self._lease = None
 
     async def _run(self) -> None:
         grant = await self._acquisition.run()

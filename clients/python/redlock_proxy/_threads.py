@@ -10,9 +10,10 @@ import importlib
 import math
 import sys
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
+
+from ._clock import now
 
 T = TypeVar("T")
 
@@ -47,11 +48,11 @@ class Outcome(Generic[T]):
     def wait(self, timeout: float = math.inf) -> None:
         if self.is_set:
             return
-        deadline = time.monotonic() + timeout
+        deadline = now() + timeout
         sleep, wake = _sleeper()
         try:
             self._waiters.add(wake)
-            while not self.is_set and (left := deadline - time.monotonic()) > 0:
+            while not self.is_set and (left := deadline - now()) > 0:
                 # Without a timer, gevent takes a wait for another thread for a deadlock.
                 sleep(min(left, _LONGEST_SLEEP))
         finally:
