@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net"
+	"os"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -17,13 +19,23 @@ const (
 	longestSharedWait = time.Second
 	// A proxy may need this long to settle a race, or to count late votes.
 	longestDecision = 5 * time.Second
+	// The last replies may take this long after the end of a wait.
+	overtime = 1800 * time.Millisecond
 )
+
+// errSilent has the type of go-redis's own timeouts, which callers may assert.
+var errSilent error = &net.OpError{Op: "read", Net: "tcp", Err: os.ErrDeadlineExceeded}
 
 type grant struct {
 	owner string
 	token any
 	until time.Time
 	fence int64
+}
+
+type outcome struct {
+	grant *grant
+	err   error
 }
 
 // An acquisition makes the attempts for one request.
@@ -36,21 +48,19 @@ type acquisition struct {
 	label           string
 	owner, orphan   string
 	first, failures int
+	giveUp          time.Time
 	lastError       atomic.Pointer[error]
 }
 
-// acquire returns as soon as ctx ends. It leaves nothing behind if it fails.
+// acquire returns as soon as ctx or the overtime ends. It leaves nothing behind if it fails.
 func (c *Client) acquire(ctx context.Context, lock Lock, label string) (*grant, error) {
 	a := &acquisition{client: c, lock: lock, label: label, owner: newOwner(label), first: int(c.current.Load())}
+	a.giveUp = time.Now().Add(max(cmp.Or(lock.Wait, math.MaxInt64), 0))
 	waiting, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(c.closing, func() { cancel(context.Cause(c.closing)) })()
 	if c.closing.Err() != nil {
 		return nil, context.Cause(c.closing)
-	}
-	type outcome struct {
-		grant *grant
-		err   error
 	}
 	outcomes := make(chan outcome)
 	c.background(func() {
@@ -68,9 +78,14 @@ func (c *Client) acquire(ctx context.Context, lock Lock, label string) (*grant, 
 		}
 		a.freeOrphanLater()
 	})
+	deadline := time.NewTimer(time.Until(a.giveUp.Add(overtime)))
+	defer deadline.Stop()
 	select {
 	case it := <-outcomes:
 		return it.grant, it.err
+	case <-deadline.C:
+		c.passOver(a.first)
+		return nil, bare(*cmp.Or(a.lastError.Load(), &errSilent))
 	case <-waiting.Done():
 		return nil, withCause(cmp.Or(ctx.Err(), context.Cause(waiting)), a.lastError.Load())
 	}
@@ -78,7 +93,6 @@ func (c *Client) acquire(ctx context.Context, lock Lock, label string) (*grant, 
 
 // attempts returns neither a grant nor an error if ctx has ended.
 func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
-	began, wait := time.Now(), cmp.Or(a.lock.Wait, math.MaxInt64)
 	// Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
 	longest := min(a.lock.TTL/4, longestWait)
 	if a.lock.Shared {
@@ -88,9 +102,9 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 		var granted *grant
 		err := a.freeOrphan()
 		if err == nil && ctx.Err() == nil {
-			granted, err = a.send(ctx, a.owner, slice)
+			granted, err = a.attempt(ctx, slice)
 		}
-		left := wait - time.Since(began)
+		left := time.Until(a.giveUp)
 		switch {
 		case granted != nil && time.Until(granted.until) > 0:
 			return granted, nil
@@ -115,25 +129,68 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 				// The next reply may take a whole wait, and the lock's holder is the reason for that.
 				a.lastError.Store(nil)
 			}
-			if !moves || len(a.client.proxies) == 1 {
+			isUrgent := moves || left <= -overtime/2
+			if !isUrgent || len(a.client.proxies) == 1 {
 				a.client.pause(ctx, a.failures-1)
 			}
 			slice = 0
-			if left > 0 && (moves || strings.Contains(err.Error(), "NOQUORUM") && a.hasTriedAll()) {
-				slice = max(0, min(wait-time.Since(began), longest))
+			if left > 0 && (moves || strings.Contains(err.Error(), "NOQUORUM") && a.hasTriedAll(a.failures)) {
+				slice = max(0, min(time.Until(a.giveUp), longest))
 			}
 		}
 	}
 	return nil, nil
 }
 
-// send makes one attempt. The end of ctx cancels only a wait.
-func (a *acquisition) send(ctx context.Context, owner string, wait time.Duration) (*grant, error) {
-	c, index, sent := a.client, a.first+a.failures, time.Now()
+// attempt requests the lock, and orphans the owner if the request gets no reply.
+func (a *acquisition) attempt(ctx context.Context, wait time.Duration) (*grant, error) {
+	send := a.send
+	isLastAttempt := a.failures > 0 && time.Until(a.giveUp) <= 0
+	if len(a.client.proxies) > 1 && a.lock.Wait != 0 && !isLastAttempt {
+		send = a.sendUntilFailover
+	}
+
+	granted, err := send(ctx, a.owner, a.failures, wait)
+	if err != nil && !isReply(err) && !errors.As(err, &unsentError{}) && !a.lock.Shared {
+		a.orphan, a.owner = a.owner, newOwner(a.label)
+	}
+	return granted, err
+}
+
+// sendUntilFailover leaves a silent proxy in time for another to have the second half of the overtime.
+func (a *acquisition) sendUntilFailover(ctx context.Context, owner string, failures int, wait time.Duration) (*grant, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	outcomes := make(chan outcome, 1)
+	go func() {
+		granted, err := a.send(ctx, owner, failures, wait)
+		outcomes <- outcome{granted, err}
+	}()
+
+	failover := time.NewTimer(time.Until(a.giveUp.Add(overtime / 2)))
+	defer failover.Stop()
+	select {
+	case it := <-outcomes:
+		return it.grant, it.err
+	case <-failover.C:
+	}
+
+	a.client.note(a.first+failures, errSilent)
+	a.client.background(func() {
+		if late := <-outcomes; late.grant != nil {
+			a.client.release(a.lock, late.grant.token)
+		}
+	})
+	return nil, errSilent
+}
+
+// send sends one request, and may outlast its attempt. The end of ctx cancels only a wait.
+func (a *acquisition) send(ctx context.Context, owner string, failures int, wait time.Duration) (*grant, error) {
+	c, index, sent := a.client, a.first+failures, time.Now()
 	words := append(a.lock.command("LOCK", a.lock.TTL.Milliseconds(), "OWNER", owner), a.lock.mode()...)
-	limit := wait + timeout*c.backoff(a.failures)
+	limit := wait + timeout*c.backoff(failures)
 	// Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
-	if wait > 0 || a.hasTriedAll() {
+	if wait > 0 || a.hasTriedAll(failures) {
 		limit += longestDecision
 	}
 	// A read lock cannot be taken back, so its short wait runs out.
@@ -150,9 +207,6 @@ func (a *acquisition) send(ctx context.Context, owner string, wait time.Duration
 	if ctx.Err() == nil {
 		c.note(index, err)
 	}
-	if err != nil && !isReply(err) && !errors.As(err, &unsentError{}) && owner == a.owner && !a.lock.Shared {
-		a.orphan, a.owner = owner, newOwner(a.label)
-	}
 	fields, _ := reply.([]any)
 	if len(fields) < 2 {
 		return nil, err
@@ -164,11 +218,11 @@ func (a *acquisition) send(ctx context.Context, owner string, wait time.Duration
 	return granted, nil
 }
 
-func (a *acquisition) hasTriedAll() bool { return a.failures >= len(a.client.proxies) }
+func (a *acquisition) hasTriedAll(failures int) bool { return failures >= len(a.client.proxies) }
 
 func (a *acquisition) freeOrphan() error {
 	for a.orphan != "" {
-		granted, err := a.send(a.client.closed, a.orphan, 0)
+		granted, err := a.send(a.client.closed, a.orphan, a.failures, 0)
 		if err != nil {
 			return err
 		}

@@ -115,6 +115,11 @@ func (c *Client) note(index int, err error) {
 	}
 }
 
+// passOver starts further requests at the next proxy, since a short wait may end before it has tried them all.
+func (c *Client) passOver(index int) {
+	c.current.CompareAndSwap(int64(index), int64((index+1)%len(c.proxies)))
+}
+
 // ask tries each proxy, and the first again, in case its connection was stale.
 func (c *Client) ask(ctx context.Context, words ...any) (any, error) {
 	first := int(c.current.Load())

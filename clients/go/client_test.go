@@ -5,9 +5,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
+	"math"
 	"net"
 	"os"
+	"os/exec"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,7 +22,11 @@ import (
 
 func connect(t *testing.T) *redlock.Client {
 	t.Parallel()
-	client, err := redlock.New(strings.Split(os.Getenv("PROXIES"), ",")...)
+	return connectTo(t, strings.Split(os.Getenv("PROXIES"), ",")...)
+}
+
+func connectTo(t *testing.T, urls ...string) *redlock.Client {
+	client, err := redlock.New(urls...)
 	expect(t, err, nil)
 	t.Cleanup(func() { client.Close() })
 	return client
@@ -170,4 +177,60 @@ func TestAWaitThatHasMovedEndsWithTheBareError(t *testing.T) {
 	client := redlock.NewWithOptions(&redis.Options{Dialer: dial, DisableIdentity: true})
 	defer client.Close()
 	expectBare(t, client.Hold(ctx, redlock.Lock{Keys: []string{"go:moved"}}, nothing), context.Canceled)
+}
+
+// faulty starts tests/conformance/faulty.py. It returns its URL, and a function that lets the replies pass.
+func faulty(t *testing.T, fault, word string) (url string, resume func()) {
+	relay := exec.Command("bin/python", "faulty.py", fault, word)
+	input, inputErr := relay.StdinPipe()
+	output, outputErr := relay.StdoutPipe()
+	expect(t, errors.Join(inputErr, outputErr, relay.Start()), nil)
+	t.Cleanup(func() { expect(t, errors.Join(input.Close(), relay.Wait()), nil) })
+	_, err := fmt.Fscanln(output, &url)
+	expect(t, err, nil)
+	return url, func() { fmt.Fprintln(input) }
+}
+
+func expectFree(t *testing.T, client *redlock.Client, key string) {
+	t.Helper()
+	expect(t, client.Hold(context.Background(), redlock.Lock{Keys: []string{key}, Wait: 20 * time.Second}, nothing), nil)
+}
+
+func TestAWaitEndsWhileTheProxyIsSilentAndLeavesNoLock(t *testing.T) {
+	client, taken := connect(t), []string{"go:taken"}
+	term, err := client.Acquire(context.Background(), redlock.Lock{Keys: taken, Wait: math.MaxInt64})
+	expect(t, err, nil)
+	defer term.Release()
+	for word, keys := range map[string][]string{"RLOCK": {"go:silent"}, "WAIT": taken} {
+		url, resume := faulty(t, "hold", word)
+		longer, end := context.WithCancelCause(context.Background())
+		go func() { end(client.Hold(longer, redlock.Lock{Keys: taken, Wait: 8 * time.Second}, nothing)) }()
+		err := connectTo(t, url).Hold(longer, redlock.Lock{Keys: keys, TTL: time.Minute, Wait: time.Second}, nothing)
+		expect(t, longer.Err(), nil)
+		expect(t, err, os.ErrDeadlineExceeded)
+		resume()
+	}
+	expectFree(t, client, "go:silent")
+}
+
+func TestACallThatDoesNotWaitGetsPastASilentProxy(t *testing.T) {
+	client := connect(t)
+	for _, shared := range []bool{false, true} {
+		url, resume := faulty(t, "hold", "RLOCK")
+		lock := redlock.Lock{Keys: []string{"go:past"}, TTL: time.Minute, Wait: redlock.NoWait, Shared: shared}
+		term, err := connectTo(t, url, os.Getenv("PROXIES")).Acquire(context.Background(), lock)
+		expect(t, err, nil)
+		resume()
+		expect(t, term.Release(), nil)
+		expectFree(t, client, "go:past")
+	}
+}
+
+func TestTheNextCallGetsPastTwoSilentProxies(t *testing.T) {
+	t.Parallel()
+	url, _ := faulty(t, "hold", "")
+	client := connectTo(t, url, url, os.Getenv("PROXIES"))
+	lock := redlock.Lock{Keys: []string{"go:third"}, Wait: redlock.NoWait, Shared: true}
+	expect(t, client.Hold(context.Background(), lock, nothing), os.ErrDeadlineExceeded)
+	expect(t, client.Hold(context.Background(), lock, nothing), nil)
 }

@@ -26,7 +26,7 @@ type Lock struct {
 	Keys []string
 	// TTL is the time for which the lock outlives a crashed holder. The default is 30 s.
 	TTL time.Duration
-	// Wait limits the time to wait for the lock. By default only the context does.
+	// Wait limits the time to wait for the lock: the call returns within 2 s of its end. By default only the context does.
 	Wait          time.Duration
 	Fence, Shared bool
 	Permits       int

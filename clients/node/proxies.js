@@ -11,6 +11,7 @@ const TIMEOUT = 2_000;
 const RETRY_DELAY = 100;
 const LOG_INTERVAL = 10_000;
 const IDLE_CONNECTIONS = 4;
+const LONGEST_TIMER = 2 ** 31 - 1;
 
 const now = () => performance.now();
 
@@ -37,6 +38,30 @@ function within(work, limit) {
   return new Promise((resolve) => {
     const timer = setTimeout(resolve, limit);
     work.then(resolve, resolve).then(() => clearTimeout(timer));
+  });
+}
+
+/**
+ * Settles like `work`, or rejects with the result of `expire` at the time `deadline`.
+ * @template T
+ * @param {Promise<T>} work
+ * @param {number} deadline
+ * @param {() => unknown} expire
+ * @returns {Promise<T>}
+ */
+function before(work, deadline, expire) {
+  if (!Number.isFinite(deadline)) return work;
+  return new Promise((resolve, reject) => {
+    /** @type {NodeJS.Timeout} */
+    let timer;
+    const check = () => {
+      const left = deadline - now();
+      if (left > 0) timer = setTimeout(check, Math.min(left, LONGEST_TIMER));
+      // A blocked event loop has neither sent requests nor read replies, so `work` gets the overslept time back.
+      else timer = setTimeout(() => reject(expire()), Math.min(-left, TIMEOUT));
+    };
+    check();
+    work.finally(() => clearTimeout(timer)).then(resolve, reject);
   });
 }
 
@@ -147,6 +172,14 @@ class Proxies {
   }
 
   /**
+   * Starts further requests at the next proxy, since a short wait may end before it has tried them all.
+   * @param {number} index
+   */
+  passOver(index) {
+    if (this.current === index) this.current = (index + 1) % this.count;
+  }
+
+  /**
    * Returns a factor for delays and timeouts. Without it, reconnects would keep a slow proxy too busy.
    * @param {number} failures
    */
@@ -182,4 +215,4 @@ class Proxies {
   }
 }
 
-module.exports = { Proxies, RETRY_DELAY, TIMEOUT, causeOf, isTransient, now, warn, within };
+module.exports = { Proxies, RETRY_DELAY, TIMEOUT, before, causeOf, isTransient, now, warn, within };

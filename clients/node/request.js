@@ -2,7 +2,7 @@
 'use strict';
 const { randomBytes } = require('node:crypto');
 const { Unsent } = require('./line.js');
-const { TIMEOUT, causeOf, isTransient, now } = require('./proxies.js');
+const { TIMEOUT, before, causeOf, isTransient, now } = require('./proxies.js');
 
 /** @typedef {import('./proxies.js').Proxies} Proxies */
 /** @typedef {{ owner: string, token: string, until: number, fence?: number }} Grant */
@@ -11,6 +11,8 @@ const LONGEST_WAIT = 10_000;
 const LONGEST_SHARED_WAIT = 1_000;
 /** A proxy may need this long to settle a race, or to count late votes. */
 const LONGEST_DECISION = 5_000;
+/** The last replies may take this long after the end of a wait. */
+const OVERTIME = 1_800;
 
 class NotAcquiredError extends Error {
   name = 'NotAcquiredError';
@@ -78,6 +80,7 @@ class Acquisition {
   /** @type {unknown} */
   #lastError;
   #failures = 0;
+  #deadline;
   #first;
   #owner;
   #proxies;
@@ -90,6 +93,7 @@ class Acquisition {
   constructor(proxies, request) {
     this.#proxies = proxies;
     this.#request = request;
+    this.#deadline = Math.max(request.giveUp, now()) + OVERTIME;
     this.#first = proxies.current;
     this.#owner = this.#newOwner();
   }
@@ -115,13 +119,28 @@ class Acquisition {
     for (const signal of signals) signal.addEventListener('abort', cancel);
     const attempts = this.#attempts();
     try {
-      return await Promise.race([attempts, cancelled]);
+      return await before(Promise.race([attempts, cancelled]), this.#deadline, () => this.#expire());
     } catch (error) {
       this.#proxies.cleanUp(this.#undo(attempts));
       throw error;
     } finally {
+      // A wait may still be open at a silent proxy.
+      if (this.#failures > 0) this.#cancelled.abort();
       for (const signal of signals) signal.removeEventListener('abort', cancel);
     }
+  }
+
+  /** Ends the attempts, and returns the error for the caller. */
+  #expire() {
+    const error = this.#lastError ?? this.#silence();
+    this.#proxies.passOver(this.#first);
+    this.#cancelled.abort(error);
+    return error;
+  }
+
+  #silence() {
+    const { name } = this.#proxies.at(this.#first + this.#failures);
+    return new Error(`no reply from the proxy at ${name} by the end of the wait`);
   }
 
   async #attempts() {
@@ -133,7 +152,7 @@ class Acquisition {
       try {
         await this.#freeOrphan();
         signal.throwIfAborted();
-        const grant = await this.#send(this.#owner, queues ? Math.ceil(Math.min(giveUp - now(), longest)) : 0);
+        const grant = await this.#attempt(queues ? Math.ceil(Math.min(giveUp - now(), longest)) : 0);
         if (grant && now() < grant.until) return grant;
         if (grant) await release(this.#proxies, this.#request, grant.token);
         [queues, this.#lastError] = [true, undefined];
@@ -143,12 +162,32 @@ class Acquisition {
         if (isOver || !isTransient(error)) throw error;
         // A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
         queues &&= String(error).includes('shutting down');
-        if (!queues || this.#proxies.count === 1) await this.#proxies.pause(this.#failures - 1, signal);
+        const isUrgent = queues || now() >= this.#deadline - OVERTIME / 2;
+        if (!isUrgent || this.#proxies.count === 1) await this.#proxies.pause(this.#failures - 1, signal);
         queues ||= String(error).includes('NOQUORUM') && this.#hasTriedAll();
         continue;
       }
       if (now() >= giveUp) throw this.#request.refusal();
     }
+  }
+
+  /**
+   * Leaves a silent proxy in time for another to have the second half of the overtime.
+   * @param {number} wait
+   */
+  #attempt(wait) {
+    const owner = this.#owner;
+    const sending = this.#send(owner, wait);
+    const isLastAttempt = this.#failures > 0 && now() >= this.#request.giveUp;
+    if (this.#proxies.count === 1 || isLastAttempt) return sending;
+
+    return before(sending, this.#deadline - OVERTIME / 2, () => {
+      this.#disown(owner);
+      this.#proxies.cleanUp(this.#releaseLate(sending));
+      const error = this.#silence();
+      this.#proxies.at(this.#first + this.#failures).report(error);
+      return error;
+    });
   }
 
   /**
@@ -174,11 +213,22 @@ class Acquisition {
     } catch (error) {
       if (wait > 0) close();
       const isSettled = error instanceof Unsent || /** @type {Error} */ (error).name === 'ReplyError';
-      if (!isSettled && owner === this.#owner && !request.isShared) [this.#orphan, this.#owner] = [owner, this.#newOwner()];
+      if (!isSettled) this.#disown(owner);
       throw causeOf(error);
     } finally {
       ending.removeEventListener('abort', close);
     }
+  }
+
+  /** @param {string} owner */
+  #disown(owner) {
+    if (owner === this.#owner && !this.#request.isShared) [this.#orphan, this.#owner] = [owner, this.#newOwner()];
+  }
+
+  /** @param {Promise<Grant | undefined>} sending */
+  async #releaseLate(sending) {
+    const grant = await sending.catch(() => {});
+    if (grant) await release(this.#proxies, this.#request, grant.token);
   }
 
   async #freeOrphan() {
@@ -192,8 +242,7 @@ class Acquisition {
   /** @param {Promise<Grant>} attempts */
   async #undo(attempts) {
     const proxies = this.#proxies;
-    const grant = await attempts.catch(() => {});
-    if (grant) await release(proxies, this.#request, grant.token);
+    await this.#releaseLate(attempts);
     for (const giveUp = now() + this.#request.ttl; this.#orphan && now() < giveUp && !proxies.closed.aborted; ) {
       // The proxy must have seen the end of the orphan's connection.
       await proxies.pause(this.#failures, proxies.closed);

@@ -215,3 +215,52 @@ test('work that blocks beyond the validity is not reported as a success', async 
   const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_000);
   await assert.rejects(one.lock('js:lost', block, { ttl: 2_000 }), LockLostError);
 });
+
+/** Starts tests/conformance/faulty.py. Returns a client that tries it first, and a function that lets the replies pass. */
+async function faulty(context, fault, word, urls = (url) => [url]) {
+  const relay = spawn('bin/python', ['faulty.py', fault, word], { stdio: ['pipe', 'pipe', 'inherit'] });
+  const client = new Client(urls(String(await once(relay.stdout, 'data')).trim()));
+  context.after(() => {
+    client.close();
+    relay.stdin.end();
+  });
+  return { client, resume: () => relay.stdin.write('\n') };
+}
+
+const assertFree = (key) => other.lock(key, () => {}, { wait: 20_000 });
+
+test('a wait ends while the proxy is silent, and leaves no lock', async (context) => {
+  const giveUp = async (word, key) => {
+    const { client, resume } = await faulty(context, 'hold', word);
+    await assert.rejects(client.acquire(key, { ttl: 60_000, wait: 1_000 }), /no reply/);
+    resume();
+  };
+  await one.lock('js:taken', () => {
+    const longer = other.lock('js:taken', () => {}, { wait: 8_000 });
+    return Promise.race([longer, Promise.all([giveUp('RLOCK', 'js:silent'), giveUp('WAIT', 'js:taken')])]);
+  });
+  await assertFree('js:silent');
+});
+
+test('a call that does not wait gets past a silent proxy', async (context) => {
+  for (const shared of [false, true]) {
+    const { client, resume } = await faulty(context, 'hold', 'RLOCK', (url) => [url, process.env.PROXIES]);
+    await client.lock('js:past', resume, { ttl: 60_000, wait: 0, shared });
+    await assertFree('js:past');
+  }
+});
+
+test('the next call gets past two silent proxies', async (context) => {
+  const { client } = await faulty(context, 'hold', '', (url) => [url, url, process.env.PROXIES]);
+  const take = () => client.lock('js:third', () => {}, { wait: 0, shared: true });
+  await assert.rejects(take(), /no reply/);
+  await take();
+});
+
+test('neither a blocked event loop nor an extreme wait passes for a silent proxy', async (context) => {
+  const client = new Client([process.env.PROXIES]);
+  context.after(() => client.close());
+  const taking = [0, -5_000, 2 ** 40].map((wait) => client.acquire(`js:blocked:${wait}`, { wait }));
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3_500);
+  for (const lock of await Promise.all(taking)) await lock.release();
+});

@@ -11,7 +11,7 @@ export type ClientOptions = RedisOptions & Pick<LockOptions, 'reentrant'>;
 export interface LockOptions {
   /** Milliseconds for which the lock outlives a crashed holder. The default is 30,000. */
   ttl?: number;
-  /** Milliseconds to wait for the lock. The default is no limit. */
+  /** Milliseconds to wait for the lock. A silent proxy adds up to 2 s. The default is no limit. */
   wait?: number;
   fence?: boolean;
   shared?: boolean;

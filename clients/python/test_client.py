@@ -12,7 +12,7 @@ import textwrap
 import tracemalloc
 import unittest
 import uuid
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
@@ -243,6 +243,43 @@ class Locks(unittest.IsolatedAsyncioTestCase):
                 async with lock:
                     pass
             end.assert_awaited_once()
+
+    def faulty(self, fault: str, word: str) -> tuple[str, Callable[[], None]]:
+        """Starts tests/conformance/faulty.py. Returns its URL, and a function that lets the replies pass."""
+        words = [sys.executable, "faulty.py", fault, word]
+        relay = self.enterContext(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
+        assert relay.stdout
+        return relay.stdout.readline().strip(), lambda: print(file=relay.stdin, flush=True)
+
+    def client(self, *urls: str) -> Client:
+        return self.enterContext(contextlib.closing(Client(*urls)))
+
+    async def test_a_wait_ends_while_the_proxy_is_silent_and_leaves_no_lock(self) -> None:
+        async def give_up(word: str, key: str) -> None:
+            url, resume = self.faulty("hold", word)
+            with self.assertRaisesRegex(redis.TimeoutError, "no reply"):
+                await self.client(url).lock(key, ttl=60, wait=1).acquire_async()
+            self.assertFalse(longer.done())
+            resume()
+
+        async with self.one.lock("py:taken"):
+            longer = asyncio.create_task(self.other.lock("py:taken", wait=8).acquire_async())
+            await asyncio.gather(give_up("RLOCK", "py:silent"), give_up("WAIT", "py:taken"))
+            longer.cancel()
+        self.assert_free("py:silent")
+
+    def test_a_call_that_does_not_wait_gets_past_a_silent_proxy(self) -> None:
+        for shared in False, True:
+            url, resume = self.faulty("hold", "RLOCK")
+            with self.client(url, os.environ["PROXIES"]).lock("py:past", ttl=60, wait=0, shared=shared):
+                resume()
+            self.assert_free("py:past")
+
+    def test_the_next_call_gets_past_two_silent_proxies(self) -> None:
+        url, _ = self.faulty("hold", "")
+        lock = self.client(url, url, os.environ["PROXIES"]).lock("py:third", wait=0, shared=True)
+        self.assertRaises(redis.TimeoutError, lock.acquire)
+        lock.acquire().release()
 
 
 class Processes(unittest.TestCase):

@@ -99,7 +99,7 @@ class Proxies:
         # The loop would keep the caller's context alive, which may refer to the client.
         self.loop = contextvars.Context().run(Loop)
         self.terms: set[asyncio.Task[None]] = set()
-        self._cleanups: set[asyncio.Task[None]] = set()
+        self._cleanups: set[asyncio.Task[object]] = set()
 
     def __getitem__(self, index: int) -> Proxy:
         return self._all[index % self.count]
@@ -128,6 +128,11 @@ class Proxies:
                 break
         raise error
 
+    def pass_over(self, index: int) -> None:
+        """Starts further requests at the next proxy, since a short wait may end before it has tried them all."""
+        if self.current == index:
+            self.current = (index + 1) % self.count
+
     def backoff(self, failures: int) -> int:
         """Returns a factor for delays and timeouts. Without it, reconnects would keep a slow proxy too busy."""
         return 1 << min(failures // self.count, 3)
@@ -135,7 +140,7 @@ class Proxies:
     async def pause(self, failures: int) -> None:
         await asyncio.sleep(RETRY_DELAY * self.backoff(failures) * random.uniform(1, 2))
 
-    def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def clean_up(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         """Runs `work` in the background. Closing the client waits for it."""
         task = asyncio.create_task(work)
         self._cleanups.add(task)

@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import itertools
+import math
 import secrets
 from dataclasses import dataclass
 from typing import Any
 
 from redis import RedisError, ResponseError
+from redis import TimeoutError as RedisTimeoutError
 
 from ._clock import now
 from ._line import Unsent, Words
@@ -17,6 +19,8 @@ LONGEST_WAIT = 10.0
 LONGEST_SHARED_WAIT = 1.0
 LONGEST_DECISION = 5.0
 """Seconds that a proxy may need to settle a race, or to count late votes."""
+OVERTIME = 1.8
+"""Seconds that the last replies may take after the end of a wait."""
 
 
 class NotAcquired(Exception):
@@ -82,48 +86,77 @@ class Acquisition:
         self._orphan: str | None = None
         self._first = proxies.current
         self._failures = 0
+        self._give_up = math.inf
 
     async def run(self) -> Grant:
         """Raises NotAcquired or a RedisError. Leaves nothing behind if it fails or is cancelled."""
-        give_up, queues = now() + self._request.wait, False
+        self._give_up = now() + max(self._request.wait, 0)
         try:
-            while True:
-                # Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
-                longest = min(self._request.ttl / 4, LONGEST_SHARED_WAIT if self._is_shared else LONGEST_WAIT)
-                try:
-                    await self._free_orphan()
-                    grant = await self._attempt(max(0, min(give_up - now(), longest)) if queues else 0)
-                except RedisError as error:
-                    self.last_error, self._failures = error, self._failures + 1
-                    if not is_transient(error) or (now() >= give_up and self._failures > self._proxies.count):
-                        raise
-                    # A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
-                    moves = queues and "shutting down" in str(error)
-                    queues = moves or ("NOQUORUM" in str(error) and self._has_tried_all())
-                    if not moves or self._proxies.count == 1:
-                        await self._proxies.pause(self._failures - 1)
-                    continue
-                if grant and now() < grant.until:
-                    return grant
-                self.last_error, queues = None, True
-                if grant:
-                    await release(self._proxies, self._request, grant.token)
-                if now() >= give_up:
-                    raise NotAcquired(f"another client holds {self._request.name}")
+            async with asyncio.timeout_at(self._give_up + OVERTIME if self._give_up < math.inf else None):
+                return await self._attempts()
+        except TimeoutError:
+            self._proxies.pass_over(self._first)
+            raise self.last_error or self._silence() from None
         finally:
             if self._orphan:
                 self._proxies.clean_up(self._free_orphan_later())
 
+    async def _attempts(self) -> Grant:
+        # Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
+        longest = min(self._request.ttl / 4, LONGEST_SHARED_WAIT if self._is_shared else LONGEST_WAIT)
+        queues = False
+        while True:
+            try:
+                await self._free_orphan()
+                grant = await self._attempt(max(0, min(self._give_up - now(), longest)) if queues else 0)
+            except RedisError as error:
+                self.last_error, self._failures = error, self._failures + 1
+                if not is_transient(error) or (now() >= self._give_up and self._failures > self._proxies.count):
+                    raise
+                # A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
+                moves = queues and "shutting down" in str(error)
+                queues = moves or ("NOQUORUM" in str(error) and self._has_tried_all())
+                is_urgent = moves or now() >= self._give_up + OVERTIME / 2
+                if not is_urgent or self._proxies.count == 1:
+                    await self._proxies.pause(self._failures - 1)
+                continue
+            if grant and now() < grant.until:
+                return grant
+            self.last_error, queues = None, True
+            if grant:
+                await asyncio.shield(self._proxies.clean_up(release(self._proxies, self._request, grant.token)))
+            if now() >= self._give_up:
+                raise NotAcquired(f"another client holds {self._request.name}")
+
     async def _attempt(self, wait: float) -> Grant | None:
-        sending = asyncio.create_task(self._send(self._owner, wait))
+        owner = self._owner
+        sending = asyncio.create_task(self._send(owner, wait))
         try:
-            return await asyncio.shield(sending)
+            async with asyncio.timeout_at(self._last_failover()):
+                return await asyncio.shield(sending)
+        except TimeoutError:
+            self._disown(owner)
+            self._proxies.clean_up(self._release_late(sending))
+            error = self._silence()
+            self._proxies[self._first + self._failures].report(error)
+            raise error from None
         except asyncio.CancelledError:
+            self._proxies.clean_up(self._undo(sending))
+            raise
+        finally:
             # Only a closed connection ends a wait. A read lock cannot be taken back, so its short wait runs out.
             if wait and not self._is_shared:
                 sending.cancel()
-            self._proxies.clean_up(self._undo(sending))
-            raise
+
+    def _last_failover(self) -> float | None:
+        """Returns when to leave a silent proxy, so that another has the second half of the overtime."""
+        is_last_attempt = self._failures > 0 and now() >= self._give_up
+        applies = self._proxies.count > 1 and self._give_up < math.inf and not is_last_attempt
+        return self._give_up + OVERTIME / 2 if applies else None
+
+    def _silence(self) -> RedisError:
+        name = self._proxies[self._first + self._failures].name
+        return RedisTimeoutError(f"no reply from the proxy at {name} by the end of the wait")
 
     async def _send(self, owner: str, wait: float) -> Grant | None:
         proxies, index, sent = self._proxies, self._first + self._failures, now()
@@ -139,15 +172,22 @@ class Acquisition:
         except Unsent as unsent:
             raise unsent.error from None
         except (RedisError, asyncio.CancelledError) as error:
-            if not isinstance(error, ResponseError) and owner == self._owner and not self._is_shared:
-                self._orphan, self._owner = owner, self._new_owner()
+            if not isinstance(error, ResponseError):
+                self._disown(owner)
             raise
         return Grant(owner, reply[0], sent + reply[1] / 1000, reply[2] if len(reply) > 2 else None) if reply else None
 
-    async def _undo(self, sending: asyncio.Task[Grant | None]) -> None:
+    def _disown(self, owner: str) -> None:
+        if owner == self._owner and not self._is_shared:
+            self._orphan, self._owner = owner, self._new_owner()
+
+    async def _release_late(self, sending: asyncio.Task[Grant | None]) -> None:
         (grant,) = await asyncio.gather(sending, return_exceptions=True)
         if isinstance(grant, Grant):
             await release(self._proxies, self._request, grant.token)
+
+    async def _undo(self, sending: asyncio.Task[Grant | None]) -> None:
+        await self._release_late(sending)
         await self._free_orphan_later()
 
     async def _free_orphan(self) -> None:
