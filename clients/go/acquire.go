@@ -227,7 +227,7 @@ func (a *acquisition) freeOrphan() error {
 			return err
 		}
 		// The late request may take the lock over once more.
-		if granted == nil || !a.client.release(a.lock, granted.token) {
+		if granted == nil || a.client.release(a.lock, granted.token).missing < len(a.lock.Keys) {
 			a.orphan = ""
 		}
 	}
@@ -246,15 +246,26 @@ func (a *acquisition) freeOrphanLater() {
 	}
 }
 
-// release tries until the lock has expired. It reports whether a proxy has answered that the token no longer held it.
-func (c *Client) release(lock Lock, token any) bool {
+type released struct {
+	// The number of keys that the token no longer held. It is 0 if no proxy has answered.
+	missing int
+	// An earlier attempt may have released them.
+	isRepeat bool
+}
+
+// release tries until the lock has expired.
+func (c *Client) release(lock Lock, token any) (result released) {
 	for began, failures := time.Now(), 0; time.Since(began) < lock.TTL; failures++ {
-		reply, err := c.ask(c.closed, lock.command("UNLOCK", token)...)
+		reply, isInDoubt, err := c.ask(c.closed, lock.command("UNLOCK", token)...)
+		result.isRepeat = result.isRepeat || isInDoubt
+		if count, ok := reply.(int64); ok {
+			result.missing = len(lock.Keys) - int(count)
+		}
 		if err == nil || !isTransient(err) || !c.pause(c.closed, failures) {
-			return reply == int64(0)
+			break
 		}
 	}
-	return false
+	return result
 }
 
 func newOwner(label string) string {

@@ -120,17 +120,19 @@ func (c *Client) passOver(index int) {
 	c.current.CompareAndSwap(int64(index), int64((index+1)%len(c.proxies)))
 }
 
-// ask tries each proxy, and the first again, in case its connection was stale.
-func (c *Client) ask(ctx context.Context, words ...any) (any, error) {
+// ask tries each proxy, and the first again, in case its connection was stale. isInDoubt reports that a request
+// has failed which may have had its effect.
+func (c *Client) ask(ctx context.Context, words ...any) (reply any, isInDoubt bool, err error) {
 	first := int(c.current.Load())
 	for index := first; ; index++ {
-		reply, err := c.at(index).keeping.send(ctx, timeout, func() []any { return words })
+		reply, err = c.at(index).keeping.send(ctx, timeout, func() []any { return words })
+		isInDoubt = isInDoubt || err != nil && !errors.As(err, &unsentError{})
 		if ctx.Err() != nil && err != nil {
-			return nil, err
+			return nil, isInDoubt, err
 		}
 		c.note(index, err)
 		if err == nil || !isTransient(err) || index == first+len(c.proxies) {
-			return reply, bare(err)
+			return reply, isInDoubt, bare(err)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log"
 	"math"
 	"net"
 	"os"
@@ -141,6 +142,9 @@ func TestErrorsWithoutACauseAreBare(t *testing.T) {
 		expect(t, operator.Do(ctx, "RLOCK", "go:bare", 60_000, "OWNER", term.Owner, "WAIT", 2_000).Err(), nil)
 		<-term.Done()
 		expectBare(t, context.Cause(term), redlock.ErrLost)
+		if !term.Broken() {
+			t.Error("the term does not show that it was broken")
+		}
 		return nil
 	}), redlock.ErrLost)
 	client.Close()
@@ -233,4 +237,38 @@ func TestTheNextCallGetsPastTwoSilentProxies(t *testing.T) {
 	lock := redlock.Lock{Keys: []string{"go:third"}, Wait: redlock.NoWait, Shared: true}
 	expect(t, client.Hold(context.Background(), lock, nothing), os.ErrDeadlineExceeded)
 	expect(t, client.Hold(context.Background(), lock, nothing), nil)
+}
+
+// It is not parallel, since it replaces the output of the default logger.
+func TestABrokenLockIsReported(t *testing.T) {
+	client, ctx := connectTo(t, os.Getenv("PROXIES")), context.Background()
+	options, err := redis.ParseURL(os.Getenv("PROXIES"))
+	expect(t, err, nil)
+	operator := redis.NewClient(options)
+	defer operator.Close()
+	for _, keys := range [][]string{{"go:broken"}, {"go:broken:a", "go:broken:b"}} {
+		term, err := client.Acquire(ctx, redlock.Lock{Keys: keys, TTL: time.Minute})
+		expect(t, err, nil)
+		expect(t, operator.Do(ctx, "RLOCK", keys[0], 60_000, "OWNER", term.Owner, "WAIT", 2_000).Err(), nil)
+
+		var output strings.Builder
+		log.SetOutput(&output)
+		err = term.Release()
+		log.SetOutput(os.Stderr)
+		if err != nil || !term.Broken() || !strings.Contains(output.String(), keys[0]) {
+			t.Errorf("error: %v, broken: %v, log: %q", err, term.Broken(), output.String())
+		}
+	}
+}
+
+func TestAnOrdinaryOrRepeatedReleaseReportsNoBrokenLock(t *testing.T) {
+	direct := connect(t)
+	url, _ := faulty(t, "drop", "UNLOCK")
+	for _, client := range []*redlock.Client{direct, connectTo(t, url)} {
+		term, err := client.Acquire(context.Background(), redlock.Lock{Keys: []string{"go:whole:a", "go:whole:b"}})
+		expect(t, err, nil)
+		if err := term.Release(); err != nil || term.Broken() {
+			t.Errorf("error: %v, broken: %v", err, term.Broken())
+		}
+	}
 }

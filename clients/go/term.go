@@ -3,6 +3,7 @@ package redlock
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,7 @@ type Term struct {
 	stopRenewing context.CancelFunc
 	lastError    atomic.Pointer[error]
 	isReleased   atomic.Bool
+	isBroken     atomic.Bool
 	mutex        sync.Mutex
 	until        time.Time
 }
@@ -51,6 +53,9 @@ func (t *Term) Err() error { t.left(); return t.Context.Err() }
 // lock to clean up.
 func (t *Term) Held() bool { return t.left() > 0 }
 
+// Broken reports whether a renewal or the release has found the lock gone before the end of its validity.
+func (t *Term) Broken() bool { return t.isBroken.Load() }
+
 // Release releases the lock. Its error includes [ErrLost] if the lock had ended early. A second call does nothing.
 func (t *Term) Release() (err error) {
 	if t.isReleased.Swap(true) {
@@ -59,15 +64,25 @@ func (t *Term) Release() (err error) {
 	if !t.Held() {
 		err = t.loss()
 	}
+	until := time.Now().Add(t.left())
 	t.stopRenewing()
 	t.cancel(ErrLost)
 	t.setUntil(time.Time{})
 	// While no proxy answers, the release goes on in the background.
 	select {
-	case <-t.client.background(func() { t.client.release(t.lock, t.token) }):
+	case <-t.client.background(func() { t.giveBack(until) }):
 	case <-time.After(timeout):
 	}
 	return err
+}
+
+// giveBack releases a lock whose validity ends at until.
+func (t *Term) giveBack(until time.Time) {
+	result := t.client.release(t.lock, t.token)
+	if result.missing > 0 && !result.isRepeat && time.Now().Before(until) {
+		t.isBroken.Store(true)
+		slog.Warn("redlock: the lock was broken before its release: others may have held it", "keys", t.lock.Keys)
+	}
 }
 
 func (t *Term) loss() error { return withCause(ErrLost, t.lastError.Load()) }
@@ -139,6 +154,9 @@ func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 		t.lastError.Store(&err)
 		sleep(ctx, retryDelay)
 	case reply == nil:
+		if t.Held() {
+			t.isBroken.Store(true)
+		}
 		// The lock has expired or was broken, which ErrLost alone reports.
 		t.lastError.Store(nil)
 		t.setUntil(time.Time{})

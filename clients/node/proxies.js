@@ -18,6 +18,18 @@ const now = () => performance.now();
 /** @param {string} message */
 const warn = (message) => process.emitWarning(message, 'RedlockProxyWarning');
 
+const warned = new Set();
+
+/**
+ * Reports a mistake in the program, which each further call would repeat.
+ * @param {string} kind
+ * @param {string} message
+ */
+function warnOnce(kind, message) {
+  if (!warned.has(kind)) warn(message);
+  warned.add(kind);
+}
+
 /**
  * Whether a retry may succeed.
  * @param {any} error
@@ -160,12 +172,14 @@ class Proxies {
   /**
    * Tries each proxy, and the first again, in case its connection was stale.
    * @param {Words} words
+   * @param {() => void} [onDoubt] Is called after each failure of a request that may have had its effect.
    */
-  async ask(words) {
+  async ask(words, onDoubt) {
     for (let first = this.current, index = first; ; index++) {
       try {
         return await this.send(index, this.at(index).keeping, TIMEOUT, () => words);
       } catch (error) {
+        if (!(error instanceof Unsent)) onDoubt?.();
         if (!isTransient(causeOf(error)) || index === first + this.count) throw causeOf(error);
       }
     }
@@ -215,4 +229,4 @@ class Proxies {
   }
 }
 
-module.exports = { Proxies, RETRY_DELAY, TIMEOUT, before, causeOf, isTransient, now, warn, within };
+module.exports = { Proxies, RETRY_DELAY, TIMEOUT, before, causeOf, isTransient, now, warn, warnOnce, within };

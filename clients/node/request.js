@@ -1,8 +1,9 @@
 // Getting a lock from the proxies, and giving it back.
 'use strict';
 const { randomBytes } = require('node:crypto');
+const { inspect } = require('node:util');
 const { Unsent } = require('./line.js');
-const { TIMEOUT, before, causeOf, isTransient, now } = require('./proxies.js');
+const { TIMEOUT, before, causeOf, isTransient, now, warnOnce } = require('./proxies.js');
 
 /** @typedef {import('./proxies.js').Proxies} Proxies */
 /** @typedef {{ owner: string, token: string, until: number, fence?: number }} Grant */
@@ -25,9 +26,16 @@ class Request {
    * @param {import('./types.js').LockOptions} options
    */
   constructor(keys, label, { ttl = 30_000, wait = Infinity, fence, shared, permits, signal, reentrant }) {
+    if (typeof wait !== 'number' || Number.isNaN(wait)) {
+      warnOnce('wait', `\`wait\` is ${inspect(wait)}, so the call will not wait as intended. Pass a number of milliseconds`);
+    }
+    if (keys.some((key) => key === undefined || key === null)) {
+      warnOnce('key', 'a key is undefined or null, so all such calls share the lock on the empty key. Pass a string');
+    }
+
     this.keys = keys;
     this.label = label;
-    this.ttl = ttl;
+    this.ttl = Number(ttl);
     this.giveUp = now() + wait;
     this.isShared = Boolean(shared);
     this.signal = signal;
@@ -50,21 +58,24 @@ class Request {
 }
 
 /**
- * Tries until the lock has expired. Returns whether the proxy has reported that the token no longer held it.
+ * Tries until the lock has expired. If a proxy answers, returns the number of keys that the token still held, and
+ * whether an earlier attempt may have released them.
  * @param {Proxies} proxies
  * @param {Request} request
  * @param {string} token
  */
 async function release(proxies, request, token) {
+  let isRepeat = false;
   for (let giveUp = now() + request.ttl, failures = 0; now() < giveUp && !proxies.closed.aborted; failures++) {
     try {
-      return Number(await proxies.ask(request.command('UNLOCK', token))) === 0;
+      const count = Number(await proxies.ask(request.command('UNLOCK', token), () => (isRepeat = true)));
+      return { count, isRepeat };
     } catch (error) {
       if (!isTransient(error)) break;
       await proxies.pause(failures, proxies.closed);
     }
   }
-  return false;
+  return undefined;
 }
 
 /**
@@ -235,7 +246,7 @@ class Acquisition {
     while (this.#orphan) {
       const grant = await this.#send(this.#orphan, 0);
       // The late request may take the lock over once more.
-      if (!grant || !(await release(this.#proxies, this.#request, grant.token))) this.#orphan = undefined;
+      if (!grant || (await release(this.#proxies, this.#request, grant.token))?.count !== 0) this.#orphan = undefined;
     }
   }
 

@@ -1,7 +1,7 @@
 // One term of a lock, from its grant to its release.
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
-const { RETRY_DELAY, TIMEOUT, causeOf, isTransient, now, within } = require('./proxies.js');
+const { RETRY_DELAY, TIMEOUT, causeOf, isTransient, now, warn, within } = require('./proxies.js');
 const { release } = require('./request.js');
 
 /** Milliseconds for which a renewal may delay the others. */
@@ -12,6 +12,7 @@ class LockLostError extends Error {
 }
 
 class Term {
+  broken = false;
   #controller = new AbortController();
   /** @type {any} */
   #lastError;
@@ -59,9 +60,20 @@ class Term {
   /** While no proxy answers, the release goes on in the background. */
   end() {
     if (this.#isHeld()) this.#lastError = undefined;
+    const until = this.#until;
     this.#lose('it was released');
-    const proxies = this.#proxies;
-    return (this.#released ??= within(proxies.cleanUp(release(proxies, this.#request, this.#token)), TIMEOUT));
+    return (this.#released ??= within(this.#proxies.cleanUp(this.#giveBack(until)), TIMEOUT));
+  }
+
+  /** @param {number} until The end of the lock's validity. */
+  async #giveBack(until) {
+    const { keys } = this.#request;
+    const released = await release(this.#proxies, this.#request, this.#token);
+    const wasGone = released && released.count < keys.length;
+    if (wasGone && !released.isRepeat && now() < until) {
+      this.broken = true;
+      warn(`the lock on ${keys.join(', ')} was broken before its release: others may have held it`);
+    }
   }
 
   #isHeld() {
@@ -121,7 +133,8 @@ class Term {
         return proxies.send(index, line, limit, () => words);
       });
       if (!this.#isHeld()) return;
-      if (validity === null) return this.#lose('it has expired on the primaries, or was broken');
+      this.broken = validity === null;
+      if (this.broken) return this.#lose('it has expired on the primaries, or was broken');
       [this.#until, this.#lastError] = [Math.max(this.#until, sent + Number(validity)), undefined];
     } catch (error) {
       this.#lastError = causeOf(error);

@@ -1,12 +1,14 @@
 // Runs against the proxies in PROXIES. tests/conformance covers the faults.
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { EventEmitter, on, once } from 'node:events';
 import { connect, createServer } from 'node:net';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { Redis } from 'ioredis';
 import { Client, LockLostError, NotAcquiredError } from 'redlock-proxy-client';
 
 const [one, other] = [1, 2].map(() => new Client(process.env.PROXIES.split(',')));
@@ -263,4 +265,50 @@ test('neither a blocked event loop nor an extreme wait passes for a silent proxy
   const taking = [0, -5_000, 2 ** 40].map((wait) => client.acquire(`js:blocked:${wait}`, { wait }));
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3_500);
   for (const lock of await Promise.all(taking)) await lock.release();
+});
+
+test('a broken lock is reported', async (context) => {
+  const operator = new Redis(process.env.PROXIES, { protocol: 2, enableReadyCheck: false });
+  context.after(() => operator.disconnect());
+  const takeOver = (key, { owner }) => operator.call('RLOCK', key, 60_000, 'OWNER', owner, 'WAIT', 2_000);
+  const { mock } = context.mock.method(process, 'emitWarning');
+  for (const keys of [['js:broken'], ['js:broken:a', 'js:broken:b']]) {
+    const lock = await one.acquire(keys, { ttl: 60_000 });
+    await takeOver(keys[0], lock);
+    await lock.release();
+    assert.equal(lock.broken, true);
+    assert.ok(mock.calls.some((call) => call.arguments[0].includes(`${keys.at(-1)} was broken`)));
+  }
+  const lock = await one.acquire('js:broken:renewed', { ttl: 6_000 });
+  await Promise.all([once(lock.signal, 'abort'), takeOver('js:broken:renewed', lock)]);
+  assert.equal(lock.broken, true);
+});
+
+test('an ordinary or repeated release reports no broken lock', async (context) => {
+  for (const client of [one, (await faulty(context, 'drop', 'UNLOCK')).client]) {
+    assert.equal((await client.lock(['js:whole:a', 'js:whole:b'], (lock) => lock)).broken, false);
+  }
+});
+
+/** Runs `source` twice in a new process, since some warnings are given only once. Returns the warnings. */
+async function warningsOf(source) {
+  const program = `
+    import { Client } from 'redlock-proxy-client';
+    const locks = new Client([process.env.PROXIES]);
+    for (const _ of [1, 2]) { ${source} }
+    locks.close();`;
+  const { stderr } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program]);
+  return stderr.split('\n').filter((line) => line.includes('RedlockProxyWarning') && !line.includes('is retried'));
+}
+
+test('a mistyped wait or key warns once', async () => {
+  assert.deepEqual(await warningsOf(`await locks.lock(['js:typed', 7], () => {}, { wait: undefined })`), []);
+  const warnings = await warningsOf(`await locks.lock(undefined, () => {}, { wait: '2000' })`);
+  assert.equal(warnings.length, 2);
+  assert.match(warnings.join(), /`wait` is '2000'.*a key is undefined/);
+});
+
+test('a lock with a mistyped ttl is released', async () => {
+  await one.lock('js:ttl', () => {}, { ttl: '60000' });
+  await assertFree('js:ttl');
 });

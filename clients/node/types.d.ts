@@ -30,6 +30,8 @@ export interface Lock {
   readonly signal: AbortSignal;
   readonly fence?: number;
   readonly owner: string;
+  /** Whether a renewal or the release has found the lock gone before the end of its validity. */
+  readonly broken?: boolean;
 }
 
 export interface FencedLock extends Lock {

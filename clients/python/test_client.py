@@ -12,6 +12,7 @@ import textwrap
 import tracemalloc
 import unittest
 import uuid
+import warnings
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -280,6 +281,34 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         lock = self.client(url, url, os.environ["PROXIES"]).lock("py:third", wait=0, shared=True)
         self.assertRaises(redis.TimeoutError, lock.acquire)
         lock.acquire().release()
+
+    def take_over(self, key: str, term: Term) -> None:
+        operator: Any = self.enterContext(redis.Redis.from_url(os.environ["PROXIES"], protocol=2))
+        self.assertTrue(operator.execute_command("RLOCK", key, 60_000, "OWNER", term.owner, "WAIT", 2_000))
+
+    def test_a_broken_lock_is_reported(self) -> None:
+        for keys in ["py:broken"], ["py:broken:a", "py:broken:b"]:
+            with self.assertLogs("redlock_proxy") as logs, self.one.lock(*keys, ttl=60) as term:
+                self.take_over(keys[0], term)
+            self.assertTrue(term.broken)
+            self.assertRegex(logs.output[-1], "py:broken.* was broken")
+        term = self.one.lock("py:broken:renewed", ttl=6).acquire()
+        self.take_over("py:broken:renewed", term)
+        self.assertTrue(term.wait_lost() and term.broken)
+
+    def test_an_ordinary_or_repeated_release_reports_no_broken_lock(self) -> None:
+        url, _ = self.faulty("drop", "UNLOCK")
+        for client in self.one, self.client(url):
+            with client.lock("py:whole:a", "py:whole:b") as term:
+                pass
+            self.assertFalse(term.broken)
+
+    def test_a_time_in_the_place_of_a_key_warns(self) -> None:
+        number: Any = 30
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            for keys in ["a", number], ["a", "30"], [number], [number, number + 1]:
+                self.one.lock(*keys)
+        self.assertEqual([it.filename for it in caught if "ttl=" in str(it.message)], [__file__])
 
 
 class Processes(unittest.TestCase):

@@ -7,6 +7,7 @@ import os
 import socket
 import threading
 import time
+import warnings
 import weakref
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Literal, overload
@@ -75,6 +76,9 @@ class Client:
         permits: int | None = None,
     ) -> Lock:
         """Returns a lock on all of `keys`, for `with`, `async with` or `acquire`. Times are in seconds."""
+        if len(keys) > 1 and isinstance(keys[0], str | bytes) and isinstance(keys[-1], int | float):
+            advice = "Pass a time as ttl= or wait=, and a key as a string"
+            warnings.warn(f"lock() takes this number as a further key. {advice}", stacklevel=2)
         mode = ("FENCE",) * fence + ("SHARED",) * shared + (() if permits is None else ("PERMITS", str(permits)))
         request = Request(keys, ttl, wait, mode, f"{socket.gethostname()}:{os.getpid()}")
         return FencedLock(self, request) if fence else Lock(self, request)

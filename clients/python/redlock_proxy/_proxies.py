@@ -114,8 +114,11 @@ class Proxies:
         self.current = index % self.count
         return reply
 
-    async def ask(self, *words: str | int) -> Any:
-        """Tries each proxy, and the first again, in case its connection was stale."""
+    async def ask(self, *words: str | int, on_doubt: Callable[[], None] = lambda: None) -> Any:
+        """Tries each proxy, and the first again, in case its connection was stale.
+
+        Calls `on_doubt` after each failure of a request that may have had its effect.
+        """
         first = self.current
         for index in range(first, first + self.count + 1):
             try:
@@ -124,6 +127,7 @@ class Proxies:
                 error = unsent.error
             except redis.RedisError as failed:
                 error = failed
+                on_doubt()
             if not is_transient(error):
                 break
         raise error

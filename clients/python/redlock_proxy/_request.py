@@ -57,17 +57,31 @@ class Grant:
     fence: int | None
 
 
-async def release(proxies: Proxies, request: Request, token: str) -> bool:
-    """Tries until the lock has expired. Returns whether the proxy has reported that the token no longer held it."""
+@dataclass
+class Released:
+    count: int | None = None
+    """The number of keys that the token still held, if a proxy has answered."""
+    is_repeat: bool = False
+    """Whether an earlier attempt may have released them."""
+
+
+async def release(proxies: Proxies, request: Request, token: str) -> Released:
+    """Tries until the lock has expired."""
     give_up = now() + request.ttl
+    released = Released()
+
+    def on_doubt() -> None:
+        released.is_repeat = True
+
     for failures in itertools.count():
         try:
-            return not await proxies.ask(*request.command("UNLOCK", token))
+            released.count = await proxies.ask(*request.command("UNLOCK", token), on_doubt=on_doubt)
+            break
         except RedisError as error:
             if not is_transient(error) or now() >= give_up:
                 break
             await proxies.pause(failures)
-    return False
+    return released
 
 
 class Acquisition:
@@ -194,7 +208,7 @@ class Acquisition:
         while self._orphan:
             grant = await self._send(self._orphan, 0)
             # The late request may take the lock over once more.
-            if not grant or not await release(self._proxies, self._request, grant.token):
+            if not grant or (await release(self._proxies, self._request, grant.token)).count != 0:
                 self._orphan = None
 
     async def _free_orphan_later(self) -> None:

@@ -9,7 +9,7 @@ import redis
 
 from ._clock import now
 from ._line import Line, Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
+from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, log
 from ._request import Acquisition, Request, release
 from ._threads import DONE, Outcome
 
@@ -28,6 +28,8 @@ class Term:
     """The fencing token, if one was requested."""
     owner: str
     """The name that RINSPECT shows, which is unique to the term."""
+    broken: bool = False
+    """Whether a renewal or the release has found the lock gone before the end of its validity."""
 
     def __init__(self, proxies: Proxies, request: Request, lease: object) -> None:
         self._proxies = proxies
@@ -125,17 +127,24 @@ class Term:
             return
         # A released term must not keep the client open, not even through the task's context.
         self._running = None
-
-        async def give_back() -> None:
-            await asyncio.wait([running])
-            if self._token:
-                await release(self._proxies, self._request, self._token)
-
         running.cancel()
         # While no proxy answers, the release goes on in the background.
-        waiting = asyncio.create_task(asyncio.wait([self._proxies.clean_up(give_back())], timeout=TIMEOUT))
+        giving_back = self._proxies.clean_up(self._give_back(running, self._until))
+        waiting = asyncio.create_task(asyncio.wait([giving_back], timeout=TIMEOUT))
         waiting.add_done_callback(lambda _: self._stopped.set(None))
         self._lease = None
+
+    async def _give_back(self, running: asyncio.Task[None], until: float) -> None:
+        await asyncio.wait([running])
+        if not self._token:
+            return
+
+        released = await release(self._proxies, self._request, self._token)
+        was_gone = released.count is not None and released.count < len(self._request.keys)
+        if was_gone and not released.is_repeat and now() < until:
+            self.broken = True
+            self._why = "it was broken before its release"
+            log.warning("the lock on %s was broken before its release: others may have held it", self._request.name)
 
     async def _run(self) -> None:
         grant = await self._acquisition.run()
@@ -201,6 +210,7 @@ class Term:
         if self.held and validity:
             self._until, self._last_error = max(self._until, sent + validity / 1000), None
         elif self.held:
+            self.broken = True
             self._until, self._why = 0, "it has expired on the primaries, or was broken"
         return True
 
