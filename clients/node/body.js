@@ -1,7 +1,7 @@
 // The callbacks that run under one term, and which further calls may join them.
 'use strict';
 const { setImmediate: nextTurn } = require('node:timers/promises');
-const { now, warn, within } = require('./proxies.js');
+const { now, warn, warnOnce, within } = require('./proxies.js');
 const { awaitDetector } = require('./stack.js');
 
 /** @typedef {import('./request.js').Request} Request */
@@ -10,6 +10,12 @@ const LONGEST_POLL = 250;
 const WARNING_DELAY = 5_000;
 
 let bodies = 0;
+
+/** @param {Request} request */
+const nestingWarning = ({ keys }) =>
+  `a nested call waits for its own lock on ${keys.join(', ')}, which the callback that started it holds. ` +
+  'This happens under a NestJS interceptor, or another wrapper that hides the `await`. ' +
+  'Pass `reentrant: true` to join that lock, or `reentrant: false` to wait. Omitting it is deprecated';
 
 /** One run of a callback. */
 class Body {
@@ -91,12 +97,13 @@ class Body {
     // The callers must have reached their `await` first.
     for (await nextTurn(); !this.#hasReturned; await within(this.#returned, Math.min(now() - began, LONGEST_POLL))) {
       if (areReaders || isAwaitedBy(this.#frame)) return { admitted: admit(this) };
-      request.signal?.throwIfAborted();
-      if (now() >= request.giveUp) throw request.refusal();
-      if (!hasWarned && (hasWarned = now() > began + WARNING_DELAY)) {
-        const advice = 'Pass `reentrant: true` to join that lock, or `reentrant: false` to wait. Omitting it is deprecated';
-        warn(`a call waits for ${request.keys.join(', ')}, which the callback that started it holds. ${advice}`);
+      if (request.signal?.aborted || now() >= request.giveUp) {
+        // The error alone would point to another client.
+        if (!hasWarned) warnOnce('nesting', nestingWarning(request));
+        request.signal?.throwIfAborted();
+        throw request.refusal();
       }
+      if (!hasWarned && (hasWarned = now() > began + WARNING_DELAY)) warn(nestingWarning(request));
     }
     return await this.outer?.admitIfAwaited(request, admit, isAwaitedBy);
   }

@@ -171,7 +171,7 @@ test('a call that may deadlock warns of the option', async () => {
   await one.lock('js:warning', async () => {
     waiting = one.lock('js:warning', () => {});
     for await (const [{ message }] of on(process, 'warning')) {
-      if (message.includes('js:warning')) return assert.match(message, /reentrant: true/);
+      if (message.includes('js:warning')) return assert.match(message, /its own lock.*NestJS interceptor.*reentrant: true/);
     }
   });
   await waiting;
@@ -311,4 +311,12 @@ test('a mistyped wait or key warns once', async () => {
 test('a lock with a mistyped ttl is released', async () => {
   await one.lock('js:ttl', () => {}, { ttl: '60000' });
   await assertFree('js:ttl');
+});
+
+test('a nested call that gives up early warns of the option too', async () => {
+  const warnings = await warningsOf(`
+    const nested = () => locks.lock('js:hidden', () => {}, { wait: 0 });
+    await locks.lock('js:hidden', () => new Promise((resolve) => nested().catch(() => resolve())));`);
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /its own lock on js:hidden.*reentrant: true/);
 });
