@@ -59,6 +59,11 @@ class Readmes(unittest.TestCase):
         self.folder = Path(shutil.copytree(BUILT, tempfile.mkdtemp(dir=self.root), dirs_exist_ok=True))
         self.shell(script)
 
+    def assert_licensed(self, installed: str) -> None:
+        """`installed` is a shell word for the folder that must have the repository's licences."""
+        for name in "LICENSE-APACHE", "LICENSE-MIT":
+            self.shell(f"cmp '{CLIENTS.parent / name}' {installed}/{name}")
+
     def run_example(self, source: str, command: str) -> None:
         """An example prints something. Only a leader goes on after that."""
         if "campaign" not in source.lower():
@@ -74,6 +79,7 @@ class Readmes(unittest.TestCase):
         for script in blocks("python", "sh"):
             self.install(script)
             self.assertIn(str(self.folder), self.shell("python -c 'import redlock_proxy as it; print(it.__file__)'"))
+            self.assert_licensed("redlock_proxy_client-*.dist-info/licenses")
         for number, source in enumerate(blocks("python", "python")):
             (self.folder / f"example{number}.py").write_text(source)
             self.run_example(source, f"python -u example{number}.py")
@@ -83,6 +89,7 @@ class Readmes(unittest.TestCase):
         for script in blocks("node", "sh"):
             self.install(f"npm init -y\n{script}")
             self.shell("""npm ci && npm install && node -e 'require("redlock-proxy-client").Client.name'""")
+            self.assert_licensed("node_modules/redlock-proxy-client")
         sources = blocks("node", "ts")
         for number, source in enumerate(sources):
             (self.folder / f"example{number}.mts").write_text(source)
@@ -104,6 +111,7 @@ class Readmes(unittest.TestCase):
             self.shell(
                 f"{script}go vet ./... && go build -buildvcs=false -o bin/ ./example*/ && grep -x 'go 1.23' go.mod"
             )
+            self.assert_licensed("$(go list -m -f '{{.Dir}}' redlock-proxy.invalid/redlock)")
         for number, source in enumerate(sources):
             self.run_example(source, f"bin/example{number}")
 
